@@ -2,20 +2,19 @@
 
 The owner of the keys has all slots, until these clients keep it busy: then other nodes have some on loan. Who asks a
 node for a key that another one has is sent on (MOVED). Who has said READONLY may read everywhere, and old values, too.
+
+Loans come and go without a word to clients, so these may know of too few masters or too many. Therefore the owner
+alone lists and counts the keys: whoever asks all masters that he knows finds each key once.
 """
 
 from services.cache.commands.table import PLAIN, Command, Wait, Words, find
 from services.cache.keyspace.slots import SHARD_BITS, SHARDS, slot_of
+from services.cache.placement import needs_all_keys
 from services.cache.reply import CommandError, Reply, Verbatim
 from services.cache.session import Host, Session
 from services.cache.topology import ClusterView
 
-_REFUSED = frozenset({"move", "swapdb"})
-_ONE_KEY = frozenset(
-    name
-    for name, each in PLAIN.items()
-    if each.keys == (1, 1, 1) and each.find_keys is None and each.name not in _REFUSED
-)
+_ONE_KEY = frozenset(name for name, each in PLAIN.items() if each.keys == (1, 1, 1) and each.find_keys is None)
 """Commands that can be run at once by a node that has all slots."""
 _OF_OWNER = frozenset(
     {"acl|deluser", "acl|setuser", "config|set", "flushall", "flushdb", "wait", "waitaof"}
@@ -40,17 +39,12 @@ def run(node: Host, session: Session, words: Words) -> "Reply | Wait":
     if name == "exec":
         called += [(found, each) for each in queued or () if (found := find(each)) is not None]
     try:
-        if name in _REFUSED or (name == "select" and words[1] != b"0"):
-            raise CommandError(f"ERR {name.upper()} is not allowed in cluster mode")
         slots = {slot_of(key) for each, its_words in called for key in each.keys_of(its_words)}
         if len(slots) > 1:
             raise CommandError("CROSSSLOT Keys in request don't hash to the same slot")
-        if here is None:
-            wait = None
-        elif slots:
-            wait = _send_on(node, view, slots.pop(), called)
-        else:
-            wait = _ask_owner(node, session, command, words)
+        wait = _send_on(node, view, slots.pop(), called) if slots else _ask_owner(node, session, command, words)
+        if wait is None and (queued is None or name == "exec"):
+            wait = _call_back(node, session, called)
     except CommandError:
         session.is_queue_broken = queued is not None
         if name == "exec" and queued is not None:
@@ -103,6 +97,16 @@ def _ask_owner(node: Host, session: Session, command: Command, words: Words) -> 
     if session.queued is not None:
         raise CommandError(f"ERR {name.replace('|', ' ').upper()} is not allowed in a transaction at this node")
     return errands.send(session, words)
+
+
+def _call_back(node: Host, session: Session, called: list[tuple[Command, Words]]) -> Wait | None:
+    """Lets commands wait at the owner that need the keys which it has lent."""
+    here = node.keyspace.here
+    if here is None or not here[SHARDS] or not any(needs_all_keys(*each) for each in called):
+        return None
+    node.guard.checked(session, called[0][1], "toplevel")
+    node.on_lack([shard for shard in range(SHARDS) if not here[shard]])
+    return Wait((), 0, is_paused=True)
 
 
 def in_mode(reply: "Reply | Wait", mode: bytes) -> "Reply | Wait":

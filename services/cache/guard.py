@@ -14,7 +14,7 @@ from services.cache.commands.clients import line_of
 from services.cache.commands.functions import only_reads
 from services.cache.commands.migrate import CREDENTIALS
 from services.cache.commands.table import Command, Wait, Words, find
-from services.cache.placement import shards_of
+from services.cache.placement import shards_in_script, shards_of
 from services.cache.reply import CommandError, Push, Reply, Several
 from services.cache.session import Host, Session
 from services.cache.users.users import Refusal
@@ -132,11 +132,12 @@ class Guard:
             session.command = command.name
         user = session.user
         is_fitting = command.words_min <= len(words) <= command.words_max
-        keyspace = self._node.keyspace
-        if context == "lua" and is_fitting and keyspace.here is not None:
-            keys = command.keys_of(words)
-            if not all(keyspace.is_here(session.database, key) for key in keys):
+        here = self._node.keyspace.here
+        if context == "lua" and is_fitting and here is not None:
+            if not all(here[shard] for shard in shards_in_script(command, words)):
                 raise CommandError("ERR Script attempted to access a non local key in a cluster node")
+            if command.name == "publish" and not self._node.decides:
+                raise CommandError("READONLY You can't write against a read only replica.")
         if self._admit is not None:
             self._admit(session, command, words)
         if is_fitting and user is not None and user.is_unlimited:

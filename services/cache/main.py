@@ -96,7 +96,6 @@ class CacheService(ReplicatedService[CacheConfig]):
         self._owner = owner = Owner(state, replica, journal, tenant, address=f"{host}:{relay_port}")
         lend_at = 0 if merges else section.lend_at
         self._lender = Lender(state, replica, journal, shards, clock, lend_at=lend_at, election_s=election_s)
-        self._errands = Errands(state, replica, journal, process.runtime.random)
         self._node.copies = Copies(replica, journal.when_copied)
         after_s = section.isolated_after_ms / 1000 if merges else None
         self.isolation = isolation = Isolation(state, replica, owner, journal, own_log, clock, after_s=after_s)
@@ -115,6 +114,7 @@ class CacheService(ReplicatedService[CacheConfig]):
             is_alive=self._is_alive,
             has_owner=lambda: owner.place is not None,
         )
+        self._errands = errands = Errands(state, replica, journal, topology, process.runtime.random)
         addresses = {
             "redis": section.advertise or section.listen,
             "sentinel": section.reached(section.sentinel_listen),
@@ -138,7 +138,11 @@ class CacheService(ReplicatedService[CacheConfig]):
             port.cut_off()
             cluster_port.cut_off()
 
-        owner.on_change, journal.on_loss, isolation.on_change = port.cut_off, cluster_port.cut_off, isolation_changed
+        def replies_lost() -> None:
+            cluster_port.cut_off()
+            errands.cut_off()
+
+        owner.on_change, journal.on_loss, isolation.on_change = port.cut_off, replies_lost, isolation_changed
 
     def run_in(self, scope: TaskScope) -> None:
         super().run_in(scope)

@@ -135,10 +135,15 @@ class Session:
         return self.cluster is not None
 
     @property
-    def shown_shards(self) -> bytes | None:
-        """The shards whose keys SCAN and its like show; None: all. In cluster mode each node shows its own."""
-        here = self.keyspace.here
-        return here if self.cluster is not None and here is not None and any(here) else None
+    def is_shown_keys(self) -> bool:
+        """Whether SCAN, KEYS and DBSIZE tell of all keys. At masters beside the owner they tell of none."""
+        view = self.cluster
+        return view is None or not view.topology.has_borrowed or (view.is_reader and not self.node.decides)
+
+    def refuse_in_cluster_mode(self, what: str) -> None:
+        """Raises CommandError for a client in cluster mode, which has database 0 only."""
+        if self.cluster is not None:
+            raise CommandError(f"ERR {what} is not allowed in cluster mode")
 
     def note(self, *words: bytes) -> None:
         """Gives the copies a command that changes something else than keys."""

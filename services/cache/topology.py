@@ -27,6 +27,8 @@ class NodePlace:
 class Lent(Protocol):
     """Which nodes have shards on loan."""
 
+    tenants: set[int]
+
     def holder(self, shard: int) -> int: ...
 
 
@@ -70,6 +72,11 @@ class Topology:
     def reign(self) -> int:
         """The number of the present reign, which grows with each."""
         return self._state.reign
+
+    @property
+    def has_borrowed(self) -> bool:
+        """Whether clients may know this node as a master beside the present owner."""
+        return self.own_id in self._state.loans.tenants
 
     def address(self, member: int, protocol: str) -> str:
         """The `host:port` of a member; empty while it has not told it."""

@@ -32,6 +32,8 @@ def echo(_: Session, words: Words) -> Reply:
 @command("SELECT", 2, "loading stale fast", "connection")
 def select(session: Session, words: Words) -> Reply:
     """Chooses the database for what follows."""
+    if integer(words[1]):
+        session.refuse_in_cluster_mode("SELECT")
     session.database = database_of(session, words[1])
     return "OK"
 

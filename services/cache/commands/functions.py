@@ -1,4 +1,8 @@
-"""FUNCTION, and FCALL, which runs what it has loaded. Copies get the same libraries by the same commands."""
+"""FUNCTION, and FCALL, which runs what it has loaded. Copies get the same libraries by the same commands.
+
+Clients in cluster mode tell each master, as these have libraries of their own in Redis. So for them it is no error to
+load what is there already, or to delete what is gone.
+"""
 
 from weakref import WeakKeyDictionary
 
@@ -71,16 +75,20 @@ def load_library(session: Session, words: Words) -> Reply:
     options = [word.upper() for word in words[2:-1]]
     if options not in ([], [b"REPLACE"]):
         raise CommandError(f"ERR Unknown option given: {words[2].decode('utf-8', 'surrogateescape')}")
-    name = _libraries_of(session).load(words[-1], replaces=bool(options))
-    session.note(*words)
+    is_repeated = session.is_in_cluster_mode and words[-1] in kept_libraries(session.node)
+    name = _libraries_of(session).load(words[-1], replaces=bool(options) or is_repeated)
+    if not is_repeated:
+        session.note(*words)
     return name
 
 
 @command("FUNCTION DELETE", 3, "write noscript", "scripting")
 def delete_library(session: Session, words: Words) -> Reply:
     """Forgets a library."""
-    _libraries_of(session).delete(words[2])
-    session.note(*words)
+    libraries = _libraries_of(session)
+    if words[2] in libraries.by_name or not session.is_in_cluster_mode:
+        libraries.delete(words[2])
+        session.note(*words)
     return "OK"
 
 
@@ -119,6 +127,8 @@ def restore_libraries(session: Session, words: Words) -> Reply:
         codes = loaded_libraries(words[2])
     except Malformed as fault:
         raise CommandError(f"ERR {fault}") from None
+    if session.is_in_cluster_mode and policy == b"APPEND" and {*codes} <= {*kept_libraries(session.node)}:
+        return "OK"
     for code in codes:
         restored.load(code, replaces=policy == b"REPLACE", quote="")
     _libraries[session.node] = restored

@@ -9,7 +9,7 @@ from services.cache.commands.table import Words, command
 from services.cache.glob import matcher
 from services.cache.keyspace.buckets import neighbours
 from services.cache.keyspace.database import Database
-from services.cache.keyspace.slots import SHARD_BITS, SLOTS
+from services.cache.keyspace.slots import SLOTS
 from services.cache.reply import NO_SUCH_KEY, NOT_AN_INTEGER, SYNTAX, CommandError, Reply
 from services.cache.session import Session
 from services.cache.values.value import copy_of, encoding_of, type_of
@@ -50,8 +50,7 @@ def touch(session: Session, words: Words) -> Reply:
 @command("DBSIZE", 1, "readonly fast", "server")
 def count_keys(session: Session, _: Words) -> Reply:
     """How many keys the database has."""
-    shards = session.shown_shards
-    return len(session.database) if shards is None else session.database.count_of(shards)
+    return len(session.database) if session.is_shown_keys else 0
 
 
 @command("TYPE", 2, "readonly fast", "generic", keys=(1, 1, 1))
@@ -64,7 +63,7 @@ def kind(session: Session, words: Words) -> Reply:
 @command("KEYS", 2, "readonly", "generic")
 def match_keys(session: Session, words: Words) -> Reply:
     """All keys that match a pattern."""
-    keys = session.database.keys(session.shown_shards)
+    keys = session.database.keys() if session.is_shown_keys else ()
     if words[1] == b"*":
         return list(keys)
     return list(filter(matcher(words[1]), keys))
@@ -79,11 +78,9 @@ def scan(session: Session, words: Words) -> Reply:
     cursor = cursor_of(words[1])
     options = ScanOptions.of(words[2:], b"TYPE")
     database, found = session.database, list[bytes]()
-    number, passed, shards = cursor % SLOTS, cursor // SLOTS, session.shown_shards
+    number, passed = cursor % SLOTS if session.is_shown_keys else SLOTS, cursor // SLOTS
     while number < SLOTS and len(found) < options.count:
         slot, slots = database.slots[number], neighbours(database.slots, number)
-        if shards is not None and not shards[number >> SHARD_BITS]:
-            slot = {}
         if len(slot) <= _SCANNED_KEYS_MAX:
             found += slot
         else:
@@ -110,14 +107,14 @@ def scan(session: Session, words: Words) -> Reply:
 def draw_key(session: Session, _: Words) -> Reply:
     """Answers any of the keys."""
     database, draw = session.database, session.node.random.integer
-    if len(database) > SLOTS // 16 and session.shown_shards is None:
+    if len(database) > SLOTS // 16:
         for _attempt in range(256):
             slot = database.slots[draw(0, SLOTS)]
             if slot:
                 key = next(islice(slot, draw(0, len(slot)), None))
                 if database.peek(key) is not None:
                     return key
-    keys = list(database.keys(session.shown_shards))
+    keys = list(database.keys())
     return keys[draw(0, len(keys))] if keys else None
 
 
@@ -150,6 +147,7 @@ def _place(database: Database, key: bytes, value: object, deadline_ms: int | Non
 @command("MOVE", 3, "write fast", "generic", keys=(1, 1, 1))
 def move(session: Session, words: Words) -> Reply:
     """Takes a key into another database, unless that has it."""
+    session.refuse_in_cluster_mode("MOVE")
     source, target, key = session.database, database_of(session, words[2]), words[1]
     if source is target:
         raise CommandError("ERR source and destination objects are the same")
@@ -177,6 +175,8 @@ def copy(session: Session, words: Words) -> Reply:
             target = database_of(session, options.pop())
         else:
             raise CommandError(SYNTAX)
+    if source is not target:
+        session.refuse_in_cluster_mode("Copying to another database")
     if source is target and words[1] == words[2]:
         raise CommandError("ERR source and destination objects are the same")
     value = source.find(words[1])

@@ -71,6 +71,7 @@ def clear(session: Session, words: Words) -> Reply:
 @command("SWAPDB", 3, "write fast", "server")
 def swap_databases(session: Session, words: Words) -> Reply:
     """Exchanges the keys of two databases."""
+    session.refuse_in_cluster_mode("SWAPDB")
     for argument, order in zip(words[1:], ("first", "second"), strict=True):
         integer(argument, f"ERR invalid {order} DB index")
     one, other = (database_of(session, argument) for argument in words[1:])

@@ -60,10 +60,11 @@ def _read(words: Words, *, stores: bool) -> _Order:
 def sort(session: Session, words: Words) -> Reply:
     """Sorts the elements of a list, a set or a sorted set, and shows or stores them."""
     order = _read(words, stores=words[0].upper() == b"SORT")
-    if session.user is not None and not session.user.is_unlimited:
-        option = "BY" if order.by is not None and b"*" in order.by else "GET" if order.shown else ""
-        if option and not session.user.reads_all_keys(words):
-            raise CommandError(f"ERR {option} option of SORT denied due to insufficient ACL permissions.")
+    option = "BY" if order.by is not None and b"*" in order.by else "GET" if order.shown else ""
+    if option and session.is_in_cluster_mode:
+        raise CommandError(f"ERR {option} option of SORT denied in Cluster mode.")
+    if option and session.user is not None and not (session.user.is_unlimited or session.user.reads_all_keys(words)):
+        raise CommandError(f"ERR {option} option of SORT denied due to insufficient ACL permissions.")
     value = session.database.find(words[1])
     elements = _elements(value)
     if order.by is not None and b"*" not in order.by:

@@ -11,7 +11,7 @@ from typing import Protocol, TypeAlias, TypeVar
 from runtime import Clock
 from services.cache.keyspace import buckets
 from services.cache.keyspace.expiries import Expiries
-from services.cache.keyspace.slots import BRACE, LAST_SLOT, SHARD_BITS, SHARDS, SLOTS, shard_of, slot_of
+from services.cache.keyspace.slots import BRACE, LAST_SLOT, SHARDS, SLOTS, shard_of, slot_of
 from services.cache.reply import WrongType
 from services.cache.statistics import Statistics
 from services.cache.values.numbers import DIGITS_MAX, kept
@@ -103,16 +103,12 @@ class Database:
         """What is kept in a slot, expired keys included; only to be read."""
         return {key: value for key, value in self.slots[number].items() if slot_of(key) == number}
 
-    def keys(self, shards: bytes | None = None) -> Iterator[bytes]:
-        """All keys that have not expired, or those of some shards. Nothing may change meanwhile."""
-        for number, bucket in buckets.each(self.slots):
-            for key in bucket if shards is None or shards[number >> SHARD_BITS] else ():
+    def keys(self) -> Iterator[bytes]:
+        """All keys that have not expired. Nothing may change meanwhile."""
+        for _, bucket in buckets.each(self.slots):
+            for key in bucket:
                 if not self.has_expired(key):
                     yield key
-
-    def count_of(self, shards: bytes) -> int:
-        """How many keys some shards have."""
-        return sum(len(bucket) for number, bucket in buckets.each(self.slots) if shards[number >> SHARD_BITS])
 
     def has_expired(self, key: bytes) -> bool:
         """Whether a key has a deadline, which has come."""

@@ -18,7 +18,7 @@ from services.cache.replication.journal import MAJORITY_S, Journal
 from services.cache.replication.state import CacheState
 from services.cache.reply import CommandError, Reply, Written
 from services.cache.session import Session
-from services.cache.topology import ClusterView
+from services.cache.topology import ClusterView, Topology
 from services.cache.users.users import User
 
 LOOK_S = 1.0
@@ -34,9 +34,12 @@ class Errand(Command[CacheState, None]):
     number: int
     protocol: int
     words: list[bytes]
+    reign: int
+    """No other one does it: the client has heard by then that it failed."""
 
     def apply(self, state: CacheState) -> None:
-        state.on_errand(self.sender, self.number, self.protocol, self.words)
+        if self.reign == state.reign:
+            state.on_errand(self.sender, self.number, self.protocol, self.words)
 
 
 class Answer(Command[CacheState, None]):
@@ -64,15 +67,20 @@ class Hearing(Command[CacheState, None]):
 class Errands:
     """Sends errands, and runs those of others while this node owns the keys."""
 
-    def __init__(self, state: CacheState, replica: Replica[object], journal: Journal, random: Randomness) -> None:
+    def __init__(
+        self, state: CacheState, replica: Replica[object], journal: Journal, topology: Topology, random: Randomness
+    ) -> None:
         self._state = state
         self._replica = replica
         self._journal = journal
+        self._topology = topology
         self._sender = random.integer(1, 1 << SENDER_BITS)
         self._number = 0
         self._sent: dict[int, asyncio.Future[Reply]] = {}
         self._reign = 0
-        """The reign in which the last one was sent."""
+        """The reign in which they were sent."""
+        self._waiting: set[asyncio.Future[Reply]] = set()
+        """The replies of others' errands that wait here."""
         self._hears = False
         """Whether this node has said that it wants messages."""
         self._is_turning_away = False
@@ -90,7 +98,7 @@ class Errands:
     def send(self, session: Session, words: Words) -> Wait:
         """Has the owner run a command."""
         self._number += 1
-        errand = Errand(self._sender, self._number, session.protocol, list(words))
+        errand = Errand(self._sender, self._number, session.protocol, list(words), self._reign)
         reply = self._sent[errand.number] = asyncio.get_running_loop().create_future()
         reply.add_done_callback(lambda _: self._sent.pop(errand.number, None))
         self._journal.spawn(self._propose(errand, reply))
@@ -118,14 +126,15 @@ class Errands:
     # ---- at the owner
 
     def _do(self, sender: int, number: int, protocol: int, words: Words) -> None:
-        if self._journal.is_open and self._state.own_reign > 0:
-            answer = partial(self._answer, sender, number, protocol)
-            asyncio.get_running_loop().call_soon(self._do_now, protocol, words, answer)
+        answer = partial(self._answer, sender, number, protocol)
+        asyncio.get_running_loop().call_soon(self._do_now, self._state.reign, protocol, words, answer)
 
-    def _do_now(self, protocol: int, words: Words, answer: Callable[[Reply], None]) -> None:
+    def _do_now(self, reign: int, protocol: int, words: Words, answer: Callable[[Reply], None]) -> None:
+        if not self._journal.is_open or self._state.own_reign != reign:
+            return
         node = self._state.node
         session = Session(node, node.next_id())
-        session.protocol, session.user = protocol, self._all
+        session.protocol, session.user, session.cluster = protocol, self._all, ClusterView(self._topology)
         node.keyspace.tick()
         try:
             reply = node.run(session, words)
@@ -137,11 +146,19 @@ class Errands:
             return
 
         def waited(reply: "asyncio.Future[Reply]") -> None:
+            self._waiting.discard(reply)
             if not reply.cancelled():
                 error = reply.exception()
                 answer(reply.result() if error is None else CommandError(str(error)))
 
-        node.wait(session, words, reply).add_done_callback(waited)
+        waiting = node.wait(session, words, reply)
+        waiting.add_done_callback(waited)
+        self._waiting.add(waiting)
+
+    def cut_off(self) -> None:
+        """Drops the errands that wait, as the reign is over."""
+        for waiting in self._waiting:
+            waiting.cancel()
 
     def _answer(self, sender: int, number: int, protocol: int, reply: Reply) -> None:
         command = encode(Answer(sender, number, written(reply, protocol)))

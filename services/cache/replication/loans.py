@@ -50,6 +50,8 @@ class Loans(msgspec.Struct, array_like=True):
     """Ids are negative: the reigns of owners have the positive numbers."""
     last: int = 0
     """The id of the last one that began."""
+    tenants: set[int] = set()
+    """The members that have had one during the present reign."""
 
     def lend(self, moved: Moved) -> None:
         """A node gets shards of the owner."""
@@ -57,6 +59,7 @@ class Loans(msgspec.Struct, array_like=True):
         if not same:
             self.last -= 1
             self.by_id[self.last] = Loan(member=moved.member, run=moved.run)
+        self.tenants.add(moved.member)
         for shard in moved.shards:
             self.of_shards[shard] = same[0] if same else self.last
 
@@ -71,10 +74,11 @@ class Loans(msgspec.Struct, array_like=True):
         """What belongs to a loan."""
         return [shard for shard, each in enumerate(self.of_shards) if each == known]
 
-    def end(self, member: int) -> None:
-        """All that a member had is with the owner again."""
-        for known in [known for known, loan in self.by_id.items() if loan.member == member]:
+    def begin_reign(self, owner: int) -> None:
+        """What a new owner had on loan is its own."""
+        for known in [known for known, loan in self.by_id.items() if loan.member == owner]:
             self.give_back(self.shards_of(known))
+        self.tenants = {loan.member for loan in self.by_id.values()}
 
     def holder(self, shard: int) -> int:
         """The member that has a shard on loan, or 0."""

@@ -108,7 +108,7 @@ class CacheState:
             self.own_reign = self.brought_about = 0
         self.reign, self.owner, self.address = reign, owner, address
         self.stream = Stream()
-        self.loans.end(owner)
+        self.loans.begin_reign(owner)
         if not self.is_void:
             self.on_reign(reign)
         self.on_owner()
@@ -183,16 +183,16 @@ class CacheState:
     def _apply(self, effects: Sequence[Effect]) -> None:
         """Does what another node has done, beside commands of this node's own clients on other keys."""
         node, keyspace = self.node, self.node.keyspace
-        journal, own_effects, here = node.journal, keyspace.effects, keyspace.here
+        own = node.journal, keyspace.effects, keyspace.here, keyspace.ready  # A long script may be under way.
         node.journal = keyspace.effects = keyspace.here = None
+        keyspace.ready = {}
         node.channels.is_copying = True
         keyspace.now_ms = 0  # A key expires when its owner removes it, and not before.
         try:
             self._run(effects)
         finally:
-            keyspace.ready.clear()
             node.channels.is_copying = False
-            node.journal, keyspace.effects, keyspace.here = journal, own_effects, here
+            node.journal, keyspace.effects, keyspace.here, keyspace.ready = own
 
     def _run(self, effects: Sequence[Effect]) -> None:
         node, session = self.node, self._session

@@ -177,7 +177,7 @@ class Interpreter:
         session, self._caller = self._own, caller
         self._session = session
         session.database, session.user, session.protocol = caller.database, caller.user, 2
-        session.id, session.tracking = caller.id, caller.tracking
+        session.id, session.tracking, session.cluster = caller.id, caller.tracking, caller.cluster
         session.address, session.name = caller.address, caller.name
         self._is_read_only = is_read_only
         self.name, self.end_reason, self._undo = name, None, None
@@ -247,7 +247,8 @@ class Interpreter:
     def _give_way(self) -> bytes | None:
         """Lets the event loop have its turn, and tells why the script must end, if it must."""
         outside = getcurrent().parent
-        assert outside is not None
+        if outside is None:
+            return None  # Another node's script is compiled while one has given way.
         if self.end_reason is None:
             outside.switch(self)
         return self.end_reason

@@ -32,7 +32,7 @@ local function raise(reply) error(located(reply)) end
 
 -- ---- limits
 
-local limit_s, deadline, time_up = huge, nil, nil
+local limit_s, deadline, time_up = huge, huge, nil
 
 local function check()
     if not deadline then
@@ -327,10 +327,14 @@ local function failed(reason)
 end
 
 local function limited(f, seconds, when_up)
+    -- Another node's library may come while a function has given way.
+    local outer_s, outer_time_up, outer_deadline = limit_s, time_up, deadline
     limit_s, time_up = seconds, when_up -- First, since a check between the two would take the limit of the script before.
     deadline = nil
     local is_fine, reply = xpcall(f, failed)
     deadline = huge
+    limit_s, time_up = outer_s, outer_time_up
+    deadline = outer_deadline
     if not is_fine then sethook(check, '', INSTRUCTIONS_BETWEEN_CHECKS) end
     return is_fine, reply
 end

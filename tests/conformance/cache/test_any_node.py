@@ -72,8 +72,7 @@ def test_all_nodes_have_keys_for_clients_in_cluster_mode(cluster: OrreryCluster)
         assert ask(urls[number % 3], "-c", "set", f"key-{number}", str(number)) == "OK"
     assert ask(urls[2], "config", "set", "hz", "20") == "OK"
     assert [ask(url, "config", "get", "hz") for url in urls] == ["hz\n20"] * 3
-    counts = [int(ask(url, "dbsize")) for url in urls]
-    assert sum(counts) == 12
+    assert sum(int(ask(url, "dbsize")) for url in urls) == 12
     for each in endpoints:  # The keys come back to who needs several.
         assert ask(each["redis"], "mget", "key-1", "key-2", "key-3") == "1\n2\n3"
     assert ask(endpoints[0]["redis"], "dbsize") == "12"

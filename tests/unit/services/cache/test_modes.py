@@ -146,9 +146,8 @@ def test_slots_on_loan_are_shown_and_left_to_their_node() -> None:
     with pytest.raises(CommandError, match="MOVED 15495 cache-3:16381"):
         client("GET", "a")
     assert client("GET", "b") == b"1"
-    assert (client("DBSIZE"), client("KEYS", "*"), client("SCAN", 0)) == (1, [b"b"], [b"0", [b"b"]])
     with pytest.raises(CommandError, match="non local key"):
-        client("EVAL", "return redis.call('GET', 'a')", 0)
+        client("EVAL", "return redis.call('GET', 'a')", 1, "b")
     wanted: list[object] = []
     nodes.node.on_lack = wanted.append
     nodes.node.review()

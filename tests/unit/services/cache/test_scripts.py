@@ -5,9 +5,12 @@ from typing import Any
 import pytest
 
 from services.cache.keyspace.database import Effect
+from services.cache.node import Node
+from services.cache.replication.changes import encode_effects
+from services.cache.replication.state import CacheState, Effects
 from services.cache.reply import CommandError
 from services.cache.scripts import long_runs
-from tests.unit.services.cache.client import Client
+from tests.unit.services.cache.client import Client, SeededRandomness, StandingClock
 
 UNLOCK = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end"
 
@@ -250,6 +253,25 @@ async def test_others_hear_that_a_function_runs_for_long(client: Client) -> None
     assert other("PING") == "PONG"
     with pytest.raises(CommandError, match=r"^NOTBUSY No scripts in execution right now\.$"):
         other("FUNCTION", "KILL")
+
+
+async def test_effects_of_another_node_do_not_disturb_a_long_function() -> None:
+    clock = StandingClock()
+    node = Node(clock, SeededRandomness())
+    state, client = CacheState(node), Client(node, clock)
+    node.keep(lambda effects: None)
+    state.own_reign = -1
+    body = "redis.call('rpush', 'jobs', 1) for i = 1, 1e7 do end return redis.call('get', 'other')"
+    client("FUNCTION", "LOAD", f"#!lua name=lib\nredis.register_function('f', function() {body} end)")
+    popped, reply = client.another().wait("BLPOP", "jobs", 0), running(client, "FCALL", "f", 0)
+    library = b"#!lua name=other\nredis.register_function('g', function() return 2 end)"
+    state.take(Effects(0, 1, encode_effects([(0, [b"FUNCTION", b"LOAD", library])])))
+    await asyncio.sleep(0)
+    assert not reply.done()
+    state.take(Effects(0, 2, encode_effects([(0, [b"SET", b"other", b"1"])])))
+    assert await reply == b"1"
+    assert popped.result() == [b"jobs", b"1"]
+    assert client("FCALL", "g", 0) == 2
 
 
 async def test_a_transaction_with_a_long_script_happens_at_once(client: Client) -> None:
