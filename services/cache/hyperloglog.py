@@ -10,6 +10,7 @@ The estimator is that of Otmar Ertl, "New cardinality estimation algorithms for 
 
 import math
 import re
+from collections.abc import Sequence
 
 from services.cache.reply import CommandError
 
@@ -18,6 +19,8 @@ HEAD_BYTES = 16
 DENSE_BYTES = HEAD_BYTES + REGISTERS * 6 // 8
 HASH_BITS = 64 - 14
 _SPARSE_VALUE_MAX = 32
+_UNPACKED_FROM = 32
+"""For so many elements sparse registers are unpacked once, instead of being searched for each."""
 _DENSE, _SPARSE = 0, 1
 _IS_STALE = 0x80
 """The last byte of the head has this bit when the count there is not that of the registers."""
@@ -62,11 +65,34 @@ def is_dense(value: bytes | bytearray) -> bool:
     return value[4] == _DENSE
 
 
-def add(value: bytearray, element: bytes, sparse_bytes_max: int) -> bool:
-    """Adds an element. False when that changes nothing. Raises Corrupted."""
+def add(value: bytearray, elements: Sequence[bytes], sparse_bytes_max: int) -> bool:
+    """Adds elements. False when that changes nothing. Raises Corrupted, and has changed nothing then."""
+    places = list(map(_place, elements))
+    if is_dense(value):
+        return sum(_set(value, *place, sparse_bytes_max) for place in places) > 0
+    if len(places) < _UNPACKED_FROM:
+        changed = bytearray(value)
+        is_changed = sum(_set(changed, *place, sparse_bytes_max) for place in places) > 0
+        value[:] = changed
+        return is_changed
+    before = registers(value)
+    content = bytearray(before)
+    for index, zeros in places:
+        content[index] = max(content[index], zeros)
+    if content != before:
+        store(value, bytes(content), sparse_bytes_max)
+    return content != before
+
+
+def _place(element: bytes) -> tuple[int, int]:
+    """The register of an element, and what this must have at least."""
     hashed = _hash(element)
-    index, rest = hashed & (REGISTERS - 1), hashed >> 14 | 1 << HASH_BITS
-    zeros = (rest & -rest).bit_length()
+    rest = hashed >> 14 | 1 << HASH_BITS
+    return hashed & (REGISTERS - 1), (rest & -rest).bit_length()
+
+
+def _set(value: bytearray, index: int, zeros: int, sparse_bytes_max: int) -> bool:
+    """Lets a register have at least a value. False when it had."""
     if not is_dense(value):
         if zeros <= _SPARSE_VALUE_MAX:
             is_changed = _set_sparse(value, index, zeros)
@@ -85,7 +111,6 @@ def add(value: bytearray, element: bytes, sparse_bytes_max: int) -> bool:
 
 
 def _set_sparse(value: bytearray, index: int, zeros: int) -> bool:
-    """Lets a register have at least a value."""
     position, begin = HEAD_BYTES, 0
     try:
         while True:

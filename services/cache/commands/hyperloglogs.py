@@ -25,8 +25,7 @@ def add(session: Session, words: Words) -> Reply:
     if is_changed:
         database.put(key, hyperloglog.empty())
     value, limit = changeable(database, key), session.node.settings.number("hll-sparse-max-bytes")
-    for element in words[2:]:
-        is_changed |= hyperloglog.add(value, element, limit)
+    is_changed |= hyperloglog.add(value, words[2:], limit)
     if is_changed:
         hyperloglog.invalidate(value)
         database.changed(key, "$", "pfadd")
