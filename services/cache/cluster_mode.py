@@ -63,7 +63,8 @@ def _send_on(node: Host, view: ClusterView, slot: int, called: list[tuple[Comman
     here, topology, shard = node.keyspace.here, view.topology, slot >> SHARD_BITS
     if here is None or here[shard]:
         return None
-    if view.is_reader and topology.has_owner() and all(_only_reads(each) for each, _ in called):
+    may_read = view.is_reader and topology.has_owner() and not node.is_half_copied
+    if may_read and all(_only_reads(each) for each, _ in called):
         return None
     if view.refusal:
         refusal, view.refusal = view.refusal, ""

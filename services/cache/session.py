@@ -250,6 +250,8 @@ class Host(ABC):
         """Reaches other servers of Redis's protocol."""
         self.long_run: LongRun | None = None
         """What has changed a part of what it will, and must be let end before anything else meets the keys."""
+        self.is_half_copied = False
+        """Whether the keys hold a part of what a transaction or a script of another node has done."""
         self.copies: Copies | None = None
         """Knows what other nodes have; None: there are none."""
         self.errands: Errands | None = None

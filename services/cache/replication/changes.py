@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from enum import Enum
 from typing import NamedTuple, TypeAlias
 
-from msgspec import Struct
+from msgspec import Raw, Struct
 from msgspec.msgpack import Decoder, Encoder
 
 from services.cache.commands.table import Words, find
@@ -24,6 +24,10 @@ PLACES_AT_ONCE = 10_000
 PLACES_MAX = 1_000_000
 """What was changed long ago is forgotten when there is more, some 200 MB."""
 ALL_DATABASES = -1
+STEP_EFFECTS = 2000
+"""So many are applied before others get their turn."""
+STEP_BYTES = 64 << 10
+"""Effects that are no longer are applied in one step."""
 
 
 class Kind(Enum):
@@ -139,6 +143,18 @@ NEVER = Change(0, 0, 0)
 
 encode_effects = Encoder().encode
 decode_effects = Decoder(list[tuple[int, list[bytes]]]).decode
+_split_effects = Decoder(list[Raw]).decode
+_decode_effect = Decoder(tuple[int, list[bytes]]).decode
+
+
+def effects_in_steps(data: bytes) -> Iterator[list[tuple[int, list[bytes]]]]:
+    """Decodes effects, as many at a time as are applied in some milliseconds."""
+    if len(data) <= STEP_BYTES:
+        yield decode_effects(data)
+        return
+    encoded = _split_effects(data)
+    for start in range(0, len(encoded), STEP_EFFECTS):
+        yield list(map(_decode_effect, encoded[start : start + STEP_EFFECTS]))
 
 
 class Changes:

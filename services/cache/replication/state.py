@@ -14,6 +14,7 @@ import msgspec
 
 from cluster.replica import Command
 from cluster.replica.command_machine import CommandMachine
+from cluster.replica.commands import Steps
 from runtime.undecodable import UNDECODABLE
 from services.cache.commands.standing import restore_standing, standing
 from services.cache.commands.table import find
@@ -21,7 +22,7 @@ from services.cache.keyspace.database import Effect
 from services.cache.keyspace.frozen import FrozenKeys, read_frozen
 from services.cache.node import Node
 from services.cache.quick import QUICK
-from services.cache.replication.changes import Changes, Merged, Progress, decode_effects
+from services.cache.replication.changes import Changes, Merged, Progress, effects_in_steps
 from services.cache.replication.hybrid_clock import HybridClock
 from services.cache.replication.loans import Loans, Moved, Stream
 from services.cache.reply import CommandError
@@ -143,7 +144,7 @@ class CacheState:
             self.is_void = True
             self.on_void()
 
-    def take(self, effects: "Effects") -> bool:
+    def take(self, effects: "Effects") -> Steps[bool]:
         """Applies effects. False when they do not count, since the reign or the loan is over."""
         loan = self.loans.by_id.get(effects.reign)
         stream = self.stream if effects.reign == self.reign else None if loan is None or loan.is_revoked else loan
@@ -169,7 +170,7 @@ class CacheState:
                 stream.parts.clear()
                 if self.changes is not None:
                     self.changes.add(effects.time, data, merged)
-                self._apply(decode_effects(data))
+                yield from self._apply_in_steps(data)
             if effects.is_mark:
                 self.on_mark((effects.reign, effects.number))
         if moved is not None:
@@ -179,6 +180,15 @@ class CacheState:
                 self.loans.give_back(moved.shards)
             self.loans_changed()
         return True
+
+    def _apply_in_steps(self, data: bytes) -> Steps[None]:
+        """A script may have a million effects. Who answered nobody for so long would cost the owner its majority."""
+        for number, effects in enumerate(effects_in_steps(data)):
+            if number:
+                self.node.is_half_copied = True
+                yield
+            self._apply(effects)
+        self.node.is_half_copied = False
 
     def _apply(self, effects: Sequence[Effect]) -> None:
         """Does what another node has done, beside commands of this node's own clients on other keys."""
@@ -301,7 +311,7 @@ class Effects(Command[CacheState, bool]):
     moved: Moved | None = None
     """Behind it another node may change some keys."""
 
-    def apply(self, state: CacheState) -> bool:
+    def apply(self, state: CacheState) -> Steps[bool]:
         return state.take(self)
 
 

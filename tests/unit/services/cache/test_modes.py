@@ -10,8 +10,9 @@ from services.cache import cluster_mode
 from services.cache.commands.table import Wait, Words
 from services.cache.keyspace.slots import SHARDS
 from services.cache.node import Node
+from services.cache.replication.changes import encode_effects
 from services.cache.replication.loans import Moved
-from services.cache.replication.state import CacheState, Introduction
+from services.cache.replication.state import CacheState, Effects, Introduction
 from services.cache.reply import CommandError
 from services.cache.sentinel import Sentinel
 from services.cache.session import Session
@@ -130,6 +131,20 @@ def test_nodes_without_keys_send_clients_on_and_leave_the_rest_to_the_owner() ->
     assert isinstance(client("CONFIG", "SET", "hz", 20), Wait)
     assert isinstance(client("PUBLISH", "news", "x"), Wait)
     assert owner.asked == [[b"CONFIG", b"SET", b"hz", b"20"], [b"PUBLISH", b"news", b"x"]]
+
+
+def test_a_copy_gives_way_within_many_effects_and_shows_no_part_of_them() -> None:
+    nodes = Nodes()
+    nodes.topology.own_id, nodes.node.errands, nodes.node.keyspace.here = IDS[1], Owner(), bytes(SHARDS + 1)
+    client = nodes.client()
+    client("READONLY")
+    client.session.cluster.is_informed = True
+    steps = 0
+    for _ in nodes.state.take(Effects(1, 1, encode_effects([(0, [b"INCR", b"a"])] * 10_000))):
+        steps += 1
+        with pytest.raises(CommandError, match="MOVED"):
+            client("GET", "a")
+    assert (steps, client("GET", "a")) == (4, b"10000")
 
 
 def test_slots_on_loan_are_shown_and_left_to_their_node() -> None:

@@ -265,10 +265,10 @@ async def test_effects_of_another_node_do_not_disturb_a_long_function() -> None:
     client("FUNCTION", "LOAD", f"#!lua name=lib\nredis.register_function('f', function() {body} end)")
     popped, reply = client.another().wait("BLPOP", "jobs", 0), running(client, "FCALL", "f", 0)
     library = b"#!lua name=other\nredis.register_function('g', function() return 2 end)"
-    state.take(Effects(0, 1, encode_effects([(0, [b"FUNCTION", b"LOAD", library])])))
+    list(state.take(Effects(0, 1, encode_effects([(0, [b"FUNCTION", b"LOAD", library])]))))
     await asyncio.sleep(0)
     assert not reply.done()
-    state.take(Effects(0, 2, encode_effects([(0, [b"SET", b"other", b"1"])])))
+    list(state.take(Effects(0, 2, encode_effects([(0, [b"SET", b"other", b"1"])]))))
     assert await reply == b"1"
     assert popped.result() == [b"jobs", b"1"]
     assert client("FCALL", "g", 0) == 2
