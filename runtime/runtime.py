@@ -6,6 +6,7 @@ Each has a real implementation in `real/` and a simulated one in `sim/`.
 import asyncio
 import ssl
 from collections.abc import Callable, Coroutine
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import Protocol, TypeAlias, TypedDict, TypeVar, Unpack
 
@@ -106,3 +107,6 @@ class Runtime:
     net: Net
     worker: Worker | None = None
     """None in the simulator: there the work is done on the event loop."""
+    pulse: Callable[[Callable[[], None]], AbstractContextManager[object]] = nullcontext
+    """Within its block, a function is called every few hundredths of a second that the process works, in the midst of
+    whatever runs. In the simulator work takes no time, and nothing is called."""

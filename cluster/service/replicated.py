@@ -61,6 +61,10 @@ class ReplicatedService(Service[ConfigT]):
     """The format of what a service keeps in its data directory. Another one is refused at the start."""
     leader_reads_alone = False
     """Whether leaders answer reads without asking the others; `RaftConfig` says what it costs."""
+    log_bytes_max = HostOptions().log_bytes_max
+    """How much log of a group is kept in memory before new entries are refused."""
+    busy_s_max = 0.0
+    """How long a member may work without a break before the others take it for dead; `HostOptions` says how."""
     counts_unsynced: bool | None = None
     """Whether entries count before they are synced; `HostOptions` says what that means."""
     has_member_table = True
@@ -134,6 +138,8 @@ class ReplicatedService(Service[ConfigT]):
                 tick_s=settings.tick_ms / 1000,
                 election_ticks=election_ticks,
                 leader_reads_alone=self.leader_reads_alone,
+                log_bytes_max=self.log_bytes_max,
+                busy_s_max=self.busy_s_max,
                 counts_unsynced=self.counts_unsynced,
                 heartbeat_ticks=min(HEARTBEAT_TICKS_MAX, election_ticks // 3),
                 snapshot_log_bytes=settings.snapshot_log_bytes,

@@ -8,6 +8,7 @@ is known any more of what the disk holds; a state machine that raises would be w
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import nullcontext
 from functools import partial
 
 from cluster.raft.core.types import Role
@@ -51,6 +52,7 @@ class RaftHost(HostTurns):
         self._opening = Opening(
             member_id, options, self.log, self.store, runtime, directory, opened, may_rebuild=may_rebuild
         )
+        self._pulse = runtime.pulse
         self._incoming = IncomingSnapshots(self.store, self.spawn)
         self.snapshots = SnapshotLifecycle(self, transport, runtime)
         transport.attach(self)
@@ -131,7 +133,8 @@ class RaftHost(HostTurns):
             self._tick_next_s = asyncio.get_running_loop().time() + self.options.tick_s
             self._set_tick_timer()
         try:
-            await asyncio.shield(self._ended)
+            with self._pulse(self._repeat_heartbeats) if self.options.busy_s_max else nullcontext():
+                await asyncio.shield(self._ended)
         finally:
             if self._tick_timer is not None:
                 self._tick_timer.cancel()

@@ -20,6 +20,9 @@ class HostOptions:
     ticks_per_turn_max: int = 2
     """Ticks that one turn may make up for. After a stall of the event loop the messages that waited in the sockets
     are heard before the clock runs on, so a healthy leader is not deposed by its own late tick."""
+    busy_s_max: float = 0.0
+    """For so long a member whose event loop is held up by work repeats its last heartbeats, so that the others do not
+    take it for dead. Everybody waits for it meanwhile."""
     counts_unsynced: bool | None = None
     """Whether entries count once they are written to the log, and are synced within a second: a loss of power may take
     the newest ones, the death of a process none. `startup` and `cluster.raft.core.recovery` say how that is safe.
@@ -45,10 +48,11 @@ class HostOptions:
     """Entries kept behind a snapshot, so that a member that was away shortly needs none."""
     trailing_bytes: int = 32 << 20
     """The entries kept behind a snapshot hold no more data than this: each start reads them."""
+    urgent_log_bytes: int = 256 << 20
+    """A snapshot is taken once so much was applied, or half of `log_bytes_max`, whatever speaks for waiting."""
     log_bytes_max: int = 512 << 20
-    """Log of one group that is kept in memory. A snapshot is taken once half of it was applied, whatever speaks for
-    waiting; where that does not keep up, new entries are refused. Must be more than twice what a leader may take before
-    it is applied, and what stays behind a snapshot."""
+    """Log of one group that is kept in memory: where snapshots do not keep up, new entries are refused. Must be more
+    than twice what a leader may take before it is applied, and what stays behind a snapshot."""
     readies_per_turn_max: int = 8
     """Readys taken from one group in one turn; what remains waits for the next turn."""
     entries_bytes_per_message_max: int = 1 << 20

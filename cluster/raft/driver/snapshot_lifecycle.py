@@ -58,12 +58,13 @@ class SnapshotLifecycle:
 
     def __init__(self, host: SnapshotHost, transport: PeerTransport, runtime: Runtime) -> None:
         options = host.options
+        urgent_bytes = min(options.urgent_log_bytes, options.log_bytes_max // 2)
         self._bound = ReplayBound(
             options.snapshot_entries,
-            min(options.snapshot_log_bytes, options.log_bytes_max // 2),
+            min(options.snapshot_log_bytes, urgent_bytes),
             options.snapshot_apply_s,
             options.snapshot_size_factor,
-            options.log_bytes_max // 2,
+            urgent_bytes,
         )
         self._clock = runtime.clock
         self._disk = runtime.disk
@@ -229,7 +230,8 @@ class SnapshotLifecycle:
         while index < end:
             entries = log.entries(index, end, REBUILD_STEP_BYTES)
             index = entries[-1].index + 1
-            group.machine.apply([entry for entry in entries if entry.kind is EntryKind.COMMAND and entry.data])
+            if not group.machine.apply([entry for entry in entries if entry.kind is EntryKind.COMMAND and entry.data]):
+                await group.machine.pause()
             await asyncio.sleep(0)
         group.end_rebuild()
 

@@ -207,6 +207,8 @@ class _Peer:
         self._queue: deque[tuple[GroupMessage, int]] = deque()
         self._bytes = 0
         self._stream: SendingStream | None = None
+        self._is_sending = False
+        """A host that is held up puts heartbeats in at any moment, also in the midst of sending."""
 
     def put(self, messages: Sequence[GroupMessage]) -> None:
         """Queues what fits, counts what does not, and sends what the stream takes now."""
@@ -224,7 +226,9 @@ class _Peer:
         self._send()
 
     def _send(self) -> None:
-        stream, queue = self._stream, self._queue
+        if self._is_sending:
+            return
+        stream, queue, self._is_sending = self._stream, self._queue, True
         while queue and stream is not None and not stream.full:
             messages: list[GroupMessage] = []
             size = 0
@@ -234,6 +238,7 @@ class _Peer:
                 size += item_size
             self._bytes -= size
             stream.write(wire.encode(messages))
+        self._is_sending = False
 
     async def keep_connected(self) -> None:
         """Opens the stream again and again until cancelled."""

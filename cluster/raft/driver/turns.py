@@ -72,6 +72,8 @@ class HostTurns:
         self._inbox: list[GroupMessage] = []
         self._inbox_bytes = 0
         self._scheduled: list[RaftGroup] = []
+        self._heartbeats: dict[int, dict[int, RaftMessage]] = defaultdict(dict)
+        """The last heartbeat, or reply to one, by group and target, since the group's leader is the present one."""
         self._rest_s = 0.0
         """How long the loop rests after the present turn."""
         self._outbox: defaultdict[int, list[GroupMessage]] = defaultdict(list)
@@ -166,6 +168,17 @@ class HostTurns:
         if self._ticks or self._scheduled:
             self._wake.set()
         self._set_tick_timer()
+
+    def _repeat_heartbeats(self) -> None:
+        """Shows that this member lives while a tick is overdue.
+
+        It is called in the midst of anything, so it asks no core. A message that comes twice is safe in Raft.
+        """
+        overdue_s = self._clock.monotonic_s() - self._tick_next_s
+        if (self.options.tick_s or 0) < overdue_s < self.options.busy_s_max:
+            for group_id, messages in self._heartbeats.items():
+                for target, message in messages.items():
+                    self._transport.send(target, [GroupMessage(group_id, message)])
 
     async def _loop(self) -> None:
         while True:
@@ -282,6 +295,8 @@ class HostTurns:
         if ready.hard_state is not None:
             group.hard_state = ready.hard_state
             group.hard_state_unsaved = True
+        if ready.soft_state is not None:
+            self._heartbeats.pop(group.group_id, None)
         if ready.messages:
             self._send(group, ready.messages)
         if ready.entries:
@@ -359,6 +374,8 @@ class HostTurns:
                 self.snapshots.send(group, message)
             elif kind is not MessageKind.APPEND or not self._hold_back(group, message):
                 self._outbox[message.target].append(GroupMessage(group.group_id, message))
+                if kind is MessageKind.HEARTBEAT or kind is MessageKind.HEARTBEAT_REPLY:
+                    self._heartbeats[group.group_id][message.target] = message
 
     def _hold_back(self, group: RaftGroup, message: RaftMessage) -> bool:
         loop = asyncio.get_running_loop()

@@ -12,6 +12,8 @@ from services.cache.values.list import ListValue
 from services.cache.values.set import SetValue
 from services.cache.values.sorted_set import SortedSet, member_of
 
+_RUN = 100_000
+
 
 @dataclass(slots=True)
 class _Order:
@@ -107,12 +109,20 @@ def _sorted(session: Session, elements: list[bytes], order: _Order) -> list[byte
         weights = list(map(_lookup(session, order.by), elements))
     if order.is_text:
         # Without a weight an element comes first.
-        texts = [(weight is not None, weight or b"") for weight in weights]
-        pairs = sorted(zip(texts, elements, strict=True), reverse=order.is_descending)
-        return [element for _, element in pairs]
+        return _by_weights([b"" if weight is None else b"+" + weight for weight in weights], elements, order)
     refusal = "ERR One or more scores can't be converted into double"
     numbers = [0.0 if weight is None else real(weight or b"0", refusal) for weight in weights]
-    return [element for _, element in sorted(zip(numbers, elements, strict=True), reverse=order.is_descending)]
+    return _by_weights(numbers, elements, order)
+
+
+def _by_weights(weights: list[bytes] | list[float], elements: list[bytes], order: _Order) -> list[bytes]:
+    """Sorts runs and merges these, since no heartbeat leaves within one call of `sort`."""
+    pairs: list[tuple[object, bytes]] = []
+    for start in range(0, len(elements), _RUN):
+        run = zip(weights[start : start + _RUN], elements[start : start + _RUN], strict=True)
+        pairs += sorted(run, reverse=order.is_descending)
+    pairs.sort(reverse=order.is_descending)
+    return [element for _, element in pairs]
 
 
 def _lookup(session: Session, pattern: bytes) -> Callable[[bytes], bytes | None]:

@@ -5,6 +5,7 @@ import re
 import shutil
 import signal
 import subprocess
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -13,6 +14,8 @@ from tests.conformance.clusters import OrreryCluster, wait_for
 
 if shutil.which("redis-cli") is None:
     pytest.skip("redis-cli is not on this machine", allow_module_level=True)
+
+ELECTED_S_MAX = 2.5
 
 
 @pytest.fixture(scope="module")
@@ -52,6 +55,19 @@ def test_large_values_and_long_pipelines_go_through_any_node(cluster: OrreryClus
         )
         assert b"errors: 0, replies: 3" in done.stdout
         assert ask(url, "strlen", "big") == str(len(value))
+
+
+def test_a_command_may_take_longer_than_an_election(cluster: OrreryCluster) -> None:
+    owner = next(row for row in cluster.status() if row["role"] == "leader")
+    url, count, took_s = owner["endpoints"]["redis"], 1500, 0.0
+    ask(url, "zadd", "ranks", *(str(number // 2) for number in range(2000)))
+    while took_s < ELECTED_S_MAX:
+        count += count // 2
+        began_s = time.monotonic()
+        assert ask(url, "zunionstore", "sums", str(count), *["ranks"] * count) == "1000"
+        took_s = time.monotonic() - began_s
+        assert ask(url, "del", "sums") == "1"  # This waits for a copy, which is held up as long.
+    assert next(row for row in cluster.status() if row["role"] == "leader")["pid"] == owner["pid"]
 
 
 def test_redis_cli_is_sent_on_in_cluster_mode(cluster: OrreryCluster) -> None:

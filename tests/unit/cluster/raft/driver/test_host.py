@@ -10,9 +10,11 @@ import random
 from collections import defaultdict
 from collections.abc import AsyncIterator, Container, Iterator, Sequence
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
+from cluster.raft.core.types import MessageKind
 from cluster.raft.driver import HostOptions, ReplicaCorrupted, snapshot_lifecycle
 from cluster.raft.driver.held_messages import EAGER_TICKS
 from cluster.raft.driver.transport import GroupMessage
@@ -440,6 +442,23 @@ def test_turns_bring_more_when_much_is_under_way() -> None:
     assert rested[0] < restless[0] / 3
     # Entries that come all at once wait for nobody.
     assert run_virtually(turns_and_time(0.01, 0)) == run_virtually(turns_and_time(0, 0))
+
+
+async def test_a_member_that_is_held_up_repeats_its_heartbeats_for_a_while() -> None:
+    cluster = Cluster(seed=7, size=3)
+    await cluster.start()
+    leader = await cluster.leader()
+    await cluster.tick(5)
+    for member, each in cluster.hosts.items():
+        host = each.raft
+        with patch.object(host._transport, "send") as send:
+            host.options = replace(host.options, tick_s=1, busy_s_max=100)
+            for overdue_s in (0, 50, 200):
+                host._tick_next_s = SystemClock.monotonic_s() - overdue_s
+                host._repeat_heartbeats()
+        sent = [call.args[1][0].message.kind for call in send.call_args_list]
+        assert sent == ([MessageKind.HEARTBEAT] * 2 if member == leader else [MessageKind.HEARTBEAT_REPLY])
+    await cluster.stop()
 
 
 async def test_a_stalled_loop_makes_up_for_a_few_ticks_only() -> None:
