@@ -20,7 +20,7 @@ DENSE_BYTES = HEAD_BYTES + REGISTERS * 6 // 8
 HASH_BITS = 64 - 14
 _SPARSE_VALUE_MAX = 32
 _UNPACKED_FROM = 32
-"""For so many elements sparse registers are unpacked once, instead of being searched for each."""
+"""Sparse registers are unpacked once for so many elements, and not searched for each."""
 _DENSE, _SPARSE = 0, 1
 _IS_STALE = 0x80
 """The last byte of the head has this bit when the count there is not that of the registers."""

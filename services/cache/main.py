@@ -24,7 +24,7 @@ from services.cache.port import CachePort, PresentGate
 from services.cache.replication.comparison import Comparison
 from services.cache.replication.copies import Copies
 from services.cache.replication.errands import Errands
-from services.cache.replication.journal import Journal
+from services.cache.replication.journal import LOG_BYTES_MAX, MAJORITY_S, Journal
 from services.cache.replication.lender import Lender
 from services.cache.replication.owner import Owner
 from services.cache.replication.shards import Shards
@@ -47,6 +47,8 @@ class CacheService(ReplicatedService[CacheConfig]):
 
     name = "cache"
     leader_reads_alone = True
+    busy_s_max = MAJORITY_S
+    log_bytes_max = 4 * LOG_BYTES_MAX
     state: CacheState
     """All keys; from `open` on."""
     isolation: Isolation

@@ -8,12 +8,15 @@ import itertools
 
 import pytest
 
+from cluster.replica.replica import PENDING_BYTES_MAX
 from lab.sim.play import play
 from runtime import Runtime
 from runtime.process import StopSignal
 from runtime.sim import SwarmOptions, World, run
 from services.cache.keyspace.database import Database
+from services.cache.main import GROUP
 from services.cache.protocol.client import Client, Unanswered
+from services.cache.replication import journal
 from services.cache.simulation.scenarios import FAULTS_S, NODES, CacheCluster
 
 
@@ -81,6 +84,54 @@ def test_nodes_that_stop_leave_nobody_in_doubt(monkeypatch: pytest.MonkeyPatch) 
         await asyncio.gather(*counting)
         assert set(answers) == set(range(1, len(answers) + 1))
         await cluster.clients[0].boot(read)
+
+    run(1, scenario, options=SwarmOptions())
+
+
+def test_a_value_may_be_longer_than_raft_takes_at_a_time() -> None:
+    async def scenario(world: World) -> None:
+        cluster, value = CacheCluster(world, {}), bytes(PENDING_BYTES_MAX + 1)
+
+        async def ask(*words: str | bytes, runtime: Runtime) -> object:
+            client = await Client.connect(runtime, NODES[0])
+            return await client.ask(words, within_s=60)
+
+        async def write(runtime: Runtime) -> None:
+            assert await ask("SET", "long", value, runtime=runtime) == b"OK"
+
+        async def read(runtime: Runtime) -> None:
+            assert await ask("STRLEN", "long", runtime=runtime) == len(value)
+
+        cluster.boot_all()
+        await cluster.serves()
+        await cluster.clients[0].boot(write)
+        while not all(each.host.raft.snapshots.taken for each in cluster.services.values()):
+            await asyncio.sleep(1)
+        for member in cluster.members:
+            member.kill()
+        cluster.boot_all()
+        await cluster.serves()
+        await cluster.clients[0].boot(read)
+
+    run(1, scenario, options=SwarmOptions())
+
+
+def test_clients_wait_while_the_log_is_long_and_lose_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(journal, "LOG_BYTES_MAX", 100_000)
+
+    async def scenario(world: World) -> None:
+        cluster = CacheCluster(world, {"cache.snapshot_trailing_entries": 2})
+
+        async def write(runtime: Runtime) -> None:
+            client = await Client.connect(runtime, NODES[0])
+            for number in range(1, 101):
+                assert await client.ask(("APPEND", "long", "x" * 10_000)) == number * 10_000
+                [owner] = [each for each in cluster.services.values() if each.state.own_reign]
+                assert owner.host.raft.groups[GROUP].log.size_bytes < 120_000
+
+        cluster.boot_all()
+        await cluster.serves()
+        await cluster.clients[0].boot(write)
 
     run(1, scenario, options=SwarmOptions())
 

@@ -7,13 +7,15 @@ reaches beyond one slot. In the end all nodes must have the same keys.
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable
+from typing import Any
 
 import pytest
 
+from cluster.replica.replica import COMMAND_BYTES_MAX
 from runtime import Runtime
 from runtime.sim import SwarmOptions, World, run
 from services.cache.keyspace.slots import shard_of
-from services.cache.protocol.client import Client, Reply
+from services.cache.protocol.client import Client
 from services.cache.simulation.scenarios import LENDING, CacheCluster
 
 LIBRARY = "#!lua name={0}\nredis.register_function('{0}', function(keys) {1} end)"
@@ -37,7 +39,7 @@ class Masters:
         self.names.sort(key=lambda name: services[name].state.own_reign <= 0)
         self.clients = [await self.connect(name) for name in self.names]
         assert await self.clients[0].ask(("FLUSHALL",)) == b"OK"
-        while masters > 1 and not all(each.tenant.is_open for each in map(services.get, self.names[1:])):
+        while masters > 1 and not all(services[name].tenant.is_open for name in self.names[1:]):
             await self.clients[0].ask(("PING",))
             await asyncio.sleep(0.1)
         for name, client in zip(self.names[:masters], self.clients, strict=False):
@@ -46,7 +48,7 @@ class Masters:
             self.keys.append(next(key for key in keys if here is None or here[shard_of(key.encode())]))
             assert await client.ask(("SET", self.keys[-1], name)) == b"OK"
 
-    async def ask_each(self, *words: str | int | bytes) -> list[Reply]:
+    async def ask_each(self, *words: Any) -> list[Any]:
         return [await client.ask(words) for client in self.clients]
 
 
@@ -116,8 +118,7 @@ def test_each_key_is_listed_once_whichever_masters_a_client_knows() -> None:
     async def work(nodes: Masters) -> None:
         keys = sorted(key.encode() for key in nodes.keys)
         assert await nodes.ask_each("DBSIZE") == [3, 0, 0]
-        assert await nodes.clients[1].ask(("SCAN", 0)) == [b"0", []]
-        assert sorted((await nodes.clients[0].ask(("SCAN", 0)))[1]) == keys
+        assert [sorted(found) for _, found in await nodes.ask_each("SCAN", 0)] == [keys, [], []]
         assert await nodes.clients[0].ask(("DEL", nodes.keys[2])) == 1  # What a node has listed, it serves.
         assert [len(found) for found in await nodes.ask_each("KEYS", "*")] == [2, 0, 0]
         await asyncio.sleep(1)
@@ -145,6 +146,13 @@ def test_libraries_are_told_to_each_master() -> None:
             assert await client.ask(("FCALL", "one", 1, key)) == 1
 
     play(work)
+
+
+def test_what_is_too_long_for_the_way_to_the_owner_is_refused() -> None:
+    async def work(nodes: Masters) -> None:
+        assert "too long" in str(await nodes.clients[1].ask(("PUBLISH", "news", bytes(COMMAND_BYTES_MAX))))
+
+    play(work, masters=1)
 
 
 def test_flushall_that_an_owner_has_left_undone_is_not_done_in_its_next_reign() -> None:

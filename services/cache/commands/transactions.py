@@ -1,6 +1,9 @@
 """MULTI, EXEC, DISCARD, WATCH and UNWATCH."""
 
+from itertools import chain
+
 from services.cache.commands.table import Wait, Words, command
+from services.cache.protocol.reader import COMMAND_BYTES_MAX, TOO_LONG
 from services.cache.reply import NO_ARRAY, CommandError, Reply
 from services.cache.scripts.long_runs import may_run_long
 from services.cache.session import Session
@@ -26,6 +29,8 @@ def execute(session: Session, _: Words) -> Reply:
     _end(session)
     if is_broken:
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
+    if sum(map(len, chain.from_iterable(queued))) > COMMAND_BYTES_MAX:
+        raise CommandError(f"EXECABORT Transaction discarded because of: {TOO_LONG}")
     if is_changed:
         return NO_ARRAY
     replies, guard = list[Reply](), session.node.guard

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from services.cache.commands.table import Command, Words
+from services.cache.commands.table import COMMANDS, Command, Words
 from services.cache.reply import CommandError
 from services.cache.session import Session
 
@@ -16,6 +16,10 @@ _MERGED = (
     | {"zadd", "zincrby", "zrem", "geoadd"}
 )
 WORDS_MAX = 1 << 20
+BYTES_MAX = 4 << 20
+"""A command or a transaction goes to the owner in one entry of the log, and may bring so much."""
+WORD_BYTES = 8
+"""What a word takes there beside its bytes."""
 _SAID_ANYWHERE = frozenset({"multi", "exec", "discard", "unwatch"})
 _DECIDING_GROUPS = frozenset({"scripting", "pubsub", "transactions"})
 """Scripts may do anything; messages would not reach those who have subscribed at other nodes."""
@@ -35,6 +39,11 @@ _NO_OPTIONS = 0, 0, frozenset[bytes]()
 def admit(session: Session, command: Command, words: Words) -> None:
     """Raises CommandError when the answer would decide something, which only a majority can."""
     name = command.name
+    calls = (session.queued or ()) if name == "exec" else (words,)
+    if sum(WORD_BYTES + len(word) for call in calls for word in call) > BYTES_MAX:
+        if name == "exec":
+            session.node.perform(session, COMMANDS[b"DISCARD"], [b"DISCARD"])
+        raise CommandError(REFUSAL)
     if name in _SAID_ANYWHERE:
         return
     if command.has_effects:

@@ -32,6 +32,8 @@ from services.cache.values.sorted_set import SortedSet
 
 REVIVED_BYTES_MAX = 64 << 10
 """Larger values are not kept beside each new expiry."""
+REVIVED_IN_ALL_BYTES_MAX = 4 << 20
+"""No more of them are kept for one transaction."""
 _REMOVALS = {SetValue: b"SREM", Hash: b"HDEL", SortedSet: b"ZREM"}
 
 _log = logging.getLogger(__name__)
@@ -63,14 +65,15 @@ class Offer(Command[CacheState, None]):
 
 def lasting(keyspace: Keyspace, effects: Sequence[Effect]) -> list[tuple[int, list[bytes]]]:
     """What is to be merged of the effects of a command: not what came of time, or of counting."""
-    kept = list[tuple[int, list[bytes]]]()
+    kept, room = list[tuple[int, list[bytes]]](), REVIVED_IN_ALL_BYTES_MAX
     for number, words in effects:
         command = find(words)
         if command is None or "write" not in command.flags or tuple(words[::2]) == (b"PEXPIREAT", b"0"):
             continue
         kept.append((number, list(words)))
         value = keyspace.databases[number].peek(words[1]) if command.name == "pexpireat" else None
-        if value is not None and len(data := dumped(value)) <= REVIVED_BYTES_MAX:
+        if value is not None and len(data := dumped(value)) <= min(REVIVED_BYTES_MAX, room):
+            room -= len(data)
             # Elsewhere the time of the key may be up before anybody hears that it has more.
             kept.append((number, [b"RESTORE", words[1], words[2], data, b"ABSTTL"]))
     return kept

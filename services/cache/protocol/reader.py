@@ -17,6 +17,10 @@ from services.cache.protocol.inline import UnbalancedQuotes, split_inline
 LINE_BYTES_MAX = 64 << 10
 ARGUMENTS_MAX = 1 << 20
 STRING_BYTES_MAX = 512 << 20
+COMMAND_BYTES_MAX = 128 << 20
+"""What a command, a transaction or a script brings must fit into the log in memory, since no snapshot is taken before
+a majority has all of it."""
+TOO_LONG = f"a command, transaction or script may bring {COMMAND_BYTES_MAX >> 20} MB at most"
 STRANGER_ARGUMENTS_MAX = 10
 """A client that has not said its password yet may send so many."""
 STRANGER_STRING_BYTES_MAX = 16 << 10
@@ -42,7 +46,7 @@ class CommandReader:
     `received` gives those that are whole. After a fault it gives nothing more, and `fault` says what was wrong.
     """
 
-    __slots__ = ("_announced", "_begun", "_lacking", "_pieces", "_rest", "_whole", "fault", "is_stranger")
+    __slots__ = ("_announced", "_begun", "_lacking", "_pieces", "_rest", "_size", "_whole", "fault", "is_stranger")
 
     def __init__(self) -> None:
         self.is_stranger = False
@@ -54,8 +58,10 @@ class CommandReader:
         """The beginning of a line or of a short string."""
         self._begun: list[bytes] = []
         """The elements of a command that has not come whole."""
+        self._size = 0
+        """How many bytes they have."""
         self._announced = 0
-        """How many it has."""
+        """How many elements it has."""
         self._pieces: list[bytes] = []
         """What has come of a long string."""
         self._lacking = 0
@@ -64,7 +70,7 @@ class CommandReader:
     @property
     def half_bytes(self) -> int:
         """What is kept of a command that is not whole."""
-        return len(self._rest) + sum(map(len, self._pieces)) + sum(map(len, self._begun))
+        return len(self._rest) + sum(map(len, self._pieces)) + self._size
 
     def received(self, data: bytes) -> list[list[bytes]]:
         """The commands that are whole with these bytes."""
@@ -109,12 +115,13 @@ class CommandReader:
             if self._lacking:
                 return
             self._begun.append(self._joined())
+            self._size += len(self._begun[-1])
             data = data[taken:]
         data, self._rest, position = self._rest + data, b"", 0
         while True:
             if self._announced and len(self._begun) == self._announced:
                 commands.append(self._begun)
-                self._begun, self._announced = [], 0
+                self._begun, self._size, self._announced = [], 0, 0
             if position == len(data):
                 return
             taken = self._string(data, position) if self._announced else self._beginning(data, position, commands)
@@ -164,9 +171,12 @@ class CommandReader:
             raise MalformedRequest("invalid bulk length")
         if self.is_stranger and size > STRANGER_STRING_BYTES_MAX:
             raise MalformedRequest("unauthenticated bulk length")
+        if self._size + size > COMMAND_BYTES_MAX:
+            raise MalformedRequest(TOO_LONG)
         begin = end + 2
         if len(data) - begin >= size + 2:
             self._begun.append(data[begin : begin + size])
+            self._size += size
             return begin + size + 2 - position
         if size <= SMALL_BYTES:
             return 0

@@ -24,6 +24,7 @@ from services.cache.users.users import User
 LOOK_S = 1.0
 SENDER_BITS = 48
 UNREACHED = "CLUSTERDOWN no majority of the nodes is there"
+TOO_LONG = "ERR the command is too long for the way to the owner of the keys: send it there"
 
 
 class Errand(Command[CacheState, None]):
@@ -107,9 +108,9 @@ class Errands:
     async def _propose(self, errand: Errand, reply: "asyncio.Future[Reply]") -> None:
         try:
             await self._replica.propose(encode(errand), timeout_s=MAJORITY_S)
-        except ReplicaError:
+        except (ReplicaError, ValueError) as error:
             if not reply.done():
-                reply.set_exception(CommandError(UNREACHED))
+                reply.set_exception(CommandError(UNREACHED if isinstance(error, ReplicaError) else TOO_LONG))
 
     def _take(self, sender: int, number: int, data: bytes) -> None:
         reply = self._sent.get(number) if sender == self._sender else None

@@ -25,7 +25,11 @@ PART_BYTES = 4 << 20
 UNSETTLED_BATCHES_MAX = 2
 """While no majority has so many, effects are gathered: each batch costs all nodes as much as dozens of commands."""
 UNSETTLED_BYTES_MAX = 32 << 20
-"""No more commands run while no majority has so many bytes of effects."""
+"""No more commands run while no majority has so many bytes of effects, and no more are proposed at a time."""
+LOG_BYTES_MAX = 1 << 30
+"""No more commands run while the log in memory is longer. Raft's own limit must stay out of reach: it refuses effects
+until there is a snapshot, and there is none until the log has all effects."""
+LOOK_S = 0.05
 LEASE_SHARE = 0.7
 """The lease is a share of the shortest time in which another can be elected, since clocks differ in their speed."""
 
@@ -64,6 +68,7 @@ class Journal:
         """Whether no more commands run, since it will end."""
         self._is_snapshot_due = False
         """Whether no more commands run until a snapshot has begun: none can while the keys are ahead of the log."""
+        self._is_log_long = False
         self._leased_until_s = 0.0
         self._gathered: list[Effect] = []
         """What commands have done that is not proposed yet."""
@@ -72,6 +77,9 @@ class Journal:
         self._settled = 0
         """How many of them a majority has."""
         self._unsettled_bytes = 0
+        self._parts: deque[Effects] = deque()
+        """What waits to be proposed."""
+        self._proposed_bytes = 0
         self._held: deque[tuple[int, Callable[[], None]]] = deque()
         """Replies, and the number of turns whose effects a majority must have before they leave."""
         self._readers: list[Callable[[], None]] = []
@@ -88,7 +96,8 @@ class Journal:
     @property
     def has_room(self) -> bool:
         """Whether commands may run now."""
-        return self._unsettled_bytes < UNSETTLED_BYTES_MAX and not self._is_snapshot_due and not self._is_shut
+        is_stopped = self._is_snapshot_due or self._is_log_long or self._is_shut
+        return self._unsettled_bytes < UNSETTLED_BYTES_MAX and not is_stopped
 
     def when_room(self, go_on: Callable[[], None]) -> None:
         """Calls back once commands may run."""
@@ -128,7 +137,7 @@ class Journal:
     def begin(self, reign: int) -> None:
         """Commands run here from now on, and their effects have the number of this reign or loan."""
         self._state.own_reign, self._state.brought_about = reign, 0
-        self._batches = self._settled = self._unsettled_bytes = 0
+        self._batches = self._settled = self._unsettled_bytes = self._proposed_bytes = 0
         self._is_snapshot_due = self._is_shut = False
         self._state.node.keep(self._gather)
         self.is_open = True
@@ -153,6 +162,7 @@ class Journal:
             self._gathered = []
         self._state.node.keep(None)
         is_loss = bool(self._readers) or not is_settled
+        self._parts.clear()
         self._held.clear()
         self._readers.clear()
         if is_loss:
@@ -233,11 +243,16 @@ class Journal:
             part, is_last = data[start : start + PART_BYTES], start + PART_BYTES >= len(data)
             self._unsettled_bytes += len(part)
             merged_now = merged if is_last else None
-            self.spawn(
-                self._settle(
-                    Effects(state.own_reign, state.brought_about, part, is_last, time, merged_now, is_mark, moved)
-                )
+            self._parts.append(
+                Effects(state.own_reign, state.brought_about, part, is_last, time, merged_now, is_mark, moved)
             )
+        self._propose_parts()
+
+    def _propose_parts(self) -> None:
+        while self._parts and self._proposed_bytes < UNSETTLED_BYTES_MAX:
+            effects = self._parts.popleft()
+            self._proposed_bytes += len(effects.data)
+            self.spawn(self._settle(effects))
 
     async def _settle(self, effects: Effects) -> None:
         try:
@@ -251,13 +266,27 @@ class Journal:
             self.on_failure()
             return
         self._unsettled_bytes -= len(effects.data)
+        self._proposed_bytes -= len(effects.data)
         self._settled += effects.is_last
+        if self._parts:
+            self._propose_parts()
         self._propose_in_turn()
         if self._is_snapshot_due and not self._is_ahead():
             self._is_snapshot_due = False
             self._take_snapshot()
+        if self._replica.group.log.size_bytes > LOG_BYTES_MAX and not self._is_log_long:
+            self._is_log_long = True
+            self.spawn(self._shorten_log())
         while self._held and self._held[0][0] <= self._settled:
             self._held.popleft()[1]()
+        self._let_go_on()
+
+    async def _shorten_log(self) -> None:
+        _log.warning("clients wait for a snapshot: they write faster than one is taken")
+        while self.is_open and self._replica.group.log.size_bytes > LOG_BYTES_MAX:
+            self._take_snapshot()
+            await asyncio.sleep(LOOK_S)
+        self._is_log_long = False
         self._let_go_on()
 
     # ---- reads

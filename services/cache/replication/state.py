@@ -6,7 +6,7 @@ one has left behind is applied by nobody. At each place of the log, one node may
 
 import logging
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
-from itertools import groupby
+from itertools import chain, groupby
 from operator import itemgetter
 from typing import TypeAlias
 
@@ -25,6 +25,7 @@ from services.cache.quick import QUICK
 from services.cache.replication.changes import Changes, Merged, Progress, effects_in_steps
 from services.cache.replication.hybrid_clock import HybridClock
 from services.cache.replication.loans import Loans, Moved, Stream
+from services.cache.replication.pieces import joined, split
 from services.cache.reply import CommandError
 from services.cache.session import Session
 
@@ -347,16 +348,12 @@ class CacheMachine(CommandMachine[CacheState]):
         header.progress, header.has_changes, header.addresses = state.progress, first is not None, state.addresses
         header.runs, header.loans, header.hearers = state.runs, state.loans, state.hearers
         try:
-            yield msgspec.msgpack.encode(header)
-            if first is not None:
-                yield first
-            yield from changes
-            yield from frozen
+            yield from split(chain([msgspec.msgpack.encode(header)], [] if first is None else [first], changes, frozen))
         finally:
             frozen.end()
 
     async def restore(self, chunks: AsyncIterator[bytes]) -> None:
-        state, reading = self.state, aiter(chunks)
+        state, reading = self.state, joined(chunks)
         first = await anext(reading, None)
         try:
             header = _Header(0, 0, "", 0, [], []) if first is None else msgspec.msgpack.decode(first, type=_Header)

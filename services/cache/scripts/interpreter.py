@@ -16,6 +16,7 @@ from greenlet import getcurrent
 from lupa.lua51 import LuaError, LuaRuntime  # type: ignore[import-untyped]
 
 from services.cache.arguments import float_text
+from services.cache.protocol.reader import COMMAND_BYTES_MAX, TOO_LONG
 from services.cache.reply import CommandError, Members, NoArray, OutOfMemory, Pairs, Reply
 from services.cache.scripts import binary
 from services.cache.scripts.undo import Undo
@@ -71,6 +72,7 @@ class Interpreter:
         self._is_read_only = False
         self._undo: Undo | None = None
         """What the script has written; None: nothing."""
+        self._written_bytes = 0
         self._scripts: OrderedDict[bytes, tuple[Any, list[str] | None, bytes]] = OrderedDict()
         """Each with the flags of its first line, or None where this says nothing, and with its text."""
         self._lua = LuaRuntime(
@@ -180,7 +182,7 @@ class Interpreter:
         session.id, session.tracking, session.cluster = caller.id, caller.tracking, caller.cluster
         session.address, session.name = caller.address, caller.name
         self._is_read_only = is_read_only
-        self.name, self.end_reason, self._undo = name, None, None
+        self.name, self.end_reason, self._undo, self._written_bytes = name, None, None, 0
         limit_s = caller.node.settings.number("busy-reply-threshold") / 1000 or float("inf")
         table = self._lua.table_from
         try:
@@ -233,6 +235,9 @@ class Interpreter:
                 session.keyspace.statistics.usages[command.name].rejected += 1
                 raise CommandError("ERR Write commands are not allowed from read-only scripts.")
             if command.has_effects:
+                self._written_bytes += sum(map(len, arguments))
+                if self._written_bytes > COMMAND_BYTES_MAX:
+                    raise CommandError(f"{ENDED}: {TOO_LONG}")
                 self._undo = self._undo or Undo(session)
                 self._undo.note(command, arguments)
             self._caller.commands += 1

@@ -137,8 +137,7 @@ def test_a_copy_gives_way_within_many_effects_and_shows_no_part_of_them() -> Non
     nodes = Nodes()
     nodes.topology.own_id, nodes.node.errands, nodes.node.keyspace.here = IDS[1], Owner(), bytes(SHARDS + 1)
     client = nodes.client()
-    client("READONLY")
-    client.session.cluster.is_informed = True
+    client.session.cluster = ClusterView(nodes.topology, is_reader=True, is_informed=True)
     steps = 0
     for _ in nodes.state.take(Effects(1, 1, encode_effects([(0, [b"INCR", b"a"])] * 10_000))):
         steps += 1

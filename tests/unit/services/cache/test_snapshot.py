@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 
+from cluster.raft.driver.snapshots import CHUNK_BYTES_MAX
 from services.cache.node import Node
 from services.cache.replication.state import CacheMachine, CacheState, Reign
 from tests.unit.services.cache.client import Client, SeededRandomness, StandingClock, databases_of
@@ -14,6 +15,7 @@ def test_keys_and_all_that_holds_beside_them_are_in_a_snapshot(client: Client) -
     client("SET", "a", 1)
     client("ZADD", "z", 1.5, "m")
     client("XADD", "s", "1-1", "field", "value")
+    client("RPUSH", "queue", *[bytes([number]) * (1 << 20) for number in range(70)])
     client("PEXPIRE", "a", 100_000)
     client("FUNCTION", "LOAD", LIBRARY)
     digest = client("SCRIPT", "LOAD", "#!lua flags=no-writes\nreturn 42")
@@ -27,6 +29,7 @@ def test_keys_and_all_that_holds_beside_them_are_in_a_snapshot(client: Client) -
     async def restore() -> None:
         async def chunks() -> AsyncIterator[bytes]:
             for chunk in machine.snapshot():
+                assert len(chunk) <= CHUNK_BYTES_MAX
                 yield chunk
 
         await other.restore(chunks())

@@ -17,6 +17,18 @@ def test_a_transaction_runs_at_exec_and_an_error_undoes_nothing(client: Client) 
     assert client("GET", "b") == b"2"
 
 
+def test_a_transaction_or_script_that_brings_too_much_leaves_nothing(client: Client) -> None:
+    value = bytes(1 << 20)
+    client("MULTI")
+    for number in range(128):
+        client("SET", number, value)
+    with pytest.raises(CommandError, match=r"^EXECABORT .* 128 MB at most"):
+        client("EXEC")
+    with pytest.raises(CommandError, match=r"^ERR Script ended: .* 128 MB at most"):
+        client("EVAL", "for i = 1, 128 do redis.call('set', 'a', ARGV[1]) end", 0, value)
+    assert client("DBSIZE") == 0
+
+
 def test_what_cannot_be_queued_ends_the_transaction(client: Client) -> None:
     client("MULTI")
     with pytest.raises(CommandError, match="wrong number of arguments for 'get' command"):

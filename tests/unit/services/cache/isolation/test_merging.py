@@ -190,3 +190,13 @@ def test_what_a_node_drops_for_lack_of_room_or_time_stays_elsewhere() -> None:
     cut.node.node.settle()
     cut.merge()
     assert cut.cluster("MGET", "k", "m") == [b"1", b"1"]
+
+
+def test_what_no_entry_could_bring_home_is_refused() -> None:
+    cut, value = Cut(), bytes(3 << 20)
+    with pytest.raises(CommandError, match=r"^READONLY "):
+        cut.node("SET", "k", 2 * value)
+    assert [cut.node("MULTI"), cut.node("SET", "k", value), cut.node("SET", "l", value)] == ["OK", "QUEUED", "QUEUED"]
+    with pytest.raises(CommandError, match=r"^READONLY "):
+        cut.node("EXEC")
+    assert cut.node("EXISTS", "k", "l") == 0

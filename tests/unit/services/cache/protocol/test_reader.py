@@ -46,6 +46,7 @@ def test_a_long_string_comes_in_pieces() -> None:
         (b"*1\r\n$-1\r\n", "invalid bulk length"),
         (b"*2\r\n$3\r\nGET\r\n$-1\r\n", "invalid bulk length"),
         (b"*1\r\n$600000000\r\n", "invalid bulk length"),
+        (b"*2\r\n$3\r\nGET\r\n$134217726\r\n", "a command, transaction or script may bring 128 MB at most"),
         (b'SET a "b\r\n', "unbalanced quotes in request"),
         (b"POST / HTTP/1.1\r\nHost: a\r\n\r\nFLUSHALL\r\n", "this is no web server"),
         (b"a" * 70_000, "too big inline request"),

@@ -1,0 +1,33 @@
+"""Chunks of a snapshot in pieces. A chunk has whole values, and a queue may be longer than Raft's driver takes at once.
+
+Each piece begins with a byte that MessagePack never uses, and this byte alone ends the chunk.
+"""
+
+from collections.abc import AsyncIterator, Iterable, Iterator
+
+PIECE_BYTES = 4 << 20
+_MARK = b"\xc1"
+
+
+def split(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Short chunks of MessagePack as they are, and long ones in pieces."""
+    for chunk in chunks:
+        if len(chunk) <= PIECE_BYTES:
+            yield chunk
+            continue
+        for start in range(0, len(chunk), PIECE_BYTES):
+            yield _MARK + memoryview(chunk)[start : start + PIECE_BYTES]
+        yield _MARK
+
+
+async def joined(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    """The chunks that `split` was given."""
+    pieces = list[memoryview]()
+    async for chunk in chunks:
+        if chunk == _MARK:
+            yield b"".join(pieces)
+            pieces.clear()
+        elif chunk[:1] == _MARK:
+            pieces.append(memoryview(chunk)[1:])
+        else:
+            yield chunk
