@@ -26,7 +26,8 @@ class Site:
 
     runtime: Runtime
     addresses: Mapping[str, list[str]]
-    """`host:port` of all processes by service. The lists change when processes come or go."""
+    """`host:port` of all processes by service, and by `SERVICE.PORT` for other ports than that of clients. The lists
+    change when processes come or go."""
     secrets: Mapping[str, str]
     """The variables with secrets that `orrery env` tells."""
     run: str
@@ -37,7 +38,9 @@ def client_addresses(nodes: Sequence[Node]) -> dict[str, list[str]]:
     """Where clients reach processes, by service."""
     addresses: dict[str, list[str]] = {}
     for node in nodes:
-        addresses.setdefault(node.service.name, []).append(str(node.address("client")))
+        for port in node.ports:
+            name = node.service.name if port == "client" else f"{node.service.name}.{port}"
+            addresses.setdefault(name, []).append(str(node.address(port)))
     return addresses
 
 

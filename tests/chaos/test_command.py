@@ -43,6 +43,15 @@ def test_acknowledged_data_that_is_thrown_away_is_missed(tmp_path: Path) -> None
     assert (code, told["verdict"]) == (1, "no"), told
 
 
+def test_a_cache_whose_nodes_are_all_masters(tmp_path: Path) -> None:
+    cluster = OrreryCluster(tmp_path, services="cache", options=["--set", "cache.lend_at=1"])
+    try:
+        code, told = chaos(tmp_path, "cache", "--faults", "kill,pause,partition", "--duration", "1")
+        assert (code, told["verdict"]) == (0, "yes"), told
+    finally:
+        cluster.close()
+
+
 def test_members_come_and_go_and_processes_are_restarted(tmp_path: Path) -> None:
     code, told = chaos(tmp_path, "cache", "--faults", "members,restarts", "--duration", "1")
     assert (code, told["verdict"]) == (0, "yes"), told

@@ -8,6 +8,7 @@ Faults end after a while; then everything must work again, and all nodes must ha
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from unittest.mock import AsyncMock, patch
 
@@ -27,7 +28,7 @@ from services.cache.isolation.isolation import Isolation
 from services.cache.keyspace.buckets import each
 from services.cache.main import CacheService
 from services.cache.protocol.client import Client, Unanswered
-from services.cache.replication import lender, tenant
+from services.cache.replication import changes, journal, lender, pieces, tenant
 from services.cache.replication.changes import NEVER, Changes
 from services.cache.replication.journal import Journal
 from services.cache.replication.state import CacheState
@@ -48,6 +49,8 @@ LOOK_S = 0.2
 ROLES = ("leader", "follower")
 """The roles of nodes that take part."""
 LIMITS = SimLimits(virtual_s_max=400.0)
+SMALL_SHARE = 0.5
+"""So many of the seeds have small limits."""
 SYNCED_S = 1.2
 """What was written before is synced."""
 SAFEGUARDS: Mapping[str, Patch] = {
@@ -213,6 +216,7 @@ async def _converge(cluster: CacheCluster, workload: CacheWorkload, clients: Seq
 
     async with within(cluster.world, CONVERGED_S_MAX, "not everything works"):
         await asyncio.gather(*clients)
+        await cluster.whole()  # A node that has heard of no owner yet may begin to serve old values by itself.
         await auditor.boot(audit)
     for _ in range(50):
         if not cluster.differing():
@@ -224,6 +228,17 @@ async def _converge(cluster: CacheCluster, workload: CacheWorkload, clients: Seq
         raise Contradiction("comparison", "a copy was found to differ")
 
 
+@contextmanager
+def _small_limits() -> Iterator[None]:
+    """Lets small values go the way of large ones: in parts, steps and pieces."""
+    with (
+        patch.multiple(journal, PART_BYTES=40, UNSETTLED_BYTES_MAX=80),
+        patch.multiple(changes, STEP_BYTES=0, STEP_EFFECTS=1),
+        patch.multiple(pieces, PIECE_BYTES=100),
+    ):
+        yield
+
+
 def _setting(
     plan: Callable[[CacheCluster], Awaitable[None]],
     settings: Mapping[str, object] = SYNCED,
@@ -231,7 +246,8 @@ def _setting(
     options: SwarmOptions | None = None,
 ) -> Setting:
     async def play(world: World, histories: Histories) -> None:
-        await scenario(world, histories, plan, settings)
+        with _small_limits() if world.stream("limits").random() < SMALL_SHARE else nullcontext():
+            await scenario(world, histories, plan, settings)
 
     return Setting(play, limits=LIMITS, safeguards=safeguards, options=options)
 
@@ -259,8 +275,8 @@ class _NextPowerLoss(PowerLoss):
 
 
 async def _replace(cluster: CacheCluster) -> None:
-    changes = MemberChanges(cluster, "cache")
-    await replace(cluster, NEWCOMERS, cluster.whole, cluster.serves, changes.add, changes.remove)
+    members = MemberChanges(cluster, "cache")
+    await replace(cluster, NEWCOMERS, cluster.whole, cluster.serves, members.add, members.remove)
 
 
 async def _lose_one(cluster: CacheCluster) -> None:

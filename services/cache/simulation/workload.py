@@ -1,7 +1,8 @@
 """What clients do with the cache, and what must hold in the end, whoever died.
 
 Counters give no answer twice, and their sum holds all that was acknowledged. Each job of a queue is taken once, and
-none is lost. Transactions on lists are judged as `list-append`.
+none is lost. Members of a set are there unless they were removed, and those that were do not return. A lock has one
+holder. Transactions on lists are judged as `list-append`.
 """
 
 import asyncio
@@ -11,16 +12,20 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeAlias
 
+import hiredis
+
 from lab.checkers.history import Json, Recorder
 from lab.sim.setting import Contradiction, Unlawful
 from runtime import Runtime
-from services.cache.protocol.client import Client, Unanswered
+from services.cache.protocol.client import Client, Reply, Unanswered
 from services.cache.simulation.cluster_client import ClusterClient
 
 AnyClient: TypeAlias = Client | ClusterClient
 LISTS = 3
 LENGTH_MAX = 24
 """A list is given up for a new one after so many appends."""
+HELD_S = 0.1
+"""How long a lock is held."""
 
 
 class CacheWorkload:
@@ -33,7 +38,16 @@ class CacheWorkload:
         self._numbers = itertools.count(1)
         self._appended: Counter[str] = Counter()
         self._prefix = prefix
-        self._counter, self._jobs = f"{prefix}counter", f"{prefix}jobs"
+        self._counter, self._jobs, self._members = f"{prefix}counter", f"{prefix}jobs", f"{prefix}members"
+        self._locks = [f"{prefix}lock"]
+        """The last one is in use: one is given up when nobody knows who holds it."""
+        self._holders: dict[str, int] = {}
+        """The token of each lock that is held."""
+        self._lock_faults: list[str] = []
+        self._added = dict[int, bool]()
+        """Members, and whether it is known that they were added."""
+        self._removed = dict[int, bool]()
+        """Members that somebody has tried to remove, and whether one was told that it did."""
         self._lists = [f"{prefix}list-{number}" for number in range(LISTS)]
         self.answers: list[int] = []
         """What INCR has answered."""
@@ -46,8 +60,16 @@ class CacheWorkload:
 
     async def operate(self, client: AnyClient, who: str) -> None:
         """Does one thing. Raises Unanswered."""
-        do = self._source.choice((self._count, self._offer, self._take, self._transact, self._transact))
-        await do(client, who)
+        work = (self._count, self._offer, self._take, self._add, self._remove, self._lock, *[self._transact] * 3)
+        await self._source.choice(work)(client, who)
+
+    async def _asked(self, client: AnyClient, *words: str | int) -> Reply:
+        """The reply of a command. Raises Unanswered for an error, too, so that the client looks for another node."""
+        reply = await client.ask(words)
+        if isinstance(reply, hiredis.ReplyError):
+            client.close()
+            raise Unanswered(str(reply))
+        return reply
 
     async def _count(self, client: AnyClient, _: str) -> None:
         try:
@@ -71,6 +93,34 @@ class CacheWorkload:
             raise
         if isinstance(answer, list):
             self.taken[int(answer[1])] += 1  # type: ignore[arg-type]
+
+    async def _add(self, client: AnyClient, _: str) -> None:
+        member = next(self._numbers)
+        self._added[member] = False
+        await self._asked(client, "SADD", self._members, member)
+        self._added[member] = True
+
+    async def _remove(self, client: AnyClient, _: str) -> None:
+        if self._added:
+            member = self._source.choice(list(self._added))
+            self._removed.setdefault(member, False)
+            if await self._asked(client, "SREM", self._members, member) == 1:
+                self._removed[member] = True
+
+    async def _lock(self, client: AnyClient, _: str) -> None:
+        lock, token = self._locks[-1], next(self._numbers)
+        try:
+            if await self._asked(client, "SET", lock, token, "NX") is None:
+                return
+            if (other := self._holders.setdefault(lock, token)) != token:
+                self._lock_faults.append(f"{other} and {token} hold {lock} at once")
+            await asyncio.sleep(HELD_S)
+            self._holders.pop(lock, None)
+            if (found := await self._asked(client, "GETDEL", lock)) != b"%d" % token:
+                self._lock_faults.append(f"{token} holds {lock}, which has {found!r}")
+        except Unanswered:
+            self._locks.append(f"{self._prefix}lock-{token}")
+            raise
 
     async def read(self, client: AnyClient, who: str) -> None:
         """Reads always the same list, which one node has. Raises Unanswered."""
@@ -110,11 +160,26 @@ class CacheWorkload:
         twice = [answer for answer, count in Counter(self.answers).items() if count > 1]
         if twice:
             raise Unlawful(f"INCR has answered twice: {sorted(twice)[:5]}")
-        total = await self.count_all(client)
-        await self.find_jobs(client)
-        return f"{total} increments, {len(self.offered)} jobs, {self._appended.total()} elements"
+        return f"{await self.audit_mergeable(client)}, {self._appended.total()} elements"
 
-    async def count_all(self, client: AnyClient) -> int:
+    async def audit_mergeable(self, client: AnyClient) -> str:
+        """Audits what holds with nodes that go on without a majority, too."""
+        if self._lock_faults:
+            raise Contradiction("lock", self._lock_faults[0])
+        total = await self._count_all(client)
+        await self._find_jobs(client)
+        return f"{total} increments, {len(self.offered)} jobs, {await self._find_members(client)} members"
+
+    async def _find_members(self, client: AnyClient) -> int:
+        reply = await self._asked(client, "SMEMBERS", self._members)
+        members = {int(member) for member in reply}  # type: ignore[arg-type, union-attr]
+        lost = {member for member, is_sure in self._added.items() if is_sure} - self._removed.keys() - members
+        returned = {member for member, is_sure in self._removed.items() if is_sure} & members
+        if lost or returned:
+            raise Contradiction("members", f"{sorted(lost)[:5]} are lost, {sorted(returned)[:5]} have returned")
+        return len(members)
+
+    async def _count_all(self, client: AnyClient) -> int:
         """What the counter has come to. Raises Contradiction, Unanswered."""
         value = await client.ask(("GET", self._counter))
         total = int(value) if isinstance(value, bytes) else 0
@@ -122,7 +187,7 @@ class CacheWorkload:
             raise Unlawful(f"{total} after {len(self.answers)} to {self.unanswered} more INCRs")
         return total
 
-    async def find_jobs(self, client: AnyClient) -> None:
+    async def _find_jobs(self, client: AnyClient) -> None:
         """Looks whether each job is there or was taken. Raises Contradiction, Unanswered."""
         left = await client.ask(("LRANGE", self._jobs, 0, -1))
         jobs = self.taken + Counter(int(job) for job in left) if isinstance(left, list) else self.taken  # type: ignore[arg-type]
@@ -133,9 +198,14 @@ class CacheWorkload:
         if len(lost) > self.pops_unanswered:
             raise Contradiction("queue", f"jobs are lost: {sorted(lost)[:5]}")
 
-    def keys(self) -> list[str]:
+    def all_keys(self) -> list[str]:
         """All keys that there may be."""
-        return [self._counter, self._jobs, *self._appended]
+        return [self._counter, self._jobs, self._members, *self._locks, *self._appended]
+
+    def reads(self) -> list[tuple[str | int, ...]]:
+        """Commands that tell what the keys hold, and change nothing."""
+        lists = [("LRANGE", name, 0, -1) for name in (self._jobs, *self._appended)]
+        return [*(("GET", name) for name in (self._counter, *self._locks)), ("SORT_RO", self._members), *lists]
 
     async def read_lists(self, client: AnyClient) -> None:
         """Reads every list to its end."""

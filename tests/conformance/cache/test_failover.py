@@ -1,7 +1,8 @@
 """Clients that insist on Redis Sentinel or on Redis Cluster find the next owner of the keys by themselves.
 
 Method: each writes key after key to the same cluster. Then the owner is killed. Once there is another one, each must
-come to write again, and find all that was acknowledged. A client whose toolchain is not on the machine is left out.
+come to write again, and find all that was acknowledged. The same holds when all nodes are masters, and one beside the
+owner is killed. A client whose toolchain is not on the machine is left out.
 """
 
 import json
@@ -9,16 +10,21 @@ import os
 import shutil
 import signal
 import subprocess
+import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from services.cache.keyspace.slots import SHARDS
 from tests.conformance.clients import BUILD_S_MAX, BUILT, ROOT, built, missing_for_clients, python_session
 from tests.conformance.clusters import OrreryCluster, wait_for
 
 HERE = Path(__file__).parent
 TAKEOVER_S_MAX = 30
+LENT_S_MAX = 60
+"""What a client of Sentinel has used stays with the owner for half a minute."""
 pytestmark = pytest.mark.timeout(BUILD_S_MAX + 120)
 
 
@@ -38,15 +44,23 @@ def session(client: str) -> list[str]:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OrreryCluster]:
-    cluster = OrreryCluster(tmp_path_factory.mktemp("cache"), services="cache")
+    cluster = OrreryCluster(tmp_path_factory.mktemp("cache"), services="cache", options=["--set", "cache.lend_at=1"])
     yield cluster
     cluster.close()
 
 
+def shards_of(row: dict[str, Any]) -> float:
+    """How many shards a node serves."""
+    with urllib.request.urlopen(f"{row['endpoints']['admin']}/metrics", timeout=5) as page:
+        return float(page.read().partition(b"\norrery_cache_shards ")[2].split()[0])
+
+
 @pytest.mark.parametrize("client", ["redis-py", "ioredis", "go-redis"])
-def test_a_killed_owner_costs_nothing(cluster: OrreryCluster, client: str) -> None:
+@pytest.mark.parametrize(("role", "modes"), [("follower", ["cluster"]), ("leader", ["sentinel", "cluster"])])
+def test_a_killed_master_costs_nothing(cluster: OrreryCluster, client: str, role: str, modes: list[str]) -> None:
     command = session(client)
     rows = cluster.status()
+    master = next(row for row in rows if row["role"] == role)
     running = [
         subprocess.Popen(
             [*command, mode, *(row["endpoints"][mode] for row in rows)],
@@ -55,19 +69,16 @@ def test_a_killed_owner_costs_nothing(cluster: OrreryCluster, client: str) -> No
             stdout=subprocess.PIPE,
             text=True,
         )
-        for mode in ("sentinel", "cluster")
+        for mode in modes
     ]
     try:
         for each in running:
             assert each.stdout is not None
             assert each.stdout.readline() == "writes\n"
-        owner = next(row for row in rows if row["role"] == "leader")
-        os.kill(owner["pid"], signal.SIGKILL)
-        wait_for(
-            "another node owns the keys",
-            lambda: any(row["role"] == "leader" and row["pid"] != owner["pid"] for row in cluster.status()),
-            TAKEOVER_S_MAX,
-        )
+        wait_for("the node is a master", lambda: shards_of(master) > 0, LENT_S_MAX)
+        os.kill(master["pid"], signal.SIGKILL)
+        others = [row for row in rows if row is not master]
+        wait_for("the others serve all keys", lambda: sum(map(shards_of, others)) == SHARDS, TAKEOVER_S_MAX)
         for each in running:
             found = json.loads(each.communicate("\n", timeout=TAKEOVER_S_MAX)[0])
             assert found["written"] >= 20
@@ -75,5 +86,5 @@ def test_a_killed_owner_costs_nothing(cluster: OrreryCluster, client: str) -> No
     finally:
         for each in running:
             each.kill()
-            each.wait()
-    cluster.command("start", owner["node"])
+            each.communicate()
+        cluster.command("start", master["node"])

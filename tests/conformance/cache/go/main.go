@@ -42,7 +42,13 @@ func main() {
 	}
 	lost := 0
 	for _, number := range written {
-		if found, err := client.Get(ctx, key(number)).Int(); err != nil || found != number {
+		found, err := client.Get(ctx, key(number)).Int()
+		// It asks a dead master until its map of the slots is ten seconds old.
+		for err != nil && err != redis.Nil {
+			time.Sleep(10 * time.Millisecond)
+			found, err = client.Get(ctx, key(number)).Int()
+		}
+		if err != nil || found != number {
 			lost++
 		}
 	}
