@@ -1,13 +1,14 @@
-"""Other people's suites for Redis servers, at a node of the cache:
+"""Other people's suites for Redis servers, at a cluster of the cache:
 
     python -m tests.conformance.cache.suites redis-py DIR
     python -m tests.conformance.cache.suites valkey DIR [unit/type/list ...]
+    python -m tests.conformance.cache.suites tair DIR
 
-DIR is a copy of redis/redis-py, installed with its `dev_requirements.txt` in `DIR/.venv`, or of valkey-io/valkey, whose
-tests need Tcl. Tests that fail must be those that `known_failures.toml` lists with their reasons.
+DIR is a copy of redis/redis-py, installed with its `dev_requirements.txt` in `DIR/.venv`; of valkey-io/valkey, whose
+tests need Tcl; or of tair-opensource/resp-compatibility, with redis 5 and pyyaml in `DIR/.venv`. Tair's cases are
+played in cluster mode, too. Tests that fail must be those that `known_failures.toml` lists with their reasons.
 """
 
-import asyncio
 import re
 import subprocess
 import sys
@@ -15,33 +16,15 @@ import tempfile
 import tomllib
 from collections.abc import Sequence
 from pathlib import Path
-from threading import Event, Thread
 
-from runtime.real import real_runtime
-from services.cache.node import Node
-from services.cache.port import CachePort
-from tests.unit.free_ports import free_block, free_port
+from tests.conformance.clusters import OrreryCluster
+from tests.unit.free_ports import free_block
 
 KNOWN = tomllib.loads(Path(__file__).with_name("known_failures.toml").read_text())
 NOT_FOR_OTHERS = "-needs:debug -needs:repl -needs:config-maxmemory"
 """Tags of Valkey's tests that only a server of their own can pass."""
 _OUTCOME = re.compile(r"^\[(ok|err|exception)\]: (.*?)(?: \(\d+ ms\)| in tests/\S+)?$", re.MULTILINE)
 _COLOUR = re.compile(r"\x1b\[[0-9;]*m")
-
-
-def serve() -> int:
-    """Starts a node that ends with this process, and returns its port."""
-    port, has_started = free_port(), Event()
-
-    async def run() -> None:
-        runtime = real_runtime(tempfile.mkdtemp())
-        await CachePort(runtime.net, f"127.0.0.1:{port}", Node(runtime.clock, runtime.random)).start()
-        has_started.set()
-        await asyncio.Event().wait()
-
-    Thread(target=asyncio.run, args=(run(),), daemon=True).start()
-    has_started.wait()
-    return port
 
 
 def _output(command: Sequence[str | Path], source: Path) -> str:
@@ -70,13 +53,34 @@ def run_valkey(source: Path, port: int, units: Sequence[str]) -> tuple[list[str]
     return passed, failed
 
 
+def run_tair(source: Path, port: int, cluster_port: int) -> tuple[list[str], list[str]]:
+    """The cases that pass, and those that fail."""
+    output = ""
+    for options in (["--port", str(port)], ["--port", str(cluster_port), "--cluster"]):
+        words = ["resp_compatibility.py", "--testfile", "cts.json", "--show-failed", "--host", "127.0.0.1", *options]
+        output += _output([source / ".venv/bin/python", *words], source)
+    print(*re.findall(r"^FailedTest.*", output, re.MULTILINE), sep="\n")
+    found = re.findall(r"^test: (.*) (passed|failed)$", output, re.MULTILINE)
+    return [name for name, word in found if word == "passed"], [name for name, word in found if word == "failed"]
+
+
 def _units(source: Path) -> list[Path]:
     return sorted([*source.glob("tests/unit/*.tcl"), *source.glob("tests/unit/type/*.tcl")])
 
 
 def main(suite: str, directory: str, *units: str) -> int:
-    source, port = Path(directory).resolve(), serve()
-    passed, failed = run_redis_py(source, port) if suite == "redis-py" else run_valkey(source, port, units)
+    source = Path(directory).resolve()
+    with tempfile.TemporaryDirectory() as folder:
+        cluster = OrreryCluster(Path(folder), services="cache")
+        try:
+            owner = next(row["endpoints"] for row in cluster.status() if row["role"] == "leader")
+            port, cluster_port = (int(owner[protocol].rpartition(":")[2]) for protocol in ("redis", "cluster"))
+            if suite == "tair":
+                passed, failed = run_tair(source, port, cluster_port)
+            else:
+                passed, failed = run_valkey(source, port, units) if suite == "valkey" else run_redis_py(source, port)
+        finally:
+            cluster.close()
     known = {name for names in KNOWN[suite]["fails"].values() for name in names}
     new = sorted({*failed} - known)
     print(f"{len(passed)} pass, {len(failed)} fail; {len(new)} of these are not listed:", *new, sep="\n  ")
