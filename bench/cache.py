@@ -1,9 +1,10 @@
-"""What the cache carries, beside redis-server: `python -m bench.cache [--requests 30000]`, or `make bench-cache`.
+"""What the cache carries, beside redis-server: `python -m bench.cache [--rounds 7]`, or `make bench-cache`.
 
 Needs Debian's redis-server. Its redis-benchmark sends the same to all of them: 50 connections, one request at a time
 and 16 together. Three nodes of ours acknowledge what two of them have written; beside them stands a redis-server that
 is alone, and keeps everything in memory. Then each SET must be on two nodes: redis-server has two replicas, and its
-clients send WAIT 1 behind each SET. `cache_memory.py` compares what values take up.
+clients send WAIT 1 behind each SET. The two take turns, since a machine's speed changes within minutes.
+`cache_memory.py` compares what values take up.
 """
 
 import argparse
@@ -12,10 +13,12 @@ import re
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
-from typing import cast
+from statistics import median
+from typing import NamedTuple, cast
 
 import uvloop
 
@@ -27,6 +30,14 @@ LOADS = {"GET": ("get", 1), "SET": ("set", 1), "GET, 16 together": ("get", 16), 
 CONNECTIONS = 50
 SET = b"*3\r\n$3\r\nSET\r\n$16\r\nkey:000000000001\r\n$3\r\nabc\r\n"
 WAIT = b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n"
+
+
+class Rate(NamedTuple):
+    """What a server has carried."""
+
+    per_s: float
+    half_ms: float
+    """How long half of the requests took at most."""
 
 
 @contextmanager
@@ -74,12 +85,12 @@ def orrery(folder: Path) -> Iterator[str]:
         cluster.close()
 
 
-def measure(port: str, command: str, together: int, requests: int) -> str:
-    """Requests a second, and how long half of them took at most."""
-    options = ["-p", port, "-t", command, "-n", str(requests * (4 if together > 1 else 1)), "-P", str(together), "-q"]
+def measure(port: str, command: str, together: int, requests: int) -> Rate:
+    """Lets redis-benchmark send a command."""
+    options = ["-p", port, "-t", command, "-n", str(requests * (8 if together > 1 else 1)), "-P", str(together), "-q"]
     done = subprocess.run(["redis-benchmark", *options], capture_output=True, text=True, check=True).stdout
     found = re.findall(r"([\d.]+) requests per second, p50=([\d.]+) msec", done)[-1]
-    return f"{float(found[0]):>10,.0f}/s {found[1]:>7} ms"
+    return Rate(*map(float, found))
 
 
 class Asker(asyncio.Protocol):
@@ -116,7 +127,7 @@ class Asker(asyncio.Protocol):
             self.done.set_result(None)
 
 
-async def ask(port: str, request: bytes, reply_bytes: int, requests: int) -> str:
+async def ask(port: str, request: bytes, reply_bytes: int, requests: int) -> Rate:
     """Does what `measure` does, with a request of several commands."""
     took_s: list[float] = []
     loop, begin_s = asyncio.get_running_loop(), time.perf_counter()
@@ -125,29 +136,43 @@ async def ask(port: str, request: bytes, reply_bytes: int, requests: int) -> str
         for _ in range(CONNECTIONS)
     ]
     await asyncio.gather(*(asker.done for asker in askers))
-    rate = len(took_s) / (time.perf_counter() - begin_s)
-    return f"{rate:>10,.0f}/s {sorted(took_s)[len(took_s) // 2] * 1000:>7.3f} ms"
+    return Rate(len(took_s) / (time.perf_counter() - begin_s), median(took_s) * 1000)
+
+
+def compare(ours: Callable[[], Rate], theirs: Callable[[], Rate], rounds: int) -> str:
+    """The medians of both, and that of their ratios within a round, with the lowest and the highest."""
+    pairs = [(ours(), theirs()) for _ in range(rounds)]
+    ratios = [one.per_s / other.per_s for one, other in pairs]
+    cells = [
+        f"{median(each.per_s for each in rates):>10,.0f}/s {median(each.half_ms for each in rates):>6.2f} ms"
+        for rates in zip(*pairs, strict=True)
+    ]
+    return f"{'  '.join(cells)}  {median(ratios):.2f}x ({min(ratios):.2f} to {max(ratios):.2f})"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.cache", description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--requests", type=int, default=30_000, help="default: %(default)s")
-    requests = parser.parse_args().requests
+    parser.add_argument("--requests", type=int, default=50_000, help="of a round (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=7, help="default: %(default)s")
+    options = parser.parse_args()
+    requests, rounds = options.requests, options.rounds
     with tempfile.TemporaryDirectory(prefix="orrery-bench-") as name:
         folder = Path(name)
         (folder / "replicated").mkdir()
-        print(f"{'':<16}", *(f"{load:>23}" for load in (*LOADS, "SET on two nodes")))
-        with orrery(folder) as port:
-            rows = [measure(port, *load, requests) for load in LOADS.values()]
-            on_two = uvloop.run(ask(port, SET, len(b"+OK\r\n"), requests))
-            print(f"{'orrery':<16}", *(f"{row:>23}" for row in (*rows, on_two)))
-        with redis(folder) as port:
-            rows = [measure(port, *load, requests) for load in LOADS.values()]
-            memory = list(compared(port))
-        with replicated_redis(folder / "replicated") as port:
-            on_two = uvloop.run(ask(port, SET + WAIT, len(b"+OK\r\n:1\r\n"), requests))
-        print(f"{'redis':<16}", *(f"{row:>23}" for row in (*rows, on_two)))
-        print("\nmemory; five fields or members each, a thousand in long ones", *memory, sep="\n")
+        with orrery(folder) as ours, redis(folder) as alone, replicated_redis(folder / "replicated") as replicated:
+            print(f"{'':<18}{'orrery':>22}{'redis':>24}")
+            for title, load in LOADS.items():
+                line = compare(
+                    partial(measure, ours, *load, requests), partial(measure, alone, *load, requests), rounds
+                )
+                print(f"{title:<18}{line}", flush=True)
+            line = compare(
+                lambda: uvloop.run(ask(ours, SET, len(b"+OK\r\n"), requests)),
+                lambda: uvloop.run(ask(replicated, SET + WAIT, len(b"+OK\r\n:1\r\n"), requests)),
+                rounds,
+            )
+            print(f"{'SET on two nodes':<18}{line}")
+            print("\nmemory; five fields or members each, a thousand in long ones", *compared(alone), sep="\n")
 
 
 if __name__ == "__main__":

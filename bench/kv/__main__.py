@@ -1,7 +1,7 @@
 """What a three-node store carries: `python -m bench.kv [--load xl] [--out DIRECTORY]`, or `make bench-kv`.
 
 Method: `etcdctl check perf` (Debian's etcd-client), 60 seconds of puts of 1 KiB by its own clients, against three
-processes on loopback: Orrery with its records in memory, in the LSM engine and in the B+tree, and Debian's etcd-server;
+processes on loopback: Orrery with its defaults, on the LSM engine and on the B+tree, and Debian's etcd-server;
 one after another on the same machine, each from nothing. Every member shares the machine's cores with the load.
 
 Figures: acknowledged writes a second and the slowest request as etcdctl saw them; CPU seconds and resident memory of
@@ -124,7 +124,7 @@ def main() -> int:
         print("bench-kv: etcdctl not found: apt-get install etcd-client", file=sys.stderr)
         return 2
     systems: dict[str, Callable[[Path], Members | EtcdCluster]] = {
-        "orrery": lambda folder: Members(folder, "memory"),
+        "orrery": lambda folder: Members(folder, "auto"),
         "orrery on lsm": lambda folder: Members(folder, "lsm"),
         "orrery on btree": lambda folder: Members(folder, "btree"),
     }

@@ -84,7 +84,7 @@ def main() -> int:
     parser.add_argument("--out", type=Path, default=Path("build/bench-kv"), help="where latency.json goes")
     options = parser.parse_args()
     systems: dict[str, Callable[[Path], Members | EtcdCluster]] = {
-        "orrery": lambda folder: Members(folder, "memory"),
+        "orrery": lambda folder: Members(folder, "auto"),
         "orrery on lsm": lambda folder: Members(folder, "lsm"),
     }
     if shutil.which("etcd") is not None:
