@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
-from errno import ENOSPC
+from errno import EBADF, ENOSPC
 from functools import partial
 
 from runtime import Clock, Disk, File, Randomness, SyncFailed
@@ -389,7 +389,8 @@ class Wal:
         try:
             await file.sync()
         except OSError as error:
-            self._poison(_as_failed_sync(error))
+            if error.errno != EBADF:  # `_switch` has synced and closed it meanwhile.
+                self._poison(_as_failed_sync(error))
             return
         self.statistics.syncs += 1
         if file is self._file:

@@ -15,7 +15,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from runtime import Disk, SyncFailed
+from runtime import Disk, File, SyncFailed
 from runtime.failpoints import arm, disarm_all
 from runtime.patient_disk import PatientDisk
 from runtime.sim import SeededRandomness, SimDisk
@@ -151,6 +151,23 @@ async def test_lazy_records_go_with_the_next_sync_or_by_themselves() -> None:
     assert wal.statistics.syncs == 1
     assert await wal.append([]) == 3
     assert wal.statistics.syncs == 2
+    await wal.close()
+
+
+async def test_a_sync_that_comes_when_its_segment_is_closed_harms_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    disk = SimDisk(random.Random(1))
+    wal, _ = await open_wal(disk)
+    await wal.append([bytes(3000)], sync=False)
+    opened = disk.open
+
+    async def open_late(path: str, *, create: bool = False) -> File:
+        if not create:
+            await wal._sync_behind()
+        return await opened(path, create=create)
+
+    monkeypatch.setattr(disk, "open", open_late)
+    await wal.append([bytes(3000)], sync=False)
+    assert (wal.statistics.segments_created, wal.failure) == (1, None)
     await wal.close()
 
 
