@@ -4,7 +4,7 @@ The owner of the keys has all slots, until these clients keep it busy: then othe
 node for a key that another one has is sent on (MOVED). Who has said READONLY may read everywhere, and old values, too.
 
 Loans come and go without a word to clients, so these may know of too few masters or too many. Therefore the owner
-alone lists and counts the keys: whoever asks all masters that he knows finds each key once.
+alone lists and counts the keys: a client that asks all masters it knows finds each key once.
 """
 
 from services.cache.commands.table import PLAIN, Command, Wait, Words, find

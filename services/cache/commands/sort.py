@@ -13,6 +13,7 @@ from services.cache.values.set import SetValue
 from services.cache.values.sorted_set import SortedSet, member_of
 
 _RUN = 100_000
+"""So many elements are sorted in one call."""
 
 
 @dataclass(slots=True)
