@@ -119,8 +119,9 @@ def _introduce(directory: ClusterDirectory, state: ClusterState, console: str, w
     lines.append(f"curl {nodes_of(state)[0].endpoints['admin']}/metrics")
     lines.append(f"{orrery} down{where}")
     if (files := client_certificate(state.certificates)) is not None:
-        shown = f"--proto-default https --cacert {files.ca} --cert {files.certificate} --key {files.key}"
-        lines = [line.replace("curl ", f"curl {shown} ") for line in lines]
+        shown = f"--cacert {files.ca} --cert {files.certificate} --key {files.key}"
+        lines = [line.replace("curl ", f"curl --proto-default https {shown} ") for line in lines]
+        lines = [line.replace("redis-cli ", f"redis-cli {shown} ") for line in lines]
         ssl = {"ca": files.ca, "certificate": files.certificate, "key": files.key}
         shown = " ".join(f"-X ssl.{name}.location={file}" for name, file in ssl.items())
         lines = [line.replace("kcat ", f"kcat -X security.protocol=ssl {shown} ") for line in lines]

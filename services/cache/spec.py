@@ -21,6 +21,9 @@ SPEC = ServiceSpec(
         Variable("REDIS_URL", "redis", takes_all=False),
         Variable("REDIS_SENTINELS", "sentinel"),
         Variable("REDIS_CLUSTER_NODES", "cluster"),
+        Variable("REDIS_CA_FILE", file="ca"),
+        Variable("REDIS_CERTIFICATE_FILE", file="certificate"),
+        Variable("REDIS_KEY_FILE", file="key"),
     ),
     examples=("redis-cli -u {redis} set greeting hello", "redis-cli -u {redis} get greeting"),
 )

@@ -7,6 +7,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -59,7 +60,7 @@ def test_large_values_and_long_pipelines_go_through_any_node(cluster: OrreryClus
 
 def test_a_command_may_take_longer_than_an_election(cluster: OrreryCluster) -> None:
     owner = next(row for row in cluster.status() if row["role"] == "leader")
-    url, count, took_s = owner["endpoints"]["redis"], 1500, 0.0
+    url, count, took_s = owner["endpoints"]["redis"], 600, 0.0
     ask(url, "zadd", "ranks", *(str(number // 2) for number in range(2000)))
     while took_s < ELECTED_S_MAX:
         count += count // 2
@@ -92,3 +93,14 @@ def test_all_nodes_have_keys_for_clients_in_cluster_mode(cluster: OrreryCluster)
     for each in endpoints:  # The keys come back to who needs several.
         assert ask(each["redis"], "mget", "key-1", "key-2", "key-3") == "1\n2\n3"
     assert ask(endpoints[0]["redis"], "dbsize") == "12"
+
+
+def test_redis_cli_shows_the_certificate_that_env_names(tmp_path: Path) -> None:
+    cluster = OrreryCluster(tmp_path, services="cache", options=["--secure"])
+    try:
+        told = dict(re.findall(r"^export REDIS_(\w+)=(.*)$", cluster.command("env"), re.MULTILINE))
+        trust = ["--cacert", told["CA_FILE"]]
+        assert ask(told["URL"], *trust, "--cert", told["CERTIFICATE_FILE"], "--key", told["KEY_FILE"], "ping") == "PONG"
+        assert ask(told["URL"], *trust, "ping") != "PONG"
+    finally:
+        cluster.close()
