@@ -45,6 +45,8 @@ class Guard:
         self._admit: Admission | None = None
         self._pause: asyncio.TimerHandle | None = None
         self._pauses_all = False
+        self.holds_pops = False
+        """Whether commands that may wait for an element get none."""
 
     # ---- commands of clients
 
@@ -88,6 +90,8 @@ class Guard:
                 raise CommandError("ERR Command not allowed inside a transaction")
             session.queued.append(words)
             return "QUEUED"
+        if self.holds_pops and command.has_effects and "blocking" in command.flags:
+            return Wait((), 0, is_paused=True)
         here = node.keyspace.here
         if here is not None and session.cluster is None:
             lacking = {shard for shard in shards_of(session, command, words) if not here[shard]}
@@ -211,10 +215,15 @@ class Guard:
         self._node.review()
         self._node.run_paused()
 
+    def hold_pops(self, *, holds: bool) -> None:
+        """Lets workers get no more jobs, since their connections will end."""
+        self.holds_pops = holds
+        self._node.review()
+
     @property
     def is_needed(self) -> bool:
         """Whether every command needs a second look."""
-        return self._pause is not None or self._admit is not None or bool(self.monitors)
+        return self._pause is not None or self._admit is not None or bool(self.monitors) or self.holds_pops
 
     def _may_write(self, session: Session, command: Command, words: Words) -> bool:
         """Whether a command might change something, or tell subscribers of all nodes."""

@@ -349,7 +349,7 @@ class Node(Host):
             place = next(iter(ready))
             del ready[place]
             for waiting in tuple(self._awaiting.get(place, ())):
-                if waiting.reply.done():
+                if waiting.reply.done() or self.guard.holds_pops:
                     continue
                 tracker.actor = tracker.waiter = waiting.session
                 try:

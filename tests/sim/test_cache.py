@@ -4,6 +4,7 @@ Method: see services.cache.simulation. Every run ends with all faults healed and
 """
 
 import asyncio
+import contextlib
 import itertools
 
 import pytest
@@ -84,6 +85,33 @@ def test_nodes_that_stop_leave_nobody_in_doubt(monkeypatch: pytest.MonkeyPatch) 
         await asyncio.gather(*counting)
         assert set(answers) == set(range(1, len(answers) + 1))
         await cluster.clients[0].boot(read)
+
+    run(1, scenario, options=SwarmOptions())
+
+
+def test_an_owner_that_stops_lets_workers_note_the_jobs_that_they_got() -> None:
+    """Celery's workers pop a job, and then write down that they have it."""
+
+    async def scenario(world: World) -> None:
+        cluster, popped, noted = CacheCluster(world, {}), list[object](), list[object]()
+
+        async def work(runtime: Runtime) -> None:
+            client = await Client.connect(runtime, NODES[0])
+            await client.ask(("RPUSH", "jobs", *range(1000)))
+            with contextlib.suppress(Unanswered):
+                while True:
+                    popped.append(await client.ask(("BLPOP", "jobs", 0)))
+                    await asyncio.sleep(0.05)
+                    noted.append(await client.ask(("INCR", "noted")))
+
+        cluster.boot_all()
+        await cluster.serves()
+        working = [host.boot(work) for host in cluster.clients]
+        await asyncio.sleep(1)
+        owner = next(each for each in cluster.services.values() if each.state.own_reign)
+        await owner.step_down()
+        await asyncio.gather(*working)
+        assert len(popped) == len(noted) > 10
 
     run(1, scenario, options=SwarmOptions())
 

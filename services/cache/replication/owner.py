@@ -22,6 +22,8 @@ from services.cache.replication.tenant import Tenant
 ASK_AGAIN_S = 0.2
 ANSWERED_S_MAX = 1.0
 """How long an owner that stops waits until all is answered that has run."""
+NOTED_S = 0.2
+"""A worker has so long to note that it has a job. Celery's drop it when their connection ends before they have."""
 
 _log = logging.getLogger(__name__)
 
@@ -97,10 +99,14 @@ class Owner:
         """Runs no more commands, so that another node may take over."""
         if self.is_open:
             self._journal.end()
+            self._state.node.guard.hold_pops(holds=False)
             self.on_change()
 
     async def leave(self) -> None:
         """Runs no more commands, and lets other nodes take over when all is answered that has run."""
+        if self.is_open and self._state.node.sessions:
+            self._state.node.guard.hold_pops(holds=True)
+            await asyncio.sleep(NOTED_S)
         if self.is_open:
             self._journal.shut()
             answered = asyncio.Event()
