@@ -21,7 +21,14 @@ ELECTED_S_MAX = 2.5
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OrreryCluster]:
-    cluster = OrreryCluster(tmp_path_factory.mktemp("cache"), services="cache", options=["--set", "cache.lend_at=1"])
+    cluster = OrreryCluster(tmp_path_factory.mktemp("cache"), services="cache")
+    yield cluster
+    cluster.close()
+
+
+@pytest.fixture
+def lending(tmp_path: Path) -> Iterator[OrreryCluster]:
+    cluster = OrreryCluster(tmp_path, services="cache", options=["--set", "cache.lend_at=1"])
     yield cluster
     cluster.close()
 
@@ -80,19 +87,21 @@ def test_redis_cli_is_sent_on_in_cluster_mode(cluster: OrreryCluster) -> None:
         assert ask(url, "mset", "a", "1", "b", "2").startswith("CROSSSLOT ")
 
 
-def test_all_nodes_have_keys_for_clients_in_cluster_mode(cluster: OrreryCluster) -> None:
-    endpoints = [row["endpoints"] for row in cluster.status()]
+def test_all_nodes_have_keys_for_clients_in_cluster_mode(lending: OrreryCluster) -> None:
+    endpoints = [row["endpoints"] for row in sorted(lending.status(), key=lambda row: row["role"] != "leader")]
     urls = [f"redis://{each['cluster']}" for each in endpoints]
-    assert ask(urls[1], "flushall") == "OK"
-    wait_for("all nodes are masters", lambda: ask(urls[0], "cluster", "nodes").count("master") == 3, 30)
+    wait_for(
+        "all nodes are masters", lambda: all(ask(url, "cluster", "nodes").count("master") == 3 for url in urls), 30
+    )
     for number in range(12):
         assert ask(urls[number % 3], "-c", "set", f"key-{number}", str(number)) == "OK"
     assert ask(urls[2], "config", "set", "hz", "20") == "OK"
-    assert [ask(url, "config", "get", "hz") for url in urls] == ["hz\n20"] * 3
+    wait_for("all nodes know it", lambda: all(ask(url, "config", "get", "hz") == "hz\n20" for url in urls), 30)
     assert sum(int(ask(url, "dbsize")) for url in urls) == 12
     for each in endpoints:  # The keys come back to who needs several.
         assert ask(each["redis"], "mget", "key-1", "key-2", "key-3") == "1\n2\n3"
     assert ask(endpoints[0]["redis"], "dbsize") == "12"
+    assert [ask(urls[1], "flushall"), ask(urls[0], "dbsize")] == ["OK", "0"]
 
 
 def test_redis_cli_shows_the_certificate_that_env_names(tmp_path: Path) -> None:
