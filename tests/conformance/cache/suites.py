@@ -59,7 +59,8 @@ def run_tair(source: Path, port: int, cluster_port: int) -> tuple[list[str], lis
     for options in (["--port", str(port)], ["--port", str(cluster_port), "--cluster"]):
         words = ["resp_compatibility.py", "--testfile", "cts.json", "--show-failed", "--host", "127.0.0.1", *options]
         output += _output([source / ".venv/bin/python", *words], source)
-    print(*re.findall(r"^FailedTest.*", output, re.MULTILINE), sep="\n")
+    # A case does not begin when the runner still uses the connection that the one before has ended by QUIT.
+    print(*re.findall(r"^FailedTest.*|^test: .* run test error .*", output, re.MULTILINE), sep="\n")
     found = re.findall(r"^test: (.*) (passed|failed)$", output, re.MULTILINE)
     return [name for name, word in found if word == "passed"], [name for name, word in found if word == "failed"]
 
