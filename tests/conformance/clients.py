@@ -15,8 +15,8 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 PYTHON = ROOT / "build" / "clients" / "bin" / "python"
-BUILT = ROOT / "build" / "conformance"
-"""Where clients in other languages are made."""
+BUILT = ROOT / "build" / "conformance" / os.environ.get("PYTEST_XDIST_WORKER", "gw0")
+"""Where clients in other languages are made. Each worker has its own: `npm ci` begins by removing what is there."""
 BUILD_S_MAX = 400.0
 """A first build in Go compiles all that it stands on; later ones take a second."""
 UNREACHABLE = (

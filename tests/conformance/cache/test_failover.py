@@ -19,7 +19,7 @@ import pytest
 
 from services.cache.keyspace.slots import SHARDS
 from tests.conformance.clients import BUILD_S_MAX, BUILT, ROOT, built, missing_for_clients, python_session
-from tests.conformance.clusters import OrreryCluster, wait_for
+from tests.conformance.clusters import OrreryCluster, refuses, wait_for
 
 HERE = Path(__file__).parent
 TAKEOVER_S_MAX = 30
@@ -87,4 +87,5 @@ def test_a_killed_master_costs_nothing(cluster: OrreryCluster, client: str, role
         for each in running:
             each.kill()
             each.communicate()
-        cluster.command("start", master["node"])
+        if refuses(master["endpoints"]["cluster"]):
+            cluster.command("start", master["node"])
