@@ -257,24 +257,27 @@ async def test_applying_goes_on_after_each_pause_and_reads_wait_for_it() -> None
     await cluster.stop()
 
 
-async def test_what_is_applied_is_made_durable_once_the_disk_has_time_or_much_more_has_come() -> None:
+async def test_what_is_applied_is_made_durable_once_the_disk_has_time_or_much_more_has_come(monkeypatch) -> None:
+    monkeypatch.setattr("cluster.raft.driver.snapshot_lifecycle.SETTLING_S", 0)  # Ticks take no time here.
     cluster = Cluster(seed=8)
     disk = cluster.disks[1]
     disk.waiting_bytes = lambda: 1 << 30  # type: ignore[method-assign]
     await cluster.start()
     await cluster.leader()
-    snapshots = cluster.hosts[1].raft.snapshots
+    snapshots, group = cluster.hosts[1].raft.snapshots, cluster.replica(1).group
 
-    async def write(count: int) -> None:
-        for _ in range(count):
+    async def write_until(condition: Callable[[], bool]) -> None:
+        while not condition():
             await cluster.drive(cluster.replica(1).propose(b"%060d" % len(cluster.journal(1).commands), timeout_s=600))
 
-    await write(12)
+    await write_until(lambda: group.taking_snapshot)
+    await cluster.tick(20)
     assert snapshots.taken == 0, "the disk is busy"
-    await write(12)
-    await cluster.until(lambda: snapshots.taken == 1)
-    await write(3)
     disk.waiting_bytes = int  # type: ignore[method-assign]
-    await write(12)
-    await cluster.until(lambda: snapshots.taken >= 2)
+    await cluster.until(lambda: snapshots.taken == 1)
+
+    disk.waiting_bytes = lambda: 1 << 30  # type: ignore[method-assign]
+    await write_until(lambda: group.taking_snapshot)
+    await write_until(lambda: group.since_snapshot.size_bytes >= SMALL.snapshot_log_bytes)
+    await cluster.until(lambda: snapshots.taken == 2)
     await cluster.stop()
