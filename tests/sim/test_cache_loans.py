@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from cluster.replica.replica import COMMAND_BYTES_MAX
+from cluster.replica.replica import COMMAND_BYTES_MAX, Replica
 from runtime import Runtime
 from runtime.sim import SwarmOptions, World, run
 from services.cache.keyspace.slots import shard_of
@@ -170,5 +170,29 @@ def test_flushall_that_an_owner_has_left_undone_is_not_done_in_its_next_reign() 
         plain = await Client.connect(nodes.runtime, cluster.address(nodes.names[0]))
         assert await plain.ask(("MGET", *nodes.keys)) == [name.encode() for name in nodes.names]
         assert await plain.ask(("EVAL", "return redis.call('DBSIZE')", 0)) == 3
+
+    play(work)
+
+
+def test_a_read_is_answered_whose_shard_goes_back_while_it_waits_for_the_lease(monkeypatch) -> None:
+    async def work(nodes: Masters) -> None:
+        await asyncio.sleep(2)
+        monkeypatch.setattr(Replica, "read_barrier", lambda *_, **__: asyncio.sleep(1))
+        reading = asyncio.create_task(nodes.clients[1].ask(("GET", nodes.keys[1])))
+        await asyncio.sleep(0.1)
+        assert not reading.done()
+        await nodes.cluster.services[nodes.names[1]].tenant.leave()
+        assert await reading == nodes.names[1].encode()
+
+    play(work)
+
+
+def test_who_waits_for_the_way_to_a_dead_owner_is_answered() -> None:
+    async def work(nodes: Masters) -> None:
+        host = nodes.cluster.world.host(nodes.names[0])
+        host.pause()
+        answers = await asyncio.gather(*(client.ask(("GET", nodes.keys[0])) for client in nodes.clients[1:]))
+        assert all(answer == nodes.names[0].encode() or "MOVED" in str(answer) for answer in answers)
+        host.resume()
 
     play(work)

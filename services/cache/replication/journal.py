@@ -83,7 +83,7 @@ class Journal:
         self._held: deque[tuple[int, Callable[[], None]]] = deque()
         """Replies, and the number of turns whose effects a majority must have before they leave."""
         self._readers: list[Callable[[], None]] = []
-        """Replies that wait for the lease."""
+        """Replies that wait for the lease. Each end of a reign or loan puts a new list here."""
         self._is_renewing = False
         self._stopped: list[Callable[[], None]] = []
         """Connections that wait for room."""
@@ -156,16 +156,20 @@ class Journal:
             self._state.node.long_run.end()
         self.is_open = False
         self._leased_until_s = 0.0
+        is_settled = is_settled and not self._gathered and self._batches == self._settled
         if self._gathered:
             # The log will never have them, and the keys do.
             self._state.brought_about += 1
             self._gathered = []
         self._state.node.keep(None)
-        is_loss = bool(self._readers) or not is_settled
+        waiting = [*self._readers, *(then for _, then in self._held)]
         self._parts.clear()
         self._held.clear()
-        self._readers.clear()
-        if is_loss:
+        self._readers = []
+        if is_settled:  # The log says that the keys were nobody else's until now, as a lease would.
+            for release in waiting:
+                release()
+        else:
             self.on_loss()
         self.on_change()
         self._let_go_on()
@@ -294,7 +298,7 @@ class Journal:
     async def _renew(self) -> None:
         """Makes sure that these keys are nobody else's, for all who ask, and for a while."""
         while self._readers:
-            readers, self._readers = self._readers, []
+            readers, count = self._readers, len(self._readers)
             reign, asked_s = self._state.own_reign, self._clock.monotonic_s()
             try:
                 # Who has keys on loan must have heard by then that they are his no more.
@@ -303,12 +307,12 @@ class Journal:
                 if self.is_open and self._state.own_reign == reign:
                     _log.warning("no majority confirms that these keys are served here", extra={"reason": str(error)})
                     self.on_failure()
-                continue
-            if not self.is_open or self._state.own_reign != reign:
-                continue  # Those who asked are cut off, and others may ask by now.
-            self._leased_until_s = asked_s + self._lease_s
-            for release in readers:
-                release()
+            else:
+                if readers is self._readers and self.is_open and self._state.own_reign == reign:
+                    self._leased_until_s = asked_s + self._lease_s
+                    for release in readers[:count]:
+                        release()
+            del readers[:count]  # They are answered or cut off, and others may ask by now.
         self._is_renewing = False
 
     def spawn(self, work: Coroutine[None, None, None]) -> None:

@@ -226,6 +226,10 @@ async def _converge(cluster: CacheCluster, workload: CacheWorkload, clients: Seq
         raise Contradiction("convergence", f"nodes differ: {cluster.differing()}")
     if any(service.comparison.differences for service in cluster.services.values()):
         raise Contradiction("comparison", "a copy was found to differ")
+    await asyncio.sleep(LOOK_S)
+    for name, service in cluster.services.items():
+        if any(session.figures().unsent_bytes for session in service.state.node.sessions.values()):
+            raise Contradiction("silence", f"{name} holds a reply for ever")
 
 
 @contextmanager
