@@ -174,7 +174,7 @@ def test_flushall_that_an_owner_has_left_undone_is_not_done_in_its_next_reign() 
     play(work)
 
 
-def test_a_read_is_answered_whose_shard_goes_back_while_it_waits_for_the_lease(monkeypatch) -> None:
+def test_a_read_is_answered_whose_shard_goes_back_while_it_waits_for_the_lease(monkeypatch: pytest.MonkeyPatch) -> None:
     async def work(nodes: Masters) -> None:
         await asyncio.sleep(2)
         monkeypatch.setattr(Replica, "read_barrier", lambda *_, **__: asyncio.sleep(1))

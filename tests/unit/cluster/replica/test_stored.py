@@ -11,6 +11,8 @@ import random
 from collections.abc import AsyncIterator, Callable, Container, Iterator, Sequence
 from functools import partial
 
+import pytest
+
 from cluster.raft.driver import HostOptions
 from cluster.replica import ReplicaError
 from cluster.replica.interface import DurableState, StateMachine, Unfinished
@@ -257,7 +259,9 @@ async def test_applying_goes_on_after_each_pause_and_reads_wait_for_it() -> None
     await cluster.stop()
 
 
-async def test_what_is_applied_is_made_durable_once_the_disk_has_time_or_much_more_has_come(monkeypatch) -> None:
+async def test_what_is_applied_is_made_durable_once_the_disk_has_time_or_much_more_has_come(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("cluster.raft.driver.snapshot_lifecycle.SETTLING_S", 0)  # Ticks take no time here.
     cluster = Cluster(seed=8)
     disk = cluster.disks[1]
