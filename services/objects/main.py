@@ -80,7 +80,8 @@ class ObjectsService(ReplicatedService[ObjectsConfig]):
         # A drive that is full says so: others have room.
         runtime = replace(process.runtime, disk=process.disk)
         self._roster = DriveRoster(self.drives, runtime, process.inner_net, self.identity)
-        self._bulk = BulkServer(self.inner_port.server, drive_handlers(self._roster.local, self._roster.directories))
+        handlers = drive_handlers(self._roster.local, self._roster.directories, self._roster.numbered)
+        self._bulk = BulkServer(self.inner_port.server, handlers)
         self.data = Blobs(self.drives, process.runtime.random, AnswerBudget(DATA_BYTES_MAX), self._lacks_shards)
         self.data.readers.add_to(self.inner_port.server)
 

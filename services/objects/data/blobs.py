@@ -5,6 +5,7 @@ import logging
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
+from typing import NamedTuple
 
 import msgspec
 
@@ -14,6 +15,7 @@ from services.objects.data import layout
 from services.objects.data.codec import Shard
 from services.objects.data.drive_set import SLOW, TIMEOUT_S, DriveSet
 from services.objects.data.interface import Fill, Lacking, Pace, PieceReader, Redundancy, at_once
+from services.objects.data.margin import Margin, margin
 from services.objects.data.readers import Readers
 from services.objects.data.stripes import Stripes, buffer_bytes
 from services.objects.drives.interface import DriveUnavailable, ShardName
@@ -47,6 +49,12 @@ NAMES_MAX = 1000
 _log = logging.getLogger(__name__)
 
 
+class _Written(NamedTuple):
+    blob: Blob
+    gaps: set[frozenset[int]]
+    """For each stripe, the drives that did not take their shards."""
+
+
 class Blobs:
     """Blobs on all drives of the cluster."""
 
@@ -67,8 +75,8 @@ class Blobs:
     async def write(
         self, fill: Fill, size: int | None, redundancy: Redundancy, arrived: Callable[[], int] | None = None
     ) -> Blob:
-        """Stores what `fill` gives, `size` bytes if that is known. On return it is durable on enough drives to survive
-        the loss of as many as `redundancy` says, or of as many as the drives that are left allow, but at least of one.
+        """Stores what `fill` gives, `size` bytes if that is known. On return it is durable. Where a drive did not take
+        its shards, it still survives the loss of a node; where drives go on failing, that of one more drive at least.
 
         When room for data is short, those of whose data nothing comes are given up; `arrived` tells how many bytes have
         come, also between two calls of `fill`.
@@ -76,18 +84,12 @@ class Blobs:
         Nobody knows of the blob before the caller tells the metadata; after a failure nothing is left, or is collected
         later. Raises S3Error (SlowDown, ServiceUnavailable, RequestTimeout) and what `fill` does.
         """
-        blob, is_safe = await self._write(fill, size, redundancy, arrived)
-        if is_safe:
-            return blob
-        # Drives went while it was written, and one more would be one too many: others have to take it.
-        try:
-            again, is_safe = await self._write(_refill(self.read(blob, 0, blob.size)), blob.size, redundancy)
-        finally:
-            self._clean(blob)
-        if not is_safe:
-            self._clean(again)
-            raise self._refusal("too many drives fail")
-        return again
+        best = await self._write(fill, size, redundancy, arrived)
+        if self._margin(best) < Margin.ENOUGH:
+            best = await self._write_again(best, redundancy)
+        for drive in self._gone(best.blob).union(*best.gaps):
+            self._lacking(best.blob, drive)
+        return best.blob
 
     async def read(self, blob: Blob, start: int, end: int) -> AsyncIterator[bytes | memoryview]:
         """The bytes from `start` to before `end`, in pieces of up to a stripe. Only stripes that are needed are read,
@@ -170,8 +172,7 @@ class Blobs:
 
     async def _write(
         self, fill: Fill, size: int | None, redundancy: Redundancy, arrived: Callable[[], int] | None = None
-    ) -> tuple[Blob, bool]:
-        """Returns also whether each stripe survives the loss of a drive."""
+    ) -> _Written:
         if size is not None:
             redundancy = redundancy_for(size, redundancy)
         blob_id = self._random.bytes(16)
@@ -179,23 +180,20 @@ class Blobs:
         if not drives:
             raise self._refusal("too few drives are there")
         blob = Blob(blob_id, 0, STRIPE_BYTES, data_shards, tuple(drives))
-        spare = min(len(drives) - data_shards, 1)
         tasks: deque[asyncio.Task[set[int]]] = deque()
-        lacking: set[int] = set()
+        gaps: set[frozenset[int]] = set()
         sender = _Sender(arrived or (lambda: total))
         total = stripe = 0
-        is_safe, is_last = True, size == 0
+        is_last = size == 0
         latest: list[bytearray] = []
         """The buffer that was filled last. Until the next one is, it may still be hashed, though it is stored."""
         try:
             while not is_last or tasks:
                 if is_last or len(tasks) == WRITTEN_AT_ONCE_MAX:
                     without = await tasks.popleft()
-                    lacking |= without
-                    left = len(drives) - len(without)
-                    if left < data_shards:
+                    if len(drives) - len(without) < data_shards:
                         raise self._refusal("too many drives fail")
-                    is_safe = is_safe and left >= data_shards + spare
+                    gaps.add(frozenset(without))
                     continue
                 wanted = STRIPE_BYTES if size is None else min(STRIPE_BYTES, size - total)
                 room = buffer_bytes(data_shards, len(drives), wanted)
@@ -224,15 +222,35 @@ class Blobs:
                 task.cancel()
             self._clean(msgspec.structs.replace(blob, size=total))
             raise
-        blob = msgspec.structs.replace(blob, size=total)
-        if gone := set(filter(self._drives.is_gone, drives)):
-            # They were given up while the data came, with all that they had.
-            lacking |= gone
-            is_safe = is_safe and len(drives) - len(lacking) >= data_shards + spare
-        if is_safe:
-            for drive in lacking:
-                self._lacking(blob, drive)
-        return blob, is_safe
+        return _Written(msgspec.structs.replace(blob, size=total), gaps)
+
+    async def _write_again(self, first: _Written, redundancy: Redundancy) -> _Written:
+        """Copies a blob that lacks too much onto the drives that are left, and keeps the better of the two."""
+        blob, unwanted = first.blob, [first]
+        try:
+            try:
+                unwanted.insert(0, await self._write(_refill(self.read(blob, 0, blob.size)), blob.size, redundancy))
+            except S3Error:
+                if self._margin(first) is Margin.NONE:
+                    raise
+            best = max(unwanted, key=self._margin)
+            if self._margin(best) is Margin.NONE:
+                raise self._refusal("too many drives fail")
+            unwanted.remove(best)
+            return best
+        finally:
+            for each in unwanted:
+                self._clean(each.blob)
+
+    def _margin(self, written: _Written) -> Margin:
+        """The least margin of its stripes."""
+        blob = written.blob
+        drives, gone = [self._drives.record(drive) for drive in blob.drives], self._gone(blob)
+        return min((margin(drives, blob.data_shards, gone | gap) for gap in written.gaps), default=Margin.ENOUGH)
+
+    def _gone(self, blob: Blob) -> set[int]:
+        """The drives that were given up while the data came, with all that they had."""
+        return set(filter(self._drives.is_gone, blob.drives))
 
     def _refusal(self, reason: str) -> S3Error:
         """Why a blob cannot be written."""

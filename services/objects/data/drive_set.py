@@ -89,6 +89,10 @@ class DriveSet:
         """What the metadata says of each."""
         return [known.record for known in self._known.values()]
 
+    def record(self, number: int) -> Drive:
+        """What the metadata says of a drive that is known."""
+        return self._known[number].record
+
     def takes(self, number: int) -> bool:
         """Whether new shards may go there now."""
         known = self._known.get(number)

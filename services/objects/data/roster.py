@@ -29,6 +29,8 @@ class DriveRoster:
         """`identity` tells where the inner ports of all nodes are."""
         self.local: dict[int, ShardDrive] = {}
         """What this process has, by numbers, for others who ask for it."""
+        self.numbered = asyncio.Event()
+        """Set once `local` has them all."""
         self.directories: dict[int, str] = {}
         """Where the drives of this process are, or were, by numbers."""
         self._found: dict[bytes, str] = {}
@@ -83,6 +85,7 @@ class DriveRoster:
                     if known is None or (known.node, known.zone) != (record.node, record.zone):
                         known = drives[record.id] = await metadata.change(RegisterDrive(drive=record))
                     self.local.setdefault(known.number, mine)
+                self.numbered.set()
                 addresses = {member.name: member.peer_address for member in self._identity.members}
                 for drive in drives.values():
                     if drive.id in self._found:

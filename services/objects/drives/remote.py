@@ -4,8 +4,10 @@ The head of a request names a shard and a part of it; lists of names travel as p
 or says what went wrong: the place of the error in _ERRORS, then its text.
 """
 
+import asyncio
 import struct
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 
 import msgspec
@@ -27,6 +29,8 @@ from storage.volume import NeedlePlace
 
 PUT, GET, DELETE, MISSING, NAMES, DIGESTS, USAGE, LOCATE, DIRECTORY = range(9)
 TIMEOUT_S = 10.0
+NUMBERED_S_MAX = 2.0
+"""How long a request waits for a node that has just started to learn the numbers of its drives."""
 NAMES_MAX = 10_000
 """Names in one request or answer."""
 
@@ -111,14 +115,22 @@ class RemoteDrive:
         return answer.payload[0]
 
 
-def drive_handlers(drives: Mapping[int, ShardDrive], directories: Mapping[int, str]) -> dict[int, Handler]:
-    """What a node answers others who ask for its drives. These are by their numbers, and may come and go."""
+def drive_handlers(
+    drives: Mapping[int, ShardDrive], directories: Mapping[int, str], numbered: asyncio.Event | None = None
+) -> dict[int, Handler]:
+    """What a node answers others who ask for its drives. These are by their numbers, and may come and go. `numbered` is
+    set once the node knows the numbers of all that it has: others may hear of them first.
+    """
 
     async def handle(method: int, head: bytes, payload: memoryview) -> BulkAnswer:
         try:
             number, blob, stripe, index, start, length = _HEAD.unpack(head)
             if method == DIRECTORY:
                 return BulkAnswer(payload=[directories.get(number, "").encode()])
+            if number not in drives and numbered is not None:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(NUMBERED_S_MAX):
+                        await numbered.wait()
             if number not in drives:
                 raise DriveAbsent(f"drive {number} is not here")
             name = ShardName(blob, stripe)

@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from itertools import combinations
+from itertools import combinations, product
 
 import msgspec
 import pytest
@@ -173,19 +173,50 @@ async def test_a_drive_that_hangs_holds_up_no_reader() -> None:
         assert await world.read(blob) == content
 
 
-async def test_a_drive_that_hangs_or_is_full_holds_up_no_writer() -> None:
-    for fault in ("hangs", "is_full", "is_dead"):
+@pytest.mark.parametrize("fault", ["hangs", "is_full", "is_dead"])
+@pytest.mark.parametrize("size", [100, 3 * STRIPE])
+async def test_what_a_drive_did_not_take_survives_the_loss_of_any_node(fault: str, size: int) -> None:
+    for failing, lost in product(range(1, 7), range(3)):
         world = World()
-        setattr(world.drives[3], fault, True)
-        content = noise(3 * STRIPE)
+        setattr(world.drives[failing], fault, True)
         async with asyncio.timeout(5):
-            blob = await world.write(content)
-        assert world.lacking == {(blob.id, 3)}
-        assert await world.read(blob) == content
-        setattr(world.drives[3], fault, False)
-        world.set.worked(3)
-        await world.blobs.rebuild(blob, {})
-        assert len(world.drives[3].shards) == 3
+            blob = await world.write(noise(size))
+        for drive in world.node(lost):
+            drive.is_dead = True
+        assert await world.read(blob) == noise(size)
+        await world.blobs.close()
+
+
+async def test_what_lacks_a_shard_and_is_safe_enough_is_kept_and_told() -> None:
+    world = World()
+    world.drives[3].is_dead = True
+    blob = await world.write(noise(3 * STRIPE), Redundancy(3, 3))
+    assert world.lacking == {(blob.id, 3)}
+    assert world.shards() == 15, "it was written once"
+    world.drives[3].is_dead = False
+    world.set.worked(3)
+    await world.blobs.rebuild(blob, {})
+    assert len(world.drives[3].shards) == 3
+
+
+async def test_what_survives_one_more_drive_is_kept_when_there_is_no_room_for_better() -> None:
+    world = World()
+    world.drives[3].is_dead = True
+    whole = body(noise(2 * STRIPE))
+
+    async def fill(buffer: memoryview) -> int:
+        length = await whole(buffer)
+        if not length:
+            await until(lambda: world.shards() == 10)
+            for drive in world.drives.values():
+                drive.is_full = True
+        return length
+
+    blob = await world.blobs.write(fill, None, USUAL)
+    assert world.lacking == {(blob.id, 3)}
+    await world.blobs.close()
+    world.drives[1].is_dead = True
+    assert await world.read(blob) == noise(2 * STRIPE)
 
 
 async def test_a_node_that_dies_in_mid_write_fails_no_write() -> None:

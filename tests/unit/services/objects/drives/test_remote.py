@@ -1,5 +1,6 @@
 """A drive of another node behaves as one of this node does."""
 
+import asyncio
 import random
 from collections.abc import AsyncIterator
 
@@ -9,6 +10,7 @@ from net.rpc.bulk import BulkChannel, BulkError, BulkServer
 from net.rpc.engine import create_server, listen
 from runtime.real import StreamNet, SystemRandomness
 from runtime.sim import SimDisk
+from services.objects.drives import remote
 from services.objects.drives.interface import DriveFull, DriveUnavailable, ShardDamaged, ShardMissing, ShardName
 from services.objects.drives.remote import GET, RemoteDrive, drive_handlers
 from tests.unit.services.objects.memory_drive import MemoryDrive
@@ -18,20 +20,23 @@ FIRST, SECOND = ShardName(b"a" * 16, 0), ShardName(b"b" * 16, 70_000)
 
 
 class Node:
-    def __init__(self, channel: BulkChannel, local: MemoryDrive) -> None:
+    def __init__(self, channel: BulkChannel, drives: dict[int, MemoryDrive], numbered: asyncio.Event) -> None:
         self.channel = channel
-        self.local = local
+        self.drives = drives
+        self.numbered = numbered
+        self.local = drives[3]
         self.remote = RemoteDrive(channel, 3, DISK)
 
 
 @pytest.fixture
 async def node() -> AsyncIterator[Node]:
-    local = MemoryDrive()
+    drives, numbered = {3: MemoryDrive()}, asyncio.Event()
+    numbered.set()
     net = StreamNet()
     port = create_server(net=net)
-    bulk = BulkServer(port, drive_handlers({3: local}, {3: "/disks/0"}))
+    bulk = BulkServer(port, drive_handlers(drives, {3: "/disks/0"}, numbered))
     channel = BulkChannel(f"127.0.0.1:{await listen(port, '127.0.0.1:0')}", net=net, random=SystemRandomness())
-    yield Node(channel, local)
+    yield Node(channel, drives, numbered)
     await channel.close()
     bulk.close()
     await port.stop(None)
@@ -76,6 +81,24 @@ async def test_errors_are_those_of_the_drive(node: Node) -> None:
     with pytest.raises(BulkError, match="not a request") as raised:
         await node.channel.call(GET, b"nonsense", timeout_s=20)
     assert raised.value.is_definite
+
+
+async def test_a_node_that_does_not_know_its_numbers_yet_is_waited_for(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(remote, "NUMBERED_S_MAX", 60)
+    node.numbered.clear()
+    new = RemoteDrive(node.channel, 4, DISK)
+    putting = asyncio.create_task(new.put(FIRST, 0, [b"abc"]))
+    await asyncio.create_task(node.remote.digests())  # It goes behind the other on the same connection.
+    node.drives[4] = MemoryDrive()
+    node.numbered.set()
+    await putting
+    assert await new.get(FIRST, 0) == b"abc"
+    node.numbered.clear()
+    monkeypatch.setattr(remote, "NUMBERED_S_MAX", 0.01)
+    with pytest.raises(DriveUnavailable, match="not here"):
+        await RemoteDrive(node.channel, 5, DISK).digests()
 
 
 async def test_a_drive_that_cannot_be_reached_is_unavailable(node: Node) -> None:
