@@ -82,7 +82,8 @@ class ObjectsService(ReplicatedService[ObjectsConfig]):
         self._roster = DriveRoster(self.drives, runtime, process.inner_net, self.identity)
         handlers = drive_handlers(self._roster.local, self._roster.directories, self._roster.numbered)
         self._bulk = BulkServer(self.inner_port.server, handlers)
-        self.data = Blobs(self.drives, process.runtime.random, AnswerBudget(DATA_BYTES_MAX), self._lacks_shards)
+        budget = AnswerBudget(DATA_BYTES_MAX)
+        self.data = Blobs(self.drives, process.runtime.random, budget, self._lacks_shards, self._catch_up)
         self.data.readers.add_to(self.inner_port.server)
 
     async def open(self) -> None:
@@ -233,6 +234,10 @@ class ObjectsService(ReplicatedService[ObjectsConfig]):
             budget=self.process.budget,
             streams=True,
         )
+
+    async def _catch_up(self) -> None:
+        assert self._metadata is not None
+        await self._roster.catch_up(self._metadata)
 
     def _lacks_shards(self, blob: Blob, drive: int) -> None:
         _log.info("a blob lacks shards", extra={"blob": blob.id.hex(), "drive": drive})

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from functools import partial
 from typing import NamedTuple
 
@@ -58,8 +58,17 @@ class _Written(NamedTuple):
 class Blobs:
     """Blobs on all drives of the cluster."""
 
-    def __init__(self, drives: DriveSet, random: Randomness, budget: AnswerBudget, lacking: Lacking) -> None:
-        """`budget` is for data on its way to and from the drives."""
+    def __init__(
+        self,
+        drives: DriveSet,
+        random: Randomness,
+        budget: AnswerBudget,
+        lacking: Lacking,
+        catch_up: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        """`budget` is for data on its way to and from the drives. `catch_up` brings `drives` up to date, and raises
+        S3Error: a process may be asked before it has heard of those that are new.
+        """
         self.readers = Readers()
         self._drives = drives
         self._random = random
@@ -67,6 +76,7 @@ class Blobs:
         self._filling = AnswerBudget(FILLING_BYTES_MAX)
         self._taken = AnswerBudget(TAKEN_BYTES_MAX)
         self._lacking = lacking
+        self._catch_up = catch_up
         self._stripes = Stripes(drives, lacking)
         self._cleaning: set[asyncio.Task[None]] = set()
         self._spare: list[bytearray] = []
@@ -95,6 +105,8 @@ class Blobs:
         """The bytes from `start` to before `end`, in pieces of up to a stripe. Only stripes that are needed are read,
         and what is missing or damaged is made from the others. Raises S3Error when too little is left.
         """
+        if self._catch_up is not None and not self._drives.knows(blob.drives):
+            await self._catch_up()
         parts = deque(layout.ranges(blob, start, end))
         ahead: deque[tuple[asyncio.Task[list[Shard]], int]] = deque()
         left = 0
@@ -177,6 +189,9 @@ class Blobs:
             redundancy = redundancy_for(size, redundancy)
         blob_id = self._random.bytes(16)
         data_shards, drives = self._drives.place(layout.place_key(blob_id), redundancy)
+        if self._catch_up is not None and len({self._drives.record(drive).node for drive in drives}) < 2:
+            await self._catch_up()
+            data_shards, drives = self._drives.place(layout.place_key(blob_id), redundancy)
         if not drives:
             raise self._refusal("too few drives are there")
         blob = Blob(blob_id, 0, STRIPE_BYTES, data_shards, tuple(drives))

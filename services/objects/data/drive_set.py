@@ -89,6 +89,10 @@ class DriveSet:
         """What the metadata says of each."""
         return [known.record for known in self._known.values()]
 
+    def knows(self, numbers: Iterable[int]) -> bool:
+        """Whether this process has heard of all of these drives."""
+        return all(map(self._known.__contains__, numbers))
+
     def record(self, number: int) -> Drive:
         """What the metadata says of a drive that is known."""
         return self._known[number].record

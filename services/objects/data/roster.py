@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from collections.abc import Sequence
 
 from cluster.service.members import Identity
 from net.rpc.bulk import BulkChannel
@@ -43,6 +44,8 @@ class DriveRoster:
         """What this process has, each with its record, which lacks a number."""
         self._others: dict[int, RemoteDrive] = {}
         """What other processes have, by numbers."""
+        self._remotes: dict[tuple[int, str], RemoteDrive] = {}
+        """They are kept by numbers and addresses, too, for a disk may be put into another node."""
 
     async def open(self, count: int, zone: str, cluster: str) -> None:
         """Opens the directories `drives/0`, `drives/1`, ..., each of which may be a disk of its own. One that cannot be
@@ -79,24 +82,23 @@ class DriveRoster:
         """Registers the drives of this process, and follows what becomes of all."""
         while True:
             try:
-                drives = {drive.id: drive for drive in await metadata.ask(ListDrives(), fresh=False)}
-                for record, mine in self._opened:
-                    known = drives.get(record.id)
-                    if known is None or (known.node, known.zone) != (record.node, record.zone):
-                        known = drives[record.id] = await metadata.change(RegisterDrive(drive=record))
-                    self.local.setdefault(known.number, mine)
+                # What a process remembers at its start may be long out of date.
+                drives = await metadata.ask(ListDrives(), fresh=not self.numbered.is_set())
+                if unknown := self._unregistered(drives):
+                    for record in unknown:
+                        await metadata.change(RegisterDrive(drive=record))
+                    drives = await metadata.ask(ListDrives())
+                self._follow(drives)
                 self.numbered.set()
-                addresses = {member.name: member.peer_address for member in self._identity.members}
-                for drive in drives.values():
-                    if drive.id in self._found:
-                        self.directories[drive.number] = self._found[drive.id]
-                    if drive.node in addresses:
-                        access = self._access(drive.number, addresses[drive.node])
-                        self._drives.put(drive, access, is_local=drive.number in self.local)
             except S3Error as error:
                 _log.info("the drives are not known yet", extra={"reason": str(error)})
             await self._drives.probe()
             await asyncio.sleep(LOOK_INTERVAL_S)
+
+    async def catch_up(self, metadata: Metadata) -> None:
+        """Learns of all drives that there are by now. Raises S3Error."""
+        if self._identity.others or not self.numbered.is_set():
+            self._follow(await metadata.ask(ListDrives()))
 
     async def directory(self, number: int) -> str:
         """Where a drive is on its node; empty where nobody knows."""
@@ -109,15 +111,33 @@ class DriveRoster:
 
     async def close(self) -> None:
         """Closes the drives of this process, and the ways to others."""
-        for drive in self._others.values():
+        for drive in self._remotes.values():
             await drive.close()
         for _, mine in self._opened:
             await mine.close()
 
-    def _access(self, number: int, address: str) -> ShardDrive:
-        if number in self.local:
-            return self.local[number]
-        if number not in self._others:
+    def _unregistered(self, drives: Sequence[Drive]) -> list[Drive]:
+        """The drives of this process that the metadata does not know, or believes to be elsewhere."""
+        known = {(drive.id, drive.node, drive.zone) for drive in drives}
+        return [record for record, _ in self._opened if (record.id, record.node, record.zone) not in known]
+
+    def _follow(self, drives: Sequence[Drive]) -> None:
+        mine = {record.id: drive for record, drive in self._opened}
+        addresses = {member.name: member.peer_address for member in self._identity.members}
+        for drive in drives:
+            number = drive.number
+            if drive.id in self._found:
+                self.directories[number] = self._found[drive.id]
+            if drive.id in mine:
+                self._drives.put(drive, self.local.setdefault(number, mine[drive.id]), is_local=True)
+                continue
+            if drive.node in addresses:
+                self._others[number] = self._remote(number, addresses[drive.node])
+            if number in self._others:
+                self._drives.put(drive, self._others[number])
+
+    def _remote(self, number: int, address: str) -> RemoteDrive:
+        if (number, address) not in self._remotes:
             channel = BulkChannel(address, net=self._net, random=self._runtime.random)
-            self._others[number] = RemoteDrive(channel, number, self._runtime.disk)
-        return self._others[number]
+            self._remotes[number, address] = RemoteDrive(channel, number, self._runtime.disk)
+        return self._remotes[number, address]

@@ -1,11 +1,17 @@
 """Processes find each other's drives, and lose and find them again."""
 
+import asyncio
 from pathlib import Path
 
+import pytest
+
 from services.objects.data.interface import Redundancy
+from services.objects.data.roster import DriveRoster
+from services.objects.errors import S3Error
 from services.objects.records import Blob
 from tests.unit.services.objects.data.test_blobs import body, noise
 from tests.unit.services.objects.running import Cluster, cluster
+from tests.waiting import until
 
 USUAL = Redundancy()
 
@@ -13,6 +19,14 @@ USUAL = Redundancy()
 async def read(running: Cluster, name: str, blob: Blob) -> bytes:
     pieces = running.services[name].data.read(blob, 0, blob.size)
     return b"".join([bytes(piece) async for piece in pieces])
+
+
+async def can_read(running: Cluster, name: str, blob: Blob) -> bool:
+    try:
+        await read(running, name, blob)
+    except S3Error:
+        return False
+    return True
 
 
 async def test_what_one_writes_others_read_also_while_one_is_away(tmp_path: Path) -> None:
@@ -32,3 +46,42 @@ async def test_what_one_writes_others_read_also_while_one_is_away(tmp_path: Path
         assert await read(running, third, while_away) == content
         again = await running.services[third].data.write(body(content), None, USUAL)
         assert sorted(again.drives) == [1, 2, 3, 4, 5, 6], "a drive that comes back keeps its number"
+
+
+@pytest.mark.parametrize("first_does", ["read", "write"])
+async def test_who_is_asked_before_it_knows_the_drives_finds_out(
+    first_does: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    started = asyncio.Event()
+
+    async def never_look(*_: object) -> None:
+        started.set()
+        await asyncio.Event().wait()
+
+    async with cluster(tmp_path) as running:
+        first, _, third = running.services
+        content = noise(3_000_000)
+        blob = await running.services[first].data.write(body(content), None, USUAL)
+        await running.stop(third)
+        monkeypatch.setattr(DriveRoster, "run", never_look)
+        running.start(third)
+        await started.wait()
+        if first_does == "write":
+            blob = await running.services[third].data.write(body(content), None, USUAL)
+            assert len(blob.drives) == 6
+        assert await read(running, third, blob) == content
+
+
+async def test_a_disk_that_is_put_into_another_node_is_found_there(tmp_path: Path) -> None:
+    async with cluster(tmp_path) as running:
+        first, second, third = running.services
+        content = noise(3_000_000)
+        blob = await running.services[first].data.write(body(content), None, Redundancy(6, 0))
+        await running.stop(third)
+        (tmp_path / third / "drives/1").rename(tmp_path / second / "drives/2")
+        running.start(third)
+        await running.stop(second)
+        running.start(second)
+        await running.ready(7)
+        await until(lambda: can_read(running, first, blob))
+        assert await read(running, first, blob) == content
