@@ -5,7 +5,6 @@ import logging
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from functools import partial
-from typing import NamedTuple
 
 import msgspec
 
@@ -15,7 +14,7 @@ from services.objects.data import layout
 from services.objects.data.codec import Shard
 from services.objects.data.drive_set import SLOW, TIMEOUT_S, DriveSet
 from services.objects.data.interface import Fill, Lacking, Pace, PieceReader, Redundancy, at_once
-from services.objects.data.margin import Margin, margin
+from services.objects.data.margin import has_margin
 from services.objects.data.readers import Readers
 from services.objects.data.stripes import Stripes, buffer_bytes
 from services.objects.drives.interface import DriveUnavailable, ShardName
@@ -49,12 +48,6 @@ NAMES_MAX = 1000
 _log = logging.getLogger(__name__)
 
 
-class _Written(NamedTuple):
-    blob: Blob
-    gaps: set[frozenset[int]]
-    """For each stripe, the drives that did not take their shards."""
-
-
 class Blobs:
     """Blobs on all drives of the cluster."""
 
@@ -85,8 +78,8 @@ class Blobs:
     async def write(
         self, fill: Fill, size: int | None, redundancy: Redundancy, arrived: Callable[[], int] | None = None
     ) -> Blob:
-        """Stores what `fill` gives, `size` bytes if that is known. On return it is durable. Where a drive did not take
-        its shards, it still survives the loss of a node; where drives go on failing, that of one more drive at least.
+        """Stores what `fill` gives, `size` bytes if that is known. On return it is durable on enough drives to survive
+        the loss of one more, and of a node or a zone where `redundancy` and the drives that are left allow that.
 
         When room for data is short, those of whose data nothing comes are given up; `arrived` tells how many bytes have
         come, also between two calls of `fill`.
@@ -94,12 +87,18 @@ class Blobs:
         Nobody knows of the blob before the caller tells the metadata; after a failure nothing is left, or is collected
         later. Raises S3Error (SlowDown, ServiceUnavailable, RequestTimeout) and what `fill` does.
         """
-        best = await self._write(fill, size, redundancy, arrived)
-        if self._margin(best) < Margin.ENOUGH:
-            best = await self._write_again(best, redundancy)
-        for drive in self._gone(best.blob).union(*best.gaps):
-            self._lacking(best.blob, drive)
-        return best.blob
+        blob, is_safe = await self._write(fill, size, redundancy, arrived)
+        if is_safe:
+            return blob
+        # Drives went while it was written, and one more failure could be one too many: others have to take it.
+        try:
+            again, is_safe = await self._write(_refill(self.read(blob, 0, blob.size)), blob.size, redundancy)
+        finally:
+            self._clean(blob)
+        if not is_safe:
+            self._clean(again)
+            raise self._refusal("too many drives fail")
+        return again
 
     async def read(self, blob: Blob, start: int, end: int) -> AsyncIterator[bytes | memoryview]:
         """The bytes from `start` to before `end`, in pieces of up to a stripe. Only stripes that are needed are read,
@@ -184,7 +183,8 @@ class Blobs:
 
     async def _write(
         self, fill: Fill, size: int | None, redundancy: Redundancy, arrived: Callable[[], int] | None = None
-    ) -> _Written:
+    ) -> tuple[Blob, bool]:
+        """Returns also whether each stripe has the margin to be acknowledged."""
         if size is not None:
             redundancy = redundancy_for(size, redundancy)
         blob_id = self._random.bytes(16)
@@ -195,20 +195,22 @@ class Blobs:
         if not drives:
             raise self._refusal("too few drives are there")
         blob = Blob(blob_id, 0, STRIPE_BYTES, data_shards, tuple(drives))
+        records = [self._drives.record(drive) for drive in drives]
         tasks: deque[asyncio.Task[set[int]]] = deque()
-        gaps: set[frozenset[int]] = set()
+        lacking: set[int] = set()
         sender = _Sender(arrived or (lambda: total))
         total = stripe = 0
-        is_last = size == 0
+        is_safe, is_last = True, size == 0
         latest: list[bytearray] = []
         """The buffer that was filled last. Until the next one is, it may still be hashed, though it is stored."""
         try:
             while not is_last or tasks:
                 if is_last or len(tasks) == WRITTEN_AT_ONCE_MAX:
                     without = await tasks.popleft()
+                    lacking |= without
                     if len(drives) - len(without) < data_shards:
                         raise self._refusal("too many drives fail")
-                    gaps.add(frozenset(without))
+                    is_safe = is_safe and has_margin(records, data_shards, without)
                     continue
                 wanted = STRIPE_BYTES if size is None else min(STRIPE_BYTES, size - total)
                 room = buffer_bytes(data_shards, len(drives), wanted)
@@ -237,35 +239,15 @@ class Blobs:
                 task.cancel()
             self._clean(msgspec.structs.replace(blob, size=total))
             raise
-        return _Written(msgspec.structs.replace(blob, size=total), gaps)
-
-    async def _write_again(self, first: _Written, redundancy: Redundancy) -> _Written:
-        """Copies a blob that lacks too much onto the drives that are left, and keeps the better of the two."""
-        blob, unwanted = first.blob, [first]
-        try:
-            try:
-                unwanted.insert(0, await self._write(_refill(self.read(blob, 0, blob.size)), blob.size, redundancy))
-            except S3Error:
-                if self._margin(first) is Margin.NONE:
-                    raise
-            best = max(unwanted, key=self._margin)
-            if self._margin(best) is Margin.NONE:
-                raise self._refusal("too many drives fail")
-            unwanted.remove(best)
-            return best
-        finally:
-            for each in unwanted:
-                self._clean(each.blob)
-
-    def _margin(self, written: _Written) -> Margin:
-        """The least margin of its stripes."""
-        blob = written.blob
-        drives, gone = [self._drives.record(drive) for drive in blob.drives], self._gone(blob)
-        return min((margin(drives, blob.data_shards, gone | gap) for gap in written.gaps), default=Margin.ENOUGH)
-
-    def _gone(self, blob: Blob) -> set[int]:
-        """The drives that were given up while the data came, with all that they had."""
-        return set(filter(self._drives.is_gone, blob.drives))
+        blob = msgspec.structs.replace(blob, size=total)
+        if gone := set(filter(self._drives.is_gone, drives)):
+            # They were given up while the data came, with all that they had.
+            lacking |= gone
+            is_safe = is_safe and has_margin(records, data_shards, lacking)
+        if is_safe:
+            for drive in lacking:
+                self._lacking(blob, drive)
+        return blob, is_safe
 
     def _refusal(self, reason: str) -> S3Error:
         """Why a blob cannot be written."""

@@ -1,15 +1,22 @@
-"""Drives that are lost, rot, and come back as they were long ago, one node's at a time."""
+"""Drives that are lost, fill up, rot, and come back as they were long ago, one node's at a time."""
 
 import asyncio
+from collections.abc import Sequence
+from unittest.mock import patch
 
 from lab.sim.cluster import SimCluster
 from runtime.sim import SimHost
+from runtime.sim.incarnation import OWNER
+from services.objects.drives.interface import DriveFull, ShardName
+from services.objects.drives.local import LocalDrive
 
 DAMAGES = 2
 WHOLE_AGAIN_S = 10.0
 """How long is waited after each: what two nodes have lost at once may be lost for good."""
 DIRECTORIES = ("drives/0", "drives/1")
 FLIPPED_EVERY_BYTES = 20_000
+FULL_S = (1.0, 12.0)
+"""A drive is full for a time between these before a node is lost."""
 
 
 async def bad_drives(cluster: SimCluster) -> None:
@@ -20,6 +27,23 @@ async def bad_drives(cluster: SimCluster) -> None:
         damage = random.choice((_lose, _rot, _return_stale))
         await damage(cluster, victim, directory)
         await asyncio.sleep(WHOLE_AGAIN_S)
+
+
+async def full_drive(cluster: SimCluster) -> None:
+    """One drive takes nothing more, so that nothing is repaired on it. Then another node loses both of its drives."""
+    random, put = cluster.world.random, LocalDrive.put
+    full, lost = random.sample(cluster.members, 2)
+
+    async def refuse(drive: LocalDrive, name: ShardName, index: int, data: Sequence[bytes | memoryview]) -> None:
+        if drive.directory == DIRECTORIES[0] and OWNER.get().name.partition("#")[0] == full.name:
+            raise DriveFull("the drive is full")
+        await put(drive, name, index, data)
+
+    full.tell(f"{DIRECTORIES[0]} is full")
+    with patch.object(LocalDrive, "put", refuse):
+        await asyncio.sleep(random.uniform(*FULL_S))
+        await _lose(cluster, lost, "drives")
+    await asyncio.sleep(WHOLE_AGAIN_S)
 
 
 async def _lose(cluster: SimCluster, victim: SimHost, directory: str) -> None:

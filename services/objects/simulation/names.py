@@ -6,6 +6,7 @@ SCENARIOS = {
     "objects-darkness": "all nodes lose their power at once, again and again, on slow disks",
     "objects-contested": "clients that all write the same key under conditions, while drives are compared all the time",
     "objects-drives": "drives are lost, bits of them turn over, and what a node had long ago comes back",
+    "objects-full-drive": "one drive takes nothing more, and then another node loses both of its drives",
     "objects-members": "new nodes take the places of old ones, while clients work and others fail",
     "objects-crash-points": "nodes end at every step of putting, completing, deleting and giving back space",
 }

@@ -8,5 +8,6 @@ PROOFS = (
     Proof("atomic_conditions", "objects-contested", 1),
     Proof("read_barrier", "objects", 1),
     Proof("emptied_first", "objects-members", 1),
+    Proof("node_margin", "objects-full-drive", 1),
     Proof("orphan_age", "objects-contested", 1),
 )

@@ -14,7 +14,7 @@ from services.objects import main
 from services.objects.api.s3 import writing
 from services.objects.api.s3.content import StoredContent, keep
 from services.objects.api.s3.operation import ObjectStore
-from services.objects.data import blobs
+from services.objects.data import blobs, margin
 from services.objects.drives.interface import ShardName
 from services.objects.drives.local import LocalDrive
 from services.objects.metadata import uploads, versions
@@ -69,12 +69,14 @@ SAFEGUARDS: Mapping[str, Patch] = {
     "atomic_conditions": lambda: patch.object(writing, "keep", _keep_after_looking),
     "read_barrier": lambda: patch.object(ReplicatedMetadata, "ask", _ask_here),
     "emptied_first": lambda: patch.object(main, "empty_node", _empty),
+    "node_margin": lambda: patch.object(margin, "_survived", return_value=(True, True)),
     "orphan_age": lambda: patch.object(comparison, "ORPHAN_AGE_MS", 0),
 }
 """`data_first`: data is durable before the metadata refers to it. `block_checksums`: what is read from a drive is what
 was written. `atomic_conditions`: the command that writes decides whether its condition holds. `read_barrier`: a node
 knows of all that was acknowledged before it answers. `emptied_first`: what a node has moves before it is removed.
-`orphan_age`: shards that nothing refers to yet are left alone."""
+`node_margin`: an upload that a drive did not take still survives the loss of a node. `orphan_age`: shards that nothing
+refers to yet are left alone."""
 
 
 @contextlib.contextmanager

@@ -24,11 +24,11 @@ from services.objects.metadata.replicated import ReplicatedMetadata, Shard
 from services.objects.simulation import audit
 from services.objects.simulation.client import SETTINGS as KEYS
 from services.objects.simulation.crash_points import crash_points, much_garbage
-from services.objects.simulation.drives import bad_drives
+from services.objects.simulation.drives import bad_drives, full_drive
 from services.objects.simulation.members import replace
 from services.objects.simulation.safeguards import SAFEGUARDS, small_pieces
 from services.objects.simulation.versions import VersionedWorkload
-from services.objects.simulation.workload import ContestedWorkload, ObjectsWorkload
+from services.objects.simulation.workload import ContestedWorkload, KeepingWorkload, ObjectsWorkload
 
 NODES = 3
 CLIENTS = ("client-1", "client-2", "client-3")
@@ -130,6 +130,7 @@ SETTINGS = {
     "objects-darkness": _setting(darkness, SwarmOptions(sync_latency_s=0.1)),
     "objects-contested": _setting(calm, SwarmOptions(sync_latency_s=0.1), ContestedWorkload, check_interval_s=0.5),
     "objects-drives": _setting(bad_drives),
+    "objects-full-drive": _setting(full_drive, kind=KeepingWorkload),
     "objects-members": _setting(replace),
     "objects-crash-points": _setting(crash_points, SwarmOptions(), always=much_garbage),
 }

@@ -150,6 +150,14 @@ class ContestedWorkload(ObjectsWorkload):
     calls_max = 12
 
 
+class KeepingWorkload(ObjectsWorkload):
+    """Every object gets a key of its own, and is kept to the end."""
+
+    keys = ("a",)
+    mix: Mapping[str, int] = {"put": 1, "upload": 1}
+    calls_max = 1
+
+
 class ObjectsClient:
     """One process, which does one thing after another."""
 

@@ -199,7 +199,7 @@ async def test_what_lacks_a_shard_and_is_safe_enough_is_kept_and_told() -> None:
     assert len(world.drives[3].shards) == 3
 
 
-async def test_what_survives_one_more_drive_is_kept_when_there_is_no_room_for_better() -> None:
+async def test_what_lacks_too_much_and_cannot_be_written_again_is_refused() -> None:
     world = World()
     world.drives[3].is_dead = True
     whole = body(noise(2 * STRIPE))
@@ -208,15 +208,14 @@ async def test_what_survives_one_more_drive_is_kept_when_there_is_no_room_for_be
         length = await whole(buffer)
         if not length:
             await until(lambda: world.shards() == 10)
-            for drive in world.drives.values():
-                drive.is_full = True
+            for drive in world.node(0):
+                drive.is_dead = True
         return length
 
-    blob = await world.blobs.write(fill, None, USUAL)
-    assert world.lacking == {(blob.id, 3)}
-    await world.blobs.close()
-    world.drives[1].is_dead = True
-    assert await world.read(blob) == noise(2 * STRIPE)
+    with pytest.raises(S3Error) as raised:
+        await world.blobs.write(fill, None, USUAL)
+    assert raised.value.code is ErrorCode.SERVICE_UNAVAILABLE
+    await until(lambda: not any(world.drives[number].shards for number in (4, 5, 6)))
 
 
 async def test_a_node_that_dies_in_mid_write_fails_no_write() -> None:

@@ -2,28 +2,28 @@
 
 import pytest
 
-from services.objects.data.margin import Margin, margin
+from services.objects.data.margin import has_margin
 from services.objects.records import Drive
 
 
 @pytest.mark.parametrize(
     ("nodes", "zones", "data_shards", "lacking", "expected"),
     [
-        ("aabbcc", "aabbcc", 4, (), Margin.ENOUGH),
-        ("aabbcc", "aabbcc", 4, (0,), Margin.DRIVE),
-        ("aabbcc", "aabbcc", 4, (0, 1), Margin.NONE),
-        ("aabbcc", "aabbcc", 6, (), Margin.ENOUGH),
-        ("abc", "abc", 1, (0,), Margin.ENOUGH),
-        ("aab", "aab", 1, (2,), Margin.DRIVE),
-        ("abcdef", "abcdef", 4, (0,), Margin.ENOUGH),
-        ("abcdef", "xxyyzz", 4, (0,), Margin.DRIVE),
-        ("aabcde", "xxxyyy", 4, (5,), Margin.DRIVE),
-        ("aaaaaa", "aaaaaa", 4, (0,), Margin.ENOUGH),
+        ("aabbcc", "aabbcc", 4, (), True),
+        ("aabbcc", "aabbcc", 4, (0,), False),
+        ("aabbcc", "aabbcc", 4, (0, 1), False),
+        ("aabbcc", "aabbcc", 6, (), True),
+        ("abc", "abc", 1, (0,), True),
+        ("aab", "aab", 1, (2,), False),
+        ("abcdef", "abcdef", 4, (0,), True),
+        ("abcdef", "xxyyzz", 4, (0,), False),
+        ("aabcde", "xxxyyy", 4, (5,), False),
+        ("aaaaaa", "aaaaaa", 4, (0,), True),
     ],
 )
-def test_margin(nodes: str, zones: str, data_shards: int, lacking: tuple[int, ...], expected: Margin) -> None:
+def test_margin(nodes: str, zones: str, data_shards: int, lacking: tuple[int, ...], expected: bool) -> None:
     drives = [
         Drive(number=number, id=bytes(16), node=node, zone=zone, capacity_bytes=1)
         for number, (node, zone) in enumerate(zip(nodes, zones, strict=True))
     ]
-    assert margin(drives, data_shards, lacking) is expected
+    assert has_margin(drives, data_shards, lacking) is expected
