@@ -1,6 +1,8 @@
 """Three processes of the object store in this one, on real loopback ports and disks."""
 
 import asyncio
+import gc
+import warnings
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -78,3 +80,13 @@ async def cluster(directory: Path, nodes: int = 3) -> AsyncIterator[Cluster]:
         yield running
     finally:
         await asyncio.gather(*(running.stop(name) for name in list(running._running)))
+        _drop_half_accepted()
+
+
+def _drop_half_accepted() -> None:
+    """asyncio's own loop abandons a connection that it accepts in the turn in which the server closes. One that a
+    process has left open is still held by the loop, and fails the test later.
+    """
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", ResourceWarning)
+        gc.collect()
