@@ -11,7 +11,7 @@ PROTOS := $(shell find proto -name '*.proto' 2>/dev/null)
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup up down test example sim sim-determinism lint types format proto lock clients programs cache-programs conformance chaos upgrade installed bench bench-page bench-smoke bench-kv bench-kv-latency bench-replica bench-rpc bench-lock bench-registry bench-registry-dns bench-storage bench-broker bench-objects bench-telemetry bench-scheduler bench-cache bench-fixture bench-gateway bench-gateway-faults gateway-restarts s3-tests dynamodb-tests sqs-tests sqs-celery scheduler-operations aws-sdk-tests pynamodb-tests bench-documents dynalite-peer bench-sqs elasticmq-peer search-peer search-tests kafka-peer seaweedfs-peer jaeger-peer peers soak-storage base-image wheels compose-file kubernetes-files dashboards settings-page image compose-test ci clean
+.PHONY: help setup up down test example sim sim-determinism lint types format proto lock clients programs cache-programs conformance chaos upgrade installed bench bench-page bench-smoke bench-kv bench-kv-latency bench-replica bench-rpc bench-lock bench-registry bench-registry-dns bench-storage bench-broker bench-objects bench-telemetry bench-scheduler bench-cache bench-fixture bench-idle bench-gateway bench-gateway-faults gateway-restarts s3-tests dynamodb-tests sqs-tests sqs-celery scheduler-operations aws-sdk-tests pynamodb-tests bench-documents dynalite-peer bench-sqs elasticmq-peer search-peer search-tests kafka-peer seaweedfs-peer jaeger-peer peers soak-storage base-image wheels compose-file kubernetes-files dashboards settings-page image compose-test ci clean
 
 # The base image. Without an image registry: make base-image wheels image BASE=orrery-base:local
 BASE ?= python:3.11-slim
@@ -353,6 +353,9 @@ bench-gateway: setup clients ## compare one gateway process with other proxies (
 	@$(BIN)/python -m bench.gateway
 	@$(BIN)/python -m bench.json_api
 	@$(BIN)/python -m bench.gateway_http2
+
+bench-idle: setup ## measure the start time of a cluster, and its CPU and memory use at rest
+	@$(BIN)/python -m bench.idle
 
 bench-fixture: setup ## measure how long the test fixture takes to start and to reset a cluster
 	@$(BIN)/python -m bench.fixture

@@ -272,6 +272,17 @@ BENCHMARKS = {
         "bench.sim",
         "The simulator runs empty callbacks, an echo workload and the kv scenario. All rates are per CPU second.",
     ),
+    "idle": Benchmark(
+        "Idle cluster",
+        "bench.idle",
+        "`orrery up --detach` starts a new cluster with the default services, and then one with `--services all`. No "
+        "client is connected during the measurement. The values are sums over all processes, including the console. "
+        "PSS divides each shared page among the processes that map it, so its sum is the memory that the cluster "
+        "occupies. RSS counts a shared page once per process. A wakeup is a voluntary context switch.",
+        "",
+        "--settle-seconds 0 --seconds 0.5",
+        timeout_s=150,
+    ),
     "fixture": Benchmark(
         "Test fixture",
         "bench.fixture",

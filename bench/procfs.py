@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
@@ -40,6 +41,35 @@ def process_stat(pid: int) -> ProcessStat:
 def cpu_seconds(pid: int) -> float:
     """Returns the user and system CPU time of a process."""
     return process_stat(pid).cpu_s
+
+
+def precise_cpu_seconds(pid: int) -> float:
+    """Returns the CPU time of a process in nanosecond resolution. The clock ID is that of clock_getcpuclockid(3)."""
+    return time.clock_gettime(~pid << 3 | 2)
+
+
+def wakeups(pid: int) -> int:
+    """Returns the number of voluntary context switches of the current threads of a process."""
+    total = 0
+    for status in Path(f"/proc/{pid}/task").glob("*/status"):
+        with contextlib.suppress(OSError):  # The thread has exited since the listing.
+            total += _read_field(status.read_text(), "voluntary_ctxt_switches")
+    return total
+
+
+class Memory(NamedTuple):
+    pss_bytes: int
+    """The proportional set size, in which a shared page is divided among the processes that map it."""
+    rss_bytes: int
+
+
+def memory(pid: int) -> Memory:
+    rollup = Path(f"/proc/{pid}/smaps_rollup").read_text()
+    return Memory(_read_field(rollup, "Pss") << 10, _read_field(rollup, "Rss") << 10)
+
+
+def _read_field(text: str, name: str) -> int:
+    return int(text.partition(f"\n{name}:")[2].split()[0])
 
 
 def all_processes() -> dict[int, ProcessStat]:
