@@ -6,7 +6,7 @@ cached by their bytes, and so are individual lines.
 
 import re
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any, AnyStr, Generic, TypeVar
 
 from net.http.message import HttpError
 
@@ -142,8 +142,8 @@ class CachingHeaderParser(Generic[ViewT]):
         return fields
 
 
-def add_to_cache(known: dict[bytes, T], block: bytes, value: T) -> None:
-    """Caches `value` under the bytes `block`, unless they are too long. Clears the cache if it is full."""
+def add_to_cache(known: dict[AnyStr, T], block: AnyStr, value: T) -> None:
+    """Caches `value` under `block`, unless that is too long. Clears the cache if it is full."""
     if len(block) <= CACHE_KEY_BYTES_MAX:
         if len(known) >= CACHE_ENTRIES_MAX:
             known.clear()

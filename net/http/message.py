@@ -56,12 +56,13 @@ class HttpError(Exception):
 class Headers:
     """The header fields of a message in their order. Names are lower case, and values Latin-1 (RFC 9110, 5.5)."""
 
-    __slots__ = ("_first", "fields", "get", "may_be_sampled")
+    __slots__ = ("fields", "first_values", "get", "may_be_sampled")
 
     def __init__(self, fields: Sequence[tuple[str, str]] = ()) -> None:
         self.fields = fields
-        self._first = dict(reversed(fields))
-        self.get = self._first.get
+        self.first_values = dict(reversed(fields))
+        """The first value of each name."""
+        self.get = self.first_values.get
         """Returns the first value for a lower-case name, or the default (None if not given)."""
         self.may_be_sampled = self.get("traceparent", "").endswith(_SAMPLED_DIGITS)
         """Whether the message has a `traceparent` that ends with the sampled flag. The value is not validated."""
@@ -72,8 +73,8 @@ class Headers:
 
     def get_all(self, name: str) -> list[str]:
         """Returns all values for a lower-case name, in the order received."""
-        if len(self._first) == len(self.fields):
-            return [self._first[name]] if name in self._first else []
+        if len(self.first_values) == len(self.fields):
+            return [self.first_values[name]] if name in self.first_values else []
         return [value for field_name, value in self.fields if field_name == name]
 
     def __iter__(self) -> Iterator[tuple[str, str]]:

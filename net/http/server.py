@@ -6,13 +6,14 @@ detects as HTTP/1.1.
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from functools import lru_cache
+from functools import lru_cache, partial
 from ipaddress import ip_address
 from typing import cast
 
 from net.http.address import join_address, split_address
 from net.http.connection import HttpConnection, new_request_header_parser
 from net.http.eviction import RejectingProtocol, pick_connection_to_evict
+from net.http.inline import InlineConnection, InlineHandler, SimplePostParser
 from net.http.message import Handler, HttpError, HttpLimits, Request, Response, text_error_response
 from net.rpc.response_budget import ResponseBudget
 from net.tracing import Tracer
@@ -65,12 +66,13 @@ class HttpConnections:
 
     def __init__(
         self,
-        handler: Handler,
+        handler: Handler | InlineHandler,
         clock: Clock,
         limits: HttpLimits | None = None,
         budget: ResponseBudget | None = None,
         *,
         streams: bool = False,
+        inline: bool = False,
         refusal: Callable[[HttpError], Response] = text_error_response,
         tracer: Tracer | None = None,
     ) -> None:
@@ -78,13 +80,17 @@ class HttpConnections:
 
         `budget` limits response memory, shared with gRPC. `refusal` renders error responses. With `streams`, the
         handler receives a request once its head has arrived, and reads `Request.stream` itself. `tracer` records the
-        spans of sampled requests.
+        spans of sampled requests. With `inline`, the handler is an `InlineHandler`.
         """
         self._budget = budget or ResponseBudget()
-        self._handler = handler
         self._tracer = tracer
         self._clock = clock
         self._limits = limits or HttpLimits()
+        self._new_connection: Callable[..., HttpConnection] = (
+            partial(InlineConnection, cast("InlineHandler", handler), SimplePostParser(self._limits))
+            if inline
+            else partial(HttpConnection, cast("Handler", handler))
+        )
         self._connections_max = connection_limit(self._limits.connections_max)
         self._streams = streams
         self._render_error = refusal
@@ -108,8 +114,7 @@ class HttpConnections:
                 return RejectingProtocol()
             del self._open[old]
             old.abort()
-        connection = HttpConnection(
-            self._handler,
+        connection = self._new_connection(
             self._clock,
             self._limits,
             self._on_disconnected,
@@ -148,21 +153,24 @@ class HttpServer:
         net: Net,
         clock: Clock,
         listen: str,
-        handler: Handler,
+        handler: Handler | InlineHandler,
         limits: HttpLimits | None = None,
         *,
         budget: ResponseBudget | None = None,
         streams: bool = False,
+        inline: bool = False,
         tracer: Tracer | None = None,
     ) -> None:
         """Creates a server. `listen` is `host:port`; port 0 selects a free one.
 
         Raises ValueError if it is malformed. `budget` limits response memory. With `streams`, the handler reads each
-        request body itself.
+        request body itself. With `inline`, it is an `InlineHandler`.
         """
         self._net = net
         self._host, self._port = split_address(listen)
-        self._connections = HttpConnections(handler, clock, limits, budget, streams=streams, tracer=tracer)
+        self._connections = HttpConnections(
+            handler, clock, limits, budget, streams=streams, inline=inline, tracer=tracer
+        )
         self._server: asyncio.Server | None = None
 
     @property

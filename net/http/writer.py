@@ -70,16 +70,18 @@ def encode_head(response: Response, wall_s: float, *, length: int | None, chunke
 
 
 def encode_short_response(response: Response, wall_s: float) -> bytes | None:
-    """Encodes a complete short response that has no additional headers. Returns None for any other response."""
+    """Encodes a complete short response whose headers are printable. Returns None for any other response."""
     body = response.body
-    if type(body) is not bytes or len(body) > SHORT_BYTES or response.headers or has_no_body(response.status):
+    if type(body) is not bytes or len(body) > SHORT_BYTES or has_no_body(response.status):
         return None
     try:
-        return b"%b%d\r\n\r\n%b" % (
-            _cached_head_prefix(response.status, response.content_type, int(wall_s)),
-            len(body),
-            body,
-        )
+        prefix = _cached_head_prefix(response.status, response.content_type, int(wall_s))
+        if not response.headers:
+            return b"%b%d\r\n\r\n%b" % (prefix, len(body), body)
+        lines = list(map(": ".join, response.headers))
+        if not all(map(str.isprintable, lines)):
+            return None
+        return b"%b%d\r\n%b\r\n\r\n%b" % (prefix, len(body), "\r\n".join(lines).encode("latin-1"), body)
     except ValueError:
         return None  # `encode_head` reports the error.
 
