@@ -7,6 +7,7 @@ from urllib.parse import quote
 from cluster.aws import sigv4
 from cluster.aws.config import AwsSection
 from cluster.aws.protocols import AwsError, AwsProtocol, error_response, parse_form, parse_query_request, query_response
+from cluster.aws.signature_templates import PREFIX_CHARACTERS_MAX, SIGNATURE_CHARACTERS, find_template
 from cluster.aws.sts import NAMESPACE, sts_result
 from net.http import Request, Response
 from net.s3.signature import canonical_query, canonical_request
@@ -53,7 +54,7 @@ class AwsAuthenticator:
         if self._is_open:
             return ROOT
         try:
-            return self._verify(request)
+            return self._verify_with_template(request) or self._verify(request)
         except sigv4.SignatureError as error:
             if error.code == "SignatureDoesNotMatch":
                 self._record_failure(request)
@@ -72,6 +73,23 @@ class AwsAuthenticator:
             return query_response(action, sts_result(parameters, caller.name, access, principal), request_id, NAMESPACE)
         except AwsError as error:
             return error_response(error, AwsProtocol.QUERY, request_id, NAMESPACE)
+
+    def _verify_with_template(self, request: Request) -> AwsCaller | None:
+        """Returns the sender of a correctly signed request of the usual form, and None for any other request."""
+        headers = request.headers.first_values
+        if request.target != "/" or request.method != "POST" or len(headers) != len(request.headers.fields):
+            return None
+        authorization, time = headers.get("authorization", ""), headers.get("x-amz-date", "")
+        if len(authorization) + len(time) > PREFIX_CHARACTERS_MAX:
+            return None
+        template = find_template(authorization[:-SIGNATURE_CHARACTERS], time)
+        if template is None:
+            return None
+        found = self._lookup_key(template.access_key, headers.get("x-amz-security-token", ""))
+        signature = authorization[-SIGNATURE_CHARACTERS:]
+        if found is None or not template.matches(found[0], signature, headers, request.body, self._clock.wall_s()):
+            return None
+        return found[1]
 
     def _verify(self, request: Request) -> AwsCaller:
         headers: dict[str, str] = {}
@@ -109,11 +127,16 @@ class AwsAuthenticator:
         if self._access is not None:
             self._access.failure("", request.peer, "access key")
 
-    def _find_key(self, key_id: str, session_token: str, request: Request) -> tuple[str, AwsCaller]:
+    def _lookup_key(self, key_id: str, session_token: str) -> tuple[str, AwsCaller] | None:
         if key_id == self._section.root_access_key and self._section.root_secret_key:
             return self._section.root_secret_key, ROOT
         if self._access is not None and (found := self._access.find_access_key(key_id, session_token)):
             return found[0], AwsCaller(found[1].name, found[1])
+        return None
+
+    def _find_key(self, key_id: str, session_token: str, request: Request) -> tuple[str, AwsCaller]:
+        if (found := self._lookup_key(key_id, session_token)) is not None:
+            return found
         self._record_failure(request)
         message = "The security token included in the request is invalid."
         raise AwsError("UnrecognizedClientException", message, 403, query_code="InvalidClientTokenId")

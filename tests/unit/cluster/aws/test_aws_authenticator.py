@@ -68,3 +68,36 @@ def test_damaged_requests_raise_only_aws_errors() -> None:
         for parse in parse_json_request, parse_query_request:
             with suppress(AwsError):
                 parse(request)
+
+
+def signed_json(secret: str = "secret", **headers: str) -> Request:
+    request = AWSRequest("POST", "http://localhost:1/", {"x-amz-target": "Service.Action", **headers}, b"{}")
+    SigV4Auth(Credentials("orrery", secret), "dynamodb", "us-east-1").add_auth(request)
+    fields = [("host", "localhost:1"), *((name.lower(), value) for name, value in request.headers.items())]
+    return Request("POST", "/", Headers(fields), b"{}", "1.1")
+
+
+def test_a_template_accepts_the_usual_request_without_the_general_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert AUTHENTICATOR.authenticate(signed_json(spaces="a  b")).name == "root"
+    monkeypatch.delattr(AwsAuthenticator, "_verify")
+    assert AUTHENTICATOR.authenticate(signed_json(other="%s")).name == "root"
+
+
+def test_a_cached_template_does_not_accept_a_changed_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    valid = signed_json()
+    assert AUTHENTICATOR.authenticate(valid).name == "root"
+    fields = list(valid.headers)
+    changes = [[*fields, ("x-amz-target", "Service.Other")]]
+    for at, (name, value) in enumerate(fields):
+        changes += [[*fields[:at], *new, *fields[at + 1 :]] for new in ([], [(name, value[:-1] + "\xe9")])]
+    requests = [replace(valid, headers=Headers(each)) for each in changes]
+    requests += replace(valid, body=b"[]"), replace(valid, method="PUT"), replace(valid, target="/a"), signed_json("x")
+    for request in requests:
+        with pytest.raises(AwsError):
+            AUTHENTICATOR.authenticate(request)
+    with pytest.raises(AwsError, match="does not match"):
+        AwsAuthenticator(cast(Any, PROCESS), AwsSection(root_secret_key="rotated")).authenticate(valid)
+    later_s = SystemClock().wall_s() + 1000
+    monkeypatch.setattr(SystemClock, "wall_s", lambda _: later_s)
+    with pytest.raises(AwsError, match="expired"):
+        AUTHENTICATOR.authenticate(valid)
