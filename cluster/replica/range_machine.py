@@ -89,8 +89,7 @@ class RangeMachine(RecordStateMachine[RangeStateT]):
             return WrongShard("the shard has split")
         self.state.request_keys.clear()
         result = super().apply_command(index, data[end:])
-        for key in self.state.request_keys or (low,):
-            self.load.record(key)
+        self.load.record_all(self.state.request_keys or (low,))
         return result
 
     def _begin_split(self, index: int, data: bytes) -> object:

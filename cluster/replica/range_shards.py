@@ -162,6 +162,17 @@ class RangeShards(ShardSet[RangeStateT]):
                     return result
         raise WrongShard(f"the query was redirected {REDIRECTS_MAX} times")
 
+    def local_state(self, key: bytes) -> RangeStateT | None:
+        """Returns the possibly stale state that owns a routing key, or None if a `query` would have to wait for it."""
+        shard = self.by_group.get(self.group_for(key))
+        if shard is None:
+            return None
+        machine = range_machine(shard.machine)
+        if not machine.state.descriptor.contains(key) or shard.replica.recovery_status:
+            return None
+        machine.load.record(key)
+        return machine.state
+
     async def propose_to(self, shard: Shard[RangeStateT], command: Command[RangeStateT, ResultT]) -> ResultT:
         """Applies a command in one shard, whatever its range is by then. The command must check `state.descriptor`."""
         result = await shard.replica.propose(shard.machine.codec.encode(command), timeout_s=PROPOSE_TIMEOUT_S)

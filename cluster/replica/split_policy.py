@@ -1,7 +1,7 @@
 """The size and load statistics of a range shard, and the policy that decides when and where it splits."""
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from cluster.replica.range_state import RangeState
@@ -39,6 +39,10 @@ class LoadTracker:
     def record(self, key: bytes) -> None:
         self._requests += 1
         self.recent_keys.append(key)
+
+    def record_all(self, keys: Sequence[bytes]) -> None:
+        self._requests += len(keys)
+        self.recent_keys.extend(keys)
 
     def end_interval(self, elapsed_s: float, policy: SplitPolicy) -> None:
         self.requests_per_s, self._requests = self._requests / max(elapsed_s, policy.interval_s), 0

@@ -1,6 +1,8 @@
 """Assembles the documents process: the catalog, the item shards, their background tasks and the APIs."""
 
 import asyncio
+from collections.abc import Coroutine
+from typing import Any
 
 from cluster.aws.authentication import AwsAuthenticator
 from cluster.pb.orrery.documents.v1 import documents_pb2
@@ -83,13 +85,18 @@ class DocumentsService(ShardedService[DocumentsConfig]):
                 self._handle,
                 LIMITS,
                 budget=process.budget,
+                inline=True,
                 tracer=process.tracer,
             )
         )
 
-    async def _handle(self, request: Request) -> Response:
+    def _handle(self, request: Request) -> Response | Coroutine[Any, Any, Response]:
+        return self._api.handle(request) if self._has_started.is_set() else self._handle_after_start(request)
+
+    async def _handle_after_start(self, request: Request) -> Response:
         await self._has_started.wait()  # The ports open before the tasks start.
-        return await self._api.handle(request)
+        result = self._api.handle(request)
+        return result if isinstance(result, Response) else await result
 
     async def _read_range(self, read: operations.RangeRead) -> operations.Response:
         await self._has_started.wait()

@@ -1,9 +1,9 @@
 """The HTTP handler of the DynamoDB and DynamoDB Streams APIs: authentication, authorization and dispatch."""
 
 import asyncio
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Coroutine, Iterable
 from itertools import count
+from typing import Any
 from zlib import crc32
 
 import msgspec
@@ -64,6 +64,23 @@ def _may_describe(caller: AwsCaller, name: str) -> bool:
     return any(caller.allows(action, name) for action in ("read", "write", "admin"))
 
 
+class _TableLookup:
+    """Finds the tables that one request names, and remembers the definitions that it returned."""
+
+    __slots__ = ("_tables", "caller", "used")
+
+    def __init__(self, tables: dict[str, Table], caller: AwsCaller) -> None:
+        self._tables = tables
+        self.caller = caller
+        self.used: dict[str, Table | None] = {}
+
+    def find(self, name: str) -> Table | None:
+        if self.caller.principal is not None and not _may_describe(self.caller, name):
+            self.caller.require("read", name)
+        table = self.used[name] = self._tables.get(name)
+        return table
+
+
 class DynamoDbApi:
     """Serves the requests of AWS SDKs."""
 
@@ -77,55 +94,76 @@ class DynamoDbApi:
         self._request_numbers = count()
         self._durations = {target: store.metrics.durations.labels(target.partition(".")[2]) for target in TARGETS}
 
-    async def handle(self, request: Request) -> Response:
-        request_id = f"{self._request_prefix}{next(self._request_numbers):012x}"
+    def handle(self, request: Request) -> Response | Coroutine[Any, Any, Response]:
+        """Returns the response at once if the local replica can supply it, and otherwise a coroutine for it."""
         if request.method == "GET" and request.target == "/":
             return Response(200, b"healthy: dynamodb")
         if is_sts_request(request):
-            return self._authenticator.serve_sts(request, request_id)
+            return self._authenticator.serve_sts(request, self._new_request_id())
         target, began_s = request.headers.get("x-amz-target", ""), self._store.clock.monotonic_s()
         try:
-            status, document = 200, await self._serve(target, request, self._authenticator.authenticate(request))
-        except RequestError as error:
-            status, document = 400, error.body()
+            caller = self._authenticator.authenticate(request)
+            lookup = _TableLookup(self._store.catalog.tables, caller)
+            try:
+                parsed: Operation | RequestError = parse_request(target, request.body, lookup.find)
+            except RequestError as error:
+                parsed = error
+            if type(parsed) is GetItem:
+                caller.require("read", parsed.table.name)
+                if (document := self._items.try_read(parsed)) is not None:
+                    return self._respond(200, document, target, began_s)
         except AwsError as error:
-            status, document = 400, {"__type": f"com.amazon.coral.service#{error.code}", "message": error.message}
-        except ReplicaError as error:
-            status, code = (503, "ServiceUnavailable") if error.definite else (500, "InternalServerError")
-            document = RequestError(code, str(error)).body()
-        if status != 200:
-            self._store.metrics.errors.labels(document["__type"].partition("#")[2]).inc()
+            return self._respond_with_error(error, target, began_s)
+        return self._serve(parsed, request, lookup, target, began_s)
+
+    def _new_request_id(self) -> str:
+        return f"{self._request_prefix}{next(self._request_numbers):012x}"
+
+    def _respond(self, status: int, document: operations.Response, target: str, began_s: float) -> Response:
         if (durations := self._durations.get(target)) is not None:
             durations.observe(self._store.clock.monotonic_s() - began_s)
         body = msgspec.json.encode(document)
-        return Response(status, body, JSON_1_0, (("x-amzn-RequestId", request_id), ("x-amz-crc32", str(crc32(body)))))
+        headers = ("x-amzn-RequestId", self._new_request_id()), ("x-amz-crc32", str(crc32(body)))
+        return Response(status, body, JSON_1_0, headers)
 
-    async def _serve(self, target: str, request: Request, caller: AwsCaller) -> operations.Response:
-        """Serves a request from the local catalog, and again from the current one if the local one may be stale."""
-        used: dict[str, Table | None] = {}
-
-        def find(name: str) -> Table | None:
-            if caller.principal is not None and not _may_describe(caller, name):
-                caller.require("read", name)
-            used[name] = self._store.catalog.tables.get(name)
-            return used[name]
-
-        try:
-            operation = parse_request(target, request.body, find)
-        except RequestError:
-            if used:
-                await self._store.refresh_catalog()
-            if all(self._store.catalog.tables.get(name) == table for name, table in used.items()):
-                raise
+    def _respond_with_error(
+        self, error: RequestError | AwsError | ReplicaError, target: str, began_s: float
+    ) -> Response:
+        if isinstance(error, RequestError):
+            status, document = 400, error.body()
+        elif isinstance(error, AwsError):
+            status, document = 400, {"__type": f"com.amazon.coral.service#{error.code}", "message": error.message}
         else:
-            if not isinstance(operation, _CATALOG_OPERATIONS):
-                with suppress(StaleCatalog):
-                    return await self._authorize_and_execute(operation, request, caller)
-            await self._store.refresh_catalog()
+            status, code = (503, "ServiceUnavailable") if error.definite else (500, "InternalServerError")
+            document = RequestError(code, str(error)).body()
+        self._store.metrics.errors.labels(document["__type"].partition("#")[2]).inc()
+        return self._respond(status, document, target, began_s)
+
+    async def _serve(
+        self, parsed: Operation | RequestError, request: Request, lookup: _TableLookup, target: str, began_s: float
+    ) -> Response:
+        """Serves a request that was parsed with the local catalog, and parses it again if that may be stale."""
+        store, caller = self._store, lookup.caller
         try:
-            return await self._authorize_and_execute(parse_request(target, request.body, find), request, caller)
+            if isinstance(parsed, RequestError):
+                if lookup.used:
+                    await store.refresh_catalog()
+                if all(store.catalog.tables.get(name) == table for name, table in lookup.used.items()):
+                    return self._respond_with_error(parsed, target, began_s)
+            elif isinstance(parsed, _CATALOG_OPERATIONS):
+                await store.refresh_catalog()
+            else:
+                try:
+                    document = await self._authorize_and_execute(parsed, request, caller)
+                    return self._respond(200, document, target, began_s)
+                except StaleCatalog:
+                    await store.refresh_catalog()
+            operation = parse_request(target, request.body, _TableLookup(store.catalog.tables, caller).find)
+            return self._respond(200, await self._authorize_and_execute(operation, request, caller), target, began_s)
         except StaleCatalog:
-            raise not_found() from None
+            return self._respond_with_error(not_found(), target, began_s)
+        except (RequestError, AwsError, ReplicaError) as error:
+            return self._respond_with_error(error, target, began_s)
 
     async def _authorize_and_execute(
         self, operation: Operation, request: Request, caller: AwsCaller
@@ -133,6 +171,8 @@ class DynamoDbApi:
         if caller.principal is not None:
             for action, name in dict.fromkeys(required_grants(operation)):
                 caller.require(action, name)
+        if isinstance(operation, WriteItem):
+            return operation.response(*await self._items.write(operation))
         if isinstance(operation, ServiceRequest):
             return _describe_service(operation, request)
         return await self._execute(operation, caller)

@@ -3,28 +3,54 @@
 import asyncio
 from collections import deque
 from itertools import count
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from cluster.replica.commands import encode
 from cluster.replica.interface import Overloaded, ReplicaError
-from runtime.tasks import TaskScope
+from runtime.tasks import TaskScope, wait_for_event
 from services.documents.execution.store import Store, Unavailable, routing_key
 from services.documents.model.tables import Table
 from services.documents.model.writes import Write
 from services.documents.state.records import Outcome
 from services.documents.state.writes import SUCCESS, NumberedWrite, WriteBatch
 
-BATCH_WRITES_MAX = 128
+BATCH_WRITES_MAX = 256
 BATCH_BYTES_MAX = 1 << 20
 QUEUE_WRITES_MAX = 8192
+COMMIT_SIBLINGS_MIN = 6
+"""The number of concurrent writes to a shard from which a batch waits for more, like PostgreSQL's `commit_siblings`."""
+COMMIT_DELAY_S_MAX = 0.005
+"""The longest wait for more writes. A batch also never waits longer than the previous one took to commit."""
 
 
-class _QueuedWrite(NamedTuple):
+class _QueuedWrite(Struct):
     table: Table
     write: Write
     returns_images: bool
     is_expiry: bool
     outcome: asyncio.Future[Outcome]
+
+
+class _Queue:
+    """The writes that wait for one shard's next batch."""
+
+    def __init__(self) -> None:
+        self.writes: deque[_QueuedWrite] = deque()
+        self.wanted = 1
+        """The number of writes at which `is_ready` is set."""
+        self.is_ready = asyncio.Event()
+
+    async def wait_for_writes(self, expected: int, delay_s: float) -> None:
+        """Waits up to `delay_s` for the expected number of writes, and then until there is at least one."""
+        if len(self.writes) < expected >= COMMIT_SIBLINGS_MIN:
+            self.wanted = expected
+            self.is_ready.clear()
+            await wait_for_event(self.is_ready, delay_s)
+            self.wanted = 1
+        while not self.writes:
+            self.is_ready.clear()
+            await self.is_ready.wait()
 
 
 class WriteBatcher:
@@ -33,32 +59,33 @@ class WriteBatcher:
     def __init__(self, store: Store, scope: TaskScope) -> None:
         self._store = store
         self._scope = scope
-        self._queues: dict[int, tuple[deque[_QueuedWrite], asyncio.Event]] = {}
+        self._loop = asyncio.get_running_loop()
+        self._queues: dict[int, _Queue] = {}
 
     def submit(
         self, table: Table, write: Write, *, returns_images: bool = False, is_expiry: bool = False
     ) -> asyncio.Future[Outcome]:
         """Queues a write, which is applied at most once. The future raises ReplicaError."""
         group = self._store.shards.group_for(routing_key(write.key))
-        if group not in self._queues:
-            self._queues[group] = deque(), asyncio.Event()
-            self._scope.spawn(self._run(*self._queues[group]), name=f"writer {group}")
-        queue, has_writes = self._queues[group]
-        outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
-        if len(queue) >= QUEUE_WRITES_MAX:
+        queue = self._queues.get(group)
+        if queue is None:
+            queue = self._queues[group] = _Queue()
+            self._scope.spawn(self._run(queue), name=f"writer {group}")
+        outcome: asyncio.Future[Outcome] = self._loop.create_future()
+        if len(queue.writes) >= QUEUE_WRITES_MAX:
             outcome.set_exception(Overloaded("too many writes are waiting to be replicated"))
         else:
-            queue.append(_QueuedWrite(table, write, returns_images, is_expiry, outcome))
-            has_writes.set()
+            queue.writes.append(_QueuedWrite(table, write, returns_images, is_expiry, outcome))
+            if len(queue.writes) >= queue.wanted:
+                queue.is_ready.set()
         return outcome
 
-    async def _run(self, queue: deque[_QueuedWrite], has_writes: asyncio.Event) -> None:
-        writer = self._store.new_id()
+    async def _run(self, waiting: _Queue) -> None:
+        writer, queue, clock = self._store.new_id(), waiting.writes, self._store.clock
+        expected, commit_s = 0, 0.0
         for sequence in count(1):
-            while not queue:
-                has_writes.clear()
-                await has_writes.wait()
-            batch = _take_batch(queue)
+            await waiting.wait_for_writes(expected, min(commit_s, COMMIT_DELAY_S_MAX))
+            batch, began_s = _take_batch(queue), clock.monotonic_s()
             try:
                 outcomes = await self._commit(writer, sequence, batch)
             except ReplicaError as error:
@@ -66,6 +93,8 @@ class WriteBatcher:
                 _fail(list(queue), Unavailable("an earlier write did not reach a quorum in time"))
                 queue.clear()
                 continue
+            # A log entry costs as much as dozens of writes, and the clients of this batch are about to send their next.
+            expected, commit_s = min(len(batch) + len(queue), BATCH_WRITES_MAX), clock.monotonic_s() - began_s
             deferred = []
             for number, each in enumerate(batch):
                 outcome = outcomes.get(number, SUCCESS)

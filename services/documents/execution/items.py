@@ -15,8 +15,9 @@ from services.documents.model.keys import ID_BYTES, ROUTING_BYTES
 from services.documents.model.operations import GetItem, Images, Page, RangeRead, Response, WriteItem, WriteItems
 from services.documents.model.tables import keyspace, storage_key
 from services.documents.state import records
-from services.documents.state.records import Lock
+from services.documents.state.records import Lock, Outcome
 from services.documents.state.shard import ItemShard
+from services.documents.state.writes import SUCCESS
 
 WRITE_ATTEMPTS_MAX = 5
 SNAPSHOT_READS_MAX = 10
@@ -49,6 +50,14 @@ class ItemExecutor:
         if lock is not None and await self._coordinator.has_committed(lock.transaction, fresh=consistent):
             return Observation(lock.new, lock.transaction.id)
         return seen
+
+    def try_read(self, get: GetItem) -> Response | None:
+        """Returns the response to an eventually consistent read, or None if `read` is needed because it may wait."""
+        key = get.key
+        state = None if get.consistent else self._store.shards.local_state(key[:ROUTING_BYTES])
+        if state is None or key in state.locks or state.is_dropped(key[:ID_BYTES]):
+            return None
+        return get.response(state.get(records.ITEM + key))
 
     async def read_many(self, gets: Sequence[GetItem]) -> list[bytes | None]:
         found = await gather_all([self.read(get.key, consistent=get.consistent) for get in gets])
@@ -115,7 +124,15 @@ class ItemExecutor:
             self._store.require_space()
         if operation.atomic:
             return operation.response(await self._coordinator.execute(operation, user))
+        return await self._write_batch(operation)
+
+    async def _write_batch(self, operation: WriteItems) -> Response:
         unprocessed: dict[str, list[Response]] = {}
+        remaining: Sequence[WriteItem] = operation.writes
+        if operation.capacity == "NONE":
+            # Most writes succeed at the first attempt, which needs no task.
+            outcomes = await _wait_for_all([self._batcher.submit(each.table, each.write) for each in remaining])
+            remaining = [each for each, outcome in zip(remaining, outcomes, strict=True) if outcome is not SUCCESS]
 
         async def write(each: WriteItem) -> Images:
             try:
@@ -127,8 +144,20 @@ class ItemExecutor:
                 unprocessed.setdefault(each.table.name, []).append(request)
                 return None, None
 
-        images = await gather_all([write(each) for each in operation.writes])
+        images = await gather_all([write(each) for each in remaining]) if remaining else []
         return operation.response(images) | {"UnprocessedItems": unprocessed}
+
+
+async def _wait_for_all(futures: list[asyncio.Future[Outcome]]) -> list[Outcome]:
+    """Returns the outcomes like `gather_all`, but without a callback for each future."""
+    try:
+        return [await future for future in futures]
+    except ReplicaError:
+        return await gather_all(futures)
+    except asyncio.CancelledError:
+        for future in futures:
+            future.cancel()
+        raise
 
 
 def _fill_page(page: Page, state: ItemShard, read: RangeRead, start: bytes, end: bytes) -> bool:

@@ -101,12 +101,18 @@ class Store:
     ) -> list[ResultT]:
         """Proposes one command to each shard, for all elements that the shard owns, and returns the results."""
 
+        def bounds(part: Sequence[ElementT]) -> tuple[bytes, bytes]:
+            keys = list(map(key_of, part))
+            return routing_key(min(keys)), routing_key(max(keys))
+
         async def propose(part: list[ElementT]) -> list[ResultT]:
             try:
-                return [await self.shards.propose([routing_key(key_of(each)) for each in part], make_command(part))]
+                return [await self.shards.propose(bounds(part), make_command(part))]
             except SpansShards:
                 return await self.propose_by_shard(part, key_of, make_command)
 
+        if elements and len(set(map(self.shards.group_for, bounds(elements)))) == 1:
+            return await propose(list(elements))
         parts: dict[int, list[ElementT]] = {}
         for element in elements:
             parts.setdefault(self.shards.group_for(routing_key(key_of(element))), []).append(element)

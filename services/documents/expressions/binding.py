@@ -11,8 +11,8 @@ from services.documents.model.values import (
     JSON_TYPES,
     SCALAR_TYPES,
     SET_TYPES,
+    Normalizer,
     Value,
-    normalize_value,
     ordered,
     type_of,
     value_size,
@@ -97,7 +97,7 @@ def _check_placeholders(parameter: str, sigil: str, given: dict[str, Any] | None
 class Bindings:
     """The expression attribute names and values of one request. Call `finish` after compiling its expressions."""
 
-    def __init__(self, names: dict[str, Any] | None, values: dict[str, Any] | None) -> None:
+    def __init__(self, names: dict[str, Any] | None, values: dict[str, Any] | None, normalizer: Normalizer) -> None:
         self._names = _check_placeholders("ExpressionAttributeNames", "#", names)
         for key, name in self._names.items():
             if not isinstance(name, str):
@@ -107,7 +107,7 @@ class Bindings:
         self._values: dict[str, Value] = {}
         for key, raw in _check_placeholders("ExpressionAttributeValues", ":", values).items():
             try:
-                self._values[key] = normalize_value(raw)
+                self._values[key] = normalizer.value(raw)
             except RequestError as error:
                 message = f"ExpressionAttributeValues contains invalid value: {error.message} for key {key}"
                 raise RequestError(error.code, message) from None

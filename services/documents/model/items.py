@@ -2,18 +2,16 @@
 
 import msgspec
 
-from services.documents.model.values import ITEM_BYTES_MAX, Item, item_size
+from services.documents.model.values import ITEM_BYTES_MAX, STORED_BYTES_MAX, Item, item_size
 
-STORED_BYTES_MAX = 4 << 20
-"""The limit on the stored form, which must fit in a log entry. Only numbers with large exponents can reach it."""
 _VERSION = b"\x01"
 _HEADER_BYTES = 5
-_encode = msgspec.json.Encoder().encode
+_encode = msgspec.json.Encoder(order="deterministic").encode
 _decode = msgspec.json.Decoder().decode
 
 
 def encode_item(item: Item) -> bytes:
-    """Returns the stored form of a canonical item."""
+    """Returns the stored form of a canonical item. Attributes are sorted, so equal items have equal bytes."""
     return _VERSION + item_size(item).to_bytes(4) + _encode(item)
 
 

@@ -20,6 +20,9 @@ def encode_prefix(value: Value) -> bytes:
 
 def encode_component(value: Value) -> bytes:
     """Returns the encoding of one key attribute."""
+    if "S" in value:
+        text: str = value["S"]
+        return text.encode().replace(b"\x00", b"\x00\xff") + b"\x00\x01"
     return encode_number(value["N"]) if "N" in value else encode_prefix(value) + b"\x00\x01"
 
 

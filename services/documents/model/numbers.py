@@ -10,6 +10,7 @@ EXPONENT_MAX = 125
 EXPONENT_MIN = -130
 _EXPONENT_DIGITS_MAX = 9
 _NUMBER = re.compile(r"([+-]?)([0-9]*)(?:\.([0-9]*))?(?:[eE]([+-]?)([0-9]+))?")
+_CANONICAL_FRACTION = re.compile(r"-?(?:0|[1-9][0-9]*+)\.[0-9]*[1-9]")
 _EXACT = Context(prec=EXPONENT_MAX - EXPONENT_MIN + 2 * DIGITS_MAX)
 """The precision at which the sum of any two valid numbers is exact."""
 _COMPLEMENT = bytes.maketrans(b"0123456789", b"9876543210")
@@ -31,7 +32,9 @@ def _split(text: str) -> tuple[bool, str, int]:
 
 def normalize_number(text: str) -> str:
     """Returns the canonical form, which has no exponent and no redundant zeros."""
-    if len(text) <= DIGITS_MAX and text.isascii() and text.isdigit() and text[0] != "0":
+    if len(text) <= DIGITS_MAX and (
+        (text[0] != "0" or text == "0") and text.isascii() if text.isdigit() else _CANONICAL_FRACTION.fullmatch(text)
+    ):
         return text
     negative, digits, exponent = _split(text)
     if not digits:
@@ -64,6 +67,8 @@ def number_size(number: str) -> int:
 
 def encode_number(number: str) -> bytes:
     """Returns a prefix-free encoding of a canonical number whose byte order is the numeric order."""
+    if number.isdigit() and number != "0":
+        return b"\x03%c%b\x00" % (len(number) - 1 - EXPONENT_MIN, number.rstrip("0").encode())
     negative, digits, exponent = _split(number)
     if not digits:
         return b"\x02"

@@ -99,6 +99,20 @@ def storage_key(table: Table, item: Item, index: Index | None = None) -> bytes:
     return prefix + _encode(index.sort + (table.sort if index.is_local else table.partition + table.sort), item)
 
 
+def checked_key(table: Table, item: Item) -> bytes | None:
+    """Returns the item's storage key, or None if `check_key` or `check_item` must examine its key attributes."""
+    key = b""
+    for attribute in table.partition + table.sort:
+        value = item.get(attribute.name)
+        if value is None or not value.get(attribute.type):
+            return None
+        component = encode_component(value)
+        if len(component) > SORT_KEY_BYTES_MAX:
+            return None
+        key = key + component if key else partition_prefix(table.id, component)
+    return key
+
+
 def check_key_value(key: KeyAttribute, value: Value, *, is_partition: bool) -> None:
     """Rejects a key value of the right type that is empty or too large."""
     if key.type == "N":

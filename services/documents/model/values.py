@@ -1,7 +1,7 @@
 """Attribute values, which stay in their JSON form, such as `{"N": "1"}`.
 
-Values are canonical after `normalize_value`: numbers and base64 have one spelling, and sets are sorted. Two canonical
-values are therefore equal exactly if their dictionaries are equal. No function modifies a value in place.
+`Normalizer` makes values canonical: numbers and base64 have one spelling, and sets are sorted. Two canonical values are
+therefore equal exactly if their dictionaries are equal. No function modifies a value in place.
 """
 
 import binascii
@@ -16,6 +16,10 @@ Value = dict[str, Any]
 Item = dict[str, Value]
 
 ITEM_BYTES_MAX = 400 * 1024
+STORED_BYTES_MAX = 4 << 20
+"""The limit on an item's stored form, which must fit in a log entry. Only numbers with large exponents can reach it."""
+REQUEST_DIGITS_MAX = 8 << 20
+"""The limit on the total length of a request's numbers when they are written without exponents."""
 DEPTH_MAX = 32
 NAME_BYTES_MAX = 65535
 SCALAR_TYPES = ("S", "N", "B")
@@ -69,42 +73,70 @@ def _normalize_binary(text: str) -> str:
         raise malformed("A binary value is not valid base64") from None
 
 
-def _normalize_set(kind: str, members: list[Any]) -> Value:
-    if not members:
-        raise invalid_parameter(_EMPTY_SETS[kind])
-    if any(type(member) is not str for member in members):
-        raise malformed(f"A member of a set of type {kind} is not a string")
-    unique = set(members if kind == "SS" else map(normalize_number if kind == "NS" else _normalize_binary, members))
-    if len(unique) != len(members):
-        raise invalid_parameter(f"Input collection [{', '.join(members)[:1024]}] contains duplicates.")
-    return make_set(kind, unique)
+class Normalizer:
+    """Validates the values of one request. It stops early in an oversized item or request, which bounds its time."""
 
-
-class _Normalizer:
-    """Validates values and counts their elements, so that it stops early in an oversized item."""
-
-    __slots__ = ("remaining",)
+    __slots__ = ("_digits", "_digits_max", "_remaining_bytes")
 
     def __init__(self) -> None:
-        self.remaining = ITEM_BYTES_MAX
+        self._digits = self._digits_max = self._remaining_bytes = 0
+
+    def item(self, raw: dict[str, Any]) -> Item:
+        """Returns the canonical form of a decoded JSON item or key. The caller checks the exact size."""
+        self._remaining_bytes, self._digits_max = ITEM_BYTES_MAX, self._digits + STORED_BYTES_MAX
+        return self._attributes(raw, 1)
+
+    def value(self, raw: Any) -> Value:
+        """Returns the canonical form of a decoded JSON attribute value."""
+        self._remaining_bytes, self._digits_max = ITEM_BYTES_MAX, self._digits + STORED_BYTES_MAX
+        return self._value(raw, 1)
 
     def _count(self, minimum_bytes: int) -> None:
-        self.remaining -= minimum_bytes
-        if self.remaining < 0:
+        self._remaining_bytes -= minimum_bytes
+        if self._remaining_bytes < 0:
             raise invalid(ITEM_TOO_LARGE)
 
-    def attributes(self, raw: dict[str, Any], depth: int) -> Item:
+    def _number(self, text: str) -> str:
+        number = normalize_number(text)
+        self._digits += len(number)
+        self._remaining_bytes -= number_size(number) - 1 if len(number) > 4 else 0
+        if self._remaining_bytes < 0 or self._digits > self._digits_max:
+            raise invalid(ITEM_TOO_LARGE)
+        if self._digits > REQUEST_DIGITS_MAX:
+            raise invalid(f"The numbers of the request exceed {REQUEST_DIGITS_MAX} bytes without their exponents")
+        return number
+
+    def _set(self, kind: str, members: list[Any]) -> Value:
+        if not members:
+            raise invalid_parameter(_EMPTY_SETS[kind])
+        self._count(len(members))
+        if any(type(member) is not str for member in members):
+            raise malformed(f"A member of a set of type {kind} is not a string")
+        unique = set(members if kind == "SS" else map(self._number if kind == "NS" else _normalize_binary, members))
+        if len(unique) != len(members):
+            raise invalid_parameter(f"Input collection [{', '.join(members)[:1024]}] contains duplicates.")
+        return make_set(kind, unique)
+
+    def _attributes(self, raw: dict[str, Any], depth: int) -> Item:
         self._count(2 * len(raw))
         for name in raw:
             if not name:
                 raise invalid_parameter("Empty attribute name")
             if len(name) > NAME_BYTES_MAX // 4 and text_size(name) > NAME_BYTES_MAX:
                 raise invalid_parameter("Attribute name is too large, must be less than 65536 bytes")
-        return {name: self.value(value, depth) for name, value in raw.items()}
+        item = {}
+        for name, value in raw.items():
+            item[name] = self._value(value, depth)
+        return item
 
-    def value(self, raw: Any, depth: int) -> Value:
+    def _value(self, raw: Any, depth: int) -> Value:
         if depth > DEPTH_MAX:
             raise invalid(TOO_DEEP)
+        if type(raw) is dict and len(raw) == 1:
+            if type(raw.get("S")) is str or type(raw.get("BOOL")) is bool:
+                return raw
+            if type(number := raw.get("N")) is str:
+                return {"N": self._number(number)}
         if type(raw) is not dict:
             if raw is not None:
                 raise malformed("An attribute value is not a JSON object")
@@ -123,30 +155,19 @@ class _Normalizer:
         if actual is not JSON_TYPES[kind]:
             raise malformed(f"An attribute value of type {kind} has the wrong JSON type")
         if kind == "N":
-            content = normalize_number(content)
+            content = self._number(content)
         elif kind == "B":
             content = _normalize_binary(content)
         elif kind == "M":
-            content = self.attributes(content, depth + 1)
+            content = self._attributes(content, depth + 1)
         elif kind == "L":
             self._count(len(content))
-            content = [self.value(element, depth + 1) for element in content]
+            content = [self._value(element, depth + 1) for element in content]
         elif kind in SET_TYPES:
-            self._count(len(content))
-            return _normalize_set(kind, content)
+            return self._set(kind, content)
         elif kind == "NULL" and not content:
             raise invalid_parameter("Null attribute value types must have the value of true")
         return {kind: content}
-
-
-def normalize_value(raw: Any) -> Value:
-    """Validates a decoded JSON attribute value and returns its canonical form."""
-    return _Normalizer().value(raw, 1)
-
-
-def normalize_item(raw: dict[str, Any]) -> Item:
-    """Validates a decoded JSON item or key and returns its canonical form. The caller checks the exact size."""
-    return _Normalizer().attributes(raw, 1)
 
 
 def value_size(value: Value) -> int:
@@ -163,7 +184,13 @@ def value_size(value: Value) -> int:
 
 def item_size(item: Item) -> int:
     """Returns the size of an item in bytes, including the attribute names."""
-    return sum(map(text_size, item)) + sum(map(value_size, item.values()))
+    size = text_size("".join(item))
+    for value in item.values():
+        if "S" in value:
+            size += text_size(value["S"])
+        else:
+            size += number_size(value["N"]) if "N" in value else value_size(value)
+    return size
 
 
 def value_depth(value: Value) -> int:

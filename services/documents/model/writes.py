@@ -29,8 +29,9 @@ def evaluate(write: Write, table: Table, old: bytes | None) -> bytes | RequestEr
 
     The function is deterministic and does not raise. If the write changes nothing, the result equals `old`.
     """
-    before = {} if old is None else decode_item(old)
-    if not matches(write.condition, before):
+    needs_attributes = write.condition or write.kind == "update"
+    before = decode_item(old) if old is not None and needs_attributes else {}
+    if write.condition and not matches(write.condition, before):
         fields = {"Item": before} if write.return_old_on_failure and before else None
         return RequestError("ConditionalCheckFailedException", "The conditional request failed", fields)
     if write.kind == "check":
@@ -40,9 +41,7 @@ def evaluate(write: Write, table: Table, old: bytes | None) -> bytes | RequestEr
     if write.kind == "insert" and old is not None:
         return RequestError("DuplicateItemException", "Duplicate primary key exists in table")
     if write.kind != "update":
-        return (
-            old if old is not None and len(old) == len(write.item) and decode_item(write.item) == before else write.item
-        )
+        return write.item
     try:
         after = apply_update(write.actions, before or decode_item(write.item))
         check_index_keys(table, {name: value for name, value in after.items() if before.get(name) != value})

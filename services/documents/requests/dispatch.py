@@ -6,7 +6,7 @@ from functools import partial
 from services.documents.model.catalog import ChangeTable, CreateTable
 from services.documents.model.errors import RequestError
 from services.documents.model.operations import BatchGet, GetItem, RangeRead, TransactGet, WriteItem, WriteItems
-from services.documents.requests import items, ranges, statements, tables
+from services.documents.requests import items, plain, ranges, statements, tables
 from services.documents.requests.fields import Fields, Tables, decode_body
 
 Operation = (
@@ -66,6 +66,9 @@ TARGETS: dict[str, _Validator] = {
 
 def parse_request(target: str, body: bytes, find: Tables) -> Operation:
     """Returns the operation that a request asks for, or raises RequestError."""
+    decoder = plain.DECODERS.get(target)
+    if decoder is not None and len(body) <= plain.BODY_BYTES_MAX and (operation := decoder(body, find)) is not None:
+        return operation
     validator = TARGETS.get(target)
     if validator is None:
         raise RequestError("UnknownOperationException", "The operation is not supported")

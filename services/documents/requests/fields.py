@@ -8,9 +8,11 @@ import msgspec
 
 from services.documents.model.errors import invalid, malformed, not_found
 from services.documents.model.tables import Table
-from services.documents.model.values import TOO_DEEP
+from services.documents.model.values import TOO_DEEP, Normalizer
 
 REQUEST_BYTES_MAX = 16 * 1024 * 1024
+JSON_VALUES_MAX = 500_000
+"""The limit on the objects, arrays and scalars in a request, which bounds the time and memory to validate it."""
 VIOLATIONS_MAX = 10
 SHOWN_CHARACTERS_MAX = 1024
 Tables = Callable[[str], Table | None]
@@ -18,13 +20,31 @@ Tables = Callable[[str], Table | None]
 
 _NAME = re.compile(r"[a-zA-Z0-9_.-]+")
 _SURROGATE = re.compile(rb"\\u[dD][89a-fA-F]")
+_NOT_STRUCTURAL = bytes(set(range(256)) - set(b'",[{'))
 _decode = msgspec.json.Decoder(dict[str, Any]).decode
+
+
+def has_too_many_values(body: bytes) -> bool:
+    """Returns whether JSON has more than JSON_VALUES_MAX commas and opening brackets outside strings.
+
+    Each value except the outermost follows one of them. Counting them is much faster than decoding the values.
+    """
+    if len(body) <= JSON_VALUES_MAX:
+        return False
+    unescaped = body.replace(b"\\\\", b"").replace(b'\\"', b"")
+    # Removing two adjacent quotation marks leaves every other character on its side of the strings' boundaries.
+    structure = unescaped.translate(None, _NOT_STRUCTURAL).replace(b'""', b"")
+    if structure.count(b'"') > 4 * JSON_VALUES_MAX:
+        return True
+    return sum(map(len, structure.split(b'"')[::2])) > JSON_VALUES_MAX
 
 
 def decode_body(body: bytes) -> dict[str, Any]:
     """Returns the JSON object of a request. All of its strings can be encoded as UTF-8."""
     if len(body) > REQUEST_BYTES_MAX:
         raise invalid(f"The request has exceeded the maximum size of {REQUEST_BYTES_MAX} bytes")
+    if has_too_many_values(body):
+        raise invalid(f"The request has exceeded the maximum size of {JSON_VALUES_MAX} JSON values")
     try:
         return _decode(body)
     except RecursionError:
@@ -70,14 +90,16 @@ class Fields:
     The result of an accessor is only meaningful after `check` has returned.
     """
 
-    __slots__ = ("_path", "_violations", "raw")
+    __slots__ = ("_path", "_violations", "normalizer", "raw")
 
-    def __init__(self, raw: Any, path: str = "", violations: list[str] | None = None) -> None:
+    def __init__(self, raw: Any, path: str = "", parent: "Fields | None" = None) -> None:
         if type(raw) is not dict:
             raise malformed(f"The member {path.rstrip('.')} is not a JSON object")
         self.raw: dict[str, Any] = raw
         self._path = path
-        self._violations = [] if violations is None else violations
+        self._violations: list[str] = [] if parent is None else parent._violations
+        self.normalizer: Normalizer = Normalizer() if parent is None else parent.normalizer
+        """The validator of attribute values, which all objects of a request share."""
 
     def _location(self, name: str) -> str:
         return self._path + name[:1].lower() + name[1:]
@@ -153,7 +175,13 @@ class Fields:
         return values
 
     def nested(self, name: str, raw: Any) -> "Fields":
-        return Fields(raw, self._location(name) + ".", self._violations)
+        return Fields(raw, self._location(name) + ".", self)
+
+    def detached(self) -> "Fields":
+        """Returns this object as a request that reports its own violations, but shares the limits on values."""
+        fields = Fields(self.raw)
+        fields.normalizer = self.normalizer
+        return fields
 
     def child(self, name: str, *, required: bool = False) -> "Fields | None":
         raw = self.get(name, dict, required=required)

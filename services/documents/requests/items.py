@@ -21,12 +21,19 @@ from services.documents.model.operations import (
     WriteItem,
     WriteItems,
 )
-from services.documents.model.tables import Table, check_item, check_key, key_attributes, storage_key
+from services.documents.model.tables import (
+    Table,
+    check_index_keys,
+    check_item,
+    check_key,
+    checked_key,
+    key_attributes,
+    storage_key,
+)
 from services.documents.model.values import (
     ITEM_TOO_LARGE,
     TOO_DEEP,
     Item,
-    normalize_item,
     value_size,
 )
 from services.documents.model.writes import Write
@@ -65,8 +72,10 @@ def plan_get(
     table: Table, key: Item, projection: tuple[Path, ...], consistent: bool, capacity: str = "NONE"
 ) -> GetItem:
     """Checks a canonical key against the table and returns the read."""
-    check_key(table, key)
-    return GetItem(table, storage_key(table, key), key, projection, consistent, capacity)
+    encoded = checked_key(table, key)
+    if encoded is None or len(key) != len(table.partition) + len(table.sort):
+        check_key(table, key)
+    return GetItem(table, encoded or storage_key(table, key), key, projection, consistent, capacity)
 
 
 def get_item(fields: Fields, tables: Tables) -> GetItem:
@@ -74,7 +83,7 @@ def get_item(fields: Fields, tables: Tables) -> GetItem:
     name, raw = fields.table_name(), fields.get("Key", dict, required=True)
     capacity, consistent = fields.capacity(), bool(fields.get("ConsistentRead", bool))
     projection = _projection(fields)
-    key = normalize_item(raw)
+    key = fields.normalizer.item(raw)
     return plan_get(find_table(tables, name), key, projection, consistent, capacity)
 
 
@@ -106,13 +115,22 @@ def plan_write(table: Table, item: Item, write: Write) -> Write:
     return write
 
 
+def plan_put(table: Table, item: Item) -> WriteItem:
+    """Checks a canonical item against the table, and returns its unconditional put."""
+    key, stored = checked_key(table, item), encode_item(item)
+    if key is None or is_oversized(stored):
+        return WriteItem(table, plan_write(table, item, Write("put", b"")))
+    check_index_keys(table, item)
+    return WriteItem(table, Write("put", key, stored))
+
+
 def _parse_write(kind: str, fields: Fields) -> tuple[Item, Write]:
     raw = fields.get("Item" if kind == "put" else "Key", dict, required=True)
     return_values = fields.choice("ReturnValues", _RETURN_VALUES, "NONE")
     return_old = fields.choice("ReturnValuesOnConditionCheckFailure", ("ALL_OLD", "NONE")) == "ALL_OLD"
     condition_text = fields.get("ConditionExpression", str, required=kind == "check")
     fields.check()
-    item = normalize_item(raw)
+    item = fields.normalizer.item(raw)
     actions: tuple[Action, ...] = ()
     if kind == "update":
         legacy = ("AttributeUpdates", "Expected", "ConditionalOperator")
@@ -160,7 +178,9 @@ def batch_get_item(fields: Fields, tables: Tables) -> BatchGet:
     for name, request, keys in requests:
         projection, consistent = _projection(request), bool(request.get("ConsistentRead", bool))
         table = find_table(tables, name)
-        gets += [plan_get(table, normalize_item(Fields(key, "Keys").raw), projection, consistent) for key in keys]
+        gets += [
+            plan_get(table, fields.normalizer.item(Fields(key, "Keys").raw), projection, consistent) for key in keys
+        ]
     check_unique((get.key for get in gets), DUPLICATE_KEYS)
     kept = ("ProjectionExpression", "AttributesToGet", "ExpressionAttributeNames", "ConsistentRead")
     parameters = {name: {key: each.raw[key] for key in kept if key in each.raw} for name, each, _ in requests}
@@ -172,6 +192,22 @@ def _one_of(fields: Fields, names: Iterable[str], message: str) -> tuple[str, Fi
     if len(present) != 1:
         raise invalid(message)
     return present[0]
+
+
+def _write_request(fields: Fields, table_name: str, number: int, entry: Any) -> tuple[str, dict[str, Any]]:
+    """Returns the kind and the item or key of one entry of BatchWriteItem."""
+    put = entry.get("PutRequest") if type(entry) is dict and len(entry) == 1 else None
+    if type(put) is dict and type(put.get("Item")) is dict:
+        return "put", put["Item"]
+    choice, request = _one_of(
+        fields.nested(f"RequestItems.{table_name}.member.{number}.member", entry),
+        ("PutRequest", "DeleteRequest"),
+        "A write request must contain exactly one of PutRequest and DeleteRequest",
+    )
+    kind, member = ("put", "Item") if choice == "PutRequest" else ("delete", "Key")
+    raw = request.get(member, dict, required=True)
+    fields.check()
+    return kind, raw
 
 
 def batch_write_item(fields: Fields, tables: Tables) -> WriteItems:
@@ -194,16 +230,12 @@ def batch_write_item(fields: Fields, tables: Tables) -> WriteItems:
     writes = []
     for name, entries in requests:
         for number, entry in enumerate(entries, 1):
-            choice, request = _one_of(
-                fields.nested(f"RequestItems.{name}.member.{number}.member", entry),
-                ("PutRequest", "DeleteRequest"),
-                "A write request must contain exactly one of PutRequest and DeleteRequest",
-            )
-            kind, member = ("put", "Item") if choice == "PutRequest" else ("delete", "Key")
-            raw = request.get(member, dict, required=True)
-            fields.check()
-            item, table = normalize_item(raw), find_table(tables, name)
-            writes.append(WriteItem(table, plan_write(table, item, Write(kind, b""))))
+            kind, raw = _write_request(fields, name, number, entry)
+            item, table = fields.normalizer.item(raw), find_table(tables, name)
+            if kind == "put":
+                writes.append(plan_put(table, item))
+            else:
+                writes.append(WriteItem(table, plan_write(table, item, Write(kind, b""))))
     check_unique((each.write.key for each in writes), DUPLICATE_KEYS)
     return WriteItems(tuple(writes), False, capacity, metrics)
 
@@ -216,7 +248,7 @@ def transact_get_items(fields: Fields, tables: Tables) -> TransactGet:
     for request in [entry.child("Get", required=True) for entry in entries]:
         if request is not None:
             name, raw = request.table_name(), request.get("Key", dict, required=True)
-            parsed.append((name, _projection(request), normalize_item(raw)))
+            parsed.append((name, _projection(request), fields.normalizer.item(raw)))
     fields.check()
     gets = []
     errors: list[RequestError | None] = []

@@ -4,7 +4,7 @@ from services.documents.expressions.binding import Bindings, check_operands
 from services.documents.expressions.parser import ExpressionError
 from services.documents.expressions.program import Action, Path, Program, Step, join, path_step, value_step
 from services.documents.model.errors import invalid, invalid_parameter
-from services.documents.model.values import SET_TYPES, Value, normalize_value, type_of
+from services.documents.model.values import SET_TYPES, Value, type_of
 from services.documents.requests.fields import Fields
 
 ENTRIES_MAX = 1000
@@ -44,7 +44,7 @@ def bindings_for(fields: Fields, legacy: tuple[str, ...], expressions: tuple[str
             "ExpressionAttributeValues can only be specified when using expressions: "
             f"{' and '.join(absent)} {'are' if len(absent) > 1 else 'is'} null"
         )
-    return Bindings(names, values)
+    return Bindings(names, values, fields.normalizer)
 
 
 def _entries(fields: Fields, parameter: str) -> list[tuple[str, Fields]]:
@@ -79,7 +79,7 @@ def _condition(name: str, entry: Fields, is_expected: bool) -> Program:
     entry.check()
     if value is not None and listed is not None:
         raise invalid_parameter(f"Value and AttributeValueList cannot be used together for Attribute: {name}")
-    values = [normalize_value(raw) for raw in (listed or () if value is None else [value])]
+    values = [entry.normalizer.value(raw) for raw in (listed or () if value is None else [value])]
     if operator:
         if exists is not None:
             raise invalid_parameter(f"Exists and ComparisonOperator cannot be used together for Attribute: {name}")
@@ -123,7 +123,7 @@ def legacy_update(fields: Fields) -> tuple[Action, ...]:
                 raise invalid_parameter("Only DELETE action is allowed when no attribute value is specified")
             actions.append(Action("REMOVE", (name,)))
             continue
-        value = normalize_value(raw)
+        value = entry.normalizer.value(raw)
         kind = type_of(value)
         if op == "DELETE" and kind not in SET_TYPES:
             raise invalid_parameter(f"DELETE action with value is not supported for the type {kind}")

@@ -12,7 +12,7 @@ from msgspec import Struct
 from services.documents.expressions.binding import Bindings
 from services.documents.expressions.program import Action, Path, Program
 from services.documents.model.errors import RequestError, invalid
-from services.documents.model.values import DEPTH_MAX, TOO_DEEP, Item, normalize_item
+from services.documents.model.values import DEPTH_MAX, TOO_DEEP, Item, Normalizer
 
 _TOKEN = re.compile(r"""'[^']*'?|"[^"]*"?|[0-9]+(?:\.[0-9]*)?(?:[eE][+-]?[0-9]+)?|\w+|<<|>>|<>|<=|>=|!=|\S""")
 _OPERATORS = ("AND", "OR", "NOT", "BETWEEN", "IN", "=", "<>", "<", "<=", ">", ">=", "(", ")", ",", "+", "-")
@@ -152,7 +152,7 @@ class _Reader:
         return " ".join(parts)
 
 
-def parse_statement(text: str, parameters: list[Any]) -> ParsedStatement:
+def parse_statement(text: str, parameters: list[Any], normalizer: Normalizer) -> ParsedStatement:
     """Parses one statement and substitutes its `?` parameters."""
     reader = _Reader(text, parameters)
     kind = next((word.lower() for word in ("SELECT", "INSERT", "UPDATE", "DELETE") if reader.accept(word)), None)
@@ -167,14 +167,14 @@ def parse_statement(text: str, parameters: list[Any]) -> ParsedStatement:
     if kind == "insert":
         reader.expect("VALUE")
         reader.expect("{")
-        item = normalize_item(reader.collection("}", 1)["M"])
+        item = normalizer.item(reader.collection("}", 1)["M"])
     clauses: dict[str, list[str]] = {}
     while kind == "update" and reader.peek() in ("SET", "REMOVE"):
         clauses.setdefault(reader.tokens.pop().upper(), []).append(reader.expression())
     where = reader.expression() if kind != "insert" and reader.accept("WHERE") else None
     if reader.tokens:
         raise reader.error()
-    bindings = Bindings(reader.names or None, reader.values or None)
+    bindings = Bindings(reader.names or None, reader.values or None, normalizer)
     update = " ".join(f"{clause} {', '.join(parts)}" for clause, parts in clauses.items()) if kind == "update" else None
     return ParsedStatement(
         kind,

@@ -16,7 +16,7 @@ from services.documents.model.tables import (
     projected_names,
     storage_key,
 )
-from services.documents.model.values import Item, Value, normalize_item
+from services.documents.model.values import Item, Value
 from services.documents.requests.fields import Fields, Tables, find_table
 from services.documents.requests.legacy import bindings_for, legacy_condition, legacy_projection
 
@@ -235,4 +235,4 @@ def read_range(is_scan: bool, fields: Fields, tables: Tables) -> RangeRead:
         capacity,
     )
     read = _with_index_projection(read, select)
-    return read if start_key is None else resume(read, normalize_item(start_key))
+    return read if start_key is None else resume(read, fields.normalizer.item(start_key))

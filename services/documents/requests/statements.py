@@ -12,7 +12,7 @@ from services.documents.expressions.program import Path, Program, Step, conjunct
 from services.documents.model.errors import RequestError, invalid
 from services.documents.model.operations import GetItem, RangeRead, Response, TransactGet, WriteItem, WriteItems
 from services.documents.model.tables import KeyAttribute, Table, key_attributes
-from services.documents.model.values import Item, normalize_item
+from services.documents.model.values import Item
 from services.documents.model.writes import Write
 from services.documents.requests.fields import Fields, Tables, decode_body, find_table
 from services.documents.requests.items import (
@@ -76,7 +76,7 @@ def _parse(fields: Fields) -> ParsedStatement:
     text = fields.get("Statement", str, 1, STATEMENT_CHARACTERS_MAX, required=True)
     parameters = fields.get("Parameters", list, 1) or []
     fields.check()
-    return parse_statement(text, parameters)
+    return parse_statement(text, parameters, fields.normalizer)
 
 
 def _equalities(where: Program, keys: tuple[KeyAttribute, ...]) -> tuple[Item, list[Program]]:
@@ -152,7 +152,7 @@ def execute_statement(fields: Fields, tables: Tables) -> Statement:
     )
     if token is not None:
         try:
-            read = resume(read, normalize_item(decode_body(b64decode(token))))
+            read = resume(read, fields.normalizer.item(decode_body(b64decode(token))))
         except (ValueError, RequestError):
             raise invalid("Invalid NextToken") from None
     return Statement(read, statement.projection)
@@ -165,7 +165,7 @@ def batch_execute_statement(fields: Fields, tables: Tables) -> StatementBatch:
     operations: list[GetItem | WriteItem | RequestError] = []
     for entry in entries:
         try:
-            operations.append(_plan(Fields(entry.raw), tables))
+            operations.append(_plan(entry.detached(), tables))
         except RequestError as error:
             operations.append(error)
     return StatementBatch(tuple(operations))

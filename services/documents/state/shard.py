@@ -61,7 +61,7 @@ class ItemShard(RangeState):
 
     def get(self, key: bytes) -> bytes | None:
         """Returns a record. A command sees its own puts and deletions, because a batch can write one key twice."""
-        return self._writes[key] if key in self._writes else super().get(key)
+        return self._writes[key] if key in self._writes else RangeState.get(self, key)
 
     def load(self, key: bytes, kind: type[RecordT]) -> RecordT | None:
         stored = self.get(key)

@@ -53,6 +53,10 @@ def _evaluate(state: ItemShard, write: Write, old: bytes | None) -> Outcome:
     )
 
 
+def _is_plain_put(each: NumberedWrite) -> bool:
+    return each.write.kind == "put" and not each.write.condition and not each.returns_images
+
+
 def is_success(outcome: Outcome) -> bool:
     """Returns whether the write was applied or prepared."""
     return not (outcome.rejection or outcome.blocker or outcome.is_table_dropped or outcome.is_deferred)
@@ -75,17 +79,20 @@ class WriteBatch(Command[ItemShard, dict[int, Outcome]], tag="WriteBatch"):
             return receipt.outcomes
         for definition in self.definitions:
             state.install(definition)
-        state.request_keys += (each.write.key[:ROUTING_BYTES] for each in self.writes)
+        state.request_keys += [each.write.key[:ROUTING_BYTES] for each in self.writes]
         outcomes, image_bytes = {}, 0
         for each in self.writes:
             if image_bytes >= IMAGE_BYTES_MAX:
                 outcomes[each.number] = Outcome(is_deferred=True)
                 continue
             key = each.write.key
-            old = state.get(records.ITEM + key)
+            old, table = state.get(records.ITEM + key), state.tables.get(key[:ID_BYTES])
+            if table is not None and _is_plain_put(each) and find_blocker(state, key) is None:
+                image_bytes += len(old or b"") + len(each.write.item)
+                state.write_item(table, key, Change(self.time_ms, old, each.write.item))
+                continue
             outcome = _evaluate(state, each.write, old)
             image_bytes += len(old or b"") + len(outcome.new or b"")
-            table = state.tables.get(key[:ID_BYTES])
             if table is None or not is_success(outcome):
                 outcomes[each.number] = outcome
             elif not each.is_expiry or table.ttl_attribute == each.write.condition[0].path[0]:
@@ -106,7 +113,7 @@ class Prepare(Command[ItemShard, dict[int, Outcome]], tag="PrepareTransaction"):
     def apply(self, state: ItemShard) -> dict[int, Outcome]:
         for table in self.definitions:
             state.install(table)
-        state.request_keys += (each.write.key[:ROUTING_BYTES] for each in self.writes)
+        state.request_keys += [each.write.key[:ROUTING_BYTES] for each in self.writes]
         outcomes = {
             each.number: _evaluate(state, each.write, state.get(records.ITEM + each.write.key)) for each in self.writes
         }

@@ -1,13 +1,18 @@
 """The limits that keep writes within a log entry and responses within memory, and the parser of shard iterators."""
 
+import json
 import random
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from itertools import count
 
 import pytest
 
 from services.documents.execution.streams import Iterator
-from services.documents.model import operations
+from services.documents.model import operations, values
 from services.documents.model.errors import RequestError
+from services.documents.model.numbers import normalize_number
+from services.documents.requests import fields, plain
+from services.documents.requests.dispatch import TARGETS
 from tests.unit.services.documents.test_document_model import KEY, filled_store, number
 
 LONG_NUMBERS = {"L": [number("1e125")] * 17_000}
@@ -74,3 +79,67 @@ def test_a_damaged_shard_iterator_is_rejected_or_valid():
             assert Iterator.decode(iterator.encode()) == iterator
             assert min(iterator.position, iterator.start_index) >= 0
     assert 0 < rejected < 3000
+
+
+def huge_numbers(length):
+    return {"L": [number("1e125")] * length}
+
+
+@pytest.mark.parametrize(
+    ("action", "request_", "numbers_max"),
+    [
+        ("PutItem", {"Item": {**KEY, "x": huge_numbers(125_000)}}, 34_000),
+        ("PutItem", {"Item": {**KEY, "x": {"NS": [f"{n}e100" for n in range(125_000)]}}}, 41_000),
+        ("PutItem", {"Item": {**KEY, "x": {"L": [number("1" * 38)] * 125_000}}}, 16_000),
+        ("PutItem", {"Item": {**KEY, "x": huge_numbers(260_000)}}, 0),
+        (
+            "Scan",
+            {
+                "FilterExpression": "a = :0",
+                "ExpressionAttributeValues": {f":{n}": huge_numbers(20_000) for n in range(10)},
+            },
+            67_000,
+        ),
+        (
+            "TransactWriteItems",
+            {"TransactItems": [{"Put": {"TableName": "things", "Item": {**KEY, "x": huge_numbers(2000)}}}] * 100},
+            67_000,
+        ),
+    ],
+)
+def test_validation_stops_early_in_an_oversized_request(monkeypatch, action, request_, numbers_max):
+    store, calls = filled_store(), count()
+    monkeypatch.setattr(values, "normalize_number", lambda text: (next(calls), normalize_number(text))[1])
+    with pytest.raises(RequestError, match="exceed") as caught:
+        store.call(action, TableName="things", **request_)
+    assert caught.value.code == "ValidationException"
+    assert next(calls) <= numbers_max
+
+
+def test_only_values_outside_strings_count_toward_the_limit(monkeypatch):
+    generator = random.Random(1)
+    for length in range(1, 200):
+        body = json.dumps(["".join(generator.choices('\\",[{a', k=generator.randrange(6))) for _ in range(length)])
+        for limit in (length - 1, length):
+            monkeypatch.setattr(fields, "JSON_VALUES_MAX", limit)
+            assert fields.has_too_many_values(body.encode()) == (length > limit)
+
+
+@pytest.mark.parametrize(("action", "member"), [("GetItem", "Key"), ("PutItem", "Item")])
+def test_the_typed_decoders_agree_with_the_general_validator(action, member):
+    tables, target, generator = filled_store().tables, f"DynamoDB_20120810.{action}", random.Random(1)
+    choices = [{"S": "x"}, {"S": "\0é"}, {"S": ""}, {"S": "x" * 1500}, {"S": "x" * 2049}, {"S": 1}, {}, None]
+    choices += map(number, ["0", "00", "10", "1.50", "-0.5", "-0", "1e2", "x"])
+    accepted = 0
+    for _ in range(2000):
+        item = KEY | {name: generator.choice(choices) for name in generator.sample("psaz", generator.randrange(3))}
+        body = json.dumps({"TableName": "things", member: item}).encode()
+        operation = plain.DECODERS[target](body, tables.get)
+        try:
+            expected = TARGETS[target](fields.Fields(json.loads(body)), tables.get)
+        except RequestError:
+            expected = None
+        else:
+            accepted += 1
+        assert operation == expected
+    assert 200 < accepted < 1800
