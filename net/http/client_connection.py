@@ -6,6 +6,7 @@ from typing import Self
 
 from net.http.body import NO_BODY, BodyStream, IncompleteBody
 from net.http.fields import RESPONSE_CONTROL_HEADERS, CachingHeaderParser
+from net.http.layouts import LayoutHeaderParser
 from net.http.message import Headers, HttpLimits
 from net.http.outbound import WRITE_PART_BYTES, close_body
 from net.http.protocol import HttpProtocol
@@ -23,7 +24,7 @@ class NoResponse(BadResponse):
 
 def new_response_header_parser() -> CachingHeaderParser[Headers]:
     """Returns a caching parser for response headers, which the connections of one client can share."""
-    return CachingHeaderParser(lambda fields: Headers.from_lines(fields.lines), RESPONSE_CONTROL_HEADERS)
+    return LayoutHeaderParser(RESPONSE_CONTROL_HEADERS)
 
 
 class StreamedResponse:

@@ -17,6 +17,7 @@ from typing import Any
 from net.http.address import join_address
 from net.http.body import NO_BODY, BodyStream, IncompleteBody
 from net.http.fields import REQUEST_CONTROL_HEADERS, CachingHeaderParser
+from net.http.layouts import LayoutHeaderParser
 from net.http.message import Handler, Headers, HttpError, HttpLimits, Request, Response, text_error_response
 from net.http.outbound import close_body
 from net.http.protocol import HttpProtocol
@@ -35,7 +36,7 @@ DISCARDED_BODY_BYTES_MAX = 64 * 1024
 
 def new_request_header_parser() -> CachingHeaderParser[Headers]:
     """Returns a header cache to share among the connections of a listener."""
-    return CachingHeaderParser(lambda fields: Headers.from_lines(fields.lines), REQUEST_CONTROL_HEADERS)
+    return LayoutHeaderParser(REQUEST_CONTROL_HEADERS)
 
 
 class HttpConnection(HttpProtocol):

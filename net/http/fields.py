@@ -36,8 +36,8 @@ class MessageFields(Generic[ViewT]):
     """The application's form of the headers, built by the `view` callback given to `CachingHeaderParser`."""
     status = 0
     """Response status, or 0 for a request."""
-    has_uncached_line = False
-    """Whether a header line missed the line cache, in which case the header block is unlikely to repeat."""
+    is_new = False
+    """Whether the block or one of its lines was not seen recently, in which case the block is unlikely to repeat."""
     host: bytes | None = None
     length: int | None = None
     """Content-Length in bytes, or None if absent."""
@@ -128,18 +128,23 @@ class CachingHeaderParser(Generic[ViewT]):
                     add_to_cache(plain, line, None)
                     is_new = True
                     continue
-                other = line, name, found[2].rstrip(b"\t ")
-                if name == b"host" and found[2] and not is_host(other[2]):
-                    raise HttpError(400, "the host is malformed")
-                add_to_cache(self._others, line, other)
+                other = self._interpret(line, name, found[2])
             others.append(other)
         fields: MessageFields[ViewT] = MessageFields(lines, others)
         if status:
             fields.status = status
         if is_new:
-            fields.has_uncached_line = True
+            fields.is_new = True
         fields.view = self._view(fields)
         return fields
+
+    def _interpret(self, line: bytes, name: bytes, value: bytes) -> tuple[bytes, bytes, bytes]:
+        """Returns and caches a valid line's entry in `MessageFields.interpreted`. Raises HttpError for a bad host."""
+        entry = line, name, value.rstrip(b"\t ")
+        if name == b"host" and value and not is_host(entry[2]):
+            raise HttpError(400, "the host is malformed")
+        add_to_cache(self._others, line, entry)
+        return entry
 
 
 def add_to_cache(known: dict[AnyStr, T], block: AnyStr, value: T) -> None:

@@ -366,7 +366,7 @@ class RequestReader(MessageReader[ViewT]):
         is_cached = fields is not None
         if fields is None:
             fields = self._parse_fields(block)
-            if not fields.has_uncached_line:
+            if not fields.is_new:
                 add_to_cache(known.requests, block, fields)
         if fields.host is None and version == b"1.1":
             raise HttpError(400, "exactly one Host header is required")  # RFC 9112, 3.2
@@ -473,6 +473,6 @@ class ResponseReader(MessageReader[ViewT]):
         self._validated_head_end = 0
         fields = self._parse_fields(data[line.end() : end], int(line[2]))
         reply = IncomingResponse(fields.status, fields, fields.is_keep_alive(line[1]))
-        if not fields.has_uncached_line and 200 <= fields.status not in (204, 304):
+        if not fields.is_new and 200 <= fields.status not in (204, 304):
             add_to_cache(self._header_parser.heads, data[:end], reply)
         return reply
