@@ -85,6 +85,12 @@ request = function()
 end
 """
 """A wrk script that gives every request a unique path and header value."""
+HEADLINES = {
+    "gateway: HTTP/1.1 requests": "gateway",
+    "gateway: all requests different": "gateway, unique URLs and headers",
+    "gateway: with token, rate limit and metrics": "gateway, JWT and rate limit",
+}
+"""The summary rows and their proxies. The peer of each is nginx as a plain proxy with identical requests."""
 
 
 @dataclass
@@ -239,7 +245,8 @@ def main() -> None:
             latencies = (None, None) if is_variant else latencies_ms(proxy, folder, options.latency_seconds)
             rows.append((proxy.name, rate, format_ratio(rate / rates["nginx"]), cpu_us, *latencies))
     print_table(("proxy", "requests/s", "ratio to nginx", "CPU per request, µs", "p50, ms", "p99, ms"), rows)
-    record_headline(Headline("gateway: HTTP/1.1 requests", rates["gateway"], "nginx", rates["nginx"]))
+    for workload, proxy_name in HEADLINES.items():
+        record_headline(Headline(workload, rates[proxy_name], "nginx", rates["nginx"]))
 
 
 if __name__ == "__main__":
