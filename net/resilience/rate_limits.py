@@ -76,13 +76,15 @@ class TokenBucketLimiter(RateLimiter[KeyT]):
 
     def try_acquire(self, key: KeyT, now_s: float) -> RateLimitVerdict:
         now_ns, interval_ns = int(now_s * _NS), self._interval_ns
-        used_ns = max(0, (self._due_ns.get(key) or 0) - now_ns)
+        due_ns = self._due_ns.get(key) or 0
+        used_ns = due_ns - now_ns if due_ns > now_ns else 0
         left_ns = self._burst * interval_ns - used_ns - interval_ns
         if left_ns < 0:
             return RateLimitVerdict(False, -left_ns / _NS + ROUNDING_S, 0, used_ns / _NS)
         self._due_ns.put(key, now_ns + used_ns + interval_ns, now_s)
         wait_s = used_ns / _NS if self._is_paced else 0.0
-        return RateLimitVerdict(True, wait_s, left_ns // interval_ns, (used_ns + interval_ns) / _NS)
+        # A named tuple's own constructor is a Python function, which would take a third of this method's time.
+        return tuple.__new__(RateLimitVerdict, (True, wait_s, left_ns // interval_ns, (used_ns + interval_ns) / _NS))
 
     def used_burst_tokens(self, key: KeyT, now_s: float) -> float:
         """Returns the number of tokens that are missing from a key's bucket, as a possibly fractional value."""

@@ -2,14 +2,12 @@
 
 import re
 from collections.abc import Callable
-from functools import lru_cache
 
 import msgspec
 
-from net.http.fields import CACHE_KEY_BYTES_MAX
 from services.gateway.proxy.client_address import OUTGOING_FORWARDING_HEADERS, parse_host_header
 from services.gateway.proxy.exchange import Exchange, Filter, ResponseSink
-from services.gateway.proxy.heads import REQUEST_ID, Fields, RequestHead, ResponseHead
+from services.gateway.proxy.heads import REQUEST_ID, Fields, ResponseHead
 
 _NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]{1,256}")
 _VALUE = re.compile(r"[\x20-\x7e\xa0-\xff]{0,8192}")
@@ -17,6 +15,8 @@ _VARIABLE = re.compile(rb"\$(?:(\w+)|\{(\w+)\})")
 VARIABLES = frozenset({"remote_addr", "host", "scheme"})
 """The variables that header values may reference as `$name`. Other references are left unchanged."""
 _FRAMING = frozenset({"connection", "content-length", "transfer-encoding", "upgrade"})
+_GATEWAY_HEADERS = OUTGOING_FORWARDING_HEADERS | {REQUEST_ID}
+"""The headers that the gateway writes itself, and that are therefore not in the client's head."""
 
 
 class HeaderEdits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -58,9 +58,8 @@ class HeaderFilter(Filter):
 
     def __init__(self, requests: HeaderEdits, replies: HeaderEdits) -> None:
         self._removed = requests.removed_names
-        self._lines = TextTemplate(
-            b"".join(b"%b: %b\r\n" % field for field in requests.added_headers if field[0].lower() != b"host")
-        )
+        lines = b"".join(b"%b: %b\r\n" % field for field in requests.added_headers if field[0].lower() != b"host")
+        self._lines = TextTemplate(lines) if lines else None
         self._host = TextTemplate(requests.host_override) if requests.host_override is not None else None
         self._replies = replies if replies != HeaderEdits() else None
         if self._replies is not None:
@@ -69,16 +68,20 @@ class HeaderFilter(Filter):
 
     def on_request(self, exchange: Exchange) -> None:
         remove_headers(exchange, self._removed)
-        exchange.lines += self._lines.render(exchange)
+        if self._lines is not None:
+            exchange.lines += self._lines.render(exchange)
         if self._host is not None:
             exchange.host = self._host.render(exchange)
         if self._replies is not None:
-            if REQUEST_ID in self._reply_removed:
-                exchange.reply_id = b""
-            added = [(name, value.render(exchange)) for name, value in self._reply_added]
-            exchange.reply = HeadTransformSink(
-                exchange.reply, lambda head: head.with_changes(remove=self._reply_removed, add=added)
-            )
+            self._edit_response(exchange)
+
+    def _edit_response(self, exchange: Exchange) -> None:
+        if REQUEST_ID in self._reply_removed:
+            exchange.reply_id = b""
+        added = [(name, value.render(exchange)) for name, value in self._reply_added]
+        exchange.reply = HeadTransformSink(
+            exchange.reply, lambda head: head.with_changes(remove=self._reply_removed, add=added)
+        )
 
 
 class TextTemplate:
@@ -118,22 +121,19 @@ class HeadTransformSink:
         self.reply.begin_response(self._change(head), data)
 
 
-@lru_cache(maxsize=1024)
-def _has_any_header(head: RequestHead, names: frozenset[bytes]) -> bool:
-    """Returns whether `head` has a header in `names`, treating `_` as `-`. Results are cached per head."""
-    return any(name.replace(b"_", b"-") in names for name, _ in head.fields)
-
-
 def remove_headers(exchange: Exchange, names: frozenset[bytes]) -> None:
     """Strips the named headers before the request goes upstream. Names are lower case, with hyphens.
 
     An underscore counts as a hyphen, because servers that expose headers as variables (CGI, WSGI) conflate the two.
     """
     exchange.stripped_headers = exchange.stripped_headers | names if exchange.stripped_headers else names
-    # Headers that the gateway writes itself are not in the client's head.
-    has_any = _has_any_header if len(exchange.head.lines) <= CACHE_KEY_BYTES_MAX else _has_any_header.__wrapped__
-    if not names.isdisjoint(OUTGOING_FORWARDING_HEADERS) or REQUEST_ID in names or has_any(exchange.head, names):
-        lines = exchange.lines.splitlines(keepends=True)
-        exchange.lines = b"".join(
-            line for line in lines if line.partition(b":")[0].lower().replace(b"_", b"-") not in names
-        )
+    if not names.isdisjoint(_GATEWAY_HEADERS) or exchange.head.has_any(names):
+        exchange.lines = _without_headers(exchange.lines, names)
+
+
+def _without_headers(lines: bytes, names: frozenset[bytes]) -> bytes:
+    return b"".join(
+        line
+        for line in lines.splitlines(keepends=True)
+        if line.partition(b":")[0].lower().replace(b"_", b"-") not in names
+    )

@@ -138,5 +138,6 @@ def _build_route_table(chains: Sequence[RouteChain], own: int) -> RouteTable[Rou
     """Builds the route table. The first `own` chains come from the file; the rest are fallback defaults."""
     behind = RouteTable((chain.route, chain) for chain in chains[own:])
     table = RouteTable(((chain.route, chain) for chain in chains[:own]), behind)
-    table.leniently_normalized_table  # noqa: B018  # Made now, and not for the first request that needs it.
+    # Compute the cached properties now, so that no request waits for them.
+    _ = table.leniently_normalized_table, table.literal_segments
     return table

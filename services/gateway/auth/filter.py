@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import Sequence
 from functools import lru_cache
 from hashlib import sha256
-from typing import NamedTuple
+
+import msgspec
 
 from cluster.oidc.claims import TokenClaims, claim_header_value, claim_strings, get_claim, token_scopes
 from cluster.oidc.issuers import Issuer
@@ -17,12 +18,11 @@ from services.gateway.auth.api_keys import ApiKey, find_key
 from services.gateway.auth.options import AuthOptions
 from services.gateway.cors import is_preflight
 from services.gateway.proxy.exchange import Exchange, Filter, GatewayResponse
-from services.gateway.proxy.heads import RequestHead
 
 CACHED_TOKENS_MAX = 10_000
 
 
-class _VerifiedToken(NamedTuple):
+class _VerifiedToken(msgspec.Struct, frozen=True):
     """The cached result of verifying a token."""
 
     principal: str
@@ -46,13 +46,9 @@ class _KeysNotLoaded(Exception):
 
 
 @lru_cache(maxsize=1024)
-def _authorization_headers(head: RequestHead) -> tuple[list[bytes], bytes]:
-    """Returns the values of the Authorization headers and the SHA-256 hash of the first.
-
-    The result can be cached because identical request heads are parsed into the same object.
-    """
-    values = [value for name, value in head.fields if name == b"authorization"]
-    return values, sha256(values[0]).digest() if values else b""
+def _credential_digest(authorization: bytes) -> bytes:
+    """Returns the SHA-256 hash of an Authorization header. Callers bypass the cache for a long header."""
+    return sha256(authorization).digest()
 
 
 class AuthFilter(Filter):
@@ -82,20 +78,26 @@ class AuthFilter(Filter):
     def on_request(self, exchange: Exchange) -> "GatewayResponse | asyncio.Future[GatewayResponse | None] | None":
         if exchange.method == b"OPTIONS" and is_preflight(exchange):
             return None  # CORS preflights carry no credentials; the upstream answers them.
-        head = exchange.head
-        read = _authorization_headers if len(head.lines) <= CACHE_KEY_BYTES_MAX else _authorization_headers.__wrapped__
-        credentials, digest = read(head)
+        credentials = exchange.head.get_all(b"authorization")
         if len(credentials) > 1:
             # The upstream might read a different header than the verified one.
             return GatewayResponse(400, "the request has more than one Authorization header")
-        scheme, _, credential = credentials[0].partition(b" ") if credentials else (b"", b"", b"")
+        authorization = credentials[0] if credentials else b""
+        is_short = len(authorization) <= CACHE_KEY_BYTES_MAX
+        digest = _credential_digest(authorization) if is_short else _credential_digest.__wrapped__(authorization)
+        grant = self._verified_tokens.get(digest)  # The cache holds only Bearer headers.
+        if grant is not None and grant.keys is grant.issuer.keys.value and self._clock.wall_s() < grant.until_s:
+            exchange.principal = grant.principal
+            exchange.credential_expiry_s = grant.until_s
+            exchange.lines += grant.lines
+            return None
+        return self._authenticate_uncached(exchange, authorization, digest)
+
+    def _authenticate_uncached(
+        self, exchange: Exchange, authorization: bytes, digest: bytes
+    ) -> "GatewayResponse | asyncio.Future[GatewayResponse | None] | None":
+        scheme, _, credential = authorization.partition(b" ")
         if self._takes_bearer and scheme.lower() == b"bearer":
-            grant = self._verified_tokens.get(digest)
-            if grant is not None and grant.keys is grant.issuer.keys.value and self._clock.wall_s() < grant.until_s:
-                exchange.principal = grant.principal
-                exchange.credential_expiry_s = grant.until_s
-                exchange.lines += grant.lines
-                return None
             credential = credential.strip()
         else:  # `Authorization` may be meant for the upstream.
             key = exchange.header(self._key_header) if self._key_header not in (b"", b"authorization") else None

@@ -76,7 +76,7 @@ class RateLimitFilter(Filter):
 
     def on_request(self, exchange: Exchange) -> "GatewayResponse | asyncio.Future[GatewayResponse | None] | None":
         wait_s = 0.0
-        standings: list[int] = []
+        standings: tuple[int, ...] = ()
         for name, key_of, take, now in self._limits:
             is_admitted, own_wait_s, left, reset_s = take(key_of(exchange), now())
             if not is_admitted:
@@ -87,7 +87,7 @@ class RateLimitFilter(Filter):
             standings += (left, ceil(reset_s))
             if own_wait_s > wait_s:
                 wait_s = own_wait_s
-        exchange.reply_lines += self._lines % tuple(standings)
+        exchange.reply_lines += self._lines % standings
         if not wait_s:
             return None
         loop = asyncio.get_running_loop()

@@ -269,13 +269,11 @@ class DownstreamConnection(asyncio.Protocol):
             exchange.keep_alive = False
         added = exchange.reply_lines
         if exchange.reply_id:
-            added = b"%bx-request-id: %b\r\n" % (added, exchange.reply_id)
+            added = b"".join((added, b"x-request-id: ", exchange.reply_id, b"\r\n"))
             if head.may_have_request_id:
                 head = head.with_changes(remove=(REQUEST_ID,))
         if exchange.keep_alive and head.length is not None and not exchange.is_http_1_0:
-            self._transport.write(
-                b"%b%b\r\n%b" % (head.serialized[:-2], added, data) if added else head.serialized + data
-            )
+            self._transport.write(b"".join((status_line(head.status), head.lines, added, b"\r\n", data)))
             return
         if exchange.credential_expiry_s and head.length is None:
             self.proxy.on_response_start(exchange, head, data)

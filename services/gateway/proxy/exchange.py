@@ -296,10 +296,7 @@ class Exchange:
 
     def header(self, name: bytes) -> bytes | None:
         """Returns the client's first header with this lower-case name."""
-        for key, value in self.head.fields:
-            if key == name:
-                return value
-        return None
+        return self.head.get(name)
 
     @property
     def is_grpc_call(self) -> bool:

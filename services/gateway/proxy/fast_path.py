@@ -1,101 +1,97 @@
-"""A fast path that parses most message heads by line lookup, and leaves the rest to `net.http.reader`.
+"""A fast path that parses most message heads by their layout, and leaves the rest to `net.http.reader`.
 
-Clients repeat the same headers, and servers nearly so. Heads are therefore cached by their bytes, and a new head is
-validated from cached lines. Entire repeated requests are cached too.
+`net.http.layouts` validates a head with a few C-level operations. The cached layout then gives the position of each
+header that the gateway interprets, and a template for the header lines to forward. Heads and entire requests that
+repeat are also cached by their bytes.
 
-A head is plain if its only connection header is `Connection: keep-alive` and its only framing is one Content-Length.
+A head is plain if its only hop-by-hop header is `Connection: keep-alive` and its only framing is one Content-Length.
 Anything unusual or invalid yields None.
-
-Without this path, a request and its response would take 4 µs more out of about 40, and 14 µs more with a new header.
 """
 
 import re
+from collections.abc import Collection, Sequence
 
-from net.http.fields import FIELD, add_to_cache, is_host
-from services.gateway.proxy.heads import SPECIAL_REQUEST_HEADERS, RequestHead, ResponseHead
+from net.http.fields import add_to_cache, is_host
+from net.http.layouts import LayoutCache
+from services.gateway.proxy.heads import FORWARDED, SPECIAL_REQUEST_HEADERS, HeadLayout, RequestHead, ResponseHead
 
-_LENGTH = re.compile(rb"[0-9]{1,18}").fullmatch
-_STATUS = re.compile(rb"HTTP/1\.1 ([2-4][0-9][0-9]) [\t -~\x80-\xff]*").fullmatch
+_STATUS = re.compile(rb"HTTP/1\.1 ([2-4][0-9][0-9]) [^\r]*+\r\n").match
 """Matches the status lines of the fast path. 5xx responses take the slow path."""
-_KEEP_ALIVE = frozenset({b"Connection: keep-alive", b"connection: keep-alive", b"Connection: Keep-Alive"})
 _WITHOUT_BODY = (b"204", b"304")
+_LENGTH_DIGITS_MAX = 18
+_SINGLE_REQUEST_HEADERS = frozenset({b"host", b"content-length", b"connection", b"cookie"})
+"""Headers that a plain request has at most once. The full parser merges or rejects repeated ones."""
+_SINGLE_RESPONSE_HEADERS = frozenset({b"content-length", b"connection"})
+_UNUSUAL_REQUEST_HEADERS = SPECIAL_REQUEST_HEADERS - _SINGLE_REQUEST_HEADERS - FORWARDED
+_UNUSUAL_RESPONSE_HEADERS = SPECIAL_REQUEST_HEADERS - _SINGLE_RESPONSE_HEADERS
 
 
 class FastHeadParser:
-    """A parser of HTTP request and response heads that caches parsed heads and validated header lines."""
+    """A parser of plain HTTP request and response heads that caches layouts and repeated heads."""
 
     def __init__(self) -> None:
         self.requests: dict[bytes, RequestHead] = {}
         """The cache of parsed request heads, keyed by the raw bytes of their header block."""
         self.whole_requests: dict[bytes, tuple[bytes, bytes, RequestHead]] = {}
         """Method, target and head of requests without a body, keyed by the entire request."""
-        self._replies: dict[bytes, ResponseHead] = {}
-        self._hosts: dict[bytes, bytes] = {}
-        self._lines: dict[bytes, None] = {}
+        self.responses: dict[bytes, ResponseHead] = {}
+        """The cache of parsed response heads, keyed by their raw bytes."""
+        self._request_layouts = LayoutCache(_analyze_request)
+        self._response_layouts = LayoutCache(_analyze_response)
 
     def parse_request(self, block: bytes, lines_max: int) -> RequestHead | None:
         """Parses an uncached request header block with its empty line. Returns None if it needs the full parser."""
-        if block.lower().count(b"\r\ncookie:") > 1:
-            return None  # Several Cookie headers must be merged.
-        lines = block.split(b"\r\n")
-        host = self._hosts.get(lines[0]) or self._extract_host(lines)
-        read = self._validate_lines(lines, keeps_length=False) if host and len(lines) <= lines_max + 2 else None
-        if host is None or read is None:
+        found = self._request_layouts.split(b"\r\n" + block[:-4])
+        if found is None:
             return None
-        length, has_new = read
-        head = RequestHead.from_raw_header_lines(host, b"\r\n".join(lines[1:-1]), length if length >= 0 else None)
-        if not has_new:
+        layout, values = found
+        if len(values) > lines_max or not is_host(values[layout.host_at]):
+            return None
+        if layout.connection_at >= 0 and values[layout.connection_at].lower() != b"keep-alive":
+            return None
+        length = None
+        if layout.length_at >= 0:
+            digits = values[layout.length_at]
+            if not digits.isdigit() or len(digits) > _LENGTH_DIGITS_MAX:
+                return None
+            length = int(digits)
+        head = RequestHead.from_layout(layout, values, length)
+        if self._request_layouts.is_repeated(block):
             add_to_cache(self.requests, block, head)
         return head
 
     def parse_response(self, block: bytes) -> ResponseHead | None:
-        """Parses the head of a 2xx to 4xx response with a Content-Length. Returns None for any other head."""
-        head = self._replies.get(block)
-        if head is None:
-            lines = block.split(b"\r\n")
-            status = _STATUS(lines[0])
-            if status is None or status[1] in _WITHOUT_BODY:
-                return None
-            read = self._validate_lines(lines, keeps_length=True)
-            if read is None or read[0] < 0:
-                return None
-            length, has_new = read
-            head = ResponseHead(int(status[1]), b"\r\n".join(lines[1:-1]), length)
-            if not has_new:
-                add_to_cache(self._replies, block, head)
+        """Parses the uncached head of a 2xx to 4xx response with a Content-Length. Returns None for any other head."""
+        status = _STATUS(block)
+        if status is None or status[1] in _WITHOUT_BODY:
+            return None
+        found = self._response_layouts.split(block[:-4])  # This also rejects control characters in the status line.
+        if found is None:
+            return None
+        layout, values = found
+        digits = values[layout.length_at]
+        if not digits.isdigit() or len(digits) > _LENGTH_DIGITS_MAX:
+            return None
+        if layout.connection_at >= 0 and values[layout.connection_at].lower() != b"keep-alive":
+            return None
+        head = ResponseHead(int(status[1]), layout.template % tuple(values), int(digits), layout.has_request_id)
+        if self._response_layouts.is_repeated(block):
+            add_to_cache(self.responses, block, head)
         return head
 
-    def _extract_host(self, lines: list[bytes]) -> bytes | None:
-        """Returns the request's host, and moves its line to the front."""
-        if lines[0][:5].lower() != b"host:":  # Host should come first (RFC 9112, section 3.2), and usually does.
-            lines.sort(key=lambda line: line[:5].lower() != b"host:")
-        found = FIELD(lines[0])
-        if found is None or found[1].lower() != b"host" or not is_host(found[2]):
-            return None
-        add_to_cache(self._hosts, lines[0], found[2])
-        return found[2]
 
-    def _validate_lines(self, lines: list[bytes], *, keeps_length: bool) -> tuple[int, bool] | None:
-        """Validates the header lines and removes keep-alive lines. Returns the content length (or -1) and whether any
-        line was not cached yet. Returns None if the head needs the full parser.
-        """
-        length, has_new = -1, False
-        for line in set(lines[1:-2]).difference(self._lines):
-            if line in _KEEP_ALIVE:
-                while line in lines:
-                    lines.remove(line)
-                continue
-            found = FIELD(line)
-            if found is None:
-                return None
-            name = found[1].lower()
-            if name not in SPECIAL_REQUEST_HEADERS:
-                add_to_cache(self._lines, line, None)
-                has_new = True
-            elif name == b"content-length" and length < 0 and _LENGTH(found[2]) and lines.count(line) == 1:
-                length = int(found[2])
-                if not keeps_length:
-                    lines.remove(line)
-            else:
-                return None
-        return length, has_new
+def _analyze_request(names: Sequence[bytes], prefixes: Sequence[bytes]) -> HeadLayout | None:
+    if b"host" not in names or not _is_plain(names, _SINGLE_REQUEST_HEADERS, _UNUSUAL_REQUEST_HEADERS):
+        return None
+    return HeadLayout(names, prefixes, dropped=SPECIAL_REQUEST_HEADERS)
+
+
+def _analyze_response(names: Sequence[bytes], prefixes: Sequence[bytes]) -> HeadLayout | None:
+    if b"content-length" not in names or not _is_plain(names, _SINGLE_RESPONSE_HEADERS, _UNUSUAL_RESPONSE_HEADERS):
+        return None
+    return HeadLayout(names, prefixes, dropped={b"connection"})
+
+
+def _is_plain(names: Sequence[bytes], single: Collection[bytes], unusual: frozenset[bytes]) -> bool:
+    """Returns whether `names` has none of the `unusual` headers, and each `single` header at most once."""
+    return unusual.isdisjoint(names) and all(names.count(name) <= 1 for name in single)

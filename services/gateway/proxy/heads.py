@@ -5,7 +5,7 @@ boundaries as the gateway, which prevents request smuggling.
 """
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from copy import copy
 from functools import lru_cache
 from itertools import product
@@ -71,19 +71,51 @@ _LOGIN_COOKIE = COOKIE_PREFIX.encode()
 _find_sampled_traceparent = re.compile(rb"traceparent:[\t ]*+.{54}[13579bdf]").search
 
 
+class HeadLayout:
+    """The properties that all heads with the same sequence of header names share. See `net.http.layouts`."""
+
+    def __init__(self, names: Sequence[bytes], prefixes: Sequence[bytes], dropped: Collection[bytes]) -> None:
+        """Analyzes the fields with these lower-case `names` and raw `prefixes`. `dropped` fields are not forwarded."""
+        self.names = names
+        self.hyphenated_names = _hyphenate(names)
+        positions = {name: at for at, name in enumerate(names)}
+        self.positions = positions if len(positions) == len(names) else None
+        """The position of each header, or None if a name is repeated."""
+        self.host_at = positions.get(b"host", -1)
+        self.length_at = positions.get(b"content-length", -1)
+        self.connection_at = positions.get(b"connection", -1)
+        self.forwarded = [(name, at) for at, name in enumerate(names) if name in FORWARDED]
+        """The name and position of each forwarding header."""
+        self.has_cookie = b"cookie" in positions
+        self.has_request_id = REQUEST_ID in positions
+        self.has_traceparent = b"traceparent" in positions
+        self.template = b"".join(
+            b"%.0b" if name in dropped else prefix.replace(b"%", b"%%") + b"%b\r\n"
+            for name, prefix in zip(names, prefixes, strict=True)
+        )
+        """The format string that turns all values into the header lines to forward. `%.0b` omits a value."""
+
+
 class RequestHead:
     """A parsed request head and the headers to forward. One instance may be shared by many requests."""
 
-    __slots__ = ("_fields", "_source", "forwarded", "host", "length", "lines", "may_be_sampled", "may_have_request_id")
+    __slots__ = (
+        "_fields", "_hyphenated_names", "_layout", "_source", "_values",
+        "forwarded", "host", "length", "lines", "may_be_sampled", "may_have_request_id",
+    )  # fmt: skip
 
     _source: bytes
-    """The bytes from which `fields` is parsed on demand."""
+    """The bytes from which `fields` is parsed on demand, if the head has no layout."""
+    _values: Sequence[bytes]
+    """The header values in the order of `_layout.names`, if the head has a layout."""
 
     def __init__(self, fields: Fields = (), *, host: bytes = b"") -> None:
         """Builds a request head from header fields whose framing is already validated. `host` is HTTP/2's `:authority`.
         Raises HttpError for a request that cannot be forwarded.
         """
         self._fields: Fields | None = [(name.lower(), value) for name, value in fields]
+        self._layout: HeadLayout | None = None
+        self._hyphenated_names: frozenset[bytes] | None = None
         self.length: int | None = None
         self.forwarded: list[tuple[bytes, bytes]] = []
         """The forwarding headers that earlier proxies added to the request, and any Destination header."""
@@ -113,6 +145,7 @@ class RequestHead:
     def from_fields(cls, fields: MessageFields[Self]) -> Self:
         head = cls.__new__(cls)
         head._fields, head.length, head.host, head.forwarded = None, fields.length, fields.host or b"", []
+        head._layout = head._hyphenated_names = None
         lines, cookies = fields.lines.copy(), []
         named = fields.connection - _FOR_CONNECTIONS
         if named:
@@ -132,15 +165,22 @@ class RequestHead:
         return head
 
     @classmethod
-    def from_raw_header_lines(cls, host: bytes, lines: bytes, length: int | None) -> Self:
-        """Builds a head whose headers, except Host, Content-Length and login cookies, are forwarded unchanged."""
+    def from_layout(cls, layout: HeadLayout, values: Sequence[bytes], length: int | None) -> Self:
+        """Builds a plain head (see `fast_path`) from its validated header values."""
         head = cls.__new__(cls)
-        head._fields, head.length, head.host, head.forwarded, head.lines = None, length, host, [], lines
-        head._source = b"host: %b\r\n%b" % (host, lines)
-        if _LOGIN_COOKIE in lines:
-            head.lines = lines = _strip_login_cookies(lines)
-        head.may_have_request_id = REQUEST_ID in (lower := lines.lower())
-        head.may_be_sampled = _find_sampled_traceparent(lower)
+        head._fields = None
+        head._layout = layout
+        head._values = values
+        head._hyphenated_names = layout.hyphenated_names
+        head.length = length
+        head.host = values[layout.host_at]
+        head.forwarded = []
+        for name, at in layout.forwarded:
+            head.forwarded.append((name, values[at].rstrip()))
+        lines = layout.template % tuple(values)
+        head.lines = _strip_login_cookies(lines) if layout.has_cookie else lines
+        head.may_have_request_id = layout.has_request_id
+        head.may_be_sampled = _find_sampled_traceparent(lines.lower()) if layout.has_traceparent else None
         return head
 
     def with_content_length(self, length: int) -> "RequestHead":
@@ -152,31 +192,60 @@ class RequestHead:
     def with_fields(self, fields: Fields) -> "RequestHead":
         """Returns a copy with the given parsed header `fields`. The header lines sent upstream are unchanged."""
         head = copy(self)
-        head._fields = list(fields)
+        head._fields, head._layout, head._hyphenated_names = list(fields), None, None
         return head
 
     @property
     def fields(self) -> Fields:
+        """The lower-case name and the value of each header."""
         if self._fields is None:
-            self._fields = parse_header_lines(self._source)
+            if self._layout is None:
+                self._fields = parse_header_lines(self._source)
+            else:
+                self._fields = list(zip(self._layout.names, map(bytes.rstrip, self._values), strict=True))
         return self._fields
+
+    def get(self, name: bytes) -> bytes | None:
+        """Returns the first header with this lower-case name."""
+        layout = self._layout
+        if layout is not None and layout.positions is not None:
+            at = layout.positions.get(name)
+            return None if at is None else self._values[at].rstrip()
+        for key, value in self.fields:
+            if key == name:
+                return value
+        return None
+
+    def get_all(self, name: bytes) -> list[bytes]:
+        """Returns the values of all headers with this lower-case name."""
+        layout = self._layout
+        if layout is not None and layout.positions is not None:
+            at = layout.positions.get(name)
+            return [] if at is None else [self._values[at].rstrip()]
+        return _values_of(self.fields, name)
+
+    def has_any(self, names: frozenset[bytes]) -> bool:
+        """Returns whether the head has a header in `names`. An underscore in its name counts as a hyphen."""
+        if self._hyphenated_names is None:
+            self._hyphenated_names = _hyphenate(name for name, _ in self.fields)
+        return not names.isdisjoint(self._hyphenated_names)
 
 
 class ResponseHead:
     """The status and headers of a response. It is immutable, because many responses may share it."""
 
-    __slots__ = ("_fields", "_plain", "length", "lines", "may_have_request_id", "status")
+    __slots__ = ("_fields", "length", "lines", "may_have_request_id", "status")
 
-    def __init__(self, status: int, lines: bytes, length: int | None) -> None:
+    def __init__(self, status: int, lines: bytes, length: int | None, has_request_id: bool | None = None) -> None:
+        """Creates a head. A caller that knows `has_request_id` saves a search of `lines`."""
         self.status = status
         self.lines = lines
         """Header lines (`name: value` with CRLF), without framing headers other than Content-Length."""
         self.length = length
         """Size of the body that follows (0 for HEAD, regardless of the headers), or None if unknown."""
-        self.may_have_request_id = REQUEST_ID in lines.lower()
+        self.may_have_request_id = lines.lower().find(REQUEST_ID) >= 0 if has_request_id is None else has_request_id
         """Whether `lines` may contain an X-Request-Id header. False means that it certainly does not."""
         self._fields: Fields | None = None
-        self._plain = b""
 
     @classmethod
     def from_fields(cls, fields: MessageFields[Self]) -> Self:
@@ -199,9 +268,7 @@ class ResponseHead:
     @property
     def serialized(self) -> bytes:
         """The head serialized as HTTP/1.1, without connection-specific headers."""
-        if not self._plain:
-            self._plain = b"%b%b\r\n" % (status_line(self.status), self.lines)
-        return self._plain
+        return b"%b%b\r\n" % (status_line(self.status), self.lines)
 
     def get(self, name: bytes) -> bytes | None:
         """Returns the first header with this lower-case name."""
@@ -237,6 +304,14 @@ def parse_header_lines(lines: bytes) -> list[tuple[bytes, bytes]]:
     return [(name.lower(), value.strip()) for name, _, value in pairs]
 
 
+def _values_of(fields: Fields, name: bytes) -> list[bytes]:
+    return [value for key, value in fields if key == name]
+
+
+def _hyphenate(names: Iterable[bytes]) -> frozenset[bytes]:
+    return frozenset(name.replace(b"_", b"-") for name in names)
+
+
 def _join_header_lines(lines: list[bytes], cookies: list[bytes]) -> bytes:
     """Joins header lines and merges cookies. HTTP/2 splits them (RFC 9113, 8.2.3), but most servers read one header."""
     if len(cookies) > 1:
@@ -251,7 +326,7 @@ def _strip_login_cookies(lines: bytes) -> bytes:
 
     This applies even without `[logins]`: browsers also send the cookies of a console on another port of this host.
     """
-    if _LOGIN_COOKIE not in lines:
+    if lines.find(_LOGIN_COOKIE) < 0:
         return lines
     kept = []
     for line in lines.splitlines(keepends=True):

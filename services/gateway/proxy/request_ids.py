@@ -28,7 +28,7 @@ class RequestIds:
         head = exchange.head
         lines = head.lines
         if head.may_have_request_id:
-            values = [value for name, value in head.fields if name == REQUEST_ID]
+            values = head.get_all(REQUEST_ID)
             if len(values) == 1 and _WELL_FORMED(values[0]):
                 exchange.request_id = exchange.reply_id = values[0]
                 exchange.lines = lines
@@ -37,4 +37,4 @@ class RequestIds:
             lines = b"".join(kept)
         exchange.request_id = exchange.reply_id = request_id = self._next().encode()
         # The line comes first, so that `http2.heads.encode_request` can cache the encoding of the others.
-        exchange.lines = b"x-request-id: %b\r\n%b" % (request_id, lines)
+        exchange.lines = b"".join((b"x-request-id: ", request_id, b"\r\n", lines))

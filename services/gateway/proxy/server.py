@@ -33,7 +33,7 @@ from services.gateway.proxy.long_lived_responses import WebSocketSink, end_long_
 from services.gateway.proxy.request_ids import RequestIds
 from services.gateway.proxy.request_spans import RequestSampler
 from services.gateway.proxy.upstream import Upstream
-from services.gateway.routing.aws import HEADER_MARK, signed_service
+from services.gateway.routing.aws import HEADER_MARK, TARGET_MARK, signed_service
 from services.gateway.routing.paths import (
     has_dot_segments,
     normalize_path,
@@ -42,7 +42,7 @@ from services.gateway.routing.paths import (
     strip_segments,
 )
 from services.gateway.routing.route import Route
-from services.gateway.routing.table import RouteTable
+from services.gateway.routing.table import PathShape, RouteTable
 
 SWEEP_S = 0.25
 """Seconds between checks of all connections for timeouts, which is cheaper than a timer per request."""
@@ -78,6 +78,10 @@ class CompiledRoutes:
     """Matches secrets in a request target, which are never logged or cached. Group 1 is the text before one."""
     decisions: dict[tuple[bytes, bytes, bytes], RoutingDecision] = field(default_factory=dict)
     """The cache of routing decisions by method, host and target."""
+    decisions_by_shape: dict[tuple[bytes, bytes, PathShape, str], RoutingDecision] = field(default_factory=dict)
+    """The cache of routing decisions by method, host, path shape and AWS service. It serves targets that never repeat.
+    The upstream path and the prefix of an entry belong to the first request, and must be computed again.
+    """
 
 
 class Proxy:
@@ -288,15 +292,17 @@ class Proxy:
         may_be_signed = routing.table.reads_signatures and exchange.head.lines.find(HEADER_MARK) >= 0
         decision = None if may_be_signed else routing.decisions.get(key)
         if decision is None:
-            found = self.resolve_route(exchange)
+            reads_headers = routing.table.reads_headers or exchange.method == b"OPTIONS"
+            found = (
+                self.resolve_route(exchange) if reads_headers else self.resolve_route_by_shape(exchange, may_be_signed)
+            )
             if isinstance(found, GatewayResponse):
                 return found
             decision = found
             # Do not cache decisions that depend on other headers or on an absolute-form target.
             is_general = (
-                not routing.table.reads_headers
+                not reads_headers
                 and not may_be_signed
-                and exchange.method != b"OPTIONS"
                 and exchange.host is key[1]
                 and (routing.secrets is None or routing.secrets.search(key[2]) is None)
             )
@@ -370,6 +376,31 @@ class Proxy:
         own = [b"%d" % each for each in (self._port, *self.other_ports)]
         return exchange.client.is_trusted and bool(exchange.head.forwarded) and port not in own
 
+    def resolve_route_by_shape(self, exchange: Exchange, may_be_signed: bool) -> RoutingDecision | GatewayResponse:
+        """Returns the same result as `resolve_route`, from the decision for an earlier path of the same shape if
+        possible. The route must not depend on headers other than a signature, which requires `may_be_signed`.
+        """
+        routing, target = self.routing, exchange.target
+        shape = routing.table.path_shape(target)
+        if shape is None:
+            return self.resolve_route(exchange)
+        service = _signed_service(exchange) if may_be_signed or TARGET_MARK in target else ""
+        key = exchange.method, exchange.host, shape, service
+        known = routing.decisions_by_shape.get(key)
+        if known is None:
+            found = self.resolve_route(exchange)
+            is_small = len(exchange.host) + len(target) <= DECISION_BYTES_MAX
+            has_secret = routing.secrets is not None and routing.secrets.search(target) is not None
+            if is_small and not has_secret and not isinstance(found, GatewayResponse):
+                if len(routing.decisions_by_shape) >= DECISIONS_MAX:
+                    routing.decisions_by_shape.clear()
+                routing.decisions_by_shape[key] = found
+            return found
+        chain, _, prefix, is_for_proxies, is_refused = known
+        if chain.route.rewrite:
+            target, prefix = _rewrite_target(chain.route, target.decode("latin-1"))
+        return chain, target, prefix, is_for_proxies, is_refused
+
     def resolve_route(self, exchange: Exchange) -> RoutingDecision | GatewayResponse:
         target = exchange.target.decode("latin-1")
         if not target.startswith("/"):
@@ -378,7 +409,7 @@ class Proxy:
                 return GatewayResponse(400, "the request target is neither a path nor an HTTP URL")
             authority, target = found
             exchange.host = authority.encode("latin-1")  # RFC 9112, 3.2.2: the Host header is then ignored.
-        raw, mark, query = target.partition("?")
+        raw = target.partition("?")[0]
         path = normalize_path(raw) if "%" in raw or "//" in raw else raw
         host, is_public = _parse_host(exchange.host)
         chain = self._find_chain(host, path, exchange)
@@ -394,13 +425,7 @@ class Proxy:
                     reason = "the path is ambiguous: a server could read it as a restricted or rate-limited path"
                     return GatewayResponse(400, reason, in_json=chain.speaks_json or other.speaks_json)
                 chain, route = other, other.route  # Many frameworks append a slash to every path.
-        prefix = b""
-        if route.rewrite:
-            target = rewrite_path(raw, route.path, route.rewrite) + mark + query
-            if route.rewrite == "/*":
-                # Servers prepend the prefix to their links. Two leading slashes would let a client choose the host.
-                outside = raw.removesuffix(strip_segments(raw, route.path.count("/") - 1)).strip("/\\")
-                prefix = f"/{outside}".encode("latin-1") if outside else b""
+        onward, prefix = _rewrite_target(route, target) if route.rewrite else (target.encode("latin-1"), b"")
         is_for_proxies = is_public and self._is_for_this_machine and not route.hosts
         is_refused = (
             is_public
@@ -408,7 +433,7 @@ class Proxy:
             and not route.aws_service  # The signature covers the Host header.
             and is_builtin_service(self.routing.upstreams[route.upstream].spec)
         )
-        return chain, target.encode("latin-1"), prefix, is_for_proxies, is_refused
+        return chain, onward, prefix, is_for_proxies, is_refused
 
     def _find_chain(self, host: str, path: str, exchange: Exchange, *, is_loose: bool = False) -> RouteChain | None:
         table = self.routing.table
@@ -420,10 +445,7 @@ class Proxy:
             chain = find(host, path, method, fields) if method is not None else None
             if chain is not None and chain.route.cors is not None:
                 return chain
-        service = ""
-        if table.reads_signatures:
-            authorization = exchange.header(b"authorization") if HEADER_MARK in exchange.head.lines else None
-            service = signed_service(authorization or b"", exchange.target)
+        service = _signed_service(exchange) if table.reads_signatures else ""
         return find(host, path, exchange.method, fields, service)
 
     def _accept(self) -> asyncio.Protocol:
@@ -453,6 +475,22 @@ class Proxy:
             wall_s = self.clock.wall_s()
             for exchange in [each for each in self._long_lived if each.credential_expiry_s <= wall_s]:
                 end_long_lived_response(exchange)
+
+
+def _signed_service(exchange: Exchange) -> str:
+    authorization = exchange.header(b"authorization") if HEADER_MARK in exchange.head.lines else None
+    return signed_service(authorization or b"", exchange.target)
+
+
+def _rewrite_target(route: Route, target: str) -> tuple[bytes, bytes]:
+    """Applies a route's `rewrite`. Returns the upstream path and query, and the removed path prefix."""
+    raw, mark, query = target.partition("?")
+    prefix = b""
+    if route.rewrite == "/*":
+        # Servers prepend the prefix to their links. Two leading slashes would let a client choose the host.
+        outside = raw.removesuffix(strip_segments(raw, route.path.count("/") - 1)).strip("/\\")
+        prefix = f"/{outside}".encode("latin-1") if outside else b""
+    return (rewrite_path(raw, route.path, route.rewrite) + mark + query).encode("latin-1"), prefix
 
 
 @lru_cache(maxsize=4096)

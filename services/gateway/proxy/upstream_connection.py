@@ -46,11 +46,16 @@ class UpstreamConnection(asyncio.Protocol):
         self._reader.is_for_head = exchange.method == b"HEAD"
         exchange.responder = self
         exchange.server = self.server.address
-        head = b"%b %b HTTP/1.1\r\nhost: %b\r\n%b" % (
-            exchange.method,
-            exchange.upstream_target,
-            exchange.host,
-            exchange.lines,
+        head = b"".join(
+            (
+                exchange.method,
+                b" ",
+                exchange.upstream_target,
+                b" HTTP/1.1\r\nhost: ",
+                exchange.host,
+                b"\r\n",
+                exchange.lines,
+            )
         )
         if exchange.is_upgrade:
             head += b"connection: upgrade\r\nupgrade: %b\r\n" % exchange.protocol
@@ -131,7 +136,10 @@ class UpstreamConnection(asyncio.Protocol):
     def _try_fast_path(self, exchange: Exchange, data: bytes) -> bool:
         """Forwards a response without the full parser if `data` holds a whole, simple head. Returns True if so."""
         end = data.find(b"\r\n\r\n") + 4
-        head = self._upstream.plain_heads.parse_response(data[:end]) if 4 <= end <= LIMITS.header_bytes_max else None
+        if not 4 <= end <= LIMITS.header_bytes_max:
+            return False
+        heads, block = self._upstream.plain_heads, data[:end]
+        head = heads.responses.get(block) or heads.parse_response(block)
         if head is None or head.length is None:
             return False
         if head.status >= 400 and head.status in exchange.chain.retries.statuses:

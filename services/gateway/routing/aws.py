@@ -4,6 +4,8 @@ import re
 
 HEADER_MARK = b"AWS"
 """A string that occurs in the header lines of every request with a signature in its Authorization header."""
+TARGET_MARK = ord("A")
+"""A byte that occurs in every presigned URL."""
 _HEADER = re.compile(rb"AWS4-HMAC-SHA256 [^/]{1,300}/[0-9]{8}/[^/]{0,64}/([a-z0-9-]{1,64})/aws4_request")
 _CREDENTIAL = re.compile(rb"[?&]X-Amz-Credential=([^&]{1,512})")
 _VERSION_2_KEY = re.compile(rb"[?&]AWSAccessKeyId=")

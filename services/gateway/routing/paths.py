@@ -5,6 +5,11 @@ from urllib.parse import unquote_to_bytes
 
 _KEPT = re.compile(r"%(2[Ff]|25)")
 _END = re.compile(r"[?#\0]")
+_SIMPLE_PATH = rb"(/[/%b]*+(?:(?<!/)\.[%b][/%b]*+)*+)(?:\?|\Z)"
+match_lower_case_path = re.compile(_SIMPLE_PATH % ((rb"a-z0-9_~\-",) * 3)).match
+"""Matches a target whose path (group 1) has only lower-case unreserved characters, and dots only inside segments."""
+match_unescaped_path = re.compile(_SIMPLE_PATH % ((rb"A-Za-z0-9_~\-!$&'()*+,=:@",) * 3)).match
+"""Like `match_lower_case_path`, but also allows upper case and the delimiters that no normalization changes."""
 
 
 def normalize_path(path: str) -> str:

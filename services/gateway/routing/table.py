@@ -14,11 +14,14 @@ from typing import Generic, TypeVar
 
 from msgspec.structs import replace
 
-from services.gateway.routing.paths import normalize_path_leniently
+from services.gateway.routing.paths import match_lower_case_path, match_unescaped_path, normalize_path_leniently
 from services.gateway.routing.route import Route
 
 Fields = Mapping[bytes, bytes]
 """A request's headers by lower-case name, with the first value of each."""
+PathShape = tuple[bytes | None, ...]
+"""The segments of a path, with None for each segment that no route names. See `RouteTable.path_shape`."""
+SHAPE_SEGMENTS_MAX = 64
 T = TypeVar("T")
 
 
@@ -162,6 +165,33 @@ class RouteTable(Generic[T]):
             self._fallback.leniently_normalized_table if self._fallback is not None else None,
             normalize_path_leniently,
         )
+
+    @cached_property
+    def literal_segments(self) -> dict[bytes, bytes]:
+        """The path segments of all routes, as written and leniently normalized, plus the empty segment and the
+        separator of `path_shape`. Each maps to itself.
+        """
+        paths = (form(route.path) for route, _ in self._routes for form in (str, normalize_path_leniently))
+        segments = {segment: segment for path in paths for segment in path.encode().split(b"/")}
+        return (
+            {b"": b"", b"?": b"?"} | segments | (self._fallback.literal_segments if self._fallback is not None else {})
+        )
+
+    def path_shape(self, target: bytes) -> PathShape | None:
+        """Returns the shape of a target's path, or None if the path has escapes, dot segments or other special syntax.
+
+        Paths of the same shape, such as `/users/1/orders` and `/users/2/orders`, match the same routes in this table
+        and in `leniently_normalized_table`.
+        """
+        if found := match_lower_case_path(target):
+            path = found[1]
+        elif found := match_unescaped_path(target):
+            # Append the lenient reading. The separator cannot occur in a path of the first kind.
+            path = b"%b/?%b" % (found[1], found[1].lower())
+        else:
+            return None
+        segments = path.split(b"/")
+        return tuple(map(self.literal_segments.get, segments)) if len(segments) <= SHAPE_SEGMENTS_MAX else None
 
     def find(self, host: str, path: str, method: bytes, fields: Fields, aws_service: str = "") -> T | None:
         """Returns the best match. `host` is lower case without a port, and `path` comes from `normalize_path`."""
