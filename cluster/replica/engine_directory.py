@@ -70,6 +70,11 @@ async def remove_engines(disk: Disk, directory: str) -> None:
         await _remove_files(disk, f"{directory}/{folder}")
 
 
+async def remove_state_directory(disk: Disk, directory: str) -> None:
+    """Durably removes all files under a directory."""
+    await _remove_files(disk, directory, sync=True)
+
+
 class EngineDirectory:
     """A directory that holds a replicated state's active storage engine and stages its replacement."""
 
@@ -143,7 +148,7 @@ def _alternate_directory(folder: str) -> str:
     return _FOLDERS[1 - _FOLDERS.index(folder)]
 
 
-async def _remove_files(disk: Disk, folder: str, depth: int = 0) -> None:
+async def _remove_files(disk: Disk, folder: str, depth: int = 0, *, sync: bool = False) -> None:
     """Recursively removes the files in a folder. The folders themselves are kept for reuse."""
     if depth > _DEPTH_MAX or not await disk.exists(folder):
         return
@@ -154,4 +159,6 @@ async def _remove_files(disk: Disk, folder: str, depth: int = 0) -> None:
         except (NotADirectoryError, FileNotFoundError):
             await disk.remove(path)
         else:
-            await _remove_files(disk, path, depth + 1)
+            await _remove_files(disk, path, depth + 1, sync=sync)
+    if sync:
+        await disk.sync_directory(folder)

@@ -28,30 +28,41 @@ from typing import Any, TypeVar
 from cluster.raft.core import JoinQuorum
 from cluster.raft.driver import HostOptions, PeerTransport, RaftHost
 from cluster.raft.driver.startup import GroupOrigin
+from cluster.replica.engine_directory import remove_state_directory
 from cluster.replica.interface import DurableState, StateMachine
 from cluster.replica.leadership_log import LeadershipLogger
 from cluster.replica.replica import Replica
-from runtime import Runtime
+from runtime import Disk, Runtime
+from runtime.failpoints import failpoint, register
 
 ResultT = TypeVar("ResultT")
+
+TOMBSTONE_WRITTEN = register("removal.tombstone_written")
+STATE_DELETED = register("removal.state_deleted")
 
 
 class ReplicaHost:
     """All replicas of a process. `raft` is the underlying Raft driver, with its counters and groups."""
 
-    def __init__(self, raft: RaftHost, voters: Sequence[int], names: Mapping[int, str], *, may_rebuild: bool) -> None:
+    def __init__(
+        self, raft: RaftHost, disk: Disk, voters: Sequence[int], names: Mapping[int, str], *, may_rebuild: bool
+    ) -> None:
         self.raft = raft
         self.may_rebuild = may_rebuild
         """Whether lost data can be rebuilt from the other members."""
         self.replicas: dict[int, Replica[Any]] = {}
         self.on_replica_opened: list[Callable[[Replica[Any]], None]] = []
         """Callbacks that receive each newly opened replica."""
+        self.on_replica_removed: list[Callable[[Replica[Any]], None]] = []
+        """Callbacks that receive each removed replica, before its stored state is closed."""
         self.child_groups: dict[int, Callable[[int], list[int]]] = {}
         """For each group that can split, a function that returns the groups split off up to a given log index."""
         self.split_groups: set[int] = set()
         """The groups that a split created."""
         self._voters = tuple(voters)
         self._names = names
+        self._disk = disk
+        self._removing = asyncio.Lock()
 
     @staticmethod
     async def open(
@@ -92,7 +103,11 @@ class ReplicaHost:
             observe_sync=observe_sync,
             progress=progress,
         )
-        return ReplicaHost(raft, voters, names or {}, may_rebuild=may_rebuild)
+        host = ReplicaHost(raft, runtime.disk, voters, names or {}, may_rebuild=may_rebuild)
+        for group_id in raft.tombstones.groups:
+            await raft.remove_group(group_id)
+            await host._delete_state(group_id)
+        return host
 
     async def open_replica(
         self,
@@ -108,7 +123,7 @@ class ReplicaHost:
         Without `durable`, `state_machine` must be empty and is restored from the latest snapshot. With it,
         `state_machine` holds the stored state and is restored only if the log starts after that state. `voters`
         overrides the group's initial members, except on a joining member; they must suffice to rebuild a lost one.
-        A group that a split creates has an `origin` instead.
+        A group that a split creates has an `origin` instead. Raises GroupRemoved if the group has been removed.
         """
         leadership_log = LeadershipLogger(group_id, self._names, asyncio.get_running_loop().time())
         replica = Replica(state_machine, self.raft, leadership_log, durable)
@@ -120,6 +135,41 @@ class ReplicaHost:
         for callback in self.on_replica_opened:
             callback(replica)
         return replica
+
+    def is_removed(self, group_id: int) -> bool:
+        return group_id in self.raft.tombstones.groups
+
+    async def remove_replica(self, group_id: int, state_directory: str = "") -> None:
+        """Permanently removes a Raft group from this member, whether or not it is open. Repeating it has no effect.
+
+        Pending and later calls fail with ReplicaStopped. The group's stored state is closed, and its snapshots, its log
+        records and the files in `state_directory` are deleted. If the process crashes after the first step, the next
+        start completes the removal. The caller must not be opening the group at the same time.
+
+        Raises ValueError for the first group, which holds the member table, and for a range shard, whose keys would
+        have no owner. Raises HostStopped, SyncFailed, OSError.
+        """
+        if group_id == next(iter(self.replicas), group_id) or group_id in self.child_groups:
+            raise ValueError(f"Raft group {group_id} cannot be removed: it is the first group or a range shard")
+        async with self._removing:
+            if not self.is_removed(group_id):
+                await self.raft.tombstones.write(group_id, state_directory)
+                failpoint(TOMBSTONE_WRITTEN)
+            await self.raft.remove_group(group_id)
+            if (replica := self.replicas.pop(group_id, None)) is not None:
+                self.split_groups.discard(group_id)
+                replica.on_removed()
+                for callback in self.on_replica_removed:
+                    callback(replica)
+                if replica.durable is not None:
+                    await replica.durable.close()
+            await self._delete_state(group_id)
+
+    async def _delete_state(self, group_id: int) -> None:
+        if directory := self.raft.tombstones.groups[group_id]:
+            await remove_state_directory(self._disk, directory)
+            failpoint(STATE_DELETED)
+            await self.raft.tombstones.write(group_id, "")
 
     async def run(self) -> None:
         """Runs the Raft host until `stop` is called. Raises the error that stopped the host, if any."""

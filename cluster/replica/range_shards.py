@@ -43,6 +43,8 @@ CHILD_GROUPS = range(1 << 32, 1 << 53)
 REDIRECTS_MAX = 64
 CAMPAIGN_INTERVAL_S = 0.03
 CAMPAIGNS_MAX = 30
+FIRST_ELECTION_S_MAX = 5.0
+"""The time for which a member stays ready while a shard that it has split off has no leader."""
 
 CHECKPOINT_OPENED = register("split.checkpoint_opened")
 CHILD_FLUSHED = register("split.child_flushed")
@@ -85,6 +87,7 @@ class RangeShards(ShardSet[RangeStateT]):
         self._group_by_low_key: dict[bytes, int] = {}
         self._low_keys: list[bytes] = []
         self._opening = asyncio.Lock()
+        self._created_s: dict[int, float] = {}
 
     async def open(self, first_group: int, boundaries: Sequence[bytes]) -> None:
         """Opens the initial shards, which `boundaries` separate, and their descendants. Raises OSError, ValueError."""
@@ -246,6 +249,11 @@ class RangeShards(ShardSet[RangeStateT]):
         is_splitting = any(range_machine(shard.machine).is_splitting for shard in self.shards)
         return is_splitting or self._find_missing_child() is not None
 
+    def new_groups(self) -> list[int]:
+        """Returns the groups that this member has split off within FIRST_ELECTION_S_MAX."""
+        since_s = self._store.runtime.clock.monotonic_s() - FIRST_ELECTION_S_MAX
+        return [group for group, created_s in self._created_s.items() if created_s > since_s]
+
     async def _create_child(self, parent_group: int, split: Split) -> None:
         """Performs steps 1 and 2 of a split, unless they were completed before a restart."""
         parent, host = self.by_group[parent_group], self._store.host
@@ -263,6 +271,7 @@ class RangeShards(ShardSet[RangeStateT]):
             failpoint(CHILD_FLUSHED)
             meta = SnapshotMeta(split.index, 1, Configuration(frozenset(split.log_ids)))
             origin = GroupOrigin(meta, self._is_first_log(parent, split))
+            self._created_s[split.child] = self._store.runtime.clock.monotonic_s()
             child = Shard(split.child, await host.open_replica(split.child, machine, disk, origin=origin), disk)
             failpoint(CHILD_OPENED)
             self._add(child)

@@ -138,6 +138,16 @@ class Replica(Generic[ResultT]):
             raise RuntimeError("the replica is not bound to its group yet")
         return self._group
 
+    @property
+    def durable(self) -> DurableState | None:
+        return self._durable
+
+    def on_removed(self) -> None:
+        """Reports that the group has no leader any more, which ends the service's leader-only work."""
+        self._leadership = Leadership(self._leadership.term, NO_NODE, False)
+        for callback in self._callbacks:
+            asyncio.get_running_loop().call_soon(callback, self._leadership)
+
     # For services: Replicated
 
     async def propose(self, command: bytes, *, timeout_s: float) -> ResultT:

@@ -65,6 +65,7 @@ class ShardStore:
         self._cache = BlockCache(budget.block_cache_bytes)
         self._durable_states = durable_states
         self._disks: list[RecordDisk[Any]] = []
+        host.on_replica_removed.append(self._on_replica_removed)
 
     async def open(
         self,
@@ -76,7 +77,8 @@ class ShardStore:
         origin: GroupOrigin | None = None,
         make_machine: MakeMachine[RecordStateT] | None = None,
     ) -> Shard[RecordStateT]:
-        """Opens or creates a shard. See `ReplicaHost.open_replica` for `voters` and `origin`. Raises OSError."""
+        """Opens or creates a shard. See `ReplicaHost.open_replica` for `voters`, `origin` and the errors."""
+        self.host.raft.tombstones.check(group)
         disk = await self.open_disk(directory, kind, keep=self.host.raft.has_recovered_group(group))
         if make_machine is not None:
             disk.machine = make_machine(disk.machine)
@@ -108,6 +110,11 @@ class ShardStore:
         for each in self._disks:
             self._limit_memory(each.throttled.engine)
         return disk
+
+    def _on_replica_removed(self, replica: Replica[Any]) -> None:
+        self._disks = [disk for disk in self._disks if disk is not replica.durable]
+        for each in self._disks:
+            self._limit_memory(each.throttled.engine)
 
     def _options_per_engine(self, engines: int) -> LsmOptions:
         budget = self._budget

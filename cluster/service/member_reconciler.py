@@ -75,6 +75,10 @@ class MemberReconciler:
         self._replicas.append(replica)
         replica.on_leadership(self._on_leadership_change)
 
+    def remove_replica(self, replica: Replica[Any]) -> None:
+        """Stops reconciling a Raft group that was removed."""
+        self._replicas.remove(replica)
+
     def members(self) -> Sequence[Member]:
         """Returns the member list; empty before the first change."""
         raise NotImplementedError

@@ -157,6 +157,7 @@ class ReplicatedService(Service[ConfigT]):
         add_SnapshotsServicer_to_server(snapshots, self.internal_port.server)
         self._own_replicas = self.host.replicas
         self.host.on_replica_opened.append(lambda replica: replica.reject_requests(self.process.redirect_reason))
+        self.host.on_replica_removed.append(self._on_replica_removed)
         self.host.raft.disk_full_members = self.full_disks.members
         if self.has_member_table:
             members = MemberService(self.name, self.identity, self._own_replicas, self.channel, self.still_needed)
@@ -174,6 +175,14 @@ class ReplicatedService(Service[ConfigT]):
     def has_unopened_groups(self) -> bool:
         """Returns whether this process is about to open another Raft group."""
         return False
+
+    def new_groups(self) -> Collection[int]:
+        """Returns the Raft groups that have just been created, and need no leader yet for this member to be ready."""
+        return ()
+
+    def _on_replica_removed(self, replica: Replica[object]) -> None:
+        self.durable_states[:] = [state for state in self.durable_states if state is not replica.durable]
+        self.replica_nodes.pop(replica.group.group_id, None)
 
     def _count_groups_with_role(self, role: Role) -> int:
         return sum(group.core.role is role for group in self.host.raft.groups.values())
@@ -219,6 +228,7 @@ class ReplicatedService(Service[ConfigT]):
                 self.step_down,
             )
             self.host.on_replica_opened.append(reconciler.add_replica)
+            self.host.on_replica_removed.append(reconciler.remove_replica)
             scope.spawn(reconciler.run(), name="members")
 
     async def step_down(self) -> None:
@@ -276,7 +286,8 @@ class ReplicatedService(Service[ConfigT]):
 
     def checks(self) -> list[Check]:
         """Returns the readiness checks: this member participates in all its Raft groups, and each has a leader."""
-        replicas = self._own_replicas
+        new = self.new_groups()
+        replicas = {group: replica for group, replica in self._own_replicas.items() if group not in new}
         if not replicas:
             return []
         recovery = next((replica.recovery_status for replica in replicas.values() if replica.recovery_status), "")

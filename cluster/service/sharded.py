@@ -97,5 +97,8 @@ class ShardedService(ReplicatedService[ConfigT]):
     def has_unopened_groups(self) -> bool:
         return any(shards.has_unopened_groups() for shards in self._range_states)
 
+    def new_groups(self) -> Collection[int]:
+        return {group for shards in self._range_states for group in shards.new_groups()}
+
     def _member_ids(self, nodes: Collection[str] = ()) -> list[int]:
         return [member.id for member in self.identity.members if not nodes or member.name in nodes]

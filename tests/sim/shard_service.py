@@ -208,6 +208,7 @@ class ListsCluster(SimCluster):
         return all(layout == layouts[0] for layout in layouts) and all(
             all(check.ok for check in service.checks())
             and not service.has_unopened_groups()
+            and all(shard.replica.leadership.leader for shard in service.lists.shards)
             and all(shard.replica.configuration.voters == voters for shard in service.lists.shards)
             for service in services
         )

@@ -83,6 +83,19 @@ async def splits_under_load(cluster: ListsCluster) -> None:
     await cluster.members[0].spawn(propose_two_keys(), name="two keys")
 
 
+def test_members_stay_ready_during_a_split():
+    async def scenario(cluster: ListsCluster) -> None:
+        splitting, saw_no_leader = asyncio.ensure_future(cluster.split(b"i")), False
+        while not splitting.done() or not cluster.is_settled():
+            assert all(check.ok for service in cluster.services.values() for check in service.checks())
+            replicas = [replica for service in cluster.services.values() for replica in service.host.replicas.values()]
+            saw_no_leader |= not all(replica.leadership.leader for replica in replicas)
+            await asyncio.sleep(0.001)
+        assert saw_no_leader
+
+    simulate(scenario)
+
+
 def follower(cluster: ListsCluster):
     return next(host for host in cluster.members if not cluster.shards_on(host).shards[0].replica.leadership.is_self)
 

@@ -265,6 +265,10 @@ class RaftGroup:
         """Resumes applying after the state machine was rebuilt to the applied index."""
         self._restores -= 1
 
+    @property
+    def is_paused(self) -> bool:
+        return self._pauses > 0
+
     def pause_applying(self) -> None:
         self._pauses += 1
 

@@ -13,7 +13,7 @@ from functools import partial
 
 from cluster.raft.core.types import Role
 from cluster.raft.driver import quarantine
-from cluster.raft.driver.errors import ReplicaCorrupted
+from cluster.raft.driver.errors import HostStopped, ReplicaCorrupted
 from cluster.raft.driver.group import GroupStateMachine, RaftGroup
 from cluster.raft.driver.host_loop import HostLoop
 from cluster.raft.driver.options import HostOptions
@@ -26,6 +26,7 @@ from runtime import Runtime, SyncFailed
 
 TRANSFER_POLL_INTERVAL_S = 0.005
 """Interval at which a planned stop checks whether leadership has been transferred."""
+REMOVAL_POLL_INTERVAL_S = 0.01
 
 
 class RaftHost(HostLoop):
@@ -47,6 +48,7 @@ class RaftHost(HostLoop):
         self.incarnation = opened.incarnation
         """A number that increases with every process start on this data directory."""
         self.wal = opened.wal
+        self.tombstones = opened.tombstones
         self.store = SnapshotStore(runtime.disk, f"{directory}/snapshots")
         self._set_unsynced_marker = partial(set_unsynced_marker, runtime.disk, directory)
         self._opener = GroupOpener(
@@ -101,8 +103,9 @@ class RaftHost(HostLoop):
         joins an existing group and learns its configuration from the leader's snapshot. With `origin`, a group that
         is not in the log starts there. The host may already be running.
 
-        Raises ReplicaCorrupted, SyncFailed, ValueError.
+        Raises GroupRemoved, ReplicaCorrupted, SyncFailed, ValueError.
         """
+        self.tombstones.check(group_id)
         if group_id in self.groups or self._ended.done():
             raise ValueError(f"group {group_id} is open already, or the host has ended")
         group = await self._opener.open(group_id, machine, voters, origin)
@@ -114,6 +117,30 @@ class RaftHost(HostLoop):
             group.core.campaign()
         self.schedule(group)
         return group
+
+    async def remove_group(self, group_id: int) -> None:
+        """Stops a group whose tombstone has been written, and deletes its snapshots and releases its log records.
+
+        Later messages for it are dropped, like those for any unknown group. Raises HostStopped, SyncFailed, OSError.
+        """
+        assert group_id in self.tombstones.groups, "the tombstone must be durable first"
+        self._opener.recovered.pop(group_id, None)
+        if (group := self.groups.pop(group_id, None)) is not None:
+            # A group that counts as scheduled is never added to the schedule again.
+            group.scheduled = True
+            self._scheduled = [other for other in self._scheduled if other is not group]
+            self._busy.messages = {key: value for key, value in self._busy.messages.items() if key[0] != group_id}
+            group.machine.on_stopped()
+            while group.writes_in_flight or group.is_paused or self._has_background_work(group):
+                if self._ended.done():
+                    raise HostStopped("the host has ended")
+                await asyncio.sleep(REMOVAL_POLL_INTERVAL_S)
+            self._heartbeats.pop(group_id, None)
+            await self.drop_unused_segments()
+        await self.store.remove_all(group_id)
+
+    def _has_background_work(self, group: RaftGroup) -> bool:
+        return self.snapshots.is_busy(group.group_id) or any(other is group for other, _ in self._postponed)
 
     def has_recovered_group(self, group_id: int) -> bool:
         """Returns whether the log contains this unopened group. If not, data stored elsewhere for it is obsolete."""
@@ -225,6 +252,9 @@ class RaftHost(HostLoop):
         except SyncFailed as error:
             self._fail(error)
             raise
+        finally:
+            if group.group_id in self.tombstones.groups:
+                await self.store.remove_all(group.group_id)
         if not whole:
             return receipt
         self._enqueue_message(group, announcement.message)

@@ -31,9 +31,10 @@ _INCARNATION = "incarnation"
 _log = logging.getLogger(__name__)
 
 
-async def list_quarantined(disk: Disk, directory: str) -> list[str]:
-    """Returns the folders of quarantined logs, oldest first."""
-    found = sorted((int(match[1]), match[0]) for match in map(_FOLDER.fullmatch, await disk.list(directory)) if match)
+async def list_quarantined(disk: Disk, directory: str, names: list[str] | None = None) -> list[str]:
+    """Returns the folders of quarantined logs, oldest first. `names` is the directory's listing, if it is known."""
+    names = await disk.list(directory) if names is None else names
+    found = sorted((int(match[1]), match[0]) for match in map(_FOLDER.fullmatch, names) if match)
     folders = [f"{directory}/{name}" for _, name in found]
     return [folder for folder in folders if await disk.exists(f"{folder}/{_REASON}")]
 

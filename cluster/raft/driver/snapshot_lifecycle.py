@@ -76,6 +76,12 @@ class SnapshotLifecycle:
         self._exporting: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
         self.completed_count = 0
 
+    def is_busy(self, group_id: int) -> bool:
+        """Returns whether a snapshot of the group is being taken, installed, sent or exported."""
+        is_exporting = group_id in self._exporting and self._exporting[group_id].locked()
+        is_sending = any(number == group_id for number, _ in self._sending)
+        return is_exporting or is_sending or group_id in self._taking or group_id in self._installing
+
     # Taking
 
     def take_if_due(self, group: RaftGroup) -> None:

@@ -90,6 +90,12 @@ class SnapshotStore:
             if rest.endswith(".snap") and int(index) < keep.index:
                 await self._remove(f"{folder}/{name}")
 
+    async def remove_all(self, group: int) -> None:
+        """Removes the complete and partial snapshots of a removed group."""
+        folder = f"{self._directory}/{group}"
+        for name in await self._disk.list(folder) if await self._disk.exists(folder) else ():
+            await self._remove(f"{folder}/{name}")
+
     async def remove(self, group: int, meta: SnapshotMeta) -> None:
         await self._remove(self.path(group, meta))
 

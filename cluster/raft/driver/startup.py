@@ -31,6 +31,7 @@ from cluster.raft.driver.log_queue import WalWriteQueue
 from cluster.raft.driver.options import HostOptions
 from cluster.raft.driver.records import CheckpointRecord, InvalidWalRecord
 from cluster.raft.driver.recovery import LiveWalRecords, LogReplay, RecoveredGroup
+from cluster.raft.driver.removal import Tombstones
 from cluster.raft.driver.snapshots import SnapshotStore
 from runtime import Clock, Disk, Runtime
 from storage.atomic_file import replace_file
@@ -52,6 +53,7 @@ class OpenedLog(NamedTuple):
     has_lost_power: bool
     """Whether a power loss may have dropped the newest log entries."""
     quarantined: tuple[str, ...]
+    tombstones: Tombstones
 
 
 async def open_log(
@@ -88,9 +90,11 @@ async def open_log(
     except BaseException:
         await wal.close()
         raise
-    return OpenedLog(
-        wal, groups, incarnation, has_lost_power, tuple(await quarantine.list_quarantined(disk, directory))
-    )
+    names, tombstones = await disk.list(directory), Tombstones(disk, directory)
+    await tombstones.load(names)
+    groups = {number: group for number, group in groups.items() if number not in tombstones.groups}
+    quarantined = tuple(await quarantine.list_quarantined(disk, directory, names))
+    return OpenedLog(wal, groups, incarnation, has_lost_power, quarantined, tombstones)
 
 
 async def _has_lost_power(disk: Disk, path: str) -> bool:
