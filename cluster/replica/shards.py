@@ -25,6 +25,8 @@ MakeMachine: TypeAlias = Callable[[RecordStateMachine[RecordStateT]], RecordStat
 
 LOG_BYTES_MAX = 48 << 20
 """The memory for applied log entries since the latest snapshots, for all range shards of a state together."""
+TRAILING_BYTES_MAX = 64 << 20
+"""The memory for the entries that are kept behind snapshots for lagging members, for all range shards together."""
 LOG_ENTRY_OVERHEAD_BYTES = 150
 
 
@@ -170,6 +172,8 @@ class ShardSet(Generic[RecordStateT]):
     def _limit_log_memory(self) -> None:
         """Compacts the largest logs while the total is over budget. Raft's own limits apply to each group alone."""
         groups = [shard.replica.group for shard in self.shards]
+        for group in groups:
+            group.trailing_bytes = TRAILING_BYTES_MAX // len(groups)
         sizes = {
             group: group.since_snapshot.size_bytes + LOG_ENTRY_OVERHEAD_BYTES * group.since_snapshot.entries
             for group in groups

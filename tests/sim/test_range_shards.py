@@ -8,6 +8,7 @@ import os
 import textwrap
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -92,6 +93,24 @@ def test_members_stay_ready_during_a_split():
             saw_no_leader |= not all(replica.leadership.leader for replica in replicas)
             await asyncio.sleep(0.001)
         assert saw_no_leader
+
+    simulate(scenario)
+
+
+def test_the_shards_share_the_memory_for_trailing_entries(monkeypatch):
+    monkeypatch.setattr("cluster.replica.shards.TRAILING_BYTES_MAX", 600)
+
+    async def scenario(cluster: ListsCluster) -> None:
+        await cluster.split(b"i")
+        await asyncio.sleep(8)
+        raft = cluster.services[cluster.members[0].name].host.raft
+        raft.options = replace(raft.options, trailing_entries=1000)
+        before = {group: group.log.snapshot() for group in raft.groups.values()}
+        await cluster.compact_logs()
+        await cluster.until(lambda: all(group.log.snapshot() != old for group, old in before.items()), "snapshots")
+        for log in (group.log for group in before):
+            kept = log.entries(log.first_index(), log.snapshot().index + 1, 1 << 30)
+            assert 200 < sum(len(entry.data) for entry in kept) <= 300
 
     simulate(scenario)
 

@@ -138,6 +138,8 @@ class RaftGroup:
         self._machine_index = machine.stored_index or 0
         self.applied_term = self.snapshot.term
         self.since_snapshot = SnapshotStats()
+        self.trailing_bytes: int | None = None
+        """A lower limit than `HostOptions.trailing_bytes`, which the owner of many groups may set."""
         self.replay_end = core.commit_index
         """The commit index when the group was opened. Entries up to it are being replayed."""
         self.is_ahead_of_log: Callable[[], bool] = lambda: False

@@ -160,10 +160,10 @@ class SnapshotLifecycle:
         """Returns the index of the first entry to retain after taking a snapshot at `index`."""
         log, options = group.log, self._host.options
         first = max(min(index - options.trailing_entries, log.last_index()) + 1, log.first_index())
-        kept_bytes = 0
+        kept_bytes, kept_bytes_max = 0, min(options.trailing_bytes, group.trailing_bytes or options.trailing_bytes)
         for entry in reversed(log.entries(first, index + 1, 1 << 62) if first <= index else []):
             kept_bytes += len(entry.data)
-            if kept_bytes > options.trailing_bytes:
+            if kept_bytes > kept_bytes_max:
                 return entry.index + 1
         return first
 
