@@ -13,6 +13,7 @@ from services.documents.model.errors import RequestError
 from services.documents.model.numbers import normalize_number
 from services.documents.requests import fields, plain
 from services.documents.requests.dispatch import TARGETS
+from tests.unit.services.documents.local_store import store_loop  # noqa: F401
 from tests.unit.services.documents.test_document_model import KEY, filled_store, number
 
 LONG_NUMBERS = {"L": [number("1e125")] * 17_000}

@@ -14,7 +14,7 @@ from services.documents.model.keys import encode_component, partition_prefix
 from services.documents.model.numbers import add_numbers, normalize_number
 from services.documents.model.values import ordered
 from services.documents.model.writes import Write
-from tests.unit.services.documents.memory_store import MemoryStore
+from tests.unit.services.documents.local_store import LocalStore, store_loop  # noqa: F401
 
 
 def number(value):
@@ -51,7 +51,7 @@ VALUES = {":1": number(1), ":9": number(9), ":u": {"S": "u"}, ":l": numbers(7), 
 
 
 def filled_store():
-    store = MemoryStore()
+    store = LocalStore()
     store.call("CreateTable", **CREATE)
     store.call("PutItem", TableName="things", Item=ITEM)
     return store
@@ -346,7 +346,7 @@ def test_mutated_requests_raise_only_request_errors(action):
 def test_attribute_definitions_must_be_unique_and_may_be_unused_only_with_indexes():
     def create(extra, **changes):
         definitions = [*CREATE["AttributeDefinitions"], {"AttributeName": extra, "AttributeType": "S"}]
-        MemoryStore().call("CreateTable", **CREATE | {"AttributeDefinitions": definitions} | changes)
+        LocalStore().call("CreateTable", **CREATE | {"AttributeDefinitions": definitions} | changes)
 
     create("unused")
     with pytest.raises(RequestError, match="two attributes with the same name"):
