@@ -161,7 +161,8 @@ async def measure_memory(cluster: OrreryCluster, items: int) -> None:
     for start in range(0, items, load.LOAD_STEP_ITEMS):
         end = min(start + load.LOAD_STEP_ITEMS, items)
         await load.load_items(server, "items", range(start, end))
-        print(f"{end:,} items, peak memory {max(map(peak_memory_mb, server.pids)):.0f} MB", file=sys.stderr)
+        elapsed_s, peak_mb = time.perf_counter() - started_s, max(map(peak_memory_mb, server.pids))
+        print(f"{end:,} items after {elapsed_s:.0f} s, peak memory {peak_mb:.0f} MB", file=sys.stderr)
     rate = items / (time.perf_counter() - started_s)
     for number in range(0, items, max(1, items // 1000)):
         found = await server.call("GetItem", TableName="items", Key=make_key(number), ConsistentRead=True)

@@ -19,7 +19,9 @@ OPERATIONS = ("PutItem", "GetItem", "Query")
 CONNECTIONS = 64
 PARTITION_ITEMS = 10
 BATCH_ITEMS = 25
-LOAD_STEP_ITEMS = 20_000
+LOAD_STEP_ITEMS = 100_000
+LOAD_CONNECTIONS = 256
+"""Enough connections to fill the write batches of three nodes in about ten shards."""
 
 
 class Server(NamedTuple):
@@ -126,6 +128,6 @@ async def load_items(server: Server, table: str, numbers: range) -> None:
     batches = (numbers[start : start + BATCH_ITEMS] for start in range(0, len(numbers), BATCH_ITEMS))
     puts = ([{"PutRequest": {"Item": make_item(number)}} for number in batch] for batch in batches)
     encoded = [server.encode("BatchWriteItem", RequestItems={table: each}) for each in puts]
-    async with server.connect(CONNECTIONS // 2) as connections:
+    async with server.connect(LOAD_CONNECTIONS) as connections:
         if any(json.decode(body)["UnprocessedItems"] for body in await exchange(connections, encoded)):
             raise SystemExit("a batch had unprocessed items")
