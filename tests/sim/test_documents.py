@@ -8,8 +8,13 @@ import pytest
 from cluster.replica import ProposalTimeout, range_shards
 from cluster.replica.range_shards import RangeShards
 from services.documents.execution import leader, transactions
+from services.documents.model.items import encode_item
+from services.documents.model.tables import storage_key
+from services.documents.model.writes import Write
 from services.documents.operations import backup
 from services.documents.state import writes
+from services.documents.state.maintenance import ForgetDroppedTables
+from services.documents.state.records import CatalogSummary
 from tests.sim.documents_cluster import ATTRIBUTES, BY_GROUP, ErrorResponse, key, number, simulate
 from tests.sim.test_backup import back_up_wipe_and_restore
 
@@ -237,6 +242,35 @@ def test_a_batch_defers_writes_beyond_its_limit_and_applies_each_once(monkeypatc
 
     monkeypatch.setattr(writes, "IMAGE_BYTES_MAX", 90)
     monkeypatch.setattr(writes.WriteBatch, "apply", record_results)
+    simulate(scenario)
+
+
+def test_dropped_tables_are_forgotten_and_still_reject_late_writes(monkeypatch):
+    monkeypatch.setattr(leader, "CLEANUP_INTERVAL_S", 1.0)
+
+    async def scenario(cluster):
+        await create_accounts(cluster)
+        await cluster.settle()
+        store = cluster.stores()[0]
+        dropped, old_summary = store.catalog.tables["things"], store.catalog.summary()
+        late_key = storage_key(dropped, key(0))
+        await cluster.things("DeleteTable")
+        await cluster.create()
+        await cluster.until(
+            lambda: not any(state.tables or dict(state.scan_prefix(b"n")) for state in cluster.states())
+        )
+
+        async def propose_late_commands():
+            write = writes.NumberedWrite(0, Write("put", late_key, encode_item(key(0))))
+            for serial in (old_summary.serial, store.catalog.serial):
+                await store.shards.propose(late_key[:16], ForgetDroppedTables(CatalogSummary(serial, old_summary.ids)))
+                batch = writes.WriteBatch(b"late", serial, 0, [write], [dropped])
+                assert (await store.shards.propose(late_key[:16], batch))[0].is_table_dropped
+
+        await cluster.things("PutItem", Item=key("a"))
+        assert await cluster.scan() == {"a": key("a")}
+        await cluster.members[0].spawn(propose_late_commands(), name="late commands")
+
     simulate(scenario)
 
 

@@ -20,7 +20,7 @@ from services.documents.model.tables import Table, key_of
 from services.documents.model.writes import Write
 from services.documents.state import records
 from services.documents.state.catalog import DeleteStreams
-from services.documents.state.maintenance import DeleteDecisions, DeleteReceipts, TrimStream
+from services.documents.state.maintenance import DeleteDecisions, DeleteReceipts, ForgetDroppedTables, TrimStream
 from services.documents.state.records import Change, Decision, Receipt, Transaction, decode_record
 from services.documents.state.shard import ItemShard
 from services.documents.state.writes import is_success
@@ -83,6 +83,8 @@ class LeaderTasks:
         store = self._store
         await self._delete_decisions(shard)
         await self._trim_streams(shard)
+        if shard.state.obsolete_keys(summary := store.catalog.summary()):
+            await store.shards.propose_to(shard, ForgetDroppedTables(summary))
         before_ms = self._cutoff_ms(RECEIPT_RETENTION_S)
         receipts = shard.state.scan_prefix(records.RECEIPT)
         if any(decode_record(value, Receipt).time_ms < before_ms for _, value in receipts):

@@ -7,9 +7,21 @@ from services.documents.model.numbers import encode_number
 from services.documents.model.values import Value
 
 ID_BYTES = 8
+SERIAL_BYTES = 5
+"""The length of the serial number that ends the ID of a table or global index. The other bytes are random."""
 HASH_BYTES = 8
 ROUTING_BYTES = ID_BYTES + HASH_BYTES
 """The length of the key prefix that selects a shard: the table or index ID, and the hash of the partition key."""
+
+
+def serial_of(identifier: bytes) -> int:
+    """Returns the serial number in the ID of a table or global index."""
+    return int.from_bytes(identifier[-SERIAL_BYTES:])
+
+
+def with_serial(identifier: bytes, serial: int) -> bytes:
+    """Returns an ID with its serial number replaced."""
+    return identifier[:-SERIAL_BYTES] + serial.to_bytes(SERIAL_BYTES)
 
 
 def encode_prefix(value: Value) -> bytes:

@@ -6,8 +6,10 @@ from msgspec.structs import replace
 from cluster.replica.commands import Command, CommandRefused
 from services.documents.model.catalog import ChangeTable, change_table
 from services.documents.model.errors import RequestError
+from services.documents.model.keys import with_serial
 from services.documents.model.tables import Table
 from services.documents.state.maintenance import update_pauses
+from services.documents.state.records import CatalogSummary
 
 CATALOG_GROUP = 1
 """The ID of the catalog's Raft group, which also holds the member table."""
@@ -25,6 +27,10 @@ class Stream(Struct, frozen=True):
     closed_ms: int = 0
 
 
+def _ids(table: Table) -> list[bytes]:
+    return [table.id, *(index.id for index in table.indexes if not index.is_local)]
+
+
 class Catalog(Struct):
     """The state of the catalog's Raft group."""
 
@@ -36,6 +42,13 @@ class Catalog(Struct):
     """The streams by `TABLE/stream/LABEL`."""
     pauses: dict[bytes, int] = {}
     """The expiry time in milliseconds of each backup's pause."""
+    serial: int = 0
+    """The highest serial number in the ID of any table or global index so far."""
+
+    def summary(self) -> CatalogSummary:
+        return CatalogSummary(
+            self.serial, tuple(sorted(each for table in self.tables.values() for each in _ids(table)))
+        )
 
     def require_unpaused(self, now_ms: int) -> None:
         if any(now_ms < until_ms for until_ms in self.pauses.values()):
@@ -49,15 +62,20 @@ class Catalog(Struct):
         return table
 
     def save(self, table: Table, now_ms: int) -> Table:
-        """Stores the next version of a definition, and opens or closes its stream."""
+        """Stores the next version of a definition, numbers its new IDs, and opens or closes its stream."""
         key, is_open = f"{table.name}/stream/{table.stream_label}", table.stream_view and table.status != "DELETING"
         stream, old = self.streams.get(key), self.tables.get(table.name)
+        new_ids = [each for each in _ids(table) if old is None or each not in _ids(old)]
+        numbered = {each: with_serial(each, serial) for serial, each in enumerate(new_ids, self.serial + 1)}
+        indexes = tuple(replace(index, id=numbered.get(index.id, index.id)) for index in table.indexes)
+        table = replace(table, id=numbered.get(table.id, table.id), indexes=indexes)
         if is_open and (old is None or not old.stream_view):
             if stream is not None or len(self.streams) >= STREAMS_MAX:
                 raise CommandRefused("LimitExceededException", "Too many streams were created recently")
             self.streams[key] = Stream(table, now_ms)
         elif not is_open and stream is not None and not stream.closed_ms:
             self.streams[key] = replace(stream, closed_ms=max(1, now_ms))
+        self.serial += len(new_ids)
         table = self.tables[table.name] = replace(table, version=table.version + 1)
         return table
 

@@ -5,7 +5,7 @@ from services.documents.model.items import decode_item
 from services.documents.model.keys import ID_BYTES, ROUTING_BYTES, prefix_end
 from services.documents.model.tables import Table, index_entry
 from services.documents.state import records
-from services.documents.state.records import Decision, IndexChange, Receipt, position_key
+from services.documents.state.records import CatalogSummary, Decision, IndexChange, Receipt, position_key
 from services.documents.state.shard import ItemShard
 
 BACKFILL_ITEMS_MAX = 200
@@ -30,6 +30,23 @@ class DropEntries(Command[ItemShard, bytes | None], tag="DropEntries"):
     def apply(self, state: ItemShard) -> bytes | None:
         state.drop(self.identifier)
         return state.descriptor.high
+
+
+class ForgetDroppedTables(Command[ItemShard, None], tag="ForgetDroppedTables"):
+    """Deletes the tombstones and counters of dropped tables and indexes. The summary rejects their late writes."""
+
+    summary: CatalogSummary
+
+    def apply(self, state: ItemShard) -> None:
+        if self.summary.serial < state.summary.serial:
+            return
+        # A late command can have the same serial number and still list an ID that has been forgotten since.
+        ids = tuple(each for each in self.summary.ids if not state.summary.is_dropped(each))
+        state.summary = CatalogSummary(self.summary.serial, ids)
+        state.store(records.SUMMARY, state.summary)
+        for key in state.obsolete_keys(state.summary):
+            state.delete(key)
+            state.tables.pop(key[1 : 1 + ID_BYTES], None)
 
 
 class Backfill(Command[ItemShard, bytes | None], tag="BackfillIndex"):

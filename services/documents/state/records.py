@@ -11,6 +11,7 @@ A split divides these records:
 It copies these to both halves:
 
     d ID                    a table definition, or nil for a dropped table or index
+    k                       a CatalogSummary, which replaces older nil definitions
     r WRITER                the Receipt of a writer's latest batch
     w GROUP                 the POSITION of the last index change that was applied from a source shard
     h                       the time in milliseconds before which decisions may have been deleted
@@ -27,6 +28,7 @@ These stay in the parent:
 All values except items and counters are a format version followed by MessagePack.
 """
 
+from bisect import bisect_left
 from functools import cache
 from hashlib import blake2b
 from typing import Any, TypeVar, cast
@@ -35,10 +37,12 @@ import msgspec
 from msgspec import Struct
 
 from services.documents.model.errors import RequestError
+from services.documents.model.keys import serial_of
 from services.documents.model.tables import Index, Table
 
 ITEM, LOCK, DECISION, DEFINITION, RECEIPT, WATERMARK = b"i", b"x", b"t", b"d", b"r", b"w"
 HORIZON, PAUSES, OUTBOX, DELIVERED, CHANGE, TRIMMED, COUNTER = b"h", b"p", b"o", b"a", b"c", b"m", b"n"
+SUMMARY = b"k"
 LOCAL_INDEXES = tuple(b"l" + bytes([ordinal]) for ordinal in range(5))
 FORMAT_VERSION = b"\x01"
 ORDINAL_BITS = 16
@@ -110,6 +114,18 @@ class Change(Struct, frozen=True, array_like=True):
     old: bytes | None
     new: bytes | None
     is_expiry: bool = False
+
+
+class CatalogSummary(Struct, frozen=True, array_like=True):
+    """The highest serial number that the catalog had assigned at some time, and the IDs that existed then."""
+
+    serial: int = 0
+    ids: tuple[bytes, ...] = ()
+    """The IDs in ascending order."""
+
+    def is_dropped(self, identifier: bytes) -> bool:
+        at = bisect_left(self.ids, identifier)
+        return serial_of(identifier) <= self.serial and self.ids[at : at + 1] != (identifier,)
 
 
 def encode_record(value: object) -> bytes:

@@ -9,10 +9,11 @@ from cluster.replica.commands import Query
 from cluster.replica.range_state import RangeState, Split
 from cluster.replica.record_state import RecordEngine
 from services.documents.model.items import decode_item, stored_size
-from services.documents.model.keys import ROUTING_BYTES, prefix_end
+from services.documents.model.keys import ID_BYTES, ROUTING_BYTES, prefix_end
 from services.documents.model.tables import Table, index_changes, keyspace
 from services.documents.state import records
 from services.documents.state.records import (
+    CatalogSummary,
     Change,
     IndexChange,
     Lock,
@@ -41,6 +42,7 @@ class ItemShard(RangeState):
             for key, value in self.scan_prefix(records.DEFINITION)
         }
         """The table definitions by ID. None marks a dropped table or index."""
+        self.summary = self.load(records.SUMMARY, CatalogSummary) or CatalogSummary()
         self.locks = {key[1:]: decode_record(value, Lock).transaction for key, value in self.scan_prefix(records.LOCK)}
         """The transaction that holds each locked key."""
         self._versions = array("Q", [self.index]) * VERSION_BUCKETS
@@ -71,7 +73,14 @@ class ItemShard(RangeState):
         return self.scan(prefix, prefix_end(prefix))
 
     def is_dropped(self, identifier: bytes) -> bool:
-        return self.tables.get(identifier, True) is None
+        return self.tables[identifier] is None if identifier in self.tables else self.summary.is_dropped(identifier)
+
+    def obsolete_keys(self, summary: CatalogSummary) -> list[bytes]:
+        """Returns the keys of the definitions, tombstones and counters of the IDs that `summary` shows as dropped."""
+        keys = [records.DEFINITION + each for each in self.tables] + [
+            key for key, _ in self.scan_prefix(records.COUNTER)
+        ]
+        return [key for key in keys if summary.is_dropped(key[1 : 1 + ID_BYTES])]
 
     def version(self, key: bytes) -> int:
         """Returns a local value that changes whenever the item is written or deleted, and occasionally otherwise."""
@@ -123,7 +132,7 @@ class ItemShard(RangeState):
     def needs_definition(self, table: Table) -> bool:
         """Returns whether the definition is newer than the shard's. A dropped table never returns."""
         known = self.tables.get(table.id)
-        return table.id not in self.tables if known is None else known.version < table.version
+        return not self.is_dropped(table.id) if known is None else known.version < table.version
 
     def install(self, table: Table) -> None:
         if self.needs_definition(table):

@@ -3,7 +3,16 @@
 import pytest
 
 from services.documents.state import records
-from services.documents.state.records import Change, Decision, IndexChange, Lock, Outcome, Receipt, Transaction
+from services.documents.state.records import (
+    CatalogSummary,
+    Change,
+    Decision,
+    IndexChange,
+    Lock,
+    Outcome,
+    Receipt,
+    Transaction,
+)
 
 TRANSACTION = Transaction(b"id", b"home", 1000)
 OUTCOMES = {
@@ -25,6 +34,7 @@ RECORDED = [
     (IndexChange(65538, b"key", None), "0193ce00010002c4036b6579c0"),
     (Change(1000, None, b"new"), "0194cd03e8c0c4036e6577c2"),
     (Change(1000, b"old", None, is_expiry=True), "0194cd03e8c4036f6c64c0c3"),
+    (CatalogSummary(3, (b"id",)), "01920391c4026964"),
     (65537, "01ce00010001"),
     ({b"backup": 1000}, "0181c4066261636b7570cd03e8"),
 ]
@@ -46,6 +56,7 @@ def test_outcomes_without_the_last_field_are_readable():
 
 def test_keys_keep_their_bytes():
     names = "ITEM LOCK DECISION DEFINITION RECEIPT WATERMARK HORIZON PAUSES OUTBOX DELIVERED CHANGE TRIMMED COUNTER"
+    assert records.SUMMARY == b"k"
     assert b"".join(getattr(records, name) for name in names.split()) == b"ixtdrwhpoacmn"
     assert b"".join(records.LOCAL_INDEXES) == b"l\0l\1l\2l\3l\4"
     assert records.position_key(records.OUTBOX, records.first_position(5) + 1).hex() == "6f00000000000000050001"
