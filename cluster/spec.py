@@ -45,6 +45,8 @@ class EnvironmentVariable:
     """
     has_credentials: bool = False
     """Whether the variable is a URL that includes root's name and token in a cluster with users."""
+    is_token: bool = False
+    """Whether the variable holds root's token. Set only in a cluster with users."""
 
 
 AWS_ROOT_ACCESS_KEY = "orrery"
@@ -116,6 +118,8 @@ class ServiceSpec:
     """Whether the service is replicated, so that its processes know all members by their `peer` port."""
     needs: Mapping[str, tuple[str, str]] = field(default_factory=dict)
     """The required services, as a map from the setting that holds their addresses to (service, port name)."""
+    stable_urls: Mapping[str, tuple[str, str]] = field(default_factory=dict)
+    """The settings that hold the stable address of a required service in a local cluster, as (service, endpoint)."""
     secret_files: tuple[str, ...] = ()
     """The settings (without the `_file` suffix) that name secret files that `orrery` commands modify."""
     local_settings: tuple[str, ...] = ()

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import cast
 
 from orrery.errors import OperatorError
-from orrery.stable_addresses import shared_port_settings
+from orrery.stable_addresses import shared_port_settings, shared_ports
 from orrery.state import ClusterDirectory, ClusterState
 from runtime.toml_writer import Document, Value, to_toml
 from services.deployment.catalogue import SERVICES
@@ -140,10 +140,17 @@ def _removed_members(state: ClusterState) -> list[Node]:
 
 def derived_settings(directory: ClusterDirectory, state: ClusterState, node: Node) -> Document:
     """Returns a node's settings that follow from the cluster's layout, which only cluster options can change."""
-    return shared_port_settings(directory, state, node) | build_node_config(
+    document = shared_port_settings(directory, state, node) | build_node_config(
         node,
         [*cluster_nodes(state), *_removed_members(state)],
         cluster=state.cluster_token,
         data_dir=str(directory.data_path(node.name)),
         keys_file=str(directory.membership_keys),
     )
+    for setting, (service, endpoint) in node.service.stable_urls.items():
+        other = next(each for each in cluster_nodes(state) if each.service.name == service)
+        section, _, key = setting.partition(".")
+        values = document[section]
+        assert isinstance(values, dict)
+        values[key] = str(replace(other, ports=other.ports | shared_ports(state, other)).endpoints[endpoint])
+    return document

@@ -250,7 +250,7 @@ def client_environment(directory: ClusterDirectory, state: ClusterState) -> dict
         nodes = [node for node in cluster_nodes(state) if node.service.name == service]
         one = node_with_stable_addresses(directory, state, nodes)
         for variable in SERVICES[service].environment:
-            if variable.secret:
+            if variable.secret or variable.is_token:
                 continue
             if variable.file:
                 if certificate is not None:
@@ -273,6 +273,7 @@ def secret_env_variables(directory: ClusterDirectory, state: ClusterState) -> di
             found["CONSUL_HTTP_TOKEN"] = token
         if "telemetry" in state.services:
             found["OTEL_EXPORTER_OTLP_HEADERS"] = f"authorization=Bearer%20{token}"
+        found |= {variable.name: token for variable in variables if variable.is_token}
         for name in (variable.name for variable in variables if variable.has_credentials):
             found[name] = client_environment(directory, state)[name].replace("://", f"://root:{token}@")
     return found | (

@@ -21,6 +21,7 @@ NAMES = (
     "scheduler",
     "search",
     "documents",
+    "tables",
 )
 
 _PREFIX = __name__.removesuffix("services.deployment.catalogue")

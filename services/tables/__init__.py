@@ -1,0 +1,1 @@
+"""An Iceberg REST catalog for tables and views in the object store."""

@@ -1,0 +1,62 @@
+"""The gRPC and JSON API, `orrery.tables.v1.Tables`."""
+
+from typing import Any
+
+import grpc
+import grpc.aio
+
+from cluster.pb.orrery.tables.v1 import tables_pb2 as pb
+from net.rpc.servicers import Behavior, Unary, add_servicer
+from services.tables.catalog import Catalog
+from services.tables.errors import CatalogError
+from services.tables.names import SEPARATOR
+
+PAGE_ENTRIES_MAX = 1000
+_STATUS_CODES = {
+    400: grpc.StatusCode.INVALID_ARGUMENT,
+    403: grpc.StatusCode.PERMISSION_DENIED,
+    404: grpc.StatusCode.NOT_FOUND,
+    409: grpc.StatusCode.ABORTED,
+}
+
+
+class TablesApi:
+    """Converts between protobuf messages and the operations of the catalog."""
+
+    def __init__(self, catalog: Catalog) -> None:
+        self._catalog = catalog
+
+    def register(self, server: grpc.aio.Server) -> None:
+        add_servicer(server, pb.DESCRIPTOR.services_by_name["Tables"], self, _map_errors_to_grpc_status)
+
+    async def list_tables(self, request: pb.ListTablesRequest) -> pb.ListTablesResponse:
+        state, limit = await self._catalog.read(), min(request.limit or PAGE_ENTRIES_MAX, PAGE_ENTRIES_MAX)
+        rows = sorted(
+            (token, key.replace(SEPARATOR, "."), name, entry)
+            for key, namespace in state.namespaces.items()
+            if request.namespace in ("", key.replace(SEPARATOR, "."))
+            for name, entry in namespace.entries.items()
+            if (token := f"{key}\x01{name}") >= request.page_token
+        )
+        tables = [
+            pb.Table(
+                namespace=namespace,
+                name=name,
+                kind=entry.kind,
+                uuid=entry.uuid,
+                location=entry.location,
+                metadata_location=entry.metadata_location,
+            )
+            for _, namespace, name, entry in rows[:limit]
+        ]
+        return pb.ListTablesResponse(tables=tables, next_page_token=rows[limit][0] if len(rows) > limit else "")
+
+
+def _map_errors_to_grpc_status(method: Unary) -> Behavior:
+    async def call(request: Any, context: Any) -> object:
+        try:
+            return await method(request)
+        except CatalogError as error:
+            return await context.abort(_STATUS_CODES.get(error.status, grpc.StatusCode.UNAVAILABLE), error.message)
+
+    return call

@@ -1,0 +1,277 @@
+"""The operations of the Iceberg REST API. Each checks the caller's grants, and raises CatalogError."""
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from functools import partial
+from hashlib import sha256
+from typing import Annotated, NamedTuple, TypeAlias, TypeVar
+from urllib.parse import parse_qsl, unquote
+
+import msgspec
+from msgspec import Meta, Raw
+
+from net.http import Request, Response
+from services.tables import errors
+from services.tables.caller import Caller
+from services.tables.catalog import Catalog, MetadataFile
+from services.tables.errors import CatalogError, require
+from services.tables.metadata.commits import Commit, CreateTable, CreateView, TableCommit, ViewCommit
+from services.tables.metadata.documents import REQUEST_VALUES_MAX, Document, check_limits, decode
+from services.tables.names import SEPARATOR, Identifier, Kind, Levels, validate_namespace
+from services.tables.state import CreateNamespace, DropNamespace, RenameEntry, UpdateNamespace
+
+T = TypeVar("T")
+
+TRANSACTION_TABLES_MAX = 100
+NAMESPACE_REQUEST_BYTES_MAX = 64 << 10
+IDEMPOTENCY_KEY_LIFETIME = "PT5M"
+NO_CONTENT = Response(204, content_type="")
+
+
+class _CreateNamespace(Document):
+    namespace: Levels
+    properties: dict[str, str] | None = None
+
+
+class _UpdateProperties(Document):
+    updates: dict[str, str] | None = None
+    removals: list[str] | None = None
+
+
+class _Register(Document):
+    name: str
+    metadata_location: str
+    overwrite: bool = False
+
+
+class _Rename(Document):
+    source: Identifier
+    destination: Identifier
+
+
+class _Transaction(Document):
+    table_changes: Annotated[list[TableCommit], Meta(min_length=1, max_length=TRANSACTION_TABLES_MAX)]
+
+
+class Call(NamedTuple):
+    """A request with its caller and the parameters of its path."""
+
+    request: Request
+    caller: Caller
+    namespace: Levels
+    name: str
+    is_replay: bool = False
+    """Whether a request with the same idempotency key has succeeded. The operation then only builds its response."""
+
+    @property
+    def identifier(self) -> Identifier:
+        return Identifier(self.namespace, self.name)
+
+    @property
+    def query(self) -> dict[str, str]:
+        return dict(parse_qsl(self.request.query, keep_blank_values=True))
+
+    def body(self, kind: type[T]) -> T:
+        check_limits(self.request.body, REQUEST_VALUES_MAX)
+        return decode(self.request.body, kind)
+
+
+Operation: TypeAlias = Callable[[Call], Awaitable[Response]]
+
+
+def json_response(document: object, status: int = 200, headers: Iterable[tuple[str, str]] = ()) -> Response:
+    """Returns a response with a JSON body."""
+    return Response(status, msgspec.json.encode(document), "application/json", tuple(headers))
+
+
+def _etag(metadata_location: str) -> str:
+    return f'"{sha256(metadata_location.encode()).hexdigest()[:32]}"'
+
+
+def _metadata_response(file: MetadataFile) -> Response:
+    document = {"metadata-location": file.location, "metadata": Raw(file.content), "config": {}}
+    return json_response(document, headers=[("etag", _etag(file.location))])
+
+
+def _page(call: Call, field: str, names: Iterable[str], item: Callable[[str], object]) -> Response:
+    """Returns the requested page of a listing. A token is the hexadecimal form of the first name of its page."""
+    query = call.query
+    try:
+        start, size = bytes.fromhex(query.get("pageToken", "")).decode(), int(query.get("pageSize", 1 << 30))
+    except ValueError:
+        raise CatalogError(errors.BAD_REQUEST, "Invalid pageToken or pageSize") from None
+    require(size > 0, "pageSize must be positive")
+    rest = sorted(name for name in names if name >= start)
+    token = rest[size].encode().hex() if len(rest) > size else None
+    return json_response({field: [item(name) for name in rest[:size]], "next-page-token": token})
+
+
+class Operations:
+    """The operations, and their routes."""
+
+    def __init__(self, catalog: Catalog, client_defaults: Mapping[str, str]) -> None:
+        """Creates the operations. Clients receive `client_defaults` as the defaults of their catalog properties."""
+        self._catalog, self._client_defaults = catalog, client_defaults
+        namespace = "/namespaces/{namespace}"
+        self.routes: dict[str, tuple[str, Operation]] = {
+            "GET /config": ("get_config", self._get_config),
+            "GET /namespaces": ("list_namespaces", self._list_namespaces),
+            "POST /namespaces": ("create_namespace", self._create_namespace),
+            f"GET {namespace}": ("load_namespace", self._load_namespace),
+            f"HEAD {namespace}": ("namespace_exists", self._namespace_exists),
+            f"DELETE {namespace}": ("drop_namespace", self._drop_namespace),
+            f"POST {namespace}/properties": ("update_namespace", self._update_namespace),
+            f"POST {namespace}/register": ("register_table", partial(self._register, "table")),
+            f"POST {namespace}/register-view": ("register_view", partial(self._register, "view")),
+            f"POST {namespace}/tables/{{table}}/metrics": ("report_metrics", partial(self._exists, "table")),
+            "POST /transactions/commit": ("commit_transaction", self._commit_transaction),
+        }
+        """The name and function of each operation, by its method and its path below /v1."""
+        kinds: tuple[Kind, ...] = ("table", "view")
+        for kind in kinds:
+            entry = f"{namespace}/{kind}s/{{{kind}}}"
+            self.routes |= {
+                f"GET {namespace}/{kind}s": (f"list_{kind}s", partial(self._list, kind)),
+                f"POST {namespace}/{kind}s": (f"create_{kind}", partial(self._create, kind)),
+                f"GET {entry}": (f"load_{kind}", partial(self._load, kind)),
+                f"HEAD {entry}": (f"{kind}_exists", partial(self._exists, kind)),
+                f"POST {entry}": (f"commit_{kind}", partial(self._commit, kind)),
+                f"DELETE {entry}": (f"drop_{kind}", partial(self._drop, kind)),
+                f"POST /{kind}s/rename": (f"rename_{kind}", partial(self._rename, kind)),
+            }
+
+    async def _get_config(self, call: Call) -> Response:
+        endpoints = [route.replace(" ", " /v1/{prefix}") for route in self.routes if route != "GET /config"]
+        lifetime = {"idempotency-key-lifetime": IDEMPOTENCY_KEY_LIFETIME}
+        return json_response({"defaults": self._client_defaults, "overrides": {}, "endpoints": endpoints, **lifetime})
+
+    async def _list_namespaces(self, call: Call) -> Response:
+        text, state = call.query.get("parent", ""), await self._catalog.read()
+        if text not in state.namespaces:
+            text = unquote(text)  # pyiceberg encodes this parameter twice.
+        parent = tuple(text.split(SEPARATOR)) if text else ()
+        # A namespace is listed if the caller may read it or a namespace below it.
+        readable = [levels for key in state.namespaces if call.caller.may_read(levels := tuple(key.split(SEPARATOR)))]
+        names = {each[len(parent)] for each in readable if len(each) > len(parent) and each[: len(parent)] == parent}
+        if parent and not names:
+            call.caller.require("read", parent)
+            state.namespace(parent)
+        return _page(call, "namespaces", names, lambda name: (*parent, name))
+
+    def _namespace_body(self, call: Call, kind: type[T]) -> T:
+        limit = NAMESPACE_REQUEST_BYTES_MAX
+        require(len(call.request.body) <= limit, f"This request may have at most {limit} bytes")
+        return call.body(kind)
+
+    async def _create_namespace(self, call: Call) -> Response:
+        body = self._namespace_body(call, _CreateNamespace)
+        validate_namespace(body.namespace)
+        call.caller.require("admin", body.namespace)
+        if not call.is_replay:
+            self._catalog.require_free_space()
+            await self._catalog.propose(CreateNamespace(call.caller.request_key, body.namespace, body.properties or {}))
+        return json_response({"namespace": body.namespace, "properties": body.properties or {}})
+
+    async def _load_namespace(self, call: Call) -> Response:
+        call.caller.require("read", call.namespace)
+        properties = (await self._catalog.read()).namespace(call.namespace).properties
+        return json_response({"namespace": call.namespace, "properties": properties})
+
+    async def _namespace_exists(self, call: Call) -> Response:
+        await self._load_namespace(call)
+        return NO_CONTENT
+
+    async def _drop_namespace(self, call: Call) -> Response:
+        call.caller.require("admin", call.namespace)
+        if not call.is_replay:
+            await self._catalog.propose(DropNamespace(call.caller.request_key, call.namespace))
+        return NO_CONTENT
+
+    async def _update_namespace(self, call: Call) -> Response:
+        call.caller.require("admin", call.namespace)
+        body, missing = self._namespace_body(call, _UpdateProperties), set[str]()
+        updates, removals = body.updates or {}, sorted({*(body.removals or ())})
+        both = [name for name in removals if name in updates]
+        require(not both, f"Cannot remove and update the same keys: {both}", errors.UNPROCESSABLE)
+        if not call.is_replay:
+            self._catalog.require_free_space()
+            command = UpdateNamespace(call.caller.request_key, call.namespace, updates, removals)
+            missing.update(await self._catalog.propose(command))
+        removed = [name for name in removals if name not in missing]
+        return json_response({"updated": list(updates), "removed": removed, "missing": sorted(missing)})
+
+    async def _list(self, kind: Kind, call: Call) -> Response:
+        call.caller.require("read", call.namespace)
+        entries = (await self._catalog.read()).namespace(call.namespace).entries
+        names = (name for name, entry in entries.items() if entry.kind == kind)
+        return _page(call, "identifiers", names, partial(Identifier, call.namespace))
+
+    async def _exists(self, kind: Kind, call: Call) -> Response:
+        call.caller.require("read", call.namespace)
+        (await self._catalog.read()).entry(kind, call.identifier)
+        return NO_CONTENT
+
+    async def _load(self, kind: Kind, call: Call) -> Response:
+        call.caller.require("read", call.namespace)
+        if call.request.query:
+            require(call.query.get("snapshots", "all").lower() in ("all", "refs"), "snapshots must be all or refs")
+        file = await self._catalog.load(kind, call.identifier)
+        if (known := call.request.headers.get("if-none-match")) and known == _etag(file.location):
+            return Response(304, content_type="", headers=[("etag", known)])
+        return _metadata_response(file)
+
+    async def _create(self, kind: Kind, call: Call) -> Response:
+        call.caller.require("write", call.namespace)
+        body = call.body(CreateTable) if kind == "table" else call.body(CreateView)
+        identifier = Identifier(call.namespace, body.name)
+        if isinstance(body, CreateTable) and body.stage_create:
+            content = await self._catalog.stage(call.caller, identifier, body.as_commit())
+            return json_response({"metadata": Raw(content), "config": {}})
+        return await self._commit_one(call, identifier, body.as_commit())
+
+    async def _commit(self, kind: Kind, call: Call) -> Response:
+        call.caller.require("write", call.namespace)
+        commit = call.body(TableCommit) if kind == "table" else call.body(ViewCommit)
+        return await self._commit_one(call, call.identifier, commit)
+
+    async def _commit_one(self, call: Call, identifier: Identifier, commit: Commit) -> Response:
+        if call.is_replay:
+            return _metadata_response(await self._catalog.load(commit.kind, identifier))
+        (file,) = await self._catalog.commit(call.caller, {identifier: commit})
+        return _metadata_response(file)
+
+    async def _commit_transaction(self, call: Call) -> Response:
+        changes = call.body(_Transaction).table_changes
+        commits = {each.identifier: each for each in changes if each.identifier is not None}
+        require(len(commits) == len(changes), "Each change of a transaction needs the identifier of a different table")
+        for identifier in commits:
+            identifier.validate()
+            call.caller.require("write", identifier.namespace)
+        if not call.is_replay:
+            await self._catalog.commit(call.caller, commits)
+        return NO_CONTENT
+
+    async def _register(self, kind: Kind, call: Call) -> Response:
+        call.caller.require("write", call.namespace)
+        body = call.body(_Register)
+        identifier, location = Identifier(call.namespace, body.name), body.metadata_location
+        if call.is_replay:
+            return _metadata_response(await self._catalog.load(kind, identifier))
+        file = await self._catalog.register(call.caller, kind, identifier, location, overwrite=body.overwrite)
+        return _metadata_response(file)
+
+    async def _rename(self, kind: Kind, call: Call) -> Response:
+        body = call.body(_Rename)
+        for identifier in (body.source, body.destination):
+            identifier.validate()
+            call.caller.require("write", identifier.namespace)
+        if not call.is_replay:
+            await self._catalog.propose(RenameEntry(call.caller.request_key, kind, body.source, body.destination))
+        return NO_CONTENT
+
+    async def _drop(self, kind: Kind, call: Call) -> Response:
+        call.caller.require("write", call.namespace)
+        purge = call.query.get("purgeRequested", "false").lower()
+        require(purge in ("true", "false"), "purgeRequested must be true or false")
+        if not call.is_replay:
+            await self._catalog.drop(call.caller, kind, call.identifier, purge=purge == "true")
+        return NO_CONTENT

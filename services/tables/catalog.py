@@ -1,0 +1,253 @@
+"""The operations of the catalog on tables and views. Any member serves them, and reads are linearizable.
+
+A commit reads the pointers, derives the new metadata, writes it to new files, and proposes the swap of the pointers.
+Only that proposal has an effect, so every earlier failure is definite. If its outcome is unknown, the error has status
+500 and never 4xx, because clients delete their data files after a 4xx.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from contextlib import AsyncExitStack
+from typing import NamedTuple, TypeVar
+from weakref import WeakValueDictionary
+
+from cluster.replica import Command, ReplicaError, ReplicatedState
+from runtime import Clock, Randomness
+from services.tables import errors
+from services.tables.caller import Caller
+from services.tables.errors import CatalogError, require
+from services.tables.files import FileStore, decompress_file
+from services.tables.metadata.commits import Builder, Commit, TableCommit, apply_commit, parse_file
+from services.tables.metadata.documents import FILE_VALUES_MAX, check_limits
+from services.tables.metadata.table import PATH_PROPERTIES
+from services.tables.names import Identifier, Kind
+from services.tables.state import CatalogState, DropEntry, Entry, PointerSwap, ReadState, SwapPointers
+from services.tables.warehouse import DIRECTORY_BYTES_MAX, Warehouse, contains, is_assigned_directory
+from structures.lru_cache import LruCache
+
+T = TypeVar("T")
+
+COMMIT_ATTEMPTS_MAX = 5
+QUEUE_TIMEOUT_S = 20.0
+"""Maximum seconds for which a commit waits for this process's earlier commits to the same tables."""
+TRANSACTION_BYTES_MAX = 64 << 20
+"""Maximum total size of the metadata files that one transaction writes."""
+CACHE_BYTES = 48 << 20
+
+
+class MetadataFile(NamedTuple):
+    """A metadata file and its JSON content."""
+
+    location: str
+    content: bytes
+
+
+class Catalog:
+    """Loads and changes tables and views. All methods raise CatalogError. Callers check the grant on the namespace."""
+
+    def __init__(
+        self,
+        state: ReplicatedState[CatalogState],
+        files: FileStore,
+        warehouse: Warehouse,
+        clock: Clock,
+        random: Randomness,
+        *,
+        purge_delay_s: float = 0.0,
+        reject_reason: Callable[[], str] = str,
+    ) -> None:
+        """Creates the catalog. `reject_reason` returns a message while the members' disks are full."""
+        self.files, self.warehouse = files, warehouse
+        self._state, self._clock, self._random = state, clock, random
+        self._purge_delay_s, self._reject_reason = purge_delay_s, reject_reason
+        self._cache: LruCache[str, bytes] = LruCache(CACHE_BYTES)
+        self._queues: WeakValueDictionary[Identifier, asyncio.Lock] = WeakValueDictionary()
+
+    async def read(self) -> CatalogState:
+        """Returns the state with all acknowledged changes. It is valid until the caller's next `await`."""
+        try:
+            return await self._state.query(ReadState())
+        except ReplicaError as error:
+            raise CatalogError(errors.UNAVAILABLE, f"The catalog is unavailable: {error}") from error
+
+    async def propose(self, command: Command[CatalogState, T]) -> T:
+        try:
+            return await self._state.propose(command)
+        except ReplicaError as error:
+            if error.definite:
+                raise CatalogError(errors.UNAVAILABLE, f"The catalog is unavailable: {error}") from error
+            raise CatalogError(errors.STATE_UNKNOWN, f"The change may or may not be applied: {error}") from error
+
+    def require_free_space(self) -> None:
+        reason = self._reject_reason()
+        require(not reason, reason, errors.UNAVAILABLE)
+
+    async def load(self, kind: Kind, identifier: Identifier) -> MetadataFile:
+        entry = (await self.read()).entry(kind, identifier)
+        return MetadataFile(entry.metadata_location, await self.read_metadata(entry))
+
+    async def read_metadata(self, entry: Entry) -> bytes:
+        """Returns the JSON of an entry's metadata file."""
+        location = entry.metadata_location
+        if (content := self._cache.get(location)) is None:
+            content = decompress_file(await self.files.read(location))
+            parse_file(entry.kind, content, 0)  # Responses embed the content, and S3 clients can overwrite the file.
+            self._cache.put(location, content, len(content))
+        return content
+
+    async def stage(self, caller: Caller, identifier: Identifier, commit: TableCommit) -> bytes:
+        """Returns the metadata that a new table would have. The client creates it with a later commit."""
+        (await self.read()).require_vacant("table", identifier)
+        _, content = await self._prepare(caller, identifier, commit, None)
+        return content
+
+    async def commit(self, caller: Caller, commits: Mapping[Identifier, Commit]) -> list[MetadataFile]:
+        """Applies all commits atomically, and returns the resulting metadata files in the same order."""
+        self.require_free_space()
+        async with AsyncExitStack() as stack:
+            # Without the queue, concurrent commits to a table would write files only to lose the swap.
+            try:
+                async with asyncio.timeout(QUEUE_TIMEOUT_S):
+                    for identifier in sorted(commits):
+                        await stack.enter_async_context(self._queues.setdefault(identifier, asyncio.Lock()))
+            except TimeoutError:
+                raise CatalogError(errors.UNAVAILABLE, "Too many commits are waiting for the table") from None
+            for _ in range(COMMIT_ATTEMPTS_MAX):
+                try:
+                    return await self._commit_once(caller, commits)
+                except CatalogError as error:
+                    if error.code != errors.POINTER_MOVED:
+                        raise
+        raise CatalogError(errors.COMMIT_FAILED, "Cannot commit: other commits keep changing the table")
+
+    async def _commit_once(self, caller: Caller, commits: Mapping[Identifier, Commit]) -> list[MetadataFile]:
+        state, bases = await self.read(), dict[Identifier, Entry]()
+        for identifier, commit in commits.items():
+            if commit.creates:
+                state.require_vacant(commit.kind, identifier)
+            else:
+                bases[identifier] = state.entry(commit.kind, identifier)
+        swaps, files, size = [], [], 0
+        for identifier, commit in commits.items():
+            base = bases.get(identifier)
+            entry, content = await self._prepare(caller, identifier, commit, base)
+            swaps.append(PointerSwap(identifier, base.metadata_location if base else "", entry))
+            files.append(MetadataFile(entry.metadata_location, content))
+            size += len(content)
+            require(size <= TRANSACTION_BYTES_MAX, f"A transaction may write at most {TRANSACTION_BYTES_MAX} bytes")
+            if len(commits) > 1:
+                await asyncio.sleep(0)
+        await self._write_and_swap(SwapPointers(caller.request_key, swaps), files)
+        for swap, file in zip(swaps, files, strict=True):
+            self._cache.pop(swap.expected)
+            self._cache.put(file.location, file.content, len(file.content))
+        return files
+
+    async def _write_and_swap(self, command: SwapPointers, files: list[MetadataFile]) -> None:
+        for swap, file in zip(command.swaps, files, strict=True):
+            if file.location != swap.expected:
+                await self.files.write(*file)
+        await self.propose(command)
+
+    async def _prepare(
+        self, caller: Caller, identifier: Identifier, commit: Commit, base: Entry | None
+    ) -> tuple[Entry, bytes]:
+        """Returns the entry and the metadata that result from a commit. `base` is None for a new table or view."""
+        if base is None:
+            identifier.validate()
+            await self.files.create_bucket(self.warehouse.buckets[0])
+            builder, content, known = commit.new_builder(self._new_uuid(), self._now_ms()), b"", set[str]()
+        else:
+            content = await self.read_metadata(base)
+            builder = parse_file(commit.kind, content, self._now_ms())
+            known = {*_directories(builder), *builder.referenced_files()}
+        apply_commit(commit, builder)
+        if base is not None and not commit.updates:
+            return base, content
+        metadata, previous = builder.metadata, base.metadata_location if base else ""
+        if base is None and not metadata.location:
+            metadata.location = self.warehouse.default_location(identifier, builder.uuid)
+        self._check_locations(caller, identifier, builder, known)
+        directory = self.warehouse.metadata_directory(identifier, builder.uuid, metadata.location, metadata.properties)
+        location = f"{directory}/{_next_version(previous):05}-{self._new_uuid()}.metadata.json"
+        return Entry(commit.kind, builder.uuid, metadata.location, location), builder.build(previous)
+
+    def _check_locations(self, caller: Caller, identifier: Identifier, builder: Builder, known: set[str]) -> None:
+        """Checks the locations in new metadata, except the `known` ones, which an earlier commit has checked."""
+        directories = _directories(builder)
+        for directory in directories:
+            if directory not in known:
+                self.warehouse.validate(directory, DIRECTORY_BYTES_MAX)
+                # A table that was renamed into another namespace may still use its own directory.
+                if not any(contains(each, directory) for each in directories if each in known):
+                    self._authorize_location(caller, identifier, directory)
+        for file in builder.referenced_files():
+            if file not in known:
+                self.warehouse.validate(file)
+                if not any(contains(directory, file) for directory in directories):
+                    self._authorize_location(caller, identifier, file)
+
+    def _authorize_location(self, caller: Caller, identifier: Identifier, location: str) -> None:
+        # The catalog accesses files with its own credentials, so a grant on one namespace must not reach the others.
+        directory = self.warehouse.namespace_directory(identifier.namespace)
+        if not contains(directory, location):
+            caller.require("admin", None, f" to use a location outside {directory}/")
+
+    async def register(
+        self, caller: Caller, kind: Kind, identifier: Identifier, location: str, *, overwrite: bool = False
+    ) -> MetadataFile:
+        """Creates a table or view from an existing metadata file, or with `overwrite` replaces its pointer."""
+        identifier.validate()
+        self.require_free_space()
+        state = await self.read()
+        old = state.find(identifier)
+        if not (overwrite and old and old.kind == kind):
+            state.require_vacant(kind, identifier)
+        self.warehouse.validate(location)
+        require(self.warehouse.holds(location), f"The metadata file {location!r} must be in the warehouse")
+        self._authorize_location(caller, identifier, location)
+        content = decompress_file(await self.files.read(location))
+        check_limits(content, FILE_VALUES_MAX)
+        builder = parse_file(kind, content, 0)
+        builder.validate_file()
+        self._check_locations(caller, identifier, builder, set())
+        entry = Entry(kind, builder.uuid, builder.metadata.location.rstrip("/"), location)
+        swap = PointerSwap(identifier, old.metadata_location if old else "", entry)
+        try:
+            await self.propose(SwapPointers(caller.request_key, [swap]))
+        except CatalogError as error:
+            require(error.code != errors.POINTER_MOVED, error.message, errors.COMMIT_FAILED)
+            raise
+        self._cache.pop(location)
+        return MetadataFile(location, content)
+
+    async def drop(self, caller: Caller, kind: Kind, identifier: Identifier, *, purge: bool = False) -> None:
+        """Drops a table or view. With `purge`, its directory is deleted after the purge delay."""
+        if not purge:
+            return await self.propose(DropEntry(caller.request_key, kind, identifier))
+        entry = (await self.read()).entry(kind, identifier)
+        # The catalog does not read manifests, so it cannot tell which files in another directory belong to the table.
+        is_exclusive = self.warehouse.holds(entry.location) and is_assigned_directory(entry.location, entry.uuid)
+        require(is_exclusive, f"Cannot purge {identifier}, which has a custom location; drop it and delete its files")
+        due_ms = self._now_ms() + int(self._purge_delay_s * 1000)
+        return await self.propose(DropEntry(caller.request_key, kind, identifier, entry.location, due_ms))
+
+    def _now_ms(self) -> int:
+        return int(self._clock.wall_s() * 1000)
+
+    def _new_uuid(self) -> str:
+        digits = self._random.bytes(16).hex()
+        return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-8{digits[17:20]}-{digits[20:]}"
+
+
+def _directories(builder: Builder) -> list[str]:
+    """Returns the directories in which engines write the files of a table or view."""
+    properties = builder.metadata.properties
+    paths = (builder.metadata.location, *(properties[name] for name in PATH_PROPERTIES if name in properties))
+    return [path.rstrip("/") for path in paths]
+
+
+def _next_version(previous_location: str) -> int:
+    """Returns the number that starts the name of the next metadata file."""
+    digits = previous_location.rpartition("/")[2].partition("-")[0]
+    return int(digits) + 1 if digits.isascii() and digits.isdigit() and len(digits) < 10 else 0

@@ -1,0 +1,111 @@
+"""Assembles a process of the tables service: one Raft group, the catalog's APIs, and the deletion of purged tables."""
+
+from cluster.clients.objects import Credentials, S3Client
+from cluster.pb.orrery.tables.v1 import tables_pb2
+from cluster.replica.state import LocalReplicatedState
+from cluster.service import Process
+from cluster.service.replicated import ReplicatedService
+from net.http import ClientLimits, HttpClient, HttpLimits, HttpServer, parse_url, with_origin_check
+from net.security.tls import TlsNet
+from runtime.tasks import TaskScope
+from services.tables.api.admin import TablesApi
+from services.tables.api.operations import Operations
+from services.tables.api.rest import RestApi
+from services.tables.catalog import Catalog
+from services.tables.config import TablesConfig
+from services.tables.files import S3FileStore
+from services.tables.metadata.documents import REQUEST_BYTES_MAX
+from services.tables.metrics import CatalogMetrics
+from services.tables.permissions import PERMISSIONS
+from services.tables.purger import purge_directories
+from services.tables.state import CatalogState
+from services.tables.warehouse import Warehouse
+
+GROUP = 1
+REST_LIMITS = HttpLimits(body_bytes_max=2 * REQUEST_BYTES_MAX, idle_s_max=300.0)
+"""Bodies somewhat over the API's limit are read, so that their senders receive an Iceberg error."""
+S3_LIMITS = ClientLimits(connect_s_max=2.0, reply_s_max=10.0)
+
+
+class TablesService(ReplicatedService[TablesConfig]):
+    """The Iceberg REST catalog."""
+
+    name = "tables"
+    permissions = PERMISSIONS
+
+    def __init__(self, process: Process, config: TablesConfig) -> None:
+        super().__init__(process, config)
+        self._port = process.grpc_port(config.tables.listen, [tables_pb2.DESCRIPTOR])
+        self._metrics = CatalogMetrics(process.metrics)
+        net = process.runtime.net
+        if process.tls is not None:
+            net = TlsNet(net, process.tls, certificates_required=False, protocol="http/1.1")
+        self._http = HttpClient(net, S3_LIMITS)
+
+    async def open(self) -> None:
+        await super().open()
+        process, section, clock = self.process, self.config.tables, self.process.runtime.clock
+        state = await self.replicate(GROUP, CatalogState(), name="Catalog")
+        assert isinstance(state, LocalReplicatedState), "every member has a replica"
+        self.replica, self.machine = state.shards[0]
+        self.catalog = Catalog(
+            state,
+            self._file_store(),
+            Warehouse(section.warehouse_buckets, section.external_locations),
+            clock,
+            process.runtime.random,
+            purge_delay_s=section.purge_delay_s,
+            reject_reason=lambda: self.full_disks.reject_reason,
+        )
+        TablesApi(self.catalog).register(self._port.server)
+        operations = Operations(self.catalog, self._client_defaults())
+        rest = RestApi(self.catalog, operations, self._metrics, clock, process.users)
+        process.ports.append(
+            HttpServer(
+                process.net,
+                clock,
+                section.iceberg_listen,
+                with_origin_check(rest.handle, ()),
+                REST_LIMITS,
+                budget=process.budget,
+                tracer=process.tracer,
+            )
+        )
+        self._metrics.namespaces.set_function(lambda: len(self.machine.state.namespaces))
+        self._metrics.entries.set_function(self._entry_count)
+        self._metrics.purges.set_function(lambda: len(self.machine.state.purges))
+
+    def start_tasks(self, scope: TaskScope) -> None:
+        super().start_tasks(scope)
+        scope.spawn(purge_directories(self.catalog, self._due_purges), name="purges")
+
+    async def close(self) -> None:
+        self._http.close()
+        await super().close()
+
+    def _file_store(self) -> S3FileStore:
+        aws, runtime = self.config.aws, self.process.runtime
+        credentials = Credentials(aws.root_access_key, aws.root_secret_key) if aws.root_secret_key else None
+        # The network of the HTTP client adds TLS, so the scheme is always http.
+        urls = [parse_url(f"http://{address}") for address in self.config.tables.objects]
+        clients = [S3Client(self._http, url, credentials, runtime.clock, attempts_max=1) for url in urls]
+        return S3FileStore(clients, first=runtime.random.integer(0, len(clients)))
+
+    def _client_defaults(self) -> dict[str, str]:
+        """Returns the properties with which clients reach the object store. Clients bring their own credentials."""
+        section = self.config.tables
+        return {
+            "s3.endpoint": section.client_s3_endpoint or self.config.http_scheme + section.objects[0],
+            "s3.path-style-access": "true",
+            "s3.region": section.client_region,
+            "client.region": section.client_region,
+        }
+
+    def _entry_count(self) -> int:
+        return self.machine.state.entry_count()
+
+    def _due_purges(self) -> list[str]:
+        if not self.replica.leadership.is_self:
+            return []
+        now_ms = self.retention_clock.majority_wall_s() * 1000
+        return [location for location, due_ms in self.machine.state.purges.items() if due_ms <= now_ms]

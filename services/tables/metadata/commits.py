@@ -1,0 +1,137 @@
+"""The request bodies that create and change tables and views. Creation is expressed as a commit."""
+
+from typing import Annotated, Any, ClassVar, TypeAlias, cast
+
+from msgspec import Meta, Struct
+from msgspec.structs import replace
+
+from services.tables.errors import require
+from services.tables.metadata import updates as change
+from services.tables.metadata.documents import LAST_ADDED, Document, integer_property
+from services.tables.metadata.requirements import AssertCreate, AssertViewUuid, TableRequirement
+from services.tables.metadata.schema import PartitionSpec, Schema, SortOrder
+from services.tables.metadata.table import DEFAULT_FORMAT_VERSION, FormatVersion, TableBuilder
+from services.tables.metadata.view import AddViewVersion, SetCurrentViewVersion, ViewBuilder, ViewUpdate, ViewVersion
+from services.tables.names import Identifier, Kind
+
+UPDATES_MAX = 20_000
+"""Maximum updates in a commit. Java clients send one update for each snapshot that they expire."""
+SCHEMA_UPDATES_MAX = 32
+"""Maximum added schemas, partition specs, sort orders and view versions in a commit. Each is compared with all."""
+_SCHEMA_UPDATES = (change.AddSchema, change.AddSpec, change.AddSortOrder, AddViewVersion)
+
+Builder: TypeAlias = TableBuilder | ViewBuilder
+
+
+class TableCommit(Document):
+    """A change to one table."""
+
+    kind: ClassVar[Kind] = "table"
+    requirements: list[TableRequirement]
+    updates: Annotated[list[change.TableUpdate], Meta(max_length=UPDATES_MAX)]
+    identifier: Identifier | None = None
+
+    @property
+    def creates(self) -> bool:
+        return any(isinstance(each, AssertCreate) for each in self.requirements)
+
+    def new_builder(self, uuid: str, now_ms: int) -> Builder:
+        require(all(isinstance(each, AssertCreate) for each in self.requirements), "Invalid create requirements")
+        versions = (each.format_version for each in self.updates if isinstance(each, change.UpgradeFormatVersion))
+        return TableBuilder.empty(uuid, cast("FormatVersion", next(versions, DEFAULT_FORMAT_VERSION)), now_ms)
+
+
+class ViewCommit(Struct, rename="kebab"):
+    """A change to one view."""
+
+    kind: ClassVar[Kind] = "view"
+    updates: Annotated[list[ViewUpdate], Meta(max_length=UPDATES_MAX)]
+    requirements: list[AssertViewUuid] = []
+
+    @property
+    def creates(self) -> bool:
+        return False
+
+    def new_builder(self, uuid: str, now_ms: int) -> Builder:
+        return ViewBuilder.empty(uuid, now_ms)
+
+
+class _ViewCreation(ViewCommit):
+    @property
+    def creates(self) -> bool:
+        return True
+
+
+Commit: TypeAlias = TableCommit | ViewCommit
+
+
+def parse_file(kind: Kind, data: bytes, now_ms: int) -> Builder:
+    """Reads the metadata file of a table or view. Raises CatalogError."""
+    return TableBuilder.parse(data, now_ms) if kind == "table" else ViewBuilder.parse(data, now_ms)
+
+
+def apply_commit(commit: Commit, builder: Any) -> None:
+    """Checks the requirements and applies the updates to a builder of the commit's kind. Raises CatalogError."""
+    added = sum(isinstance(update, _SCHEMA_UPDATES) for update in commit.updates)
+    require(added <= SCHEMA_UPDATES_MAX, f"A commit may add at most {SCHEMA_UPDATES_MAX} schemas, specs and orders")
+    for requirement in commit.requirements:
+        requirement.check(builder)
+    for update in commit.updates:
+        update.apply(builder)
+
+
+class CreateTable(Document):
+    """The request to create a table, or to stage its creation."""
+
+    name: str
+    schema: Schema
+    location: str | None = None
+    partition_spec: PartitionSpec | None = None
+    write_order: SortOrder | None = None
+    stage_create: bool = False
+    properties: dict[str, str] | None = None
+
+    def as_commit(self) -> TableCommit:
+        """Returns the equivalent commit, with fresh IDs for columns and partition fields."""
+        properties = {"write.parquet.compression-codec": "zstd", **(self.properties or {})}
+        version = integer_property(properties, "format-version", DEFAULT_FORMAT_VERSION)
+        require(1 <= version <= 3, f"Unsupported format version: v{version} (supported: v1 to v3)")
+        properties.pop("format-version", None)
+        self.schema.validate(version)
+        schema, ids = self.schema.with_fresh_ids()
+        spec, order = self.partition_spec or PartitionSpec(), self.write_order or SortOrder()
+        for source_id in [each.source_id for each in spec.fields] + [each.source_id for each in order.fields]:
+            require(source_id in ids, f"Cannot find the source column with the ID {source_id}")
+        updates: list[change.TableUpdate] = [
+            change.UpgradeFormatVersion(cast("FormatVersion", version)),
+            change.AddSchema(schema),
+            change.SetCurrentSchema(LAST_ADDED),
+            change.AddSpec(PartitionSpec([replace(f, source_id=ids[f.source_id], field_id=None) for f in spec.fields])),
+            change.SetDefaultSpec(LAST_ADDED),
+            change.AddSortOrder(SortOrder([replace(each, source_id=ids[each.source_id]) for each in order.fields])),
+            change.SetDefaultSortOrder(LAST_ADDED),
+            change.SetLocation(self.location or ""),
+            change.SetProperties(properties),
+        ]
+        return TableCommit([AssertCreate()], updates)
+
+
+class CreateView(Document):
+    """The request to create a view."""
+
+    name: str
+    schema: Schema
+    view_version: ViewVersion
+    location: str | None = None
+    properties: dict[str, str] | None = None
+
+    def as_commit(self) -> ViewCommit:
+        return _ViewCreation(
+            [
+                change.AddSchema(self.schema),
+                AddViewVersion(replace(self.view_version, schema_id=LAST_ADDED)),
+                SetCurrentViewVersion(LAST_ADDED),
+                change.SetLocation(self.location or ""),
+                change.SetProperties(self.properties or {}),
+            ]
+        )

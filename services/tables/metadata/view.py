@@ -1,0 +1,167 @@
+"""The metadata file of a view, its builder, and the updates that only views have."""
+
+from collections.abc import Iterator
+from typing import Annotated, Literal, TypeAlias
+
+from msgspec import Meta, Raw, Struct
+from msgspec.structs import replace
+
+from services.tables.errors import require
+from services.tables.metadata.documents import (
+    LAST_ADDED,
+    Document,
+    Int,
+    Long,
+    Uuid,
+    decode,
+    encode_file,
+    integer_property,
+    unknown_fields,
+)
+from services.tables.metadata.schema import Schema
+from services.tables.metadata.table import find_by_id
+from services.tables.metadata.updates import SharedUpdate, Update, add_or_reuse, resolve_id
+
+VERSIONS_KEPT_DEFAULT = 10
+DROP_DIALECT_PROPERTY = "replace.drop-dialect.allowed"
+
+
+class SqlRepresentation(Document):
+    """The query of a view in one SQL dialect."""
+
+    type: Literal["sql"]
+    sql: str
+    dialect: str
+
+
+class ViewVersion(Document, omit_defaults=True):
+    """One definition of a view."""
+
+    version_id: Int
+    timestamp_ms: Long
+    schema_id: Int
+    summary: dict[str, str]
+    representations: Annotated[list[SqlRepresentation], Meta(min_length=1)]
+    default_namespace: list[str]
+    default_catalog: str | None = None
+
+    @property
+    def dialects(self) -> list[str]:
+        return [each.dialect.lower() for each in self.representations]
+
+    def has_same_definition(self, other: "ViewVersion") -> bool:
+        return replace(self, version_id=other.version_id, timestamp_ms=other.timestamp_ms) == other
+
+
+class VersionLogEntry(Document):
+    """A change of the current version."""
+
+    timestamp_ms: Long
+    version_id: Int
+
+
+class ViewMetadata(Struct, rename="kebab"):
+    """A view's metadata file."""
+
+    view_uuid: Uuid
+    format_version: Literal[1]
+    location: str
+    current_version_id: Int
+    schemas: list[Schema]
+    versions: list[ViewVersion]
+    version_log: list[VersionLogEntry]
+    properties: dict[str, str] = {}
+
+
+class ViewBuilder:
+    """A view's metadata during a commit. Updates change `metadata` in place."""
+
+    def __init__(self, metadata: ViewMetadata, now_ms: int) -> None:
+        self.metadata, self.now_ms = metadata, now_ms
+        self.last_added: dict[str, int] = {}
+        self.added_versions: set[int] = set()
+        self._previous = next((v for v in metadata.versions if v.version_id == metadata.current_version_id), None)
+        self._extra_fields: dict[str, Raw] = {}
+
+    @classmethod
+    def empty(cls, uuid: str, now_ms: int) -> "ViewBuilder":
+        return cls(ViewMetadata(uuid, 1, "", LAST_ADDED, [], [], []), now_ms)
+
+    @classmethod
+    def parse(cls, data: bytes, now_ms: int) -> "ViewBuilder":
+        """Reads a metadata file. Raises CatalogError."""
+        builder = cls(decode(data, ViewMetadata), now_ms)
+        builder._extra_fields = unknown_fields(decode(data, dict[str, Raw]), ViewMetadata)
+        return builder
+
+    @property
+    def uuid(self) -> str:
+        return self.metadata.view_uuid
+
+    def referenced_files(self) -> Iterator[str]:
+        return iter(())
+
+    def validate_file(self) -> None:
+        """Validates a file that another catalog wrote."""
+        current = find_by_id(self.metadata.versions, "version_id", self.metadata.current_version_id)
+        find_by_id(self.metadata.schemas, "schema_id", current.schema_id).validate(format_version=3)
+
+    def build(self, previous_location: str) -> bytes:
+        """Returns the new metadata file. A view does not record `previous_location`. Raises CatalogError."""
+        metadata = self.metadata
+        current: ViewVersion = find_by_id(metadata.versions, "version_id", metadata.current_version_id)
+        if current is not self._previous:
+            time_ms = current.timestamp_ms if current.version_id in self.added_versions else self.now_ms
+            metadata.version_log.append(VersionLogEntry(time_ms, current.version_id))
+        if self._previous and metadata.properties.get(DROP_DIALECT_PROPERTY, "").lower() != "true":
+            lost = sorted({*self._previous.dialects} - {*current.dialects})
+            require(
+                not lost, f"Cannot replace view due to loss of view dialects ({DROP_DIALECT_PROPERTY}=false): {lost}"
+            )
+        size = integer_property(metadata.properties, "version.history.num-entries", VERSIONS_KEPT_DEFAULT)
+        require(size, "version.history.num-entries must be positive but was 0")
+        newest_first = sorted(metadata.versions, key=lambda each: (each is current, each.version_id), reverse=True)
+        kept = {each.version_id for each in newest_first[: max(size, len({*self.added_versions, current.version_id}))]}
+        metadata.versions = [each for each in metadata.versions if each.version_id in kept]
+        gaps = (at for at, entry in enumerate(metadata.version_log) if entry.version_id not in kept)
+        del metadata.version_log[: max(gaps, default=-1) + 1]
+        return encode_file(metadata, self._extra_fields)
+
+
+class UpgradeViewFormatVersion(Update, tag="upgrade-format-version"):
+    """Confirms the only format version of views."""
+
+    format_version: Literal[1]
+
+    def apply(self, view: ViewBuilder) -> None:
+        view.metadata.format_version = self.format_version
+
+
+class AddViewVersion(Update, tag="add-view-version"):
+    """Adds a version, unless an equal one exists."""
+
+    view_version: ViewVersion
+
+    def apply(self, view: ViewBuilder) -> None:
+        versions, count = view.metadata.versions, len(view.metadata.versions)
+        schema_id = resolve_id(view, view.metadata.schemas, "schema_id", self.view_version.schema_id)
+        version, seen = replace(self.view_version, schema_id=schema_id), set()
+        for dialect in version.dialects:
+            require(dialect not in seen, f"Invalid view version: Cannot add multiple queries for dialect {dialect}")
+            seen.add(dialect)
+        number = add_or_reuse(versions, version, "version_id", version.has_same_definition, first_id=1)
+        view.last_added["version_id"] = number
+        if len(versions) > count:
+            view.added_versions.add(number)
+
+
+class SetCurrentViewVersion(Update, tag="set-current-view-version"):
+    """Selects the current version."""
+
+    view_version_id: Int
+
+    def apply(self, view: ViewBuilder) -> None:
+        view.metadata.current_version_id = resolve_id(view, view.metadata.versions, "version_id", self.view_version_id)
+
+
+ViewUpdate: TypeAlias = SharedUpdate | UpgradeViewFormatVersion | AddViewVersion | SetCurrentViewVersion

@@ -1,0 +1,27 @@
+"""Deletes the directories of purged tables once their delay has passed."""
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from services.tables.catalog import Catalog
+from services.tables.errors import CatalogError
+from services.tables.state import FinishPurge
+
+INTERVAL_S = 2.0
+
+_log = logging.getLogger(__name__)
+
+
+async def purge_directories(catalog: Catalog, due_locations: Callable[[], list[str]]) -> None:
+    """Runs forever. `due_locations` returns the directories that this process should delete now."""
+    while True:
+        await asyncio.sleep(INTERVAL_S)
+        for location in due_locations():
+            try:
+                # A former leader can have a stale list, and a directory may be reused once its purge has finished.
+                if location in (await catalog.read()).purges:
+                    await catalog.files.delete_directory(location)
+                    await catalog.propose(FinishPurge(location))
+            except CatalogError as error:
+                _log.warning("a purge failed and will be retried", extra={"location": location, "error": str(error)})

@@ -1,0 +1,28 @@
+"""The specification of the tables service: ports, dependencies and environment variables."""
+
+from cluster.spec import AWS_CREDENTIALS, EnvironmentVariable, PortSpec, ServiceSpec
+
+SPEC = ServiceSpec(
+    name="tables",
+    service="services.tables.main:TablesService",
+    config="services.tables.config:TablesConfig",
+    processes=3,
+    first_port=760,
+    standard_port=8180,
+    endpoints={"tables": ""},
+    more_ports={
+        "peer": PortSpec("tables.peer_listen", 1, 8183, is_inner=True),
+        "iceberg": PortSpec("tables.iceberg_listen", 4, 8181, scheme="http://"),
+    },
+    has_members=True,
+    needs={"tables.objects": ("objects", "client")},
+    stable_urls={"tables.client_s3_endpoint": ("objects", "s3")},
+    local_settings=("tables.client_s3_endpoint",),
+    environment=(
+        EnvironmentVariable("PYICEBERG_CATALOG__DEFAULT__URI", "iceberg", takes_all=False),
+        EnvironmentVariable("PYICEBERG_CATALOG__DEFAULT__TOKEN", is_token=True),
+        *AWS_CREDENTIALS,
+    ),
+    examples=("curl {iceberg}/v1/namespaces",),
+    is_optional=True,
+)

@@ -1,0 +1,70 @@
+"""The locations of tables and their files, and the check that a location lies in the warehouse."""
+
+from collections.abc import Sequence
+from urllib.parse import quote
+
+from services.tables.errors import BAD_REQUEST, CatalogError, require
+from services.tables.names import Identifier, Levels
+
+LOCATION_BYTES_MAX = 1024
+DIRECTORY_BYTES_MAX = 950
+"""Maximum bytes of a table's location. It leaves space for the names of metadata files."""
+NAME_CHARACTERS_IN_PATH = 64
+_SCHEMES = ("s3", "s3a", "s3n")
+
+
+def split_location(location: str) -> tuple[str, str]:
+    """Returns the bucket and key of an S3 location, or two empty strings for any other location."""
+    scheme, _, rest = location.partition("://")
+    bucket, _, key = rest.partition("/")
+    return (bucket, key) if scheme in _SCHEMES else ("", "")
+
+
+def contains(directory: str, location: str) -> bool:
+    """Returns whether the S3 location `location` is `directory` or lies below it, whatever their S3 schemes."""
+    (outer_bucket, outer_key), (bucket, key) = split_location(directory), split_location(location)
+    return bool(bucket) and bucket == outer_bucket and f"{key}/".startswith(f"{outer_key}/")
+
+
+def is_assigned_directory(location: str, uuid: str) -> bool:
+    """Returns whether a location has the form of `Warehouse.default_location`, which is unique to one table."""
+    return location.endswith(f"-{uuid.lower()}")
+
+
+def _path_segment(name: str) -> str:
+    # Engines disagree on whether a percent sign in a location is decoded, so another escape character is used.
+    return quote(name, safe="").replace("%", "=")
+
+
+class Warehouse:
+    """The buckets that hold tables. The catalog reads and writes no other location."""
+
+    def __init__(self, buckets: Sequence[str], external_locations: Sequence[str] = ()) -> None:
+        self.buckets = buckets
+        self._external = tuple(external_locations)
+
+    def namespace_directory(self, namespace: Levels) -> str:
+        """Returns the default directory of a namespace. It does not contain those of nested namespaces."""
+        return f"s3://{self.buckets[0]}/{_path_segment('.'.join(namespace))}.db"
+
+    def default_location(self, identifier: Identifier, uuid: str) -> str:
+        name = _path_segment(identifier.name)[:NAME_CHARACTERS_IN_PATH]
+        return f"{self.namespace_directory(identifier.namespace)}/{name}-{uuid.lower()}"
+
+    def holds(self, location: str) -> bool:
+        bucket, key = split_location(location)
+        return bucket in self.buckets and bool(key)
+
+    def validate(self, location: str, bytes_max: int = LOCATION_BYTES_MAX) -> None:
+        """Raises CatalogError unless engines may store files at `location`."""
+        require(len(location.encode()) <= bytes_max, f"A location may have at most {bytes_max} bytes")
+        if not (self.holds(location) or location.startswith(self._external)):
+            buckets = ", ".join(f"s3://{bucket}/" for bucket in self.buckets)
+            raise CatalogError(BAD_REQUEST, f"Location {location!r} is outside the warehouse; use a path in {buckets}")
+        is_normal = min(location) >= " " and {".", ".."}.isdisjoint(location.split("/"))
+        require(is_normal, f"Location {location!r} has a control character, or a segment . or ..")
+
+    def metadata_directory(self, identifier: Identifier, uuid: str, location: str, properties: dict[str, str]) -> str:
+        """Returns the directory for the metadata files of a table or view. It is always in the warehouse."""
+        directory = properties.get("write.metadata.path", f"{location}/metadata").rstrip("/")
+        return directory if self.holds(directory) else f"{self.default_location(identifier, uuid)}/metadata"
