@@ -1,0 +1,1 @@
+"""The simulator scenarios, workload and checker of the catalog."""

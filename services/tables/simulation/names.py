@@ -1,0 +1,3 @@
+"""Names and one-line descriptions of the scenarios of the tables service. They are defined in `scenarios.py`."""
+
+SCENARIOS: dict[str, str] = {}
