@@ -18,8 +18,8 @@ LAYOUTS_MAX = 256
 """Maximum layouts per cache. A full cache is cleared."""
 LAYOUT_FIELDS_MAX = 64
 """Maximum fields of a layout. Larger blocks are parsed line by line."""
-_split_at_names = re.compile(rb"\r\n([^:]{1,128}+:[\t ]*+)").split
-"""Splits a head into its start line and each field's prefix and value. The bound keeps the search linear."""
+_split_at_names = re.compile(rb"\r\n([^:\r]++:[\t ]*+)").split
+"""Splits a head into its start line and each field's prefix and value."""
 _FIELD_BYTES = bytes([0x09, *range(0x20, 0x7F), *range(0x80, 0x100)])
 """The bytes that `FIELD` allows in a value."""
 

@@ -15,6 +15,7 @@ queue: a call is delayed until the previous due time.
 """
 
 from collections.abc import Hashable
+from math import trunc
 from typing import NamedTuple, Protocol, TypeVar
 
 from structures.recent_map import ExpiringMap
@@ -22,6 +23,8 @@ from structures.recent_map import ExpiringMap
 KeyT = TypeVar("KeyT", bound=Hashable)
 KeyT_contra = TypeVar("KeyT_contra", bound=Hashable, contravariant=True)
 _NS = 1_000_000_000
+_new_tuple = tuple.__new__
+"""Creates a named tuple in half the time of its own constructor, which is a Python function."""
 KEYS_MAX = 1 << 16
 """Maximum tracked keys. Beyond it, the least recently used keys are reset."""
 ROUNDING_S = 1e-6
@@ -64,7 +67,8 @@ class TokenBucketLimiter(RateLimiter[KeyT]):
         """Creates a limiter. Raises ValueError for non-positive arguments or a rate above one call per nanosecond."""
         _validate_arguments(quota, window_s, burst, keys_max)
         self._interval_ns = round(window_s * _NS / quota)
-        self._burst = burst
+        self._tolerance_ns = (burst - 1) * self._interval_ns
+        """The maximum time by which the due time of an admitted call may lie in the future."""
         self._is_paced = is_paced
         # A due time in the past is equivalent to no entry.
         self._due_ns: ExpiringMap[KeyT, int] = ExpiringMap(burst * self._interval_ns / _NS, keys_max)
@@ -75,16 +79,16 @@ class TokenBucketLimiter(RateLimiter[KeyT]):
         return self._due_ns.forgotten
 
     def try_acquire(self, key: KeyT, now_s: float) -> RateLimitVerdict:
-        now_ns, interval_ns = int(now_s * _NS), self._interval_ns
+        now_ns, interval_ns = trunc(now_s * 1e9), self._interval_ns
         due_ns = self._due_ns.get(key) or 0
         used_ns = due_ns - now_ns if due_ns > now_ns else 0
-        left_ns = self._burst * interval_ns - used_ns - interval_ns
+        left_ns = self._tolerance_ns - used_ns
         if left_ns < 0:
             return RateLimitVerdict(False, -left_ns / _NS + ROUNDING_S, 0, used_ns / _NS)
-        self._due_ns.put(key, now_ns + used_ns + interval_ns, now_s)
         wait_s = used_ns / _NS if self._is_paced else 0.0
-        # A named tuple's own constructor is a Python function, which would take a third of this method's time.
-        return tuple.__new__(RateLimitVerdict, (True, wait_s, left_ns // interval_ns, (used_ns + interval_ns) / _NS))
+        used_ns += interval_ns
+        self._due_ns.put(key, now_ns + used_ns, now_s)
+        return _new_tuple(RateLimitVerdict, (True, wait_s, left_ns // interval_ns, used_ns / _NS))
 
     def used_burst_tokens(self, key: KeyT, now_s: float) -> float:
         """Returns the number of tokens that are missing from a key's bucket, as a possibly fractional value."""

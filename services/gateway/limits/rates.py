@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from functools import lru_cache
 from hashlib import blake2b
 from math import ceil
 from typing import Any
@@ -14,6 +15,9 @@ from runtime import Clock
 from services.gateway.limits.keys import key_function
 from services.gateway.limits.options import RateLimitOptions
 from services.gateway.proxy.exchange import Exchange, Filter, GatewayResponse
+
+FORMATTED_HEADERS_MAX = 64
+"""Maximum cached RateLimit headers per filter. Most callers have most of their quota left, so the values repeat."""
 
 
 class LimiterRegistry:
@@ -72,7 +76,8 @@ class RateLimitFilter(Filter):
         ]
         self._policy = ", ".join(f'"{each.name}";q={each.quota};w={each.window_s}' for each, _ in limits)
         standings = ", ".join(f'"{each.name}";r=%d;t=%d' for each, _ in limits)
-        self._lines = f"ratelimit-policy: {self._policy}\r\nratelimit: {standings}\r\n".encode()
+        template = f"ratelimit-policy: {self._policy}\r\nratelimit: {standings}\r\n".encode()
+        self._format_lines = lru_cache(maxsize=FORMATTED_HEADERS_MAX)(template.__mod__)
 
     def on_request(self, exchange: Exchange) -> "GatewayResponse | asyncio.Future[GatewayResponse | None] | None":
         wait_s = 0.0
@@ -87,7 +92,7 @@ class RateLimitFilter(Filter):
             standings += (left, ceil(reset_s))
             if own_wait_s > wait_s:
                 wait_s = own_wait_s
-        exchange.reply_lines += self._lines % standings
+        exchange.reply_lines += self._format_lines(standings)
         if not wait_s:
             return None
         loop = asyncio.get_running_loop()

@@ -36,6 +36,7 @@ class FastHeadParser:
         """Method, target and head of requests without a body, keyed by the entire request."""
         self.responses: dict[bytes, ResponseHead] = {}
         """The cache of parsed response heads, keyed by their raw bytes."""
+        self._valid_hosts: dict[bytes, None] = {}
         self._request_layouts = LayoutCache(_analyze_request)
         self._response_layouts = LayoutCache(_analyze_response)
 
@@ -45,8 +46,13 @@ class FastHeadParser:
         if found is None:
             return None
         layout, values = found
-        if len(values) > lines_max or not is_host(values[layout.host_at]):
+        if len(values) > lines_max:
             return None
+        host = values[layout.host_at]
+        if host not in self._valid_hosts:
+            if not is_host(host):
+                return None
+            add_to_cache(self._valid_hosts, host, None)
         if layout.connection_at >= 0 and values[layout.connection_at].lower() != b"keep-alive":
             return None
         length = None
@@ -56,7 +62,7 @@ class FastHeadParser:
                 return None
             length = int(digits)
         head = RequestHead.from_layout(layout, values, length)
-        if self._request_layouts.is_repeated(block):
+        if not layout.is_unique and self._request_layouts.is_repeated(block):
             add_to_cache(self.requests, block, head)
         return head
 
@@ -75,7 +81,7 @@ class FastHeadParser:
         if layout.connection_at >= 0 and values[layout.connection_at].lower() != b"keep-alive":
             return None
         head = ResponseHead(int(status[1]), layout.template % tuple(values), int(digits), layout.has_request_id)
-        if self._response_layouts.is_repeated(block):
+        if not layout.is_unique and self._response_layouts.is_repeated(block):
             add_to_cache(self.responses, block, head)
         return head
 

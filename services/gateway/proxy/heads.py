@@ -89,6 +89,8 @@ class HeadLayout:
         self.has_cookie = b"cookie" in positions
         self.has_request_id = REQUEST_ID in positions
         self.has_traceparent = b"traceparent" in positions
+        self.is_unique = self.has_request_id or self.has_traceparent
+        """Whether the heads carry an ID of their request, so that they are not worth caching."""
         self.template = b"".join(
             b"%.0b" if name in dropped else prefix.replace(b"%", b"%%") + b"%b\r\n"
             for name, prefix in zip(names, prefixes, strict=True)

@@ -3,7 +3,7 @@
 import asyncio
 import re
 import ssl
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
@@ -112,7 +112,7 @@ class Proxy:
         """Total bytes of request bodies that the proxy is buffering until they have arrived in full."""
         self.known_heads = request_head_cache()
         self.plain_heads = FastHeadParser()
-        self.statuses: Counter[int] = Counter()
+        self.statuses = defaultdict[int, int](int)
         """Response counts by status; 0 counts clients that disconnected first."""
         self.access_log: AccessLog | None = None
         self.request_ids: RequestIds | None = None
@@ -227,7 +227,7 @@ class Proxy:
 
     def run_filters(self, exchange: Exchange) -> None:
         chain = exchange.chain
-        for each in chain.filters[exchange.admitted :]:
+        for each in chain.filters[exchange.admitted :] if exchange.admitted else chain.filters:
             answer = each.on_request(exchange)
             if answer is None:
                 exchange.admitted += 1
