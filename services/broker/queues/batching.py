@@ -7,7 +7,9 @@ for a timer, and an idle queue has no task.
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Hashable, Sequence
-from typing import Generic, NamedTuple, TypeVar
+from typing import Generic, TypeVar
+
+import msgspec
 
 from cluster.replica import NoLeader, Overloaded, ProposalTimeout
 
@@ -21,7 +23,7 @@ BATCH_REQUESTS_MAX = 128
 PENDING_REQUESTS_MAX = 4096
 
 
-class _PendingRequest(NamedTuple, Generic[ItemT, ResultT]):
+class _PendingRequest(msgspec.Struct, Generic[ItemT, ResultT], frozen=True):
     item: ItemT
     size: int
     result: asyncio.Future[ResultT]

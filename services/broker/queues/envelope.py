@@ -1,5 +1,7 @@
 """The metadata of a queue message other than its headers. It is stored as the key of the message's record."""
 
+from functools import lru_cache
+
 import msgspec
 
 FORMAT = b"\x01"
@@ -39,7 +41,12 @@ def decode_envelope(key: bytes | None) -> Envelope:
 
 def message_id(queue_id: bytes, number: int) -> bytes:
     """Returns the 16 bytes of a version 4 UUID that identifies a message among those of all queues."""
+    # Without the XOR, the first messages' IDs would end in twelve zeros, which tools mistake for the account ID.
+    return (_first_message_id(queue_id) ^ number).to_bytes(16)
+
+
+@lru_cache(maxsize=1024)
+def _first_message_id(queue_id: bytes) -> int:
+    """Returns the ID of a queue's message 0: the queue's ID with the version and variant bits of a UUID."""
     version, variant = queue_id[6] & 0x0F | 0x40, queue_id[8] & 0x3F | 0x80
-    # Without the mask, the first messages' IDs would end in twelve zeros, which tools mistake for the account ID.
-    masked = (number ^ int.from_bytes(queue_id[9:])).to_bytes(7)
-    return b"%b%c%c%c%b" % (queue_id[:6], version, queue_id[7], variant, masked)
+    return int.from_bytes(b"%b%c%c%c%b" % (queue_id[:6], version, queue_id[7], variant, queue_id[9:]))

@@ -232,7 +232,7 @@ class QueueService:
 
     async def _commit_sends(self, name: str, requests: list[list[tuple[KafkaRecord, SendOptions]]]) -> list[list[int]]:
         records, options = zip(*chain.from_iterable(requests), strict=True)
-        is_plain = all(each == _DEFAULT_OPTIONS for each in options)
+        is_plain = options.count(_DEFAULT_OPTIONS) == len(options)
         numbers = iter(await self.send(name, records, () if is_plain else options))
         return [list(islice(numbers, len(each))) for each in requests]
 
@@ -339,7 +339,7 @@ async def _read_records(
     log, wanted, found = state.body_log(queue), set(offsets), dict[int, KafkaRecord]()
     if log is None or not wanted:
         return found
-    last = max(wanted)
+    first, last = min(wanted), max(wanted)
     for offset in sorted(wanted):
         if enough_bytes <= 0:
             break
@@ -353,7 +353,8 @@ async def _read_records(
         for header, start in iter_batches(data):
             if not wanted.isdisjoint(range(header.base_offset, header.base_offset + header.last_offset_delta + 1)):
                 try:
-                    records = list(decode_selected_records(memoryview(data)[start : start + header.size], wanted, last))
+                    batch = memoryview(data)[start : start + header.size]
+                    records = list(decode_selected_records(batch, wanted, first, last))
                 except ChecksumMismatch:
                     # The log verifies only the first batches of a read. This read records the damage and raises.
                     await log.read(header.base_offset, 1, log.end)

@@ -83,11 +83,18 @@ def decode_records(payload: bytes, header: BatchHeader) -> Iterator[KafkaRecord]
         )
 
 
-def decode_selected_records(data: Buffer, offsets: Container[int], last_offset: int) -> Iterator[KafkaRecord]:
-    """Yields the records of a batch that are at `offsets`, and stops after `last_offset`. Raises as `decode_batch`."""
+def decode_selected_records(
+    data: Buffer, offsets: Container[int], first_offset: int, last_offset: int
+) -> Iterator[KafkaRecord]:
+    """Yields the records of a batch that are at `offsets`, which range from `first_offset` to `last_offset`. Raises as
+    `decode_batch`.
+    """
     header = parse_batch_header(data)
     payload = decompress(header.compression, verified_record_bytes(data, header), DECOMPRESSED_BYTES_MAX)
-    for span in iter_record_spans(payload, header):
+    # A record's position in the batch follows from its offset, unless compaction has removed records.
+    is_dense = header.record_count == header.last_offset_delta + 1
+    skipped = min(max(0, first_offset - header.base_offset), header.record_count) if is_dense else 0
+    for span in iter_record_spans(payload, header, skipped):
         offset = header.base_offset + span.offset_delta
         if offset in offsets:
             value = None if span.value_bytes < 0 else payload[span.value_start : span.value_start + span.value_bytes]
@@ -160,14 +167,16 @@ def record_timestamp(header: BatchHeader, span: RecordSpan) -> int:
     return min(header.base_timestamp + span.timestamp_delta, header.max_timestamp)
 
 
-def iter_record_spans(payload: bytes, header: BatchHeader) -> Iterator[RecordSpan]:
-    """Yields the location of each record in `payload`. Raises MalformedMessage on reaching an invalid one."""
+def iter_record_spans(payload: bytes, header: BatchHeader, skipped: int = 0) -> Iterator[RecordSpan]:
+    """Yields the location of each record in `payload` after the first `skipped`. Raises MalformedMessage on reaching an
+    invalid one.
+    """
     size, count, last_delta = len(payload), header.record_count, -1
     if not 0 <= count * RECORD_BYTES_MIN <= size or count > RECORDS_MAX:
         raise MalformedMessage(f"{count} records in {size} bytes")
-    position = 0
+    position = skip_records(payload, 0, skipped) if skipped else 0
     try:
-        for _ in range(count):
+        for _ in range(count - skipped):
             start = position
             length, position = _decode_varint(payload, position)
             end = position + length
@@ -179,7 +188,8 @@ def iter_record_spans(payload: bytes, header: BatchHeader) -> Iterator[RecordSpa
                 key = payload[position : position + key_bytes]
                 position += key_bytes
             value_bytes, value_start = _decode_varint(payload, position)
-            if value_start + max(0, value_bytes) >= end or end > size or value_bytes < -1 or key_bytes < -1:
+            value_end = value_start + value_bytes if value_bytes > 0 else value_start
+            if value_end >= end or end > size or value_bytes < -1 or key_bytes < -1:
                 raise MalformedMessage(f"a record at {start} does not fit into its {length} bytes")
             if not last_delta < offset_delta <= header.last_offset_delta:
                 raise MalformedMessage(f"offset {offset_delta} after {last_delta}, of {header.last_offset_delta}")
@@ -244,9 +254,12 @@ def skip_records(payload: bytes, position: int, count: int) -> int:
 
 def decode_headers(payload: bytes, span: RecordSpan) -> list[tuple[str, bytes | None]]:
     """Decodes the headers of a record. Raises MalformedMessage."""
-    headers = []
+    headers: list[tuple[str, bytes | None]] = []
+    start = span.value_start + span.value_bytes if span.value_bytes > 0 else span.value_start
     try:
-        count, position = _decode_varint(payload, span.value_start + max(0, span.value_bytes))
+        if start + 1 == span.end and not payload[start]:
+            return headers
+        count, position = _decode_varint(payload, start)
         if not 0 <= count * 2 <= span.end - position:
             raise MalformedMessage(f"{count} headers in a record of {span.end - span.start} bytes")
         for _ in range(count):
@@ -276,6 +289,10 @@ def _encode_length_prefixed(data: bytes | None) -> tuple[bytes, bytes]:
 
 
 def _encode_varint(value: int) -> bytes:
+    if 0 <= value < 64:
+        return (value * 2).to_bytes()
+    if 0 <= value < 8192:
+        return (value >> 6 << 8 | value * 2 & 0x7F | 0x80).to_bytes(2, "little")
     value = value * 2 if value >= 0 else -value * 2 - 1
     encoded = bytearray()
     while value > 0x7F:
@@ -289,6 +306,8 @@ def _decode_varint(data: bytes, position: int) -> tuple[int, int]:
     """Decodes a zigzag varint. Returns it and the next position. Raises IndexError."""
     byte = data[position]
     position += 1
+    if byte < 0x80:
+        return (byte >> 1) ^ -(byte & 1), position
     value = byte & 0x7F
     shift = 7
     while byte >= 0x80:

@@ -23,6 +23,7 @@ _is_entry_id = re.compile(r"[A-Za-z0-9_-]{1,80}").fullmatch
 
 Output = dict[str, Any]
 _ReceiptInput = inputs.DeleteMessage | inputs.DeleteEntry
+_VISIBILITY_INPUTS = (inputs.ChangeMessageVisibility, inputs.VisibilityEntry)
 
 
 class MessageOperations:
@@ -153,7 +154,7 @@ def _parse_updates(
     for key, entry in entries.items():
         try:
             number, lease = identifiers.parse_receipt_handle(entry.receipt_handle, queue_id)
-            is_change = isinstance(entry, inputs.ChangeMessageVisibility | inputs.VisibilityEntry)
+            is_change = isinstance(entry, _VISIBILITY_INPUTS)
             lease_ms = _visibility_ms(getattr(entry, "visibility_timeout", None)) if is_change else None
             updates[key] = LeaseUpdate(number, lease, lease_ms, allow_superseded=True)
         except AwsError as error:

@@ -4,7 +4,9 @@ import re
 from base64 import b64encode
 from collections.abc import Iterable, Mapping
 from hashlib import md5
-from typing import Any, NamedTuple
+from typing import Any
+
+import msgspec
 
 from services.broker.api.sqs import identifiers
 from services.broker.api.sqs.attributes import DELAY_S_MAX, MESSAGE_BYTES_MAX, is_fifo
@@ -29,7 +31,7 @@ Attribute = tuple[str, str, bytes]
 """The name, the data type and the value of a message attribute."""
 
 
-class PreparedMessage(NamedTuple):
+class PreparedMessage(msgspec.Struct, frozen=True):
     """A validated message, with the digests that the response reports."""
 
     record: KafkaRecord
@@ -39,7 +41,10 @@ class PreparedMessage(NamedTuple):
 
 def message_size(message: OutgoingMessage) -> int:
     """Returns the bytes that count towards the size limits: the body and the attributes' names, types and values."""
-    return len(message.message_body.encode()) + sum(
+    body_bytes = len(message.message_body.encode())
+    if not message.message_attributes:
+        return body_bytes
+    return body_bytes + sum(
         len(name.encode()) + len(value.data_type.encode()) + len(_value_bytes(value))
         for name, value in message.message_attributes.items()
     )
@@ -53,16 +58,21 @@ def prepare(call: Call, queue: QueueRecord, message: OutgoingMessage, size: int,
         raise invalid_parameter(
             f"One or more parameters are invalid. Reason: Message must be shorter than {limit} bytes."
         )
-    if _find_non_xml(message.message_body):
+    if not message.message_body.isprintable() and _find_non_xml(message.message_body):  # The first check is faster.
         raise sqs_error("InvalidMessageContents", "The message body contains characters that XML does not allow.")
     body = message.message_body.encode()
     options, dedup = _send_options(queue.attributes, message, body)
     digests = {"MD5OfMessageBody": _md5(body)}
-    attributes = _validate_attributes(message.message_attributes)
-    if attributes:
+    data_types: dict[str, str] = {}
+    headers: list[tuple[str, bytes]] = []
+    if message.message_attributes:
+        attributes = _validate_attributes(message.message_attributes)
         digests["MD5OfMessageAttributes"] = attributes_md5(attributes)
+        data_types = {name: data_type for name, data_type, _ in attributes}
+        headers = [(name, value) for name, _, value in attributes]
     trace_header = call.trace_header[:TRACE_HEADER_CHARACTERS_MAX]
-    if system := _validate_attributes(message.message_system_attributes):
+    if message.message_system_attributes:
+        system = _validate_attributes(message.message_system_attributes)
         name, data_type, value = system[0]
         if (
             len(system) > 1
@@ -71,9 +81,7 @@ def prepare(call: Call, queue: QueueRecord, message: OutgoingMessage, size: int,
         ):
             raise invalid_parameter("The only message system attribute is AWSTraceHeader, a String of at most 1 KiB.")
         trace_header, digests["MD5OfMessageSystemAttributes"] = value.decode(), attributes_md5(system)
-    data_types = {name: data_type for name, data_type, _ in attributes}
     key = encode_envelope(Envelope(call.caller.name, message.message_group_id or "", dedup, trace_header, data_types))
-    headers = [(name, value) for name, _, value in attributes]
     return PreparedMessage(KafkaRecord(key, body, now_ms, headers), options, digests)
 
 
@@ -179,7 +187,7 @@ def to_output(queue: QueueRecord, message: DeliveredMessage, request: ReceiveMes
         system = _system_attributes(queue, message, envelope)
         if selected := {name: value for name, value in system if value and ("All" in names or name in names)}:
             output["Attributes"] = selected
-    if attributes := _select_attributes(record, envelope, request.message_attribute_names):
+    if record.headers and (attributes := _select_attributes(record, envelope, request.message_attribute_names)):
         output["MD5OfMessageAttributes"] = attributes_md5(attributes)
         output["MessageAttributes"] = {
             name: {"BinaryValue": value, "DataType": kind}
@@ -207,7 +215,7 @@ def _system_attributes(queue: QueueRecord, message: DeliveredMessage, envelope: 
 
 def _select_attributes(record: KafkaRecord, envelope: Envelope, patterns: list[str]) -> list[Attribute]:
     """Returns the attributes whose names match. A pattern is a name, `All`, `*`, or a prefix followed by `.*`."""
-    if not (patterns and record.headers):
+    if not patterns:
         return []
     prefixes = tuple(
         "" if each in ("All", "*") else each[:-2] for each in patterns if each in ("All", "*") or each.endswith(".*")
