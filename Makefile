@@ -11,7 +11,7 @@ PROTOS := $(shell find proto -name '*.proto' 2>/dev/null)
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup up down test example sim sim-determinism lint types format proto lock clients programs cache-programs conformance chaos upgrade installed bench bench-page bench-smoke bench-kv bench-kv-latency bench-replica bench-rpc bench-lock bench-registry bench-registry-dns bench-storage bench-broker bench-objects bench-telemetry bench-scheduler bench-cache bench-fixture bench-idle bench-gateway bench-gateway-faults gateway-restarts s3-tests dynamodb-tests sqs-tests sqs-celery scheduler-operations aws-sdk-tests pynamodb-tests bench-documents dynalite-peer bench-sqs elasticmq-peer search-peer search-tests kafka-peer seaweedfs-peer jaeger-peer peers soak-storage base-image wheels compose-file kubernetes-files dashboards settings-page image compose-test ci clean
+.PHONY: help setup up down test example sim sim-determinism lint types format proto lock clients programs cache-programs conformance chaos upgrade installed bench bench-page bench-smoke bench-kv bench-kv-latency bench-replica bench-rpc bench-lock bench-registry bench-registry-dns bench-storage bench-broker bench-objects bench-telemetry bench-scheduler bench-cache bench-fixture bench-idle bench-gateway bench-gateway-faults gateway-restarts s3-tests dynamodb-tests sqs-tests sqs-celery scheduler-operations aws-sdk-tests pynamodb-tests bench-documents dynalite-peer bench-sqs bench-search opensearch-peer elasticmq-peer search-peer search-tests kafka-peer seaweedfs-peer jaeger-peer peers soak-storage base-image wheels compose-file kubernetes-files dashboards settings-page image compose-test ci clean
 
 # The base image. Without an image registry: make base-image wheels image BASE=orrery-base:local
 BASE ?= python:3.11-slim
@@ -244,7 +244,7 @@ compose-test: image setup ## build the image, start the compose cluster, kill co
 
 # A peer that fails to install does not stop the run: bench.figures skips its benchmark and names the install command.
 bench: setup ## run the benchmarks on an idle machine, in at most 20 minutes, and write docs/figures.md (ONLY=kv)
-	-@$(if $(ONLY),true,$(MAKE) --no-print-directory --silent --keep-going clients peers kafka-peer elasticmq-peer dynalite-peer seaweedfs-peer jaeger-peer)
+	-@$(if $(ONLY),true,$(MAKE) --no-print-directory --silent --keep-going clients peers kafka-peer elasticmq-peer dynalite-peer seaweedfs-peer jaeger-peer opensearch-peer)
 	@$(BIN)/python -m bench.figures $(ONLY)
 
 bench-page: setup ## regenerate docs/figures.md and the README's table from bench/figures.json, without measuring
@@ -345,6 +345,15 @@ dynalite-peer: build/dynalite/.stamp ## install dynalite, for bench-documents (n
 
 bench-documents: setup $(if $(ITEMS),,dynalite-peer) ## compare the documents service with dynalite, or measure its memory (ITEMS=5000000)
 	@$(BIN)/python -m bench.documents $(if $(ITEMS),--items $(ITEMS))
+
+build/opensearch/libexec/opensearch/bin/opensearch:
+	@command -v micromamba >/dev/null || { echo "opensearch-peer: micromamba not found; install it first" >&2; exit 1; }
+	@micromamba create --yes --quiet --prefix $(CURDIR)/build/opensearch --channel conda-forge opensearch=3.5.0
+
+opensearch-peer: build/opensearch/libexec/opensearch/bin/opensearch ## install OpenSearch from conda-forge, for bench-search (needs micromamba)
+
+bench-search: setup opensearch-peer ## compare the search service with OpenSearch (optional: CRANFIELD=DIR, a checkout of oussbenk/cranfield-trec-dataset)
+	@$(BIN)/python -m bench.search
 
 bench-cache: setup ## compare the cache with redis-server (needs redis-server)
 	@$(BIN)/python -m bench.cache

@@ -196,6 +196,20 @@ BENCHMARKS = {
         (needs.DYNALITE, needs.NODE),
         timeout_s=180,
     ),
+    "search": Benchmark(
+        "Search",
+        "bench.search",
+        "One client indexes 50,000 generated documents of 20 to 140 words into one shard, in bulk requests of 1,000. "
+        "Then 64 connections send queries whose words are drawn from the documents, so common words dominate. Orrery "
+        "runs three nodes, syncs every write on a majority, and passes two read barriers per search, which concurrent "
+        "searches share. Its indexing rate counts the CPU time of the busiest node, and its query rates and memory "
+        "count all three. OpenSearch is one node with its default heap of 1 GiB and without its request cache. Its JVM "
+        "is warmed up with the same workloads for 70 seconds, and the JIT compiler's CPU time is not counted.",
+        "",
+        "--documents 2000 --queries 200 --warm-up-seconds 0 --idle-seconds 0",
+        (needs.OPENSEARCH,),
+        timeout_s=330,
+    ),
     "scheduler": Benchmark(
         "Scheduler",
         "bench.scheduler",

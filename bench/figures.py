@@ -64,6 +64,7 @@ def run_benchmark(benchmark: Benchmark, arguments: str, timeout_s: float) -> Run
     with tempfile.TemporaryDirectory(prefix="bench-") as directory:
         stdout, stderr, headlines_file = (Path(directory, name) for name in ("stdout", "stderr", "headlines"))
         headlines_file.touch()
+        os.chmod(directory, 0o711)  # A peer that refuses to run as root must reach its own subdirectory.
         environment = {**os.environ, HEADLINES_VARIABLE: str(headlines_file), "TMPDIR": directory}
         processes, start_s = all_processes(), time.monotonic()
         with stdout.open("wb") as out, stderr.open("wb") as err:

@@ -33,7 +33,7 @@ class Prerequisite:
             process = subprocess.run([text, self.version_argument], capture_output=True, text=True, check=False)
             text = process.stdout + process.stderr
         else:
-            text = text.rpartition("-")[2]
+            text = text.removesuffix("-SNAPSHOT.jar").rpartition("-")[2]
         match = re.search(r"\d{1,4}(?:\.\d{1,4}){1,2}", text)
         return f"{self.name} {match[0]}" if match else None
 
@@ -52,6 +52,9 @@ JAVA = Prerequisite("Java", "java", "apt-get install default-jre-headless", "-ve
 KAFKA = Prerequisite("Kafka", "build/kafka/lib/kafka_2*.jar", "make kafka-peer", "")
 NGINX = Prerequisite("nginx", "nginx", "apt-get install nginx-light", "-v")
 NODE = Prerequisite("Node.js", "node", "apt-get install nodejs", "--version")
+OPENSEARCH = Prerequisite(
+    "OpenSearch", "build/opensearch/libexec/opensearch/lib/opensearch-[0-9]*.jar", "make opensearch-peer", ""
+)
 PROMETHEUS = Prerequisite("Prometheus", "prometheus", "apt-get install prometheus", "--version")
 REDIS = Prerequisite("Redis", "redis-server", "apt-get install redis-server", "--version")
 REDIS_TOOLS = Prerequisite("redis-benchmark", "redis-benchmark", "apt-get install redis-tools")

@@ -1,0 +1,107 @@
+"""Compares three search nodes with one OpenSearch node: `make bench-search`."""
+
+import argparse
+import os
+import sys
+import time
+from pathlib import Path
+
+from bench import prerequisites as needs
+from bench.report import Headline, format_ratio, print_table, record_headline
+from bench.search import cranfield
+from bench.search.load import INDEXING, QUERY_WORKLOADS, Documents, generate_documents, measure_round
+from bench.search.servers import Server, opensearch, orrery
+
+RATE_TARGETS = {
+    INDEXING: 0.7,
+    "term queries": 1.0,
+    "phrase queries": 1.0,
+    "terms aggregations": 1.0,
+    "fuzzy queries": 0.5,
+}
+"""The lowest acceptable ratio of Orrery's rate to OpenSearch's."""
+IDLE_MEMORY_RATIO_MAX = 0.2
+NDCG_DIFFERENCE_MAX = 0.005
+WARM_UP_DOCUMENTS = 10_000
+IDLE_MEMORY, LOADED_MEMORY, NDCG = "idle memory, no index (MiB)", "idle memory after the workloads (MiB)", "nDCG@10"
+COMPILER_BEFORE, COMPILER_AFTER = "JIT time before the measurement (s)", "JIT time after the measurement (s)"
+
+
+def warm_up(server: Server, documents: Documents, queries: int, duration_s: float) -> None:
+    """Repeats all workloads on a smaller index. The rates on standard error show whether they have converged."""
+    deadline_s, number = time.monotonic() + duration_s, 0
+    while time.monotonic() < deadline_s:
+        name = f"warm-up-{(number := number + 1)}"
+        rates = measure_round(server, name, documents[:WARM_UP_DOCUMENTS], queries)
+        server.request("DELETE", f"/{name}")
+        print(f"{name}:", "; ".join(f"{key} {rate:.0f}" for key, rate in rates.items()), file=sys.stderr)
+
+
+def measure(server: Server, documents: Documents, arguments: argparse.Namespace, warm_up_s: float) -> dict[str, float]:
+    """Returns the rates, the memory use and, if the collection is available, the ranking quality of one system."""
+    results: dict[str, float] = {IDLE_MEMORY: server.memory_mib()}
+    if arguments.cranfield:
+        results[NDCG] = cranfield.ndcg(server, Path(arguments.cranfield))
+    warm_up(server, documents, arguments.queries, warm_up_s)
+    results[COMPILER_BEFORE] = server.compiler_s()
+    results |= measure_round(server, "measured", documents, arguments.queries)
+    results[COMPILER_AFTER] = server.compiler_s()
+    time.sleep(arguments.idle_seconds)
+    return results | {LOADED_MEMORY: server.memory_mib()}
+
+
+def _verdict(target: str, is_met: bool) -> str:
+    return f"{target}: {'met' if is_met else 'missed'}"
+
+
+def report(ours: dict[str, float], peer: dict[str, float]) -> None:
+    """Prints each measure with its target, and records the summary rows."""
+    rows: list[tuple[object, ...]] = []
+    for name in (INDEXING, *QUERY_WORKLOADS):
+        ratio, target = ours[name] / peer[name], RATE_TARGETS.get(name)
+        verdict = _verdict(f"at least {target}", ratio >= target) if target else None
+        rows.append((f"{name} (per CPU second)", ours[name], peer[name], format_ratio(ratio), verdict))
+        if target:
+            record_headline(Headline(f"Search, {name}", ours[name], "OpenSearch", peer[name], "/CPU s"))
+    for name in (IDLE_MEMORY, LOADED_MEMORY):
+        ratio = ours[name] / peer[name]
+        verdict = _verdict(f"below {IDLE_MEMORY_RATIO_MAX}", ratio < IDLE_MEMORY_RATIO_MAX)
+        rows.append((name, ours[name], peer[name], format_ratio(ratio), verdict if name == IDLE_MEMORY else None))
+    record_headline(Headline("Search, idle memory", ours[IDLE_MEMORY], "OpenSearch", peer[IDLE_MEMORY], " MiB", True))
+    if NDCG in ours:
+        verdict = _verdict(f"within {NDCG_DIFFERENCE_MAX}", abs(ours[NDCG] - peer[NDCG]) <= NDCG_DIFFERENCE_MAX)
+        rows.append((f"{NDCG} on Cranfield", f"{ours[NDCG]:.4f}", f"{peer[NDCG]:.4f}", None, verdict))
+    print_table(("measure", "Orrery", "OpenSearch", "ratio", "target"), rows)
+    before_s, after_s = peer[COMPILER_BEFORE], peer[COMPILER_AFTER]
+    print(
+        f"JIT compilation took {before_s:.0f} CPU seconds before and {after_s - before_s:.0f} during the measurement."
+    )
+    print(cranfield.CREDIT if NDCG in ours else f"{NDCG} was not measured, because `CRANFIELD` was not set.")
+
+
+def main() -> None:
+    """Runs the benchmark on temporary servers, one system at a time."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument(
+        "--cranfield",
+        default=os.environ.get("CRANFIELD"),
+        help=f"a checkout of {cranfield.REPOSITORY} (default: $CRANFIELD)",
+    )
+    parser.add_argument("--documents", type=int, default=50_000)
+    parser.add_argument("--queries", type=int, default=2000, help="queries per workload and round")
+    parser.add_argument("--warm-up-seconds", type=float, default=70.0, help="duration of OpenSearch's warm-up")
+    parser.add_argument("--idle-seconds", type=float, default=5.0, help="pause before the last memory measurement")
+    arguments = parser.parse_args()
+    needs.require(needs.OPENSEARCH)
+    if arguments.cranfield and not Path(arguments.cranfield, cranfield.DOCUMENTS_FILE).is_file():
+        parser.error(f"{arguments.cranfield} is not a checkout of {cranfield.REPOSITORY}")
+    documents = generate_documents(arguments.documents)
+    with orrery() as server:
+        ours = measure(server, documents, arguments, 0)
+    with opensearch() as server:
+        peer = measure(server, documents, arguments, arguments.warm_up_seconds)
+    report(ours, peer)
+
+
+if __name__ == "__main__":
+    main()

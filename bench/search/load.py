@@ -1,0 +1,113 @@
+"""The workloads of the search benchmark."""
+
+import asyncio
+import random
+import string
+from contextlib import ExitStack, closing
+from itertools import accumulate
+from typing import Any
+
+import uvloop
+from msgspec import json
+
+from bench.search.servers import Server
+from bench.sqs.load import exchange
+
+VOCABULARY_WORDS = 20_000
+DOCUMENT_WORDS = range(20, 141)
+BULK_DOCUMENTS = 1000
+CONNECTIONS = 64
+PROPERTIES = {"text": {"type": "text"}, "tag": {"type": "keyword"}, "year": {"type": "integer"}}
+QUERY_WORKLOADS = {
+    "term queries": ("term", CONNECTIONS),
+    "phrase queries": ("phrase", CONNECTIONS),
+    "terms aggregations": ("aggregation", CONNECTIONS),
+    "fuzzy queries": ("fuzzy", CONNECTIONS),
+    "term queries, one client": ("term", 1),
+}
+"""The kind of query and the number of connections of each workload."""
+INDEXING = "documents indexed"
+
+Documents = list[tuple[str, Any]]
+
+
+def generate_documents(count: int) -> Documents:
+    """Returns seeded documents of 600 bytes on average, whose words follow Zipf's law."""
+    generator = random.Random(1)
+    words = ["".join(generator.choices(string.ascii_lowercase, k=4 + at % 6)) for at in range(VOCABULARY_WORDS)]
+    weights = list(accumulate(1 / rank for rank in range(1, VOCABULARY_WORDS + 1)))
+    lengths = generator.choices(DOCUMENT_WORDS, k=count)
+    texts = (" ".join(generator.choices(words, cum_weights=weights, k=length)) for length in lengths)
+    return [(str(at), {"text": text, "tag": f"tag{at % 50}", "year": 1900 + at % 120}) for at, text in enumerate(texts)]
+
+
+def search_body(kind: str, first: str, second: str) -> dict[str, Any]:
+    """Returns a search that matches a document in which the two words are adjacent."""
+    term = {"term": {"text": first}}
+    bodies: dict[str, dict[str, Any]] = {
+        "term": {"query": term},
+        "phrase": {"query": {"match_phrase": {"text": f"{first} {second}"}}},
+        "aggregation": {"query": term, "size": 0, "aggs": {"tags": {"terms": {"field": "tag"}}}},
+        "fuzzy": {"query": {"fuzzy": {"text": first[:-1] + "x"}}},
+    }
+    return bodies[kind]
+
+
+def _encode(server: Server, path: str, *lines: object) -> bytes:
+    body = json.Encoder().encode_lines(lines)
+    head = f"POST {path} HTTP/1.1\r\nhost: {server.address}\r\ncontent-type: application/json\r\n"
+    return f"{head}content-length: {len(body)}\r\n\r\n".encode() + body
+
+
+async def _send(address: str, requests: list[bytes], connection_count: int) -> list[bytes]:
+    with ExitStack() as stack:
+        connections = []
+        for _ in range(connection_count):
+            connections.append(await asyncio.open_connection(*address.split(":")))
+            stack.enter_context(closing(connections[-1][1]))
+        return await exchange(connections, requests)
+
+
+def index_documents(server: Server, name: str, properties: dict[str, Any], documents: Documents) -> float:
+    """Creates an index, and returns the documents per CPU second of the busiest process.
+
+    The measurement ends when the documents are searchable and all processes have finished their background work.
+    """
+    settings = {"number_of_shards": 1, "number_of_replicas": 0}
+    server.request("PUT", f"/{name}", {"settings": settings, "mappings": {"properties": properties}})
+    lines = [line for key, source in documents for line in ({"index": {"_id": key}}, source)]
+    starts = range(0, len(lines), 2 * BULK_DOCUMENTS)
+    requests = [_encode(server, f"/{name}/_bulk", *lines[at : at + 2 * BULK_DOCUMENTS]) for at in starts]
+    before = server.cpu_s()
+    uvloop.run(_send(server.address, requests, 1))
+    server.request("POST", f"/{name}/_refresh")
+    if (count := server.request("GET", f"/{name}/_count")["count"]) != len(documents):
+        raise SystemExit(f"{server.address} indexed {count} of {len(documents)} documents")
+    server.wait_until_idle()
+    return len(documents) / max(server.cpu_s_since(before))
+
+
+def run_queries(server: Server, name: str, bodies: list[dict[str, Any]], connection_count: int) -> float:
+    """Returns the searches per CPU second of all processes together."""
+    requests = [_encode(server, f"/{name}/_search?request_cache=false", body) for body in bodies]
+    before = server.cpu_s()
+    responses = uvloop.run(_send(server.address, requests, connection_count))
+    used_s = sum(server.cpu_s_since(before))
+    for response in map(json.decode, responses):
+        results = (
+            response["aggregations"]["tags"]["buckets"] if "aggregations" in response else response["hits"]["hits"]
+        )
+        if response["_shards"]["failed"] or not results:
+            raise SystemExit(f"{server.address} returned an incomplete result: {response}")
+    return len(bodies) / used_s
+
+
+def measure_round(server: Server, name: str, documents: Documents, queries: int) -> dict[str, float]:
+    """Builds the index `name`, queries it, and returns the rate of each workload. The name seeds the queries."""
+    rates = {INDEXING: index_documents(server, name, PROPERTIES, documents)}
+    generator = random.Random(name)
+    for workload, (kind, connection_count) in QUERY_WORKLOADS.items():
+        texts = (document["text"] for _, document in generator.choices(documents, k=queries))
+        bodies = [search_body(kind, *text.split()[:2]) for text in texts]
+        rates[workload] = run_queries(server, name, bodies, connection_count)
+    return rates
