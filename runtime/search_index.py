@@ -46,6 +46,9 @@ class Snapshot(Protocol):
 
     watermark: int
 
+    def cost(self, query: Query) -> float:
+        """Quickly estimates the number of postings that a search reads. Returns infinity if that is not possible."""
+
     def count(self, query: Query) -> int:
         """Returns the number of matches."""
 
@@ -98,6 +101,12 @@ class SearchIndexes(Protocol):
 
     async def run(self, search: Callable[[], ResultT]) -> ResultT:
         """Calls a function that reads snapshots, outside the event loop. Raises IndexBusy or QueryFailed."""
+
+    def run_inline(self, search: Callable[[], ResultT]) -> ResultT | None:
+        """Calls a short function that reads snapshots, on the event loop. Raises QueryFailed.
+
+        Returns None without calling it if such functions have used up their time in this iteration of the loop.
+        """
 
     def close(self) -> None:
         """Stops the threads after the calls in progress have finished."""

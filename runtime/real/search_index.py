@@ -7,6 +7,7 @@ A tantivy schema is fixed, so an index has spare fields (slots) of each kind and
 import asyncio
 import os
 import shutil
+import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -15,8 +16,10 @@ from typing import TypeVar
 import msgspec
 import tantivy
 
+from runtime.memory import release_free_memory
 from runtime.real.search_snapshot import TantivySnapshot
-from runtime.search_index import WORD_PATTERN, Change, Entry, IndexBusy, QueryFailed, RebuildRequired, Snapshot
+from runtime.real.search_words import separate_words
+from runtime.search_index import Change, Entry, IndexBusy, QueryFailed, RebuildRequired, Snapshot
 
 ResultT = TypeVar("ResultT")
 
@@ -25,6 +28,8 @@ SLOTS_INITIAL = 16
 WRITER_HEAP_BYTES = 32_000_000
 SEARCH_THREADS = 2
 QUEUED_SEARCHES_MAX = 1000
+INLINE_S_MAX = 0.025
+"""The time that inline searches may take in one iteration of the event loop."""
 
 
 class _State(msgspec.Struct):
@@ -101,14 +106,18 @@ class TantivyIndex:
         self._save_state()
 
     def _attach(self, index: tantivy.Index) -> None:
-        builder = tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.regex(WORD_PATTERN))
+        builder = tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.whitespace())
         index.register_tokenizer("standard", builder.filter(tantivy.Filter.lowercase()).build())
         index.config_reader("manual")
         self._index = index
 
     def _publish(self) -> None:
+        # A merge between this read and the reload can only remove deleted documents.
+        with open(os.path.join(self._path, "meta.json"), "rb") as file:
+            has_deletions = any(each["deletes"] for each in msgspec.json.decode(file.read())["segments"])
         self._index.reload()
-        self.snapshot = TantivySnapshot(self._index, dict(self._state.slots), self._state.watermark)
+        slots, watermark = dict(self._state.slots), self._state.watermark
+        self.snapshot = TantivySnapshot(self._index, slots, watermark, has_deletions=has_deletions)
 
     def _save_state(self) -> None:
         path = os.path.join(self._path, "state.json")
@@ -143,10 +152,12 @@ class TantivyIndex:
         self._assign_slots(changes)
         if self._writer is None:
             self._writer = self._index.writer(WRITER_HEAP_BYTES, 1)
-        for document_id, entries in changes:
-            self._writer.delete_documents_by_term("key", document_id)
-            for entry in entries:
-                self._writer.add_document(self._document(document_id, entry))
+        latest = dict(changes)
+        documents = [self._document(key, entry) for key, entries in latest.items() for entry in entries]
+        if latest:
+            self._writer.delete_documents_by_query(tantivy.Query.term_set_query(self._index.schema, "key", [*latest]))
+        for document in documents:
+            self._writer.add_document(document)
 
     def _document(self, document_id: str, entry: Entry) -> tantivy.Document:
         document = tantivy.Document()
@@ -156,7 +167,7 @@ class TantivyIndex:
             slot = self._state.slots[name]
             for value in values:
                 if isinstance(value, str):
-                    document.add_text(slot, value)
+                    document.add_text(slot, separate_words(value) if slot[0] == "t" else value)
                 elif slot[0] == "i":
                     document.add_integer(slot, value)
                 elif slot[0] == "f":
@@ -179,6 +190,7 @@ class TantivyIndex:
         writer, self._writer = self._writer, None
         if writer is not None:
             writer.wait_merging_threads()
+            release_free_memory()
 
 
 def _remove(path: str) -> None:
@@ -194,6 +206,7 @@ class TantivyIndexes:
         self._writes = ThreadPoolExecutor(1, "index-write")
         self._searches = ThreadPoolExecutor(SEARCH_THREADS, "index-search")
         self._queued = 0
+        self._inline_since_s: float | None = None
 
     async def open(self, directory: str) -> TantivyIndex:
         path = self._resolve(directory)
@@ -212,6 +225,17 @@ class TantivyIndexes:
             return await asyncio.wrap_future(self._searches.submit(_guarded, search, QueryFailed))
         finally:
             self._queued -= 1
+
+    def run_inline(self, search: Callable[[], ResultT]) -> ResultT | None:
+        if self._inline_since_s is None:
+            self._inline_since_s = time.monotonic()
+            asyncio.get_running_loop().call_soon(self._end_iteration)
+        elif time.monotonic() - self._inline_since_s > INLINE_S_MAX:
+            return None
+        return _guarded(search, QueryFailed)
+
+    def _end_iteration(self) -> None:
+        self._inline_since_s = None
 
     def close(self) -> None:
         self._searches.shutdown(cancel_futures=True)

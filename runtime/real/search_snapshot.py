@@ -1,6 +1,7 @@
 """Executes queries on one tantivy searcher."""
 
 from bisect import bisect_left, bisect_right
+from math import inf
 from typing import Any
 
 import tantivy
@@ -14,21 +15,59 @@ BM25_SCALE = 2.200000047683716  # 2.2 as a 32-bit float, so that a constant scor
 """tantivy multiplies BM25 scores by k1 + 1 and Lucene does not. Constant scores are scaled up, and results down."""
 BUCKETS_MAX = 65_000
 """tantivy's limit on the buckets of one aggregation."""
+ESTIMATED_CLAUSES_MAX = 16
+PHRASE_COST_FACTOR = 4
+"""The cost of a posting with its positions, relative to the cost of a posting alone."""
 
 
 class TantivySnapshot:
     """The `Snapshot` of a tantivy index. `slots` maps field names to the fields of the fixed schema."""
 
-    def __init__(self, index: tantivy.Index, slots: dict[str, str], watermark: int) -> None:
+    def __init__(self, index: tantivy.Index, slots: dict[str, str], watermark: int, *, has_deletions: bool) -> None:
         self.watermark = watermark
+        self._has_deletions = has_deletions
         self._schema = index.schema
         self._searcher: Any = index.searcher()
+        self._documents = int(self._searcher.num_docs)
         self._slots = slots
         self._dictionaries: dict[str, list[str]] = {}
 
+    def cost(self, query: q.Query) -> float:
+        pending, total = [query], 0
+        for _ in range(ESTIMATED_CLAUSES_MAX):
+            match each := pending.pop():
+                case q.Term():
+                    total += self._frequency(each.field, each.value)
+                case q.Phrase(prefix=False, slop=0) if len(each.terms) <= ESTIMATED_CLAUSES_MAX:
+                    total += PHRASE_COST_FACTOR * sum(self._frequency(each.field, term) for _, term in each.terms)
+                case q.Terms() if len(each.values) <= ESTIMATED_CLAUSES_MAX:
+                    total += sum(self._frequency(each.field, value) for value in each.values)
+                case q.Boost():
+                    pending.append(each.query)
+                case q.DisMax():
+                    pending += each.queries
+                case q.Bool():
+                    pending += each.must + each.filter + each.should + each.must_not
+                    total += 0 if each.must or each.filter or each.minimum else self._documents
+                case q.All():
+                    total += self._documents
+                case q.Range() if each.field[0] in "if":
+                    total += self._documents
+                case _:
+                    return inf
+            if not pending:
+                return total
+        return inf
+
+    def _frequency(self, field: str, value: q.Value) -> int:
+        """Returns the number of documents that contain a term, including deleted ones."""
+        return int(self._searcher.doc_freq(self._slots[field], value)) if field in self._slots else 0
+
     def count(self, query: q.Query) -> int:
         if isinstance(query, q.All):
-            return int(self._searcher.num_docs)
+            return self._documents
+        if isinstance(query, q.Term) and not self._has_deletions:
+            return self._frequency(query.field, query.value)
         return int(self._searcher.search(self._native(query), 1).count)
 
     def top(self, query: q.Query, limit: int) -> tuple[int, list[tuple[float, Address]]]:
@@ -81,7 +120,7 @@ class TantivySnapshot:
 
     def _clamp(self, limit: int) -> int:
         """Returns a safe limit: tantivy panics on 0 and allocates memory in proportion to the limit."""
-        return max(1, min(limit, int(self._searcher.num_docs)))
+        return max(1, min(limit, self._documents))
 
     def _native(self, query: q.Query) -> Native:
         match query:
@@ -98,7 +137,7 @@ class TantivySnapshot:
             case q.Boost():
                 return Native.boost_query(self._native(query.query), query.factor)
             case q.Join():
-                hits = self.top(query.query, self._searcher.num_docs)[1]
+                hits = self.top(query.query, self._documents)[1]
                 keys = self.numbers(query.source, [address for _, address in hits])
                 return self._native(query.rewrite([score for score, _ in hits], keys))
         slot = self._slots.get(query.field)

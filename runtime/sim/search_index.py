@@ -33,6 +33,9 @@ class SimulatedSnapshot:
             Entry({**entry.fields, "k:_id": [key]}, entry.stored) for key, own in documents.items() for entry in own
         ]
 
+    def cost(self, query: q.Query) -> float:
+        return len(self._entries)
+
     def count(self, query: q.Query) -> int:
         return len(self._find(query))
 
@@ -150,6 +153,9 @@ class SimulatedIndexes:
             await self._disk.sync_directory(directory)
 
     async def run(self, search: Callable[[], ResultT]) -> ResultT:
+        return search()
+
+    def run_inline(self, search: Callable[[], ResultT]) -> ResultT | None:
         return search()
 
     def close(self) -> None:

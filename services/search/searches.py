@@ -36,6 +36,9 @@ PEER_MARGIN_S = 12.0
 SEARCHES_MAX = 256
 SCROLLS_MAX = 500
 KEEP_ALIVE_S_MAX = 86_400
+INLINE_COST_MAX = 250_000
+"""The most postings that a search on the event loop may read, which takes a few milliseconds."""
+INLINE_TIMEOUT_S = 0.01
 TIMEOUT = "timeout_exception"
 
 
@@ -250,12 +253,24 @@ class Searches:
     async def _execute(self, cursor: _Cursor, timeout_s: float) -> ShardResult:
         assert cursor.opened is not None
         snapshot, search = cursor.opened
-        snapshot.deadline_s = self._now_s() + timeout_s
         try:
+            if not cursor.offset and (result := self._execute_inline(snapshot, search, timeout_s)) is not None:
+                return result
+            snapshot.deadline_s = self._now_s() + timeout_s
             return await self._indexes.run(partial(search.execute, cursor.offset))
         except QueryFailed:
             self._feeder.verify(cursor.key)
             raise
+
+    def _execute_inline(self, snapshot: _TimedSnapshot, search: ShardSearch, timeout_s: float) -> ShardResult | None:
+        """Runs a short search on the event loop, which avoids thread switches. Returns None if it needs a thread."""
+        snapshot.deadline_s = self._now_s() + min(timeout_s, INLINE_TIMEOUT_S)
+        try:
+            return self._indexes.run_inline(lambda: search.execute() if search.cost() <= INLINE_COST_MAX else None)
+        except SearchError as error:
+            if error.error_type != TIMEOUT:
+                raise
+            return None
 
     async def _search_peers(self, cursor: _Cursor, timeout_s: float) -> bool:
         for member in list(self._identity.others):

@@ -8,6 +8,7 @@ import math
 from collections import Counter
 from collections.abc import Iterator
 from itertools import islice, pairwise
+from operator import itemgetter
 from typing import Any
 
 from runtime import search_query as q
@@ -47,6 +48,13 @@ def _selector(aggregation: Aggregation, key: Any) -> q.Query:
         return _between(aggregation, key, Intervals(aggregation.options).next_key(key))
     own = q.Terms(aggregation.key, [key])
     return q.any_of([own, _absent(aggregation)]) if key == aggregation.options["missing"] else own
+
+
+def selects_most_frequent(aggregation: Aggregation) -> bool:
+    """Returns whether a terms aggregation needs only the most frequent values of its field."""
+    options = aggregation.options
+    path, descending = [*options["order"], ("_key", False)][0]
+    return path == "_count" and descending and all(options[key] is None for key in ("include", "exclude", "missing"))
 
 
 class Collector:
@@ -133,25 +141,33 @@ class Collector:
             counts[aggregation.options["missing"]] = counts.get(aggregation.options["missing"], 0) + absent
         return counts, other
 
+    def _term_counts(self, aggregation: Aggregation, query: q.Query) -> tuple[dict[Any, int], int]:
+        """Returns the counts of all values that can be among the results, and the sum of the other counts."""
+        options = aggregation.options
+        for limit in (4 * options["shard_size"], BUCKETS_MAX) if selects_most_frequent(aggregation) else ():
+            counts, other = self._counts(aggregation, query, limit)
+            frequencies = sorted(counts.values(), reverse=True) if other else []
+            # The index breaks ties in no particular order, so a tie with an omitted value requires a higher limit.
+            if not other or frequencies[-1] != frequencies[min(options["size"], len(frequencies)) - 1]:
+                return counts, other
+        return self._counts(aggregation, query, None)
+
     def _terms(self, aggregation: Aggregation, query: q.Query) -> Partial:
         options, size = aggregation.options, aggregation.options["shard_size"]
         path, descending = [*options["order"], ("_key", False)][0]
-        is_plain = all(options[key] is None for key in ("include", "exclude", "missing"))
-        by_frequency = path == "_count" and descending and is_plain
-        counts, other = self._counts(aggregation, query, 4 * size if by_frequency else None)
-        frequencies = sorted(counts.values(), reverse=True)
-        if other and frequencies[-1] == frequencies[min(options["size"], len(frequencies)) - 1]:
-            counts, other = self._counts(aggregation, query, None)  # The index breaks ties in no particular order.
+        counts, other = self._term_counts(aggregation, query)
         if options["min_doc_count"] == 0:
             counts = dict.fromkeys(self._counts(aggregation, q.All(), None)[0], 0) | counts
         included, excluded = set(options["include"] or ()), set(options["exclude"] or ())
-        pairs = sorted(
-            pair
-            for pair in counts.items()
-            if pair[0] not in excluded and (options["include"] is None or pair[0] in included)
-        )
+        pairs = sorted(counts.items())
+        if excluded or options["include"] is not None:
+            pairs = [
+                pair
+                for pair in pairs
+                if pair[0] not in excluded and (options["include"] is None or pair[0] in included)
+            ]
         if path in ("_count", "_key") and len(options["order"]) < 2:
-            pairs.sort(key=lambda pair: pair[path == "_count"], reverse=descending)
+            pairs.sort(key=itemgetter(int(path == "_count")), reverse=descending)
             other += sum(count for _, count in pairs[size:])
             del pairs[size:]
         return Partial(other, [pairs[-1][1] if other and pairs else 0], self._keyed(aggregation, query, pairs))

@@ -53,6 +53,14 @@ def _percentile(counts: list[tuple[float, int]], percent: float) -> float | None
     return float(counts[-1][0])
 
 
+def _leading_terms(aggregation: Aggregation, groups: dict[Any, list[Partial]]) -> dict[Any, list[Partial]]:
+    """Returns the groups that can be among the results. In the default order, the others need not be reduced."""
+    if [*map(tuple, aggregation.options["order"])] != [("_count", True)]:
+        return groups
+    rows = [(-sum([each.count for each in partials]), isinstance(key, str), key) for key, partials in groups.items()]
+    return {key: groups[key] for _, _, key in sorted(rows)[: aggregation.options["size"]]}
+
+
 def _typed_name(aggregation: Aggregation) -> str:
     names = {
         "terms": {"i": "l", "f": "d"}.get(aggregation.key[:1], "s") + "terms",
@@ -108,7 +116,7 @@ class Reducer:
                     "values": {str(float(percent)): _percentile(counts, percent) for percent in options["percents"]}
                 }
             case "terms":
-                buckets = self._ordered(aggregation, groups)[: options["size"]]
+                buckets = self._ordered(aggregation, _leading_terms(aggregation, groups))[: options["size"]]
                 total = sum(each.count + sum(own.count for _, own in each.buckets) for each in partials)
                 return {
                     "doc_count_error_upper_bound": sum(each.values[0] for each in partials) if len(partials) > 1 else 0,

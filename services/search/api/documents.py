@@ -23,6 +23,27 @@ _SHARDS = {"total": 1, "successful": 1, "failed": 0}
 _STATUSES = {"created": 201, "not_found": 404}
 
 
+class _Target(msgspec.Struct, forbid_unknown_fields=True, gc=False, rename={"index": "_index", "id": "_id"}):
+    index: str | None = None
+    id: str = ""
+
+
+class _IndexAction(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    index: _Target
+
+
+_decode_index_action = msgspec.json.Decoder(_IndexAction).decode
+_NO_OPTIONS = Options("index", {})
+
+
+def _plain_index_target(line: bytes) -> _Target | None:
+    """Decodes the most common bulk action, `index` with only `_index` and `_id`. Returns None for any other line."""
+    try:
+        return _decode_index_action(line).index
+    except (ValueError, msgspec.DecodeError):
+        return None
+
+
 def _long(options: Options, key: str) -> int | None:
     if key not in options.unread:
         return None
@@ -64,20 +85,20 @@ def _operation(action: str, index: str, document_id: str, source: bytes, options
 
 
 def _result(operation: Operation) -> dict[str, Any]:
-    item: dict[str, Any] = {"_index": operation.index, "_id": operation.write.id}
-    if operation.error is not None:
-        return item | {"status": operation.error.status, "error": operation.error.cause()}
+    if (error := operation.error) is not None:
+        return {"_index": operation.index, "_id": operation.write.id, "status": error.status, "error": error.cause()}
     assert operation.outcome is not None
     result, version, sequence = operation.outcome
-    item.update(
-        _version=version,
-        result=result,
-        _shards=_SHARDS,
-        _seq_no=sequence - 1,
-        _primary_term=1,
-        status=_STATUSES.get(result, 200),
-    )
-    return item
+    return {
+        "_index": operation.index,
+        "_id": operation.write.id,
+        "_version": version,
+        "result": result,
+        "_shards": _SHARDS,
+        "_seq_no": sequence - 1,
+        "_primary_term": 1,
+        "status": _STATUSES.get(result, 200),
+    }
 
 
 def source_filter(call: Call) -> dict[str, list[str]] | bool:
@@ -135,6 +156,12 @@ class DocumentApi:
             if not count % 1000:
                 await asyncio.sleep(0)
             if line.isspace():
+                continue
+            if not defaults and (plain := _plain_index_target(line)) is not None:
+                name, source = plain.id or self._store.new_id(), next(lines, b"").strip()
+                operations.append(
+                    _operation("index", index if plain.index is None else plain.index, name, source, _NO_OPTIONS)
+                )
                 continue
             action, metadata = Options("action", decode_object(line), ILLEGAL_ARGUMENT).only_entry()
             if action not in ("index", "create", "update", "delete"):

@@ -65,8 +65,9 @@ def _encode(index: str, mapping: Mapping, page: Page, match: Ranked, stored: Sto
         hit["_source"] = msgspec.Raw(document.source) if selected is None else selected
     if page.fields and (fields := _fields(mapping, page.fields, stored, source)):
         hit["fields"] = fields
-    if highlights := {each.field: own for each in page.highlights if (own := highlight(mapping, source, each))}:
-        hit["highlight"] = highlights
+    for each in page.highlights:
+        if fragments := highlight(mapping, source, each):
+            hit.setdefault("highlight", {})[each.field] = fragments
     if page.sort:
         hit["sort"] = [
             missing_sort_value(key) if value is None else display_value("ip", value) if key.type == "ip" else value

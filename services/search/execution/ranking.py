@@ -13,6 +13,8 @@ ItemT = TypeVar("ItemT")
 BY_SCORE = SortKey(SCORE, "long", True)
 _BY_NODE = SortKey(NODE, "long", False)
 _ALL = 2**31
+_SCORE_PRECISION = 1e-6
+"""A bound on the relative rounding error of a score, which is a 32-bit float."""
 
 
 class Ranked(NamedTuple):
@@ -25,12 +27,17 @@ class Ranked(NamedTuple):
 
 def sort_items(items: list[ItemT], keys: list[SortKey], values: Callable[[ItemT], list[Any]]) -> None:
     """Sorts in place and keeps the order of ties. A value of None is missing."""
-    for at, key in reversed(list(enumerate(keys))):
-        present = [item for item in items if values(item)[at] is not None]
-        absent = [item for item in items if values(item)[at] is None]
-        # Indexes can map one name to different types, so strings are kept apart from numbers.
-        present.sort(key=lambda item: (isinstance(value := values(item)[at], str), value), reverse=key.descending)
-        items[:] = absent + present if key.missing_first else present + absent
+    order: list[int] = [*range(len(items))]
+    for key, column in reversed(list(zip(keys, zip(*map(values, items), strict=False), strict=False))):
+        try:
+            order = sorted(order, key=column.__getitem__, reverse=key.descending)
+        except TypeError:
+            present = [at for at in order if column[at] is not None]
+            absent = [at for at in order if column[at] is None]
+            # Indexes can map one name to different types, so strings are kept apart from numbers.
+            present.sort(key=lambda at: (isinstance(column[at], str), column[at]), reverse=key.descending)
+            order = absent + present if key.missing_first else present + absent
+    items[:] = [items[at] for at in order]
 
 
 def rank(snapshot: Snapshot, query: q.Query, page: Page, limit: int) -> tuple[int, list[Ranked]]:
@@ -50,24 +57,50 @@ def rank(snapshot: Snapshot, query: q.Query, page: Page, limit: int) -> tuple[in
 
 
 def _by_score(snapshot: Snapshot, query: q.Query, limit: int) -> tuple[int, list[Ranked]]:
+    """Ranks by score. The index breaks ties in no useful order, so a tie at the end of the page needs more searches."""
     fetch = 2 * limit + 12
     total, hits = snapshot.top(query, fetch)
-    while len(hits) < total and hits[-1][0] == hits[limit - 1][0]:
-        if hits[0][0] == hits[-1][0] and _has_one_score(query):
-            return total, [Ranked([hits[0][0]], hits[0][0], at) for _, at in snapshot.top_by(query, NODE, False, limit)]
-        fetch *= 8
-        hits = snapshot.top(query, fetch)[1]
-    nodes = snapshot.numbers(NODE, [address for _, address in hits])
-    order = sorted(range(len(hits)), key=lambda at: (-hits[at][0], nodes[at]))[:limit]
-    return total, [Ranked([hits[at][0]], *hits[at]) for at in order]
+    scores = [score for score, _ in hits[: limit + 1]]
+    if len(set(scores)) == len(scores):
+        return total, [Ranked([score], score, address) for score, address in hits[:limit]]
+    lowest, matches = scores[:limit][-1], total
+    query = _competitive(query, lowest)
+    by_node: dict[int, tuple[float, Address]] = {}
+    while True:
+        own = [hit for hit in hits if hit[0] >= lowest]
+        by_node = dict(zip(snapshot.numbers(NODE, [address for _, address in own]), own, strict=True)) | by_node
+        is_complete = len(hits) == matches or len(own) < len(hits)
+        if not is_complete and lowest <= _score_floor(query) * (1 + _SCORE_PRECISION):
+            # No match scores lower, and all that score higher are known, so any other match is tied.
+            by_node = {int(node): (lowest, at) for node, at in snapshot.top_by(query, NODE, False, limit)} | by_node
+            is_complete = True
+        best = sorted([(-score, node, address) for node, (score, address) in by_node.items()])[:limit]
+        if is_complete:
+            return total, [Ranked([-score], -score, address) for score, _, address in best]
+        # Only a tied document with a lower `NODE` than the last one can still enter the page.
+        fetch *= 2
+        matches, hits = snapshot.top(q.filtered(query, q.Range(NODE, None, best[-1][1], True, False)), fetch)
 
 
-def _has_one_score(query: q.Query) -> bool:
-    if isinstance(query, q.Bool):
-        return not query.should and all(map(_has_one_score, query.must))
-    if isinstance(query, q.Boost):
-        return query.constant or _has_one_score(query.query)
-    return isinstance(query, q.All | q.Terms | q.Range | q.Wildcard)
+def _competitive(query: q.Query, lowest: float) -> q.Query:
+    """Omits the alternatives that cannot reach the score `lowest`, such as the costly second edit of a fuzzy query."""
+    if not isinstance(query, q.DisMax) or query.tie_breaker:
+        return query
+    bound = lowest * (1 - _SCORE_PRECISION)
+    kept = (each for each in query.queries if not (isinstance(each, q.Boost) and each.constant and each.factor < bound))
+    return q.DisMax(tuple(kept))
+
+
+def _score_floor(query: q.Query) -> float:
+    """Returns a lower bound for the score of every match."""
+    match query:
+        case q.Bool():
+            return sum(map(_score_floor, query.must))
+        case q.DisMax():
+            return min(map(_score_floor, query.queries), default=0.0)
+        case q.Boost():
+            return query.factor * (1 if query.constant else _score_floor(query.query))
+    return float(isinstance(query, q.All | q.Terms | q.Range | q.Wildcard | q.Fuzzy))
 
 
 def _equal(key: SortKey, value: Any) -> q.Query:

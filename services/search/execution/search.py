@@ -1,15 +1,28 @@
 """Executes a plan on one shard, pages through a scroll, and merges the results of several shards."""
 
+from math import inf
 from typing import Any
 
 from runtime import search_query as q
 from runtime.search_index import Snapshot
-from services.search.aggregations.collection import Collector
+from services.search.aggregations.collection import Collector, selects_most_frequent
+from services.search.aggregations.compiler import STATISTICS
 from services.search.aggregations.reduction import Reducer
 from services.search.execution.hits import fetch_hits, merge_hits, merged_order
 from services.search.execution.ranking import Ranked, rank
 from services.search.mapping.mapping import Mapping
-from services.search.plan import Plan, ShardResult
+from services.search.plan import Aggregation, Plan, ShardResult
+
+ESTIMATED_HITS_MAX = 100
+
+
+def _is_single_pass(aggregation: Aggregation) -> bool:
+    """Returns whether an aggregation reads only the matches, and returns few buckets."""
+    options = aggregation.options
+    if aggregation.kind != "terms":
+        return aggregation.kind in STATISTICS and options["missing"] is None
+    is_small = aggregation.key[0] != "t" and not aggregation.children and options["shard_size"] <= ESTIMATED_HITS_MAX
+    return is_small and options["min_doc_count"] > 0 and selects_most_frequent(aggregation)
 
 
 class ShardSearch:
@@ -22,6 +35,15 @@ class ShardSearch:
         self._query = plan.query if plan.post_filter is None else q.filtered(plan.query, plan.post_filter)
         self._ranking: tuple[int, int, list[Ranked]] = (-1, 0, [])
         """The limit of the last ranking, the number of matches, and the ranked matches."""
+
+    def cost(self) -> float:
+        """Estimates the postings that the first page reads. Returns infinity if other work can dominate."""
+        page, aggregations = self._plan.page, self._plan.aggregations
+        if page.sort or page.highlights or page.fields or page.includes or page.excludes:
+            return inf
+        if page.start + page.size > ESTIMATED_HITS_MAX or not all(map(_is_single_pass, aggregations)):
+            return inf
+        return self._snapshot.cost(self._query) * (1 + len(aggregations))
 
     def execute(self, offset: int = 0) -> ShardResult:
         """Returns `from + size` hits that start at `offset`, and the aggregations if `offset` is 0."""

@@ -8,13 +8,14 @@ import msgspec
 from runtime.search_index import Entry
 from services.search.errors import ILLEGAL_ARGUMENT, MAPPER_PARSING, SearchError
 from services.search.mapping.dates import parse_date
-from services.search.mapping.fields import MARKS, NODE, PARENT, ROOT, Field, parse_number
+from services.search.mapping.fields import INTEGER_BITS, MARKS, NODE, PARENT, ROOT, Field, parse_number
 from services.search.mapping.mapping import DEPTH_MAX, FIELDS_MAX, Mapping
 from services.search.options import as_list, decode_json
 
 DOCUMENT_BYTES_MAX = 8 << 20
 TERM_BYTES_MAX = 32_766
 NESTED_DOCUMENTS_MAX = 10_000
+_CHARACTER_BYTES_MAX = 4
 _NODE_BITS = 14
 _SLASHED_DATE = "yyyy/MM/dd HH:mm:ss||yyyy/MM/dd||epoch_millis"
 _DYNAMIC_TYPES = {"string": "text", "double": "float"}
@@ -54,6 +55,16 @@ class _Node:
         self.children: dict[str, int] = {}
 
 
+def _is_indexed_unchanged(field: Field, value: Any) -> bool:
+    """Returns whether a value is valid, needs no conversion and belongs to no other field, as most values do."""
+    if field.multi_fields or field.copy_to:
+        return False
+    if type(value) is str and len(value) <= field.ignore_above:
+        is_short = len(value) <= TERM_BYTES_MAX // _CHARACTER_BYTES_MAX
+        return field.type == "text" or (field.type == "keyword" and is_short and field.analyzer is None)
+    return type(value) is int and value.bit_length() < INTEGER_BITS.get(field.type, 0)
+
+
 class _Parser:
     """Collects the values of a document and the definitions of its unmapped fields."""
 
@@ -65,8 +76,13 @@ class _Parser:
         if not isinstance(source, dict):
             raise SearchError(MAPPER_PARSING, "failed to parse: the document must be a JSON object")
         if mapping.objects[""].enabled:
+            root, fields = self.nodes[0], mapping.fields
             for key, value in source.items():
-                self._visit("", key, value, self.nodes[0])
+                field = None if "." in key else fields.get(key)
+                if field is not None and _is_indexed_unchanged(field, value):
+                    root.values.setdefault(key, []).append(value)
+                else:
+                    self._visit("", key, value, root)
 
     def _visit(self, parent: str, key: str, value: Any, node: _Node, is_copy: bool = False) -> None:
         if "." in key:

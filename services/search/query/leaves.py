@@ -191,8 +191,10 @@ class Leaves:
         if edits == 0 or len(term) > FUZZY_LENGTH_MAX:
             return exact
         key = _textual(field, "fuzzy").key
-        near = (q.Fuzzy(key, term, n, options.prefix_length, options.transpositions) for n in range(1, edits + 1))
-        return q.any_of([exact, *(q.Boost(each, 0.5 / edits) for each in near)])
+        term = str(field.convert(term))
+        one, two = (q.Fuzzy(key, term, n, options.prefix_length, options.transpositions) for n in (1, 2))
+        near = q.Bool(must=(q.Boost(one, 0.5, True),), should=(exact,))
+        return near if edits == 1 else q.DisMax((near, q.Boost(two, 0.25, True)))
 
     def match(self, field: Field, text: str, options: MatchOptions, kind: str = "match") -> q.Query | None:
         """Returns the query for analyzed text, or None if it has no terms.

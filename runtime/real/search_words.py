@@ -1,0 +1,63 @@
+"""Finds the words of `WORD_PATTERN` without running that pattern on all text.
+
+tantivy's regex tokenizer interprets the pattern, which costs more than all other indexing work together. The index
+therefore uses the whitespace tokenizer, and `separate_words` leaves whitespace only between the words.
+"""
+
+import re
+from collections.abc import Iterator
+from functools import lru_cache
+
+import tantivy
+
+from runtime.search_index import WORD_PATTERN
+
+WINDOW_CHARACTERS = 16_384
+"""The most text that one call of the tokenizer receives, because it holds the GIL. A longer word is split."""
+CACHED_RUNS_MAX = 16_384
+CACHED_RUN_CHARACTERS_MAX = 24
+
+_JOINERS = b".:',;"
+"""The ASCII characters that belong to a word only between two letters or between two digits."""
+_SEPARATORS_TO_SPACES = bytes(
+    code if code > 127 or chr(code).isalnum() or code in b"_" + _JOINERS else ord(" ") for code in range(256)
+)
+_SEPARATING_JOINER = re.compile(rb"[.:',;](?<![A-Za-z][.:'](?=[A-Za-z]))(?<![0-9][.,;'](?=[0-9]))")
+_TOKENIZER = tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.regex(WORD_PATTERN)).build()
+
+
+def separate_words(text: str) -> str:
+    """Returns the words of `text`, separated by one or more spaces."""
+    runs = text.encode().translate(_SEPARATORS_TO_SPACES)
+    if text.isascii():
+        return _SEPARATING_JOINER.sub(b" ", runs).decode()
+    return " ".join(
+        [
+            run
+            if run.isascii() and run.isalnum()
+            else _cached(run)
+            if len(run) <= CACHED_RUN_CHARACTERS_MAX
+            else _tokenized(run)
+            for run in runs.decode().split(" ")
+        ]
+    )
+
+
+def _tokenized(run: str) -> str:
+    return " ".join(_words(run))
+
+
+_cached = lru_cache(CACHED_RUNS_MAX)(_tokenized)
+
+
+def _words(run: str) -> Iterator[str]:
+    start = 0
+    while start < len(run):
+        window = run[start : start + WINDOW_CHARACTERS]
+        words, length = _TOKENIZER.analyze(window), len(window)
+        # The last word may continue after the window, so the next window starts with it.
+        if start + length < len(run) and words and (last := window.rfind(words[-1])) > 0:
+            words.pop()
+            length = last
+        yield from words
+        start += length

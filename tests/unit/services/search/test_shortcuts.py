@@ -1,0 +1,110 @@
+"""Each optimization of the engine returns the same results as the general code."""
+
+import asyncio
+from math import inf
+from random import Random
+
+import pytest
+from msgspec.json import encode
+
+from runtime import search_query as q
+from runtime.real import search_index, search_words
+from runtime.real.search_index import TantivyIndexes
+from runtime.search_index import Entry
+from services.search.errors import SearchError
+from services.search.execution.search import ShardSearch
+from services.search.mapping import documents
+from services.search.mapping.documents import Document, index_entries, validate_document
+from services.search.mapping.mapping import Mapping
+from services.search.mapping.tokenizers import native_standard
+from services.search.query.request import compile_search
+from tests.unit.services.search.local_index import LocalIndex
+
+MAPPINGS = {"mappings": {"properties": {"text": {"type": "text"}, "tag": {"type": "keyword"}}}}
+
+
+@pytest.fixture
+def indexes(tmp_path):
+    indexes = TantivyIndexes(lambda directory: str(tmp_path / directory))
+    yield indexes
+    indexes.close()
+
+
+def words(text):
+    return [word for word in search_words.separate_words(text).split(" ") if word]
+
+
+@pytest.mark.parametrize("alphabet", ["aZ09_.:',; -", [*map(chr, range(128))], "aZ0_.:',; \né’\u0301中あア٣²\xa0。"])
+def test_separated_words_are_those_of_the_word_pattern(alphabet):
+    random = Random(1)
+    for _ in range(2000):
+        text = "".join(random.choices(alphabet, k=random.randrange(40)))
+        assert words(text) == native_standard(False).analyze(text), text
+
+
+def test_a_long_run_is_split_between_words():
+    text = "".join(Random(2).choices(["中", "é", "ab", "l’a", "。", "3.14"], k=3 * search_words.WINDOW_CHARACTERS))
+    assert words(text) == native_standard(False).analyze(text)
+    assert [*map(len, words("é" * (search_words.WINDOW_CHARACTERS + 1)))] == [search_words.WINDOW_CHARACTERS, 1]
+
+
+def test_values_that_skip_conversion_are_indexed_as_converted_values(monkeypatch):
+    definitions = [{"type": name} for name in ("text", "keyword", "byte", "long", "float", "date", "boolean", "ip")]
+    definitions += [{"type": "keyword", "ignore_above": 2}, {"type": "keyword", "normalizer": "lowercase"}]
+    values = ["", "Ab", "Abc", "7", "𝔸" * 8191, "𝔸" * 8192, 0, 127, 128, -128, -129, 2**63 - 1, 2**63, True, 1.5]
+
+    def outcome(definition, value):
+        mapping, source = Mapping({}, {"properties": {"x": definition}}), encode({"x": value})
+        try:
+            return index_entries(validate_document(mapping, source), Document("1", source, 0))
+        except SearchError as error:
+            return error.reason
+
+    optimized = [outcome(definition, value) for definition in definitions for value in values]
+    monkeypatch.setattr(documents, "_is_indexed_unchanged", lambda *_: False)
+    assert optimized == [outcome(definition, value) for definition in definitions for value in values]
+
+
+@pytest.mark.parametrize(
+    "query", [{"term": {"text": "planet"}}, {"fuzzy": {"text": "planex"}}, {"fuzzy": {"text": "plonex"}}]
+)
+async def test_tied_hits_are_in_indexing_order_across_segments(indexes, query):
+    texts = Random(3).choices(["planet", "planet planet", "plane", "planes x", "plant"], [40, 1, 1, 1, 40], k=600)
+    index = await LocalIndex(indexes, "x", MAPPINGS).load([{"text": text} for text in texts])
+    every = (await index.search({"query": query, "size": 600}))["hits"]["hits"]
+    assert len(every) > 200
+    assert every == sorted(every, key=lambda hit: (-hit["_score"], int(hit["_id"])))
+    for size in (1, 10, 30, 100):
+        assert (await index.search({"query": query, "size": size}))["hits"]["hits"] == every[:size]
+
+
+async def test_a_count_excludes_deleted_and_replaced_documents(indexes):
+    index, red = await indexes.open("x"), [Entry({"t:text": ["red"]}, b"")]
+    await index.write(lambda: [("a", red), ("b", red), ("c", red), ("c", red)])
+    await index.commit(1)
+    assert index.snapshot.count(q.Term("t:text", "red")) == 3
+    await index.write(lambda: [("a", []), ("b", red)])
+    await index.commit(2)
+    assert index.snapshot.count(q.Term("t:text", "red")) == 2
+    await index.close()
+
+
+async def test_only_a_search_of_bounded_work_has_a_finite_cost(indexes):
+    index = await LocalIndex(indexes, "x", MAPPINGS).load([{"text": "red fox", "tag": "a"}, {"text": "red"}])
+
+    def cost(**body):
+        return ShardSearch(index.shards[0].snapshot, index.mapping, compile_search("x", index.mapping, body, 0)).cost()
+
+    assert cost(query={"match": {"text": "red fox"}}) == 3
+    assert cost(aggs={"tags": {"terms": {"field": "tag"}}}) == 4
+    assert cost(query={"bool": {"filter": {"wildcard": {"text": "*x"}}}}) == inf
+    assert cost(query={"match": {"text": " ".join(map(str, range(100)))}}) == inf
+    assert cost(aggs={"tags": {"cardinality": {"field": "tag"}}}) == inf
+    assert cost(size=1000) == cost(sort=["tag"]) == inf
+
+
+async def test_inline_searches_share_a_time_limit_per_loop_iteration(indexes, monkeypatch):
+    monkeypatch.setattr(search_index, "INLINE_S_MAX", -1.0)
+    for _ in range(2):
+        assert [indexes.run_inline(lambda: 1), indexes.run_inline(lambda: 2)] == [1, None]
+        await asyncio.sleep(0)
