@@ -76,8 +76,10 @@ BENCHMARKS = {
         "Broker",
         "bench.broker",
         "One librdkafka client produces to and consumes from three brokers with replication factor 3. Orrery "
-        "acknowledges a write when a majority has synced it to disk. Kafka, by default, acknowledges it when all "
-        "in-sync replicas have it in the page cache. Kafka's JVMs are warmed up with the same kinds of load first.",
+        "acknowledges a write when a majority has synced it to disk, even with `acks=1`. Kafka, by default, "
+        "acknowledges it when all in-sync replicas have it in the page cache, or with `acks=1` when the leader has it. "
+        "Kafka's JVMs are warmed up with the same kinds of load first. The latency test uses no linger and at most "
+        "five requests in flight, which is the default limit of Kafka's Java producer.",
         "--quick --seconds 4",
         "--quick --seconds 0.5 --warm-up-seconds 1",
         (needs.KAFKA, needs.JAVA, needs.CLIENTS),

@@ -1,8 +1,8 @@
 """Benchmarks three brokers: `python -m bench.broker [--quick] [--out DIRECTORY]`, or `make bench-broker`.
 
 One librdkafka client (`load.py`) shares two cores with the brokers, over loopback. The systems run sequentially, each
-with empty storage. Orrery acknowledges a write once a majority has synced it to disk; Apache Kafka, by default, once
-all brokers have it in memory.
+with empty storage. Orrery acknowledges a write once a majority has synced it to disk, even with acks=1. Apache Kafka,
+by default, acknowledges it once all brokers have it in memory, or with acks=1 once the leader has it in memory.
 
 Kafka is warmed up before it is measured. Reports MB per second acknowledged or read, end-to-end latency, and
 memory. Only ratios within one run are meaningful.
@@ -29,6 +29,11 @@ CLIENT = Path("build/clients/bin/python")
 LOAD = Path(__file__).with_name("load.py")
 LOAD_S_MAX = 300.0
 MEMORY_ROW = "largest RSS of a broker at the end, MiB"
+PRODUCE_HEADLINES = {
+    (1024, 12, "all"): "broker: produce 1 KiB, acks=all",
+    (1024, 1, "1"): "broker: produce 1 KiB, acks=1, one partition",
+}
+"""The titles in the summary table by message size, partition count and acks."""
 
 
 class Brokers(Protocol):
@@ -73,16 +78,15 @@ class Workload(NamedTuple):
 def workloads(*, quick: bool) -> Iterator[Workload]:
     """Yields the workloads. Each consumer reads the topic that the preceding producer wrote."""
     for size in (1024,) if quick else (1024, 100):
-        for partitions in (1, 12):
+        for partitions in (12, 1):
             topic = f"t{size}-{partitions} --partitions={partitions} --size={size}"
             shape = f"{size} B, {partitions} partition{'s' if partitions > 1 else ''}"
-            is_headline = (size, partitions) == (1024, 12)
-            for acks in ("all",) if quick else ("all", "1"):
-                headline = "broker: produce 1 KiB, acks=all" if is_headline and acks == "all" else ""
+            for acks in ("all",) if quick and partitions > 1 else ("all", "1"):
+                headline = PRODUCE_HEADLINES.get((size, partitions, acks), "")
                 yield Workload(
                     f"produce {shape}, acks={acks}, MB/s", f"produce {topic} --acks={acks}", headline=headline
                 )
-            headline = "broker: consume 1 KiB" if is_headline else ""
+            headline = "broker: consume 1 KiB" if (size, partitions) == (1024, 12) else ""
             yield Workload(f"consume {shape}, MB/s", f"consume {topic}", headline=headline)
     for rate in (2000,) if quick else (200, 2000):
         for percentile in ("p50", "p99"):
@@ -106,7 +110,8 @@ def run_load(brokers: Brokers, arguments: str, seconds: float) -> dict[str, floa
 
 def warm_up(brokers: Brokers, seconds: float) -> None:
     """Runs each kind of load and discards the results, so that the JIT compiler has optimized the hot paths."""
-    run_load(brokers, "produce warm-up --partitions=12", seconds / 2)
+    run_load(brokers, "produce warm-up --partitions=12", seconds / 3)
+    run_load(brokers, "produce warm-up-one --partitions=1 --acks=1", seconds / 6)
     run_load(brokers, "consume warm-up --partitions=12", seconds / 4)
     run_load(brokers, "latency warm-up-latency --rate=2000", seconds / 2)
 

@@ -16,6 +16,12 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 READY_S_MAX = 60.0
 FLUSH_S_MAX = 60.0
+IN_FLIGHT_REQUESTS_MAX = 5
+"""The limit on unacknowledged requests in the latency test, which is the default of Kafka's Java producer.
+
+librdkafka's default is a million, so without linger it sends one request per message. Kafka handles one request per
+connection at a time, and the test would measure the length of that connection's queue.
+"""
 
 
 def create_topic(bootstrap: str, topic: str, partitions: int) -> None:
@@ -95,11 +101,24 @@ def consume(options: argparse.Namespace) -> dict[str, float]:
     return {"messages_per_s": count / elapsed_s, "mb_per_s": size / elapsed_s / 1e6}
 
 
+def wait_for_delivery(producer: Producer, consumer: Consumer, options: argparse.Namespace) -> None:
+    """Sends a message through each partition, so that both clients are connected before the measurement starts."""
+    for partition in range(options.partitions):
+        producer.produce(options.topic, b"", partition=partition)
+    for _ in range(options.partitions):
+        message = consumer.poll(READY_S_MAX)
+        if message is None or message.error() is not None:
+            raise SystemExit(f"the consumer did not receive the first messages of {options.topic}")
+
+
 def latency(options: argparse.Namespace) -> dict[str, float]:
     """Measures end-to-end latency at a constant rate, with `linger.ms=0`."""
-    producer = Producer({"bootstrap.servers": options.bootstrap, "acks": "all", "linger.ms": 0})
+    producer = Producer(
+        {"bootstrap.servers": options.bootstrap, "acks": "all", "linger.ms": 0, "max.in.flight": IN_FLIGHT_REQUESTS_MAX}
+    )
     consumer = Consumer({"bootstrap.servers": options.bootstrap, "group.id": "bench", "fetch.wait.max.ms": 100})
     consumer.assign([TopicPartition(options.topic, number, OFFSET_BEGINNING) for number in range(options.partitions)])
+    wait_for_delivery(producer, consumer, options)
     total = int(options.rate * options.seconds)
     latencies_s: list[float] = []
 
@@ -123,10 +142,12 @@ def latency(options: argparse.Namespace) -> dict[str, float]:
     producer.flush(FLUSH_S_MAX)
     receiver.join()
     consumer.close()
-    # Discard the first second, which includes connection setup, or the first half of a shorter run.
+    missing = total - len(latencies_s)
+    # Discard the first second as a warm-up, or the first half of a shorter run.
     latencies_s = sorted(latencies_s[min(int(options.rate), total // 2) :])
     return {
         "received": len(latencies_s),
+        "failed": missing,
         "p50_ms": latencies_s[len(latencies_s) // 2] * 1000,
         "p99_ms": latencies_s[len(latencies_s) * 99 // 100] * 1000,
     }

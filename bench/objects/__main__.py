@@ -57,7 +57,11 @@ class Case(NamedTuple):
         return f"{self.method} {self.size}, {self.clients} client{'s' if self.clients > 1 else ''}"
 
 
-HEADLINE_CASES = [Case(method, size, 32) for size in ("1 KiB", "1 MiB") for method in ("PUT", "GET")]
+HEADLINE_CASES = [
+    Case(method, size, clients)
+    for size, clients in (("1 KiB", 32), ("1 KiB", 1), ("1 MiB", 32))
+    for method in ("PUT", "GET")
+]
 
 
 def cases(*, quick: bool) -> Iterator[Case]:
@@ -244,7 +248,8 @@ def main() -> int:
         for case in HEADLINE_CASES:
             rate, peer_rate = (results[system][str(case)]["per_s"] for system in ("orrery", "seaweedfs"))
             peer_name = "SeaweedFS, one unsynced copy" if case.method == "PUT" else "SeaweedFS"
-            record_headline(Headline(f"objects: {case.method} {case.size}", rate, peer_name, peer_rate))
+            workload = f"objects: {case.method} {case.size}{', one client' if case.clients == 1 else ''}"
+            record_headline(Headline(workload, rate, peer_name, peer_rate))
     return 0
 
 
