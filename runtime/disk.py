@@ -61,6 +61,9 @@ class File(ReadableFile, Protocol):
         the device is slow.
         """
 
+    def advise_write_only(self) -> None:
+        """Declares that the file is a log that this process only appends to, so its synced data need not be cached."""
+
     async def sync(self) -> None:
         """Makes the file's data and size durable. Raises SyncFailed."""
 

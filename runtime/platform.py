@@ -85,6 +85,18 @@ def is_in_page_cache(descriptor: int, length: int, offset: int) -> bool:
     return True
 
 
+def evict_from_page_cache(descriptor: int, end: int) -> None:
+    """Asks the kernel to free the cached pages before the offset `end`, which must be synced. Never raises.
+
+    The page that contains `end` is kept, because the next append would have to read it again.
+    """
+    length = end - end % resource.getpagesize()
+    # A length of 0 would mean the entire file. Without syncs, the pages are dirty and the call would write them.
+    if length and not _is_fsync_disabled and hasattr(os, "posix_fadvise"):
+        with suppress(OSError):
+            os.posix_fadvise(descriptor, 0, length, os.POSIX_FADV_DONTNEED)
+
+
 def may_be_open_elsewhere(descriptor: int) -> bool:
     """Returns whether another descriptor may have the file open, which it tests by requesting a write lease."""
     try:

@@ -100,6 +100,7 @@ class _WaitForSpaceFile:
         self.pread = file.pread
         self.pread_blocking = file.pread_blocking
         self.pwrite_blocking = file.pwrite_blocking
+        self.advise_write_only = file.advise_write_only
         self.sync = file.sync
         self.size = file.size
         self.close = file.close

@@ -12,7 +12,15 @@ from functools import partial
 from typing import TypeVar, TypeVarTuple
 
 from runtime.disk import DirectoryInUse, SyncFailed
-from runtime.platform import boot_id, is_fsync_disabled, is_in_page_cache, sync_data, sync_file, write_vectored
+from runtime.platform import (
+    boot_id,
+    evict_from_page_cache,
+    is_fsync_disabled,
+    is_in_page_cache,
+    sync_data,
+    sync_file,
+    write_vectored,
+)
 from runtime.real.gradual_removal import FileRemover
 from runtime.real.quota import DiskQuota
 from runtime.real.write_behind import UnsyncedRanges, WriteBehind, write_back_in_steps
@@ -28,6 +36,10 @@ threads permanently.
 """
 CACHED_READ_BYTES_MAX = 520 << 10
 """The maximum bytes read from the page cache on the event loop: 512 KiB of data plus framing."""
+EVICTING_WRITE_BYTES_MIN = 192 << 10
+"""The smallest synced write after which a write-only file is evicted from the page cache. The kernel then reuses the
+same pages for the next write. Untouched pages cost several times as much, especially in a virtual machine.
+"""
 _PARTS_PER_CALL_MAX = 1024
 """Maximum buffers per pwritev call (IOV_MAX on Linux)."""
 
@@ -157,6 +169,7 @@ class RealFile:
         self._mutex = threading.Lock()
         self._users = 0
         self._closed = False
+        self._is_write_only = False
 
     async def pread(self, length: int, offset: int) -> bytes:
         """Reads in a thread, except for small page-cache hits, where the handoff would cost more than the read."""
@@ -174,7 +187,10 @@ class RealFile:
     async def pwrite(self, parts: Sequence[bytes], offset: int, *, sync: bool = False) -> None:
         size = sum(map(len, parts))
         self._disk.quota.charge(size)
-        await self._run_in_pool(self._disk.writers, _pwrite, parts, offset, sync)
+        if sync and self._is_write_only and size >= EVICTING_WRITE_BYTES_MIN:
+            await self._run_in_pool(self._disk.writers, _pwrite_and_evict, parts, offset, size)
+        else:
+            await self._run_in_pool(self._disk.writers, _pwrite, parts, offset, sync)
         if not sync:
             self._record_unsynced_write(offset, size)
 
@@ -191,6 +207,9 @@ class RealFile:
         if not sync:
             self._record_unsynced_write(offset, size)
         return taken_s
+
+    def advise_write_only(self) -> None:
+        self._is_write_only = True
 
     async def sync(self) -> None:
         self._disk.write_behind.raise_if_failed(self.path)
@@ -295,6 +314,12 @@ def _pwrite(descriptor: int, parts: Sequence[bytes], offset: int, sync: bool) ->
             written += os.pwrite(descriptor, rest[written:], offset + written)
     if sync:
         _sync(descriptor, ())
+
+
+def _pwrite_and_evict(descriptor: int, parts: Sequence[bytes], offset: int, size: int) -> None:
+    """Writes and syncs `size` bytes, and then evicts the file from the page cache up to the end of the write."""
+    _pwrite(descriptor, parts, offset, True)
+    evict_from_page_cache(descriptor, offset + size)
 
 
 def _sync(descriptor: int, pieces: Sequence[tuple[int, int]]) -> None:

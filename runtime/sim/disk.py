@@ -442,6 +442,9 @@ class SimFile:
             self._disk._sync(self._inode)
         return took_s
 
+    def advise_write_only(self) -> None:
+        """Does nothing, because the simulated disk has no page cache."""
+
     async def sync(self) -> None:
         self._disk.syncs += 1
         self._disk._end_operation(await self._begin_operation(self._disk.sync_latency_s))

@@ -163,6 +163,7 @@ class Wal:
 
     def _on_recovered(self, file: File, next_lsn: int) -> None:
         self._file = file
+        file.advise_write_only()
         self._next_lsn = next_lsn
         self._offset = self._synced_offset = self._segments[-1].size
         self._marked_offset = self._offset
@@ -493,6 +494,7 @@ class Wal:
         segment = await _create_segment(self._disk, self._directory, header)
         await self._file.close()
         self._file = await self._disk.open(segment.path)
+        self._file.advise_write_only()
         self._segments.append(segment)
         self._offset = self._synced_offset = self._marked_offset = segment.size
         self.statistics.segments_created += 1

@@ -19,7 +19,7 @@ from runtime.real import EventLoopNet, RealDisk, bytes_transferred
 
 ROOT = Path(__file__).parents[3]
 OPTIONAL = {
-    os: ("fdatasync", "pidfd_open", "RWF_NOWAIT", "preadv", "pwritev"),
+    os: ("fdatasync", "pidfd_open", "posix_fadvise", "RWF_NOWAIT", "preadv", "pwritev"),
     signal: ("pidfd_send_signal",),
     socket: ("TCP_NOTSENT_LOWAT", "TCP_INFO"),
     fcntl: ("F_SETLEASE",),
@@ -48,6 +48,7 @@ async def test_disk_without_optional_calls(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "fsync", synced.append)
     disk = RealDisk(str(tmp_path))
     file = await disk.open("file", create=True)
+    file.advise_write_only()
     await file.pwrite([b"one ", b"two", bytes(2 << 20)], 0, sync=True)
     assert len(synced) == 1
     assert await file.pread(7, 0) == b"one two"
@@ -55,6 +56,37 @@ async def test_disk_without_optional_calls(tmp_path, monkeypatch):
     await disk.remove("file")
     assert await disk.list("") == []
     disk.close()
+
+
+@pytest.mark.parametrize(
+    ("is_write_only", "size", "sync", "is_evicted"),
+    [
+        (True, 1 << 20, True, True),
+        (False, 1 << 20, True, False),
+        (True, 1 << 20, False, False),
+        (True, 1 << 16, True, False),
+    ],
+)
+async def test_only_large_synced_writes_to_a_log_are_evicted(
+    tmp_path, monkeypatch, is_write_only, size, sync, is_evicted
+):
+    evicted = []
+    monkeypatch.setattr(os, "POSIX_FADV_DONTNEED", 4, raising=False)
+    monkeypatch.setattr(
+        os, "posix_fadvise", lambda _, start, length, advice: evicted.append((start, length)), raising=False
+    )
+    monkeypatch.setattr(platform, "_is_fsync_disabled", False)
+    disk = RealDisk(str(tmp_path))
+    file = await disk.open("file", create=True)
+    try:
+        if is_write_only:
+            file.advise_write_only()
+        await file.pwrite([bytes(size), b"end"], 0, sync=sync)
+        assert evicted == ([(0, size)] if is_evicted else [])
+        assert await file.pread(3, size) == b"end"
+    finally:
+        await file.close()
+        disk.close()
 
 
 @pytest.mark.usefixtures("bare")

@@ -39,6 +39,9 @@ class MemoryFile:
         self.data[offset : offset + len(data)] = data
         return 0.0
 
+    def advise_write_only(self) -> None:
+        pass
+
     async def sync(self) -> None:
         pass
 
