@@ -53,6 +53,9 @@ class DeferredCommandResult(Generic[ResultT_co]):
 class StateMachine(Protocol[ResultT_co]):
     """The state to replicate. All replicas apply the same commands in the same order, so it must be deterministic: its
     state and results must not depend on a clock, randomness or the iteration order of sets.
+
+    A state machine with large commands can set the attribute `accepts_views = True`. `apply` then receives memoryviews
+    of the log entries instead of copies, and may retain them.
     """
 
     def apply(

@@ -12,7 +12,7 @@ import struct
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Generic, NamedTuple, TypeVar
+from typing import Generic, NamedTuple, TypeVar, cast
 
 from cluster.raft.core import ProposalDropped
 from cluster.raft.core.configuration import ConfigurationChange, MemberChange
@@ -90,6 +90,7 @@ class Replica(Generic[ResultT]):
     ) -> None:
         """Creates a replica. Raises ValueError if the replica metadata stored in `durable` is invalid."""
         self._machine = state_machine
+        self._passes_views: bool = getattr(state_machine, "accepts_views", False)
         self._durable = durable
         self.successor: Callable[[], DurableState] | None = None
         """An optional callback that returns a replacement `DurableState`, which takes over at the next `persist`."""
@@ -393,7 +394,8 @@ class Replica(Generic[ResultT]):
             if admit(origin, proposed_in, sequence, lowest):
                 if origin == own and proposed_in == incarnation and sequence in self._pending:
                     owners[index] = sequence
-                commands.append((index, data[ENVELOPE_BYTES:]))
+                source = cast(bytes, memoryview(data)) if self._passes_views else data
+                commands.append((index, source[ENVELOPE_BYTES:]))
             else:
                 self.duplicates += 1
         if self._sessions.latest_incarnation(own) > incarnation:

@@ -71,6 +71,9 @@ class StructStateSection:
 class ShardMachine:
     """A shard's state machine, which routes commands to its partitions, groups, transactions or queues."""
 
+    accepts_views = True
+    """Record batches stay in the Raft log's buffers, which the partition logs share until they have written them."""
+
     def __init__(self, sections: Mapping[ShardSectionId, ShardSection]) -> None:
         self._sections = {int(section): state for section, state in sections.items()}
 

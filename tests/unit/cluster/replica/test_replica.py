@@ -607,3 +607,16 @@ async def test_proposal_being_applied_does_not_time_out() -> None:
     BlockingJournal.may_go_on.set()
     assert await asked == 1
     await cluster.stop()
+
+
+@pytest.mark.parametrize(("accepts_views", "kind"), [(False, bytes), (True, memoryview)])
+async def test_commands_are_views_only_if_the_state_machine_accepts_them(kind: type, *, accepts_views: bool) -> None:
+    cluster = Cluster(factory=type("ViewJournal", (Journal,), {"accepts_views": accepts_views}))
+    await cluster.start()
+    try:
+        await cluster.propose(await cluster.leader(), b"command")
+        (command,) = await cluster.converge()
+        assert type(command) is kind
+        assert command == b"command"
+    finally:
+        await cluster.stop()
