@@ -42,8 +42,20 @@ def check_txn(request: pb.TxnRequest, operations_max: int) -> None:
     including nested transactions.
     """
     _check_operations(request, operations_max)
-    _check_duplicate_writes(request.success)
-    _check_duplicate_writes(request.failure)
+    for branch in (request.success, request.failure):
+        if _may_write_twice(branch):
+            _check_duplicate_writes(branch)
+
+
+def _may_write_twice(ops: Sequence[pb.RequestOp]) -> bool:
+    """Returns False if a branch has no nested transaction and at most one write, as most branches do."""
+    has_write = False
+    for op in ops:
+        if not op.HasField("request_range"):
+            if has_write or op.HasField("request_txn"):
+                return True
+            has_write = True
+    return False
 
 
 def _check_operations(request: pb.TxnRequest, operations_max: int) -> None:

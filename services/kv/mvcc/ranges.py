@@ -41,6 +41,10 @@ def read_range(reader: RecordReader, request: RangeRequest) -> responses.KvRespo
     revision = reader.store.check_revision(request.revision, current)
     if revision < current:
         return responses.KvResponse(current, partial(_range_response_parts, HistoricalView(reader, revision), request))
+    if request.count_only and request.range_end:
+        # Counting needs no view, which would make the next write copy a path of the index.
+        count = reader.live.count(*key_range(request.key, request.range_end))
+        return responses.KvResponse(current, [encode_range_response_tail(count, more=False)])
     if request.range_end or _must_parse_records(request):
         return responses.KvResponse(current, partial(_range_response_parts, ReadView(reader), request))
     # The fast path for the common case: one key at the current revision.

@@ -10,6 +10,7 @@ received the request (`needs_response`) builds the response.
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
+from typing import cast
 
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from cluster.pb.etcd.mvccpb.kv_pb2 import KeyValue
@@ -38,6 +39,8 @@ DELETION_UNITS = 12
 """The cost of deleting a single key, in `WorkBudget` units."""
 RANGE_DELETION_UNITS = 2
 """The cost per key of deleting a range, in `WorkBudget` units."""
+SMALL_TXN_RESPONSE_BYTES_MAX = 4096
+"""The approximate size up to which a transaction's response is serialized at once instead of in steps."""
 
 
 def put(transaction: WriteTransaction, request: pb.PutRequest, *, is_asked: bool) -> KvResponse:
@@ -112,7 +115,7 @@ def execute_txn(
     _check_puts(transaction.store, request, iter(chosen))
     _check_ranges(transaction.store, request, iter(chosen))
     answer = yield from _execute_branch(transaction, request, iter(chosen), effort, is_asked=is_asked)
-    return answer._replace(revision=transaction.revision)
+    return KvResponse(transaction.revision, answer.body)
 
 
 def _execute_branch(
@@ -134,7 +137,24 @@ def _execute_branch(
             answer = read_range(transaction, op.request_range)
         if is_asked:
             answers.append((wire.RESPONSE_OP[kind], answer))
-    return KvResponse(0, partial(_txn_response_parts, succeeds, answers))
+    small = _encode_small_response(succeeds, answers)
+    return KvResponse(0, partial(_txn_response_parts, succeeds, answers) if small is None else [small])
+
+
+def _encode_small_response(succeeds: bool, answers: list[tuple[bytes, KvResponse]]) -> bytes | None:
+    """Serializes a TxnResponse without its header at once. Returns None if a part is large or is not computed yet."""
+    encoded = wire.TXN_RESPONSE_SUCCEEDED if succeeds else b""
+    for tag, (revision, parts) in answers:
+        if not isinstance(parts, list) or len(encoded) + sum(map(len, parts)) > SMALL_TXN_RESPONSE_BYTES_MAX:
+            return None
+        body = _encode_operation_header(revision) + b"".join(cast("list[bytes]", parts))
+        encoded += wire.encode_field(wire.TXN_RESPONSE_RESPONSES, wire.encode_field(tag, body))
+    return encoded
+
+
+def _encode_operation_header(revision: int) -> bytes:
+    # A nested transaction has a header without a revision, as in etcd.
+    return wire.encode_field(wire.HEADER, wire.HEADER_REVISION + wire.varint(revision) if revision else b"")
 
 
 def _txn_response_parts(
@@ -143,12 +163,9 @@ def _txn_response_parts(
     """Returns the parts of a TxnResponse without its header."""
     parts: list[Part] = [wire.TXN_RESPONSE_SUCCEEDED] if succeeds else []
     for tag, answer in answers:
-        # A nested transaction has a header without a revision, as in etcd.
-        header = wire.HEADER_REVISION + wire.varint(answer.revision) if answer.revision else b""
         body = yield from measure_body_parts(answer.body, effort)
-        parts += encode_embedded_message(
-            wire.TXN_RESPONSE_RESPONSES, encode_embedded_message(tag, [wire.encode_field(wire.HEADER, header), *body])
-        )
+        operation = encode_embedded_message(tag, [_encode_operation_header(answer.revision), *body])
+        parts += encode_embedded_message(wire.TXN_RESPONSE_RESPONSES, operation)
     return parts
 
 
@@ -208,7 +225,8 @@ def operations_returning_pairs(request: pb.TxnRequest) -> Iterator[pb.RangeReque
     for op in chain(request.success, request.failure):
         kind = op.WhichOneof("request")
         if kind == "request_range":
-            yield op.request_range
+            if not op.request_range.count_only:
+                yield op.request_range
         elif kind == "request_txn":
             yield from operations_returning_pairs(op.request_txn)
         elif kind == "request_delete_range" and op.request_delete_range.prev_kv:
@@ -217,7 +235,7 @@ def operations_returning_pairs(request: pb.TxnRequest) -> Iterator[pb.RangeReque
 
 def is_read_only(request: pb.TxnRequest) -> bool:
     """Returns whether a transaction has only Range operations. A nested Txn counts as a write, as in etcd."""
-    return all(op.WhichOneof("request") == "request_range" for ops in (request.success, request.failure) for op in ops)
+    return all(op.HasField("request_range") for op in chain(request.success, request.failure))
 
 
 def contains_put(request: pb.TxnRequest) -> bool:

@@ -23,6 +23,7 @@ from cluster.pb.etcd.mvccpb.kv_pb2 import KeyValue
 from cluster.pb.orrery.kv.v1.command_pb2 import Command, LeaseExpire, LessorEpoch, MemberAttributes
 from services.kv import commands
 from services.kv.errors import MALFORMED_COMMAND, EtcdError
+from services.kv.mvcc import transactions
 from services.kv.mvcc.responses import KvResponse
 from services.kv.mvcc.revision_hash import hash_records
 from services.kv.state_machine import KvStateMachine
@@ -282,3 +283,24 @@ def test_member_without_waiter_applies_but_builds_no_response() -> None:
     assert len(bytes_of(cast(KvResponse, unseen[-1]))) < 10
     del results
     assert not asked.store.pins
+
+
+def test_small_txn_response_equals_the_incremental_encoding(monkeypatch: pytest.MonkeyPatch) -> None:
+    count = RequestOp(request_range=RangeRequest(key=b"a", range_end=b"z", count_only=True))
+    operations = [
+        count,
+        RequestOp(request_put=PutRequest(key=b"a", value=b"1")),
+        RequestOp(request_txn=TxnRequest(success=[RequestOp(request_put=PutRequest(key=b"b")), count])),
+        RequestOp(request_range=RangeRequest(key=b"a")),
+        RequestOp(request_delete_range=DeleteRangeRequest(key=b"c")),
+    ]
+    command = commands.encode(commands.TXN, TxnRequest(success=operations))
+    (small,) = KvStateMachine().apply([(1, command)], {1})
+    monkeypatch.setattr(transactions, "SMALL_TXN_RESPONSE_BYTES_MAX", 0)
+    (incremental,) = KvStateMachine().apply([(1, command)], {1})
+    assert isinstance(cast(KvResponse, small).body, list)
+    assert not isinstance(cast(KvResponse, incremental).body, list)
+    response = message_of(TxnResponse, small)
+    assert response == message_of(TxnResponse, incremental)
+    assert response.responses[0].response_range.count == 0
+    assert response.responses[2].response_txn.responses[1].response_range.count == 2
