@@ -37,10 +37,11 @@ def check_name(name: str) -> None:
         raise limits.invalid_argument("the name is empty")
     if len(name.encode("utf-8", "surrogatepass")) > limits.NAME_BYTES_MAX:
         raise limits.invalid_argument(f"the name is longer than {limits.NAME_BYTES_MAX} bytes")
-    for character in name:
-        # Reject control, format, surrogate, private-use and unassigned characters, which allow lookalike names.
-        if unicodedata.category(character)[0] == "C":
-            raise limits.invalid_argument(f"the name contains U+{ord(character):04X}, which is not printable")
+    if not name.isprintable():
+        for character in name:
+            # Reject control, format, surrogate, private-use and unassigned characters, which allow lookalike names.
+            if unicodedata.category(character)[0] == "C":
+                raise limits.invalid_argument(f"the name contains U+{ord(character):04X}, which is not printable")
     if f"{name}/".startswith(OWN_PREFIX):
         raise limits.invalid_argument(f"names below {OWN_PREFIX} belong to the service")
 

@@ -11,6 +11,7 @@ There may be many such keys, and a candidate's value may be large, so keys are r
 import asyncio
 import logging
 from dataclasses import dataclass
+from functools import lru_cache
 
 import msgspec
 
@@ -29,6 +30,10 @@ ORPHAN_REMOVAL_S = 20.0
 """Seconds to keep deleting a lock entry whose write timed out in kv (7 s), since it may still commit."""
 CONCURRENT_REMOVALS_MAX = 10_000
 """Maximum orphaned holds being removed concurrently. Others remain until their session ends."""
+CACHED_TRANSACTIONS_MAX = 256
+"""The number of serialized acquire and release transactions that are cached. Sessions usually take the same locks
+repeatedly, and parsing a transaction is much cheaper than building its nested messages.
+"""
 
 _log = logging.getLogger(__name__)
 
@@ -116,14 +121,9 @@ class EntryStore:
 
     async def enqueue(self, name: str, key: bytes, version: SessionVersion, value: bytes) -> EnqueueResult:
         """Appends an entry to a lock's wait queue, or returns the existing entry with this key."""
-        answer = await self._kv.txn(
-            pb.TxnRequest(
-                compare=[_create_revision_equals(key, 0), _mod_revision_equals(version.key, version.revision)],
-                success=[_put_op(key, value, version.lease), _count_op(name)],
-                failure=[_get_op(key), _get_op(version.key), _count_op(name)],
-            )
-        )
-        response = answer.response
+        request = pb.TxnRequest.FromString(_encode_enqueue(name, key, version))
+        request.success[0].request_put.value = value
+        response = (await self._kv.txn(request)).response
         keys = response.responses[-1].response_range.count
         if response.succeeded:
             return EnqueueResult(_new_key_value(key, value, version.lease, response), keys)
@@ -179,14 +179,9 @@ class EntryStore:
         return _to_cas_result(answer)
 
     async def compare_and_delete(self, key: bytes, mod_revision: int) -> CasSuccess | CasConflict:
-        answer = await self._kv.txn(
-            pb.TxnRequest(
-                compare=[_mod_revision_equals(key, mod_revision)],
-                success=[pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))],
-                failure=[_get_op(key)],
-            )
-        )
-        return _to_cas_result(answer)
+        request = pb.TxnRequest.FromString(_encode_delete(key))
+        request.compare[0].mod_revision = mod_revision
+        return _to_cas_result(await self._kv.txn(request))
 
     async def read(self, key: bytes) -> KeyValue | None:
         return _first_key_value(await self._kv.range(pb.RangeRequest(key=key)))
@@ -205,6 +200,26 @@ class EntryStore:
             value = encode_entry(msgspec.structs.replace(record, holds=holds))
             return isinstance(await self.compare_and_swap(key, pair.lease, value, pair.mod_revision), CasSuccess)
         return isinstance(await self.compare_and_delete(key, pair.mod_revision), CasSuccess)
+
+
+@lru_cache(CACHED_TRANSACTIONS_MAX)
+def _encode_enqueue(name: str, key: bytes, version: SessionVersion) -> bytes:
+    """Serializes the transaction of `EntryStore.enqueue`, without the entry's value."""
+    return pb.TxnRequest(
+        compare=[_create_revision_equals(key, 0), _mod_revision_equals(version.key, version.revision)],
+        success=[_put_op(key, b"", version.lease), _count_op(name)],
+        failure=[_get_op(key), _get_op(version.key), _count_op(name)],
+    ).SerializeToString()
+
+
+@lru_cache(CACHED_TRANSACTIONS_MAX)
+def _encode_delete(key: bytes) -> bytes:
+    """Serializes the transaction of `EntryStore.compare_and_delete`, without the expected revision."""
+    return pb.TxnRequest(
+        compare=[_mod_revision_equals(key, 0)],
+        success=[pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))],
+        failure=[_get_op(key)],
+    ).SerializeToString()
 
 
 def _to_cas_result(answer: TxnResult) -> CasSuccess | CasConflict:

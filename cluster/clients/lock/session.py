@@ -109,12 +109,8 @@ class SessionManager:
     async def acquire(self, request: pb.Acquire, wait_s: float | None) -> Grant:
         """Returns when the lock is granted. Raises NotGranted, LockRefused, LockUnavailable."""
         deadline_s = None if wait_s is None else self._clock.monotonic_s() + wait_s
-        try:
-            async with asyncio.timeout(None if wait_s is None else wait_s + RESPONSE_TIMEOUT_S):
-                await self._wait_for_releases(request.name)
-        except TimeoutError:
-            message = f"timed out waiting for the previous release of {request.name!r}"
-            raise LockUnavailable(message, definite=True) from None
+        if self._releases:
+            await self._wait_for_releases(request.name, None if wait_s is None else wait_s + RESPONSE_TIMEOUT_S)
         while True:
             request.hold_id = next(self._hold_ids)
             acquisition = Acquisition(request, deadline_s, asyncio.get_running_loop().create_future())
@@ -129,14 +125,18 @@ class SessionManager:
                     raise
             await asyncio.sleep(RETRY_PAUSE_S)
 
-    async def _wait_for_releases(self, name: str) -> None:
+    async def _wait_for_releases(self, name: str, timeout_s: float | None) -> None:
         """Waits for releases of the same lock. Otherwise a new hold would join the grant that is being released.
 
-        Found by `orrery sim run --scenario lock --seed 14`.
+        Raises LockUnavailable. Found by `orrery sim run --scenario lock --seed 14`.
         """
-        for pending in tuple(self._releases.values()):
-            if pending.request.name == name and not pending.request.semaphore:
-                await asyncio.shield(pending.done)
+        try:
+            async with asyncio.timeout(timeout_s):
+                for pending in tuple(self._releases.values()):
+                    if pending.request.name == name and not pending.request.semaphore:
+                        await asyncio.shield(pending.done)
+        except TimeoutError:
+            raise LockUnavailable(f"timed out waiting for the previous release of {name!r}", definite=True) from None
 
     async def _wait_for_grant(self, acquisition: Acquisition) -> Grant:
         try:
@@ -256,12 +256,14 @@ class SessionManager:
             tasks.append(asyncio.create_task(self._write_requests(call), name="lock-session-writer"))
             tasks.append(asyncio.create_task(self._keep_alive_loop(), name="lock-session-renewer"))
             silence_s = min(RESPONSE_TIMEOUT_S, self._ttl_s / 3) + self._ttl_s / RENEWALS_PER_TTL
-            while self.session_id:
-                async with asyncio.timeout(silence_s):
+            loop = asyncio.get_running_loop()
+            async with asyncio.timeout(None) as timeout:
+                while self.session_id:
+                    timeout.reschedule(loop.time() + silence_s)
                     response = await call.read()
-                if not isinstance(response, pb.SessionResponse) or response.HasField("draining"):
-                    return
-                self._handle_response(response)
+                    if not isinstance(response, pb.SessionResponse) or response.HasField("draining"):
+                        return
+                    self._handle_response(response)
         finally:
             self._is_streaming = False
             self._handlers.clear()
