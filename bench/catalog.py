@@ -78,8 +78,8 @@ BENCHMARKS = {
         "One librdkafka client produces to and consumes from three brokers with replication factor 3. Orrery "
         "acknowledges a write when a majority has synced it to disk, even with `acks=1`. Kafka, by default, "
         "acknowledges it when all in-sync replicas have it in the page cache, or with `acks=1` when the leader has it. "
-        "Kafka's JVMs are warmed up with the same kinds of load first. The latency test uses no linger and at most "
-        "five requests in flight, which is the default limit of Kafka's Java producer.",
+        "Both are warmed up with the same kinds of load first, Kafka three times as long for its JIT compiler. The "
+        "latency test uses no linger and at most five requests in flight, the default of Kafka's Java producer.",
         "--quick --seconds 4",
         "--quick --seconds 0.5 --warm-up-seconds 1",
         (needs.KAFKA, needs.JAVA, needs.CLIENTS),
@@ -143,7 +143,8 @@ BENCHMARKS = {
         "Locks",
         "bench.lock",
         "One session acquires and releases a lock repeatedly, and then 64 sessions contend for one lock. The peer is "
-        "etcd's lock recipe in a Python client.",
+        "etcd's lock recipe in a Python client, connected to the leader for the uncontended test. Both make two "
+        "replicated writes per acquire and release. The lock service adds one network hop to each.",
         "--seconds 2",
         "--seconds 0.2",
         (needs.ETCD,),

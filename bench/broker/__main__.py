@@ -4,7 +4,7 @@ One librdkafka client (`load.py`) shares two cores with the brokers, over loopba
 with empty storage. Orrery acknowledges a write once a majority has synced it to disk, even with acks=1. Apache Kafka,
 by default, acknowledges it once all brokers have it in memory, or with acks=1 once the leader has it in memory.
 
-Kafka is warmed up before it is measured. Reports MB per second acknowledged or read, end-to-end latency, and
+Both are warmed up before the measurement. Reports MB per second acknowledged or read, end-to-end latency, and
 memory. Only ratios within one run are meaningful.
 """
 
@@ -109,7 +109,7 @@ def run_load(brokers: Brokers, arguments: str, seconds: float) -> dict[str, floa
 
 
 def warm_up(brokers: Brokers, seconds: float) -> None:
-    """Runs each kind of load and discards the results, so that the JIT compiler has optimized the hot paths."""
+    """Runs each kind of load and discards the results, so that heaps have grown and hot paths are compiled."""
     run_load(brokers, "produce warm-up --partitions=12", seconds / 3)
     run_load(brokers, "produce warm-up-one --partitions=1 --acks=1", seconds / 6)
     run_load(brokers, "consume warm-up --partitions=12", seconds / 4)
@@ -131,7 +131,12 @@ def measure(brokers: Brokers, seconds: float, *, quick: bool) -> dict[str, float
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.broker", description=__doc__.splitlines()[0])
     parser.add_argument("--seconds", type=float, default=10.0, help="the duration per workload (default: %(default)s)")
-    parser.add_argument("--warm-up-seconds", type=float, default=30.0, help="for Kafka's JVMs (default: %(default)s)")
+    parser.add_argument(
+        "--warm-up-seconds",
+        type=float,
+        default=30.0,
+        help="for Kafka, and a third of it for Orrery (default: %(default)s)",
+    )
     parser.add_argument("--quick", action="store_true", help="run only the main workloads")
     parser.add_argument("--systems", nargs="+", choices=["orrery", "kafka"], default=["orrery", "kafka"])
     parser.add_argument("--out", type=Path, default=Path("build/bench-broker"), help="the directory for results.json")
@@ -147,8 +152,7 @@ def main() -> int:
             tempfile.TemporaryDirectory(prefix="orrery-bench-", dir=os.environ.get("BENCH_DIR")) as folder,
             closing(systems[system](Path(folder) / system)) as brokers,
         ):
-            if system == "kafka":
-                warm_up(brokers, options.warm_up_seconds)
+            warm_up(brokers, options.warm_up_seconds if system == "kafka" else options.warm_up_seconds / 3)
             results[system] = measure(brokers, options.seconds, quick=options.quick)
     options.out.mkdir(parents=True, exist_ok=True)
     (options.out / "results.json").write_text(json.dumps(results, indent=2) + "\n")

@@ -5,8 +5,9 @@ Debian's etcd-server. The recipe runs on grpcio, as in client libraries, and on 
 baseline. It also runs against Orrery's kv, to separate the service from the store. The systems run sequentially on one
 machine, each with empty storage and one Python client process.
 
-Uncontended: one session repeatedly acquires and releases a lock. Contended: 64 sessions compete for one lock, and each
-grant is a handover. Watch events are counted per handover, at the lock processes or the recipe's clients.
+Uncontended: one session repeatedly acquires and releases a lock, after a warm-up. The recipe's session is connected to
+the leader, as the lock service is. Contended: 64 sessions compete for one lock, and each grant is a handover. Watch
+events are counted per handover, at the lock processes or the recipe's clients.
 """
 
 import argparse
@@ -18,9 +19,8 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import asdict, dataclass
-from functools import partial
 from pathlib import Path
 
 import grpc.aio
@@ -30,12 +30,16 @@ from bench import prerequisites
 from bench.lock.recipe import RecipeLock
 from bench.report import Headline, print_table, record_headline
 from cluster.clients.lock import Grant, Locks
+from cluster.pb.etcd.etcdserverpb.rpc_pb2 import StatusRequest
+from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import MaintenanceStub
 from net.rpc.factories import create_channel
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness
 from tests.conformance.clusters import EtcdCluster, OrreryCluster
 
 CONTENDERS = 64
 START_S_MAX = 60.0
+WARM_UP_FRACTION = 0.75
+"""The warm-up time relative to a workload. A new lock process can need a second to find kv's leader."""
 
 
 @dataclass(frozen=True)
@@ -119,7 +123,9 @@ class RecipeSessions:
 
 async def measure(system: str, sessions: ServiceSessions | RecipeSessions, seconds: float) -> Result:
     uncontended = await sessions.open_session()
-    await uncontended("warm")
+    warm_until_s = time.perf_counter() + seconds * WARM_UP_FRACTION
+    while time.perf_counter() < warm_until_s:
+        await uncontended("warm")
     latencies_s: list[float] = []
     start_s = time.perf_counter()
     while (now := time.perf_counter()) - start_s < seconds:
@@ -170,16 +176,16 @@ async def run_etcd(folder: Path) -> AsyncIterator[EtcdCluster]:
         await asyncio.to_thread(cluster.close)
 
 
-async def wait_for_leader(create_sessions: Callable[[], RecipeSessions]) -> None:
-    """Waits until a lease can be granted, which shows that there is a leader."""
-    deadline = time.monotonic() + START_S_MAX
-    while True:
-        try:
-            await create_sessions().open_session()
-            return
-        except grpc.aio.AioRpcError:
-            if time.monotonic() > deadline:
-                raise
+async def leader_first(addresses: list[str]) -> list[str]:
+    """Waits until a member reports that it is the leader, and returns the addresses with that member's first."""
+    async with asyncio.timeout(START_S_MAX):
+        while True:
+            for index, address in enumerate(addresses):
+                with suppress(grpc.aio.AioRpcError):
+                    async with create_channel(address, net=EventLoopNet(), random=SystemRandomness()) as channel:
+                        status = await MaintenanceStub(channel).Status(StatusRequest())
+                    if status.leader == status.header.member_id:
+                        return addresses[index:] + addresses[:index]
             await asyncio.sleep(0.2)
 
 
@@ -190,7 +196,7 @@ async def run(seconds: float) -> list[Result]:
             async with AsyncExitStack() as stack:
                 results.append(await measure("orrery", ServiceSessions(stack, cluster), seconds))
             async with AsyncExitStack() as stack:
-                recipe = RecipeSessions(stack, cluster.client_addresses, orrery_engine=True)
+                recipe = RecipeSessions(stack, await leader_first(cluster.client_addresses), orrery_engine=True)
                 results.append(await measure("recipe on Orrery's kv", recipe, seconds))
         async with run_etcd(Path(folder) / "etcd") as peer:
             for system, orrery_engine in (
@@ -198,9 +204,9 @@ async def run(seconds: float) -> list[Result]:
                 ("recipe on etcd, Orrery's gRPC client", True),
             ):
                 async with AsyncExitStack() as stack:
-                    create_sessions = partial(RecipeSessions, stack, peer.client_addresses, orrery_engine=orrery_engine)
-                    await wait_for_leader(create_sessions)
-                    results.append(await measure(system, create_sessions(), seconds))
+                    addresses = await leader_first(peer.client_addresses)
+                    recipe = RecipeSessions(stack, addresses, orrery_engine=orrery_engine)
+                    results.append(await measure(system, recipe, seconds))
     return results
 
 
