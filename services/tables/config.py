@@ -42,6 +42,8 @@ class TablesSection(ReplicationSection, frozen=True, forbid_unknown_fields=True,
     """The S3 region that catalog clients receive as their default."""
     purge_delay_s: Annotated[float, Meta(ge=0, le=1e9)] = 3600.0
     """Seconds for which the files of a purged table are kept. It must exceed the duration of a backup."""
+    maintenance_interval_s: Annotated[float, Meta(ge=1, le=1e9)] = 300.0
+    """Seconds between the compactions and snapshot expiries of a mirrored table."""
 
     def __post_init__(self) -> None:
         super().__post_init__()

@@ -1,7 +1,9 @@
 """Assembles a process of the tables service: one Raft group, the catalog's APIs, and the deletion of purged tables."""
 
+from functools import partial
+
 from cluster.clients.objects import Credentials, S3Client
-from cluster.pb.orrery.tables.v1 import tables_pb2
+from cluster.pb.orrery.tables.v1 import mirrors_pb2, tables_pb2
 from cluster.replica.state import LocalReplicatedState
 from cluster.service import Process
 from cluster.service.replicated import ReplicatedService
@@ -9,13 +11,16 @@ from net.http import ClientLimits, HttpClient, HttpLimits, HttpServer, parse_url
 from net.security.tls import TlsNet
 from runtime.tasks import TaskScope
 from services.tables.api.admin import TablesApi
+from services.tables.api.mirrors import MirrorsApi
 from services.tables.api.operations import Operations
 from services.tables.api.rest import RestApi
 from services.tables.catalog import Catalog
+from services.tables.client.connection import Connection
 from services.tables.config import TablesConfig
 from services.tables.files import S3FileStore
 from services.tables.metadata.documents import REQUEST_BYTES_MAX
 from services.tables.metrics import CatalogMetrics
+from services.tables.mirror.supervisor import MirrorSupervisor
 from services.tables.permissions import PERMISSIONS
 from services.tables.purger import purge_directories
 from services.tables.state import CatalogState
@@ -35,7 +40,7 @@ class TablesService(ReplicatedService[TablesConfig]):
 
     def __init__(self, process: Process, config: TablesConfig) -> None:
         super().__init__(process, config)
-        self._port = process.grpc_port(config.tables.listen, [tables_pb2.DESCRIPTOR])
+        self._port = process.grpc_port(config.tables.listen, [tables_pb2.DESCRIPTOR, mirrors_pb2.DESCRIPTOR])
         self._metrics = CatalogMetrics(process.metrics)
         net = process.runtime.net
         if process.tls is not None:
@@ -58,6 +63,8 @@ class TablesService(ReplicatedService[TablesConfig]):
             reject_reason=lambda: self.full_disks.reject_reason,
         )
         TablesApi(self.catalog).register(self._port.server)
+        self._access = process.users.access if process.users is not None else None
+        MirrorsApi(self.catalog, self._access, process.runtime.random).register(self._port.server)
         operations = Operations(self.catalog, self._client_defaults())
         rest = RestApi(self.catalog, operations, self._metrics, clock, process.users)
         process.ports.append(
@@ -74,10 +81,19 @@ class TablesService(ReplicatedService[TablesConfig]):
         self._metrics.namespaces.set_function(lambda: len(self.machine.state.namespaces))
         self._metrics.entries.set_function(self._entry_count)
         self._metrics.purges.set_function(lambda: len(self.machine.state.purges))
+        self._metrics.mirror_lag.set_function(lambda: sum(each.lag for _, each in self.machine.state.mirrors.values()))
+        for name in ("starting", "running", "retrying", "failed"):
+            self._metrics.mirrors.labels(name).set_function(partial(self._count_mirrors, name))
 
     def start_tasks(self, scope: TaskScope) -> None:
         super().start_tasks(scope)
         scope.spawn(purge_directories(self.catalog, self._due_purges), name="purges")
+        if self.process.runtime.worker is not None:  # The simulator cannot start processes.
+            interval_s = self.config.tables.maintenance_interval_s
+            mirrors = MirrorSupervisor(
+                self.catalog, self._leader_state, self._worker_connection, self._access, interval_s
+            )
+            scope.spawn(mirrors.run(), name="mirrors")
 
     async def close(self) -> None:
         self._http.close()
@@ -100,6 +116,28 @@ class TablesService(ReplicatedService[TablesConfig]):
             "s3.region": section.client_region,
             "client.region": section.client_region,
         }
+
+    def _worker_connection(self) -> Connection:
+        """Returns the mirror worker's settings. Brokers are found by gossip, so the catalog also runs without any."""
+        config, membership, users = self.config, self.process.presence.membership, self.process.users
+        peers = [member.metadata for member in membership.members()] if membership is not None else []
+        return Connection(
+            catalog_url=config.endpoints["iceberg"],
+            admin_url=config.http_scheme + config.endpoints["tables"],
+            s3_urls=tuple(config.http_scheme + address for address in config.tables.objects),
+            access_key=config.aws.root_access_key,
+            secret_key=config.aws.root_secret_key,
+            region=config.tables.client_region,
+            brokers=tuple(sorted(each.endpoints["kafka"] for each in peers if "kafka" in each.endpoints)),
+            token=users.internal_token if users is not None else "",
+            tls=config.tls,
+        )
+
+    def _leader_state(self) -> CatalogState | None:
+        return self.machine.state if self.replica.leadership.is_self else None
+
+    def _count_mirrors(self, state: str) -> int:
+        return sum(status.state == state for _, status in self.machine.state.mirrors.values())
 
     def _entry_count(self) -> int:
         return self.machine.state.entry_count()

@@ -24,6 +24,10 @@ class CatalogMetrics:
         )
         self.namespaces = Gauge("orrery_tables_namespaces", "Number of namespaces.", registry=registry)
         self.entries = Gauge("orrery_tables_entries", "Number of tables and views.", registry=registry)
+        self.mirrors = Gauge("orrery_tables_mirrors", "Number of mirrors, by state.", ("state",), registry=registry)
+        self.mirror_lag = Gauge(
+            "orrery_tables_mirror_lag", "Offsets that are not yet in their tables, over all mirrors.", registry=registry
+        )
         self.purges = Gauge(
             "orrery_tables_pending_purges", "Purged tables whose files are not yet deleted.", registry=registry
         )

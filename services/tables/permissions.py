@@ -1,7 +1,11 @@
 """The permissions of the administration API. `api/operations.py` checks those of the Iceberg REST API."""
 
-from cluster.service.permissions import READ, Permission
+from cluster.service.permissions import READ, WRITE, Permission
 
 PERMISSIONS: dict[str, Permission] = {
     "Tables/ListTables": READ.on("namespace"),
+    "Tables/ListMetadataLocations": READ,
+    "Mirrors/StartMirror": WRITE.checked_by_servicer(),
+    "Mirrors/ListMirrors": READ.checked_by_servicer(),
+    "Mirrors/StopMirror": WRITE.on(lambda request: request.table.rpartition(".")[0]),
 }

@@ -24,5 +24,6 @@ SPEC = ServiceSpec(
         *AWS_CREDENTIALS,
     ),
     examples=("curl {iceberg}/v1/namespaces",),
+    command="list, query and maintain Iceberg tables, and mirror topics to tables",
     is_optional=True,
 )

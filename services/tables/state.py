@@ -11,6 +11,7 @@ from msgspec import Struct
 from cluster.replica import Command, Query
 from services.tables import errors
 from services.tables.errors import CatalogError, require
+from services.tables.mirror.definition import Mirror, MirrorStatus
 from services.tables.names import SEPARATOR, Identifier, Kind, Levels
 from services.tables.warehouse import contains
 
@@ -56,6 +57,8 @@ class CatalogState(Struct):
     """The outcomes of recent requests with an idempotency key, oldest first. None is a success."""
     purges: dict[str, int] = {}
     """The directories of purged tables, with the time in Unix milliseconds from which each may be deleted."""
+    mirrors: dict[str, tuple[Mirror, MirrorStatus]] = {}
+    """The mirrors of topics, by table name. `mirror/commands.py` changes them."""
 
     def namespace(self, levels: Levels) -> Namespace:
         """Returns a namespace. Raises CatalogError if it does not exist."""

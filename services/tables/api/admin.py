@@ -27,7 +27,7 @@ class TablesApi:
         self._catalog = catalog
 
     def register(self, server: grpc.aio.Server) -> None:
-        add_servicer(server, pb.DESCRIPTOR.services_by_name["Tables"], self, _map_errors_to_grpc_status)
+        add_servicer(server, pb.DESCRIPTOR.services_by_name["Tables"], self, map_errors_to_grpc_status)
 
     async def list_tables(self, request: pb.ListTablesRequest) -> pb.ListTablesResponse:
         state, limit = await self._catalog.read(), min(request.limit or PAGE_ENTRIES_MAX, PAGE_ENTRIES_MAX)
@@ -51,8 +51,15 @@ class TablesApi:
         ]
         return pb.ListTablesResponse(tables=tables, next_page_token=rows[limit][0] if len(rows) > limit else "")
 
+    async def list_metadata_locations(self, _: pb.ListMetadataLocationsRequest) -> pb.ListMetadataLocationsResponse:
+        namespaces = (await self._catalog.read()).namespaces.values()
+        locations = [entry.metadata_location for namespace in namespaces for entry in namespace.entries.values()]
+        return pb.ListMetadataLocationsResponse(locations=locations)
 
-def _map_errors_to_grpc_status(method: Unary) -> Behavior:
+
+def map_errors_to_grpc_status(method: Unary) -> Behavior:
+    """Returns a gRPC behavior that converts CatalogError to a status."""
+
     async def call(request: Any, context: Any) -> object:
         try:
             return await method(request)

@@ -12,6 +12,7 @@ from services.tables.metadata.requirements import AssertCreate, AssertViewUuid, 
 from services.tables.metadata.schema import PartitionSpec, Schema, SortOrder
 from services.tables.metadata.table import DEFAULT_FORMAT_VERSION, FormatVersion, TableBuilder
 from services.tables.metadata.view import AddViewVersion, SetCurrentViewVersion, ViewBuilder, ViewUpdate, ViewVersion
+from services.tables.mirror.commit_checks import OFFSETS_PROPERTY, advance_offsets, protect_references
 from services.tables.names import Identifier, Kind
 
 UPDATES_MAX = 20_000
@@ -76,8 +77,13 @@ def apply_commit(commit: Commit, builder: Any) -> None:
     require(added <= SCHEMA_UPDATES_MAX, f"A commit may add at most {SCHEMA_UPDATES_MAX} schemas, specs and orders")
     for requirement in commit.requirements:
         requirement.check(builder)
+    offsets = builder.metadata.properties.get(OFFSETS_PROPERTY, "{}")
+    if commit.kind == "table":
+        protect_references(builder, commit.updates)
     for update in commit.updates:
         update.apply(builder)
+    if commit.kind == "table":
+        advance_offsets(builder, offsets)
 
 
 class CreateTable(Document):

@@ -1,0 +1,76 @@
+"""The gRPC and JSON API `orrery.tables.v1.Mirrors`."""
+
+from typing import TYPE_CHECKING, Any
+
+import grpc.aio
+from msgspec.structs import asdict, replace
+
+from cluster.pb.orrery.tables.v1 import mirrors_pb2 as pb
+from net.rpc.servicers import Behavior, add_servicer
+from runtime import Randomness
+from services.tables import errors
+from services.tables.api.admin import map_errors_to_grpc_status
+from services.tables.catalog import Catalog
+from services.tables.errors import require
+from services.tables.mirror.authorization import find_missing_grant, owner_of
+from services.tables.mirror.commands import StartMirror, StopMirror
+from services.tables.mirror.definition import DEFAULT_INTERVAL_S, Mirror, MirrorStatus, default_table
+from services.tables.mirror.extra import missing_extra_message
+
+if TYPE_CHECKING:
+    from cluster.users.access import AccessControl, Principal
+
+
+class MirrorsApi:
+    """Converts between protobuf messages and the commands for mirrors."""
+
+    def __init__(self, catalog: Catalog, access: "AccessControl | None", random: Randomness) -> None:
+        self._catalog, self._access, self._random = catalog, access, random
+
+    def register(self, server: grpc.aio.Server) -> None:
+        add_servicer(server, pb.DESCRIPTOR.services_by_name["Mirrors"], self, self._pass_principal)
+
+    def _pass_principal(self, method: Any) -> Behavior:
+        async def call(request: Any, context: Any) -> object:
+            principal = context.principal if self._access is not None else None
+            return await map_errors_to_grpc_status(lambda request: method(request, principal))(request, context)
+
+        return call
+
+    async def start_mirror(self, request: pb.Mirror, principal: "Principal | None") -> pb.Mirror:
+        mirror = Mirror(
+            request.table or default_table(request.topic),
+            request.topic,
+            tuple((column.name, column.type) for column in request.columns),
+            request.interval_s or DEFAULT_INTERVAL_S,
+            self._random.bytes(8).hex(),
+        )
+        mirror.validate()
+        if self._access is not None and principal is not None:
+            missing = find_missing_grant(self._access, principal, mirror)
+            require(not missing, missing, errors.FORBIDDEN)
+            mirror = replace(mirror, owner=owner_of(principal))
+        require(not (problem := missing_extra_message()), problem)
+        self._catalog.require_free_space()
+        await self._catalog.propose(StartMirror(mirror))
+        return _mirror_message(mirror, MirrorStatus())
+
+    async def list_mirrors(self, _: pb.ListMirrorsRequest, principal: "Principal | None") -> pb.ListMirrorsResponse:
+        return pb.ListMirrorsResponse(
+            mirrors=[
+                _mirror_message(mirror, status)
+                for _, (mirror, status) in sorted((await self._catalog.read()).mirrors.items())
+                if principal is None or principal.allows("read", mirror.namespace)
+            ]
+        )
+
+    async def stop_mirror(self, request: pb.StopMirrorRequest, _: object) -> pb.StopMirrorResponse:
+        await self._catalog.propose(StopMirror(request.table))
+        return pb.StopMirrorResponse()
+
+
+def _mirror_message(mirror: Mirror, status: MirrorStatus) -> pb.Mirror:
+    columns = [pb.MirrorColumn(name=name, type=column_type) for name, column_type in mirror.columns]
+    return pb.Mirror(
+        topic=mirror.topic, table=mirror.table, columns=columns, interval_s=mirror.interval_s, **asdict(status)
+    )

@@ -1,0 +1,107 @@
+"""Commits a snapshot to the main branch.
+
+pyiceberg's own writers cannot produce a `replace` snapshot, and they repeat a conflicting commit without asking the
+caller. This module makes one attempt and deletes nothing after a failure, because the commit may have succeeded.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+
+from pyiceberg.manifest import (
+    DataFile,
+    ManifestContent,
+    ManifestEntry,
+    ManifestEntryStatus,
+    ManifestFile,
+    write_manifest,
+    write_manifest_list,
+)
+from pyiceberg.table import Table
+from pyiceberg.table.refs import MAIN_BRANCH, SnapshotRefType
+from pyiceberg.table.snapshots import Operation, Snapshot, SnapshotSummaryCollector, Summary, update_snapshot_summaries
+from pyiceberg.table.update import AddSnapshotUpdate, AssertRefSnapshotId, AssertTableUUID, SetSnapshotRefUpdate
+from pyiceberg.typedef import EMPTY_DICT
+
+from services.tables.client.data_files import is_own_file, new_location
+
+COMMIT_ATTEMPTS_MAX = 5
+SMALL_MANIFEST_BYTES = 256 << 10
+SMALL_MANIFESTS_MAX = 50
+"""The number of small manifests at which an append merges them. A compaction always merges them."""
+
+
+def commit_snapshot(
+    table: Table,
+    now_ms: int,
+    added: Sequence[DataFile],
+    replaced: Collection[DataFile] = (),
+    summary: Mapping[str, str] = EMPTY_DICT,
+) -> None:
+    """Adds data files, which may replace files with the same rows, and updates `table`.
+
+    Raises CommitFailedException if the branch has moved since `table` was loaded.
+    """
+    metadata, parent = table.metadata, table.current_snapshot()
+    snapshot_id, sequence_number = metadata.new_snapshot_id(), metadata.next_sequence_number()
+    parent_id = parent.snapshot_id if parent else None
+    manifests = _write_manifests(table, snapshot_id, added, {file.file_path for file in replaced})
+    location = new_location(table, "metadata", "-snapshot.avro")
+    output = table.io.new_output(location)
+    with write_manifest_list(
+        metadata.format_version, output, snapshot_id, parent_id, sequence_number, "deflate"
+    ) as out:
+        out.add_manifests(manifests)
+
+    counts = SnapshotSummaryCollector()
+    for files, count in ((added, counts.add_file), (replaced, counts.remove_file)):
+        for file in files:
+            count(file, table.schema(), table.specs()[file.spec_id])
+    totals = update_snapshot_summaries(Summary(Operation.APPEND, **counts.build()), parent.summary if parent else None)
+    snapshot = Snapshot.model_validate(
+        {
+            "snapshot-id": snapshot_id,
+            "parent-snapshot-id": parent_id,
+            "sequence-number": sequence_number,
+            "timestamp-ms": max(now_ms, parent.timestamp_ms if parent else 0),
+            "manifest-list": location,
+            "schema-id": metadata.current_schema_id,
+            "summary": {"operation": "replace" if replaced else "append", **totals.additional_properties, **summary},
+        }
+    )
+    branch = metadata.refs[MAIN_BRANCH].model_dump() if parent else {"type": SnapshotRefType.BRANCH}
+    move = SetSnapshotRefUpdate.model_validate(branch | {"ref-name": MAIN_BRANCH, "snapshot-id": snapshot_id})
+    is_unchanged = AssertRefSnapshotId.model_validate({"ref": MAIN_BRANCH, "snapshot-id": parent_id})
+    response = table.catalog.commit_table(
+        table, (AssertTableUUID(uuid=metadata.table_uuid), is_unchanged), (AddSnapshotUpdate(snapshot=snapshot), move)
+    )
+    table.metadata, table.metadata_location = response.metadata, response.metadata_location
+
+
+def _write_manifests(
+    table: Table, snapshot_id: int, added: Sequence[DataFile], replaced: Collection[str]
+) -> list[ManifestFile]:
+    """Returns the manifests of the new snapshot: one new manifest per partition spec, and the unchanged ones."""
+    parent = table.current_snapshot()
+    previous = parent.manifests(table.io) if parent else []
+    small = {each for each in previous if each.manifest_length < SMALL_MANIFEST_BYTES}
+    small = {each for each in small if is_own_file(table, each.manifest_path)}  # As in compaction.
+    merged = small if replaced or len(small) >= SMALL_MANIFESTS_MAX else set()
+    manifests, carried = [], defaultdict[int, list[ManifestEntry]](list)
+    for manifest in previous:
+        if manifest.content == ManifestContent.DATA and (replaced or manifest in merged):
+            entries = manifest.fetch_manifest_entry(table.io)
+            if manifest in merged or any(entry.data_file.file_path in replaced for entry in entries):
+                carried[manifest.partition_spec_id] += entries
+                continue
+        manifests.append(manifest)
+    for spec_id in {file.spec_id for file in added} | {spec_id for spec_id in carried if carried[spec_id]}:
+        output = table.io.new_output(new_location(table, "metadata", "-manifest.avro"))
+        spec = table.specs()[spec_id]
+        with write_manifest(table.format_version, spec, table.schema(), output, snapshot_id, "deflate") as writer:
+            for file in added:
+                if file.spec_id == spec_id:
+                    writer.add(ManifestEntry.from_args(status=ManifestEntryStatus.ADDED, data_file=file))
+            for entry in carried[spec_id]:
+                (writer.delete if entry.data_file.file_path in replaced else writer.existing)(entry)
+        manifests.insert(0, writer.to_manifest_file())
+    return manifests

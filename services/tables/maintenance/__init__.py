@@ -1,0 +1,1 @@
+"""Table maintenance: file compaction, snapshot expiry and orphan file removal."""

@@ -1,0 +1,58 @@
+"""Removes old snapshots from a table's metadata, by Iceberg's retention policy. `orphans.py` deletes their files."""
+
+from pyiceberg.exceptions import CommitFailedException
+from pyiceberg.table import Table
+from pyiceberg.table.metadata import TableMetadata
+from pyiceberg.table.refs import SnapshotRefType
+from pyiceberg.table.update import AssertRefSnapshotId, AssertTableUUID, RemoveSnapshotsUpdate
+
+from services.tables.client.snapshots import COMMIT_ATTEMPTS_MAX
+
+AGE_PROPERTY, COUNT_PROPERTY = "history.expire.max-snapshot-age-ms", "history.expire.min-snapshots-to-keep"
+DEFAULT_AGE_MS = 5 * 86_400_000
+"""Iceberg's default. It is also the minimum for staged snapshots, which a writer may still publish."""
+
+
+def select_expired(metadata: TableMetadata, now_ms: int) -> list[int]:
+    """Returns the IDs of the snapshots that no tag names and that no branch retains. It never expires a reference."""
+    age_ms = int(metadata.properties.get(AGE_PROPERTY, DEFAULT_AGE_MS))
+    count = int(metadata.properties.get(COUNT_PROPERTY, 1))
+    snapshots = {snapshot.snapshot_id: snapshot for snapshot in metadata.snapshots}
+    retained = {ref.snapshot_id for ref in metadata.refs.values()}
+    published: set[int] = set()
+    for ref in metadata.refs.values():
+        snapshot, ancestors = snapshots.get(ref.snapshot_id), set[int]()
+        while ref.snapshot_ref_type == SnapshotRefType.BRANCH and snapshot and snapshot.snapshot_id not in ancestors:
+            is_recent = now_ms - snapshot.timestamp_ms <= (ref.max_snapshot_age_ms or age_ms)
+            if is_recent or len(ancestors) < (ref.min_snapshots_to_keep or count):
+                retained.add(snapshot.snapshot_id)
+            ancestors.add(snapshot.snapshot_id)
+            snapshot = snapshots.get(snapshot.parent_snapshot_id or -1)
+        published |= ancestors
+    return [
+        snapshot_id
+        for snapshot_id, snapshot in snapshots.items()
+        if snapshot_id not in retained
+        and (snapshot_id in published or now_ms - snapshot.timestamp_ms > max(age_ms, DEFAULT_AGE_MS))
+    ]
+
+
+def expire_snapshots(table: Table, now_ms: int) -> int:
+    """Expires snapshots and returns their number. The catalog rejects the commit if a new reference names one."""
+    attempt = 1
+    while expired := select_expired(table.metadata, now_ms):
+        refs = [
+            AssertRefSnapshotId.model_validate({"ref": name, "snapshot-id": ref.snapshot_id})
+            for name, ref in table.metadata.refs.items()
+        ]
+        removal = RemoveSnapshotsUpdate.model_validate({"snapshot-ids": expired})
+        try:
+            table.catalog.commit_table(table, (AssertTableUUID(uuid=table.metadata.table_uuid), *refs), (removal,))
+        except CommitFailedException:
+            if (attempt := attempt + 1) > COMMIT_ATTEMPTS_MAX:
+                raise
+            table.refresh()
+        else:
+            table.refresh()
+            break
+    return len(expired)

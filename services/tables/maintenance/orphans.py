@@ -1,0 +1,102 @@
+"""Deletes the files in a table's `data` and `metadata` folders that no table or view references.
+
+A file is deleted only if all of these hold:
+
+- It is older than `FILE_AGE_MS`, so it does not belong to a commit in flight.
+- An earlier run found it unreferenced at least `DELETE_DELAY_MS` ago. A query or a backup that started when the file
+  was still referenced has that long to finish.
+- No snapshot of any table in the catalog references it now. If any metadata is unreadable, nothing is deleted.
+"""
+
+import gzip
+from collections.abc import Callable, Iterable, Iterator
+from posixpath import normpath
+from typing import Any
+
+import msgspec
+from pyarrow.fs import FileSelector
+from pyiceberg.io import FileIO
+from pyiceberg.manifest import read_manifest_list
+from pyiceberg.table import Table
+
+from services.tables.client.catalog import WarehouseIO, object_path
+
+HOUR_MS = 3_600_000
+FILE_AGE_MS = 72 * HOUR_MS
+METADATA_FILE_AGE_MS = HOUR_MS
+"""The minimum age of a `metadata.json` file. The catalog writes one and commits it within a single request."""
+DELETE_DELAY_MS = 6 * HOUR_MS
+DELETIONS_MAX = 10_000
+MARKS_FILE = "metadata/orrery-orphans.json"
+
+
+class _Marks(msgspec.Struct):
+    """The content of `MARKS_FILE`: the time at which each file was first found unreferenced."""
+
+    version: int
+    files: dict[str, int]
+
+
+def remove_orphans(
+    table: Table, io: WarehouseIO, metadata_locations: Callable[[], Iterable[str]], now_ms: int
+) -> tuple[int, int]:
+    """Returns the numbers of deleted files and of unreferenced files that a later run will delete.
+
+    `metadata_locations` returns the current metadata file of every table and view in the catalog.
+    """
+    marks_location = f"{table.location().rstrip('/')}/{MARKS_FILE}"
+    home = object_path(table.location()).rstrip("/")
+    old = {
+        file.path
+        for folder in ("data", "metadata")
+        for file in io.filesystem.get_file_info(FileSelector(f"{home}/{folder}", allow_not_found=True, recursive=True))
+        if file.is_file
+        and file.path == normpath(file.path) != object_path(marks_location)
+        and now_ms - file.mtime_ns // 10**6
+        > (METADATA_FILE_AGE_MS if file.path.endswith(".metadata.json") else FILE_AGE_MS)
+    }
+    if not old:
+        return 0, 0
+    # The references are read after the listing, so they include every commit that finished before it.
+    for locations in (lambda: [table.refresh().metadata_location], metadata_locations):
+        for location in locations() if old else ():
+            old.difference_update(normpath(each.partition("://")[2]) for each in _referenced_files(io, location))
+    previous = _read_marks(io, marks_location)
+    marks = {path: previous.get(path, now_ms) for path in old}
+    due = [path for path, marked_ms in marks.items() if now_ms - marked_ms >= DELETE_DELAY_MS][:DELETIONS_MAX]
+    for path in due:
+        io.filesystem.delete_file(path)
+        del marks[path]
+    if marks != previous:
+        with io.new_output(marks_location).create(overwrite=True) as stream:
+            stream.write(msgspec.json.encode(_Marks(1, marks)))
+    return len(due), len(marks)
+
+
+def _referenced_files(io: FileIO, metadata_location: str) -> Iterator[str]:
+    """Yields the location of every file that a table's or a view's metadata references."""
+    with io.new_input(metadata_location).open() as stream:
+        data = stream.read()
+    metadata: dict[str, Any] = msgspec.json.decode(gzip.decompress(data) if data[:2] == b"\x1f\x8b" else data)
+    yield metadata_location
+    yield from (entry["metadata-file"] for entry in metadata.get("metadata-log") or ())
+    for kind in ("statistics", "partition-statistics"):
+        yield from (entry["statistics-path"] for entry in metadata.get(kind) or ())
+    manifests = set()
+    for snapshot in metadata.get("snapshots") or ():
+        if "manifest-list" not in snapshot:
+            raise ValueError(f"{metadata_location} has a snapshot without a manifest list, which is not supported")
+        yield snapshot["manifest-list"]
+        manifests.update(read_manifest_list(io.new_input(snapshot["manifest-list"])))
+    for manifest in manifests:
+        yield manifest.manifest_path
+        yield from (entry.data_file.file_path for entry in manifest.fetch_manifest_entry(io))
+
+
+def _read_marks(io: FileIO, location: str) -> dict[str, int]:
+    try:
+        with io.new_input(location).open() as stream:
+            marks = msgspec.json.decode(stream.read(), type=_Marks)
+    except (FileNotFoundError, msgspec.DecodeError):
+        return {}  # The delay starts again.
+    return marks.files if marks.version == 1 else {}

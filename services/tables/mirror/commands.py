@@ -1,0 +1,44 @@
+"""The commands that change the mirrors in the catalog's replicated state."""
+
+from cluster.replica import Command
+from services.tables import errors
+from services.tables.errors import require
+from services.tables.mirror.definition import MIRRORS_MAX, Mirror, MirrorStatus
+from services.tables.state import CatalogState
+
+
+class StartMirror(Command[CatalogState, None], tag="StartMirror"):
+    """Creates a mirror, or replaces the table's mirror of the same topic."""
+
+    mirror: Mirror
+
+    def apply(self, state: CatalogState) -> None:
+        table = self.mirror.table
+        if table in state.mirrors:
+            topic = state.mirrors[table][0].topic
+            message = f"the table {table} mirrors the topic {topic}; choose another table"
+            require(topic == self.mirror.topic, message, errors.ALREADY_EXISTS)
+        else:
+            require(len(state.mirrors) < MIRRORS_MAX, f"the limit is {MIRRORS_MAX} mirrors")
+        state.mirrors[table] = self.mirror, MirrorStatus()
+
+
+class StopMirror(Command[CatalogState, None], tag="StopMirror"):
+    """Removes a mirror."""
+
+    table: str
+
+    def apply(self, state: CatalogState) -> None:
+        require(state.mirrors.pop(self.table, None), f"the table {self.table} has no mirror", errors.NOT_FOUND)
+
+
+class SetMirrorStatus(Command[CatalogState, None], tag="SetMirrorStatus"):
+    """Records a status, unless the mirror has been replaced, has been stopped or has failed."""
+
+    table: str
+    mirror_id: str
+    status: MirrorStatus
+
+    def apply(self, state: CatalogState) -> None:
+        if (found := state.mirrors.get(self.table)) and found[0].id == self.mirror_id and found[1].state != "failed":
+            state.mirrors[self.table] = found[0], self.status

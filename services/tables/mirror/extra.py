@@ -1,0 +1,13 @@
+"""Checks for the libraries of the `tables` extra without importing them. The catalog itself needs none."""
+
+from importlib.util import find_spec
+
+MODULES = ("confluent_kafka", "duckdb", "pyarrow", "pyiceberg")
+
+
+def missing_extra_message() -> str:
+    """Returns an error message with the install command, or an empty string if all libraries are installed."""
+    if missing := [module for module in MODULES if find_spec(module) is None]:
+        install = 'run `pip install ".[tables]"` in the Orrery checkout'
+        return f"mirrors, queries and maintenance need {', '.join(missing)}, which is not installed; {install}"
+    return ""

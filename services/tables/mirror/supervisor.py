@@ -1,0 +1,143 @@
+"""Runs the worker process while this member leads and a mirror is active, and replicates the worker's reports.
+
+Correctness does not depend on there being one worker: the catalog rejects the commits of a stale one.
+"""
+
+import asyncio
+import logging
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import msgspec
+from msgspec.structs import replace
+
+from runtime.tasks import TaskScope
+from services.tables.catalog import Catalog
+from services.tables.client.connection import Connection
+from services.tables.errors import CatalogError
+from services.tables.mirror.authorization import check_owner
+from services.tables.mirror.commands import SetMirrorStatus
+from services.tables.mirror.definition import Mirror, MirrorStatus
+from services.tables.mirror.extra import missing_extra_message
+from services.tables.mirror.protocol import Assignment, Report
+from services.tables.state import CatalogState
+
+if TYPE_CHECKING:
+    from cluster.users.access import AccessControl
+
+WORKER_COMMAND = (sys.executable, "-P", "-m", f"{__package__}.worker")
+POLL_INTERVAL_S = 0.5
+RESTART_PAUSE_S = 2.0
+SILENCE_S_MAX = 900.0
+"""The time without a report after which the worker is replaced. It exceeds the duration of a maintenance run."""
+
+_log = logging.getLogger(__name__)
+
+
+class MirrorSupervisor:
+    """Starts, feeds and replaces the worker process."""
+
+    def __init__(
+        self,
+        catalog: Catalog,
+        leader_state: Callable[[], CatalogState | None],
+        connection: Callable[[], Connection],
+        access: "AccessControl | None",
+        maintenance_interval_s: float,
+        command: Sequence[str] = WORKER_COMMAND,
+    ) -> None:
+        """Creates a supervisor. `leader_state` returns the local state, or None unless this member leads."""
+        self._catalog, self._leader_state, self._connection, self._access = catalog, leader_state, connection, access
+        self._maintenance_interval_s, self._command = maintenance_interval_s, command
+        self._reports: dict[str, Report] = {}
+        """The latest report for each table that is not yet replicated."""
+
+    async def run(self) -> None:
+        """Runs until it is cancelled."""
+        async with TaskScope("mirrors") as scope:
+            scope.spawn(self._replicate_reports(), name="reports")
+            while True:
+                if not self._active_mirrors():
+                    await asyncio.sleep(POLL_INTERVAL_S)
+                elif problem := missing_extra_message() or await self._run_worker():
+                    _log.warning("the mirror worker is not running", extra={"reason": problem})
+                    for mirror in self._active_mirrors():
+                        self._override_status(mirror, state="retrying", error=problem)
+                    await asyncio.sleep(RESTART_PAUSE_S)
+
+    def _active_mirrors(self) -> tuple[Mirror, ...]:
+        """Returns the mirrors that this member must run, and fails those whose owner has lost a grant."""
+        state, access, active = self._leader_state(), self._access, []
+        for mirror, status in state.mirrors.values() if state is not None else ():
+            if status.state == "failed" or (mirror.owner and access is not None and access.directory is None):
+                continue
+            if access is not None and (reason := check_owner(access, mirror)):
+                self._override_status(mirror, state="failed", error=f"{reason}; start the mirror again")
+            else:
+                active.append(mirror)
+        return tuple(active)
+
+    async def _run_worker(self) -> str:
+        """Runs one worker. Returns why it ended, or an empty string if it is no longer needed."""
+        pipe = asyncio.subprocess.PIPE
+        try:
+            process = await asyncio.create_subprocess_exec(*self._command, stdin=pipe, stdout=pipe)
+        except OSError as error:
+            return f"cannot start the worker process: {error}"
+        assert process.stdin is not None
+        assert process.stdout is not None
+        _log.info("started the mirror worker", extra={"worker_pid": process.pid})
+        try:
+            async with TaskScope("worker") as scope:
+                reading = scope.spawn(self._read_reports(process.stdout), name="reports")
+                sent = None
+                while not reading.done() and (mirrors := self._active_mirrors()):
+                    assignment = Assignment(self._connection(), mirrors, self._maintenance_interval_s)
+                    if assignment != sent and not process.stdin.is_closing():
+                        process.stdin.write(msgspec.json.encode(sent := assignment) + b"\n")
+                    await asyncio.wait([reading], timeout=POLL_INTERVAL_S)
+                problem = reading.result() if reading.done() else ""
+                scope.cancel()
+        finally:
+            process.stdin.close()
+            with suppress(ProcessLookupError):
+                process.kill()
+            await process.wait()
+        return problem and f"the worker process {problem} (exit code {process.returncode})"
+
+    async def _read_reports(self, stream: asyncio.StreamReader) -> str:
+        """Collects reports until the worker fails, and returns how it failed."""
+        try:
+            while line := await asyncio.wait_for(stream.readline(), SILENCE_S_MAX):
+                report = msgspec.json.decode(line, type=Report)
+                self._reports[report.table] = report
+        except TimeoutError:
+            return "stopped responding"
+        except ValueError:
+            return "sent an invalid report"
+        return "exited"
+
+    def _override_status(self, mirror: Mirror, **changes: object) -> None:
+        status = self._stored_status(mirror.table) or MirrorStatus()
+        self._reports[mirror.table] = Report(mirror.table, mirror.id, replace(status, **changes))
+
+    def _stored_status(self, table: str) -> MirrorStatus | None:
+        state = self._leader_state()
+        return state.mirrors[table][1] if state is not None and table in state.mirrors else None
+
+    async def _replicate_reports(self) -> None:
+        while True:
+            await asyncio.sleep(POLL_INTERVAL_S)
+            for table in list(self._reports):
+                report = self._reports.pop(table)
+                if self._stored_status(table) in (None, report.status):
+                    continue
+                try:
+                    await self._catalog.propose(SetMirrorStatus(table, report.mirror_id, report.status))
+                except CatalogError:
+                    self._reports.setdefault(table, report)
+                    break
+                if report.status.state == "failed":
+                    _log.error("a mirror has failed", extra={"table": table, "reason": report.status.error})

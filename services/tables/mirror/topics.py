@@ -1,0 +1,137 @@
+"""Reads committed records with librdkafka. It joins no consumer group, because the table stores the offsets."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from confluent_kafka import (
+    Consumer,
+    IsolationLevel,
+    KafkaError,
+    KafkaException,
+    Message,
+    TopicCollection,
+    TopicPartition,
+)
+from confluent_kafka.admin import AdminClient, OffsetSpec
+from msgspec import Struct
+
+from runtime import Clock
+from services.tables.client.connection import Connection
+
+REQUEST_TIMEOUT_S = 5.0
+STALL_S_MAX = 5.0
+"""The time without a record after which a read ends, so that an unavailable partition does not block the others."""
+POLL_RECORDS, POLL_S = 5000, 0.05
+_CONSUMER_SETTINGS = {
+    "group.id": "orrery-tables-mirror",  # The client library requires one.
+    "enable.auto.commit": False,
+    "enable.auto.offset.store": False,
+    "enable.partition.eof": True,
+    "auto.offset.reset": "error",
+    "isolation.level": "read_committed",
+    "queued.max.messages.kbytes": 8192,
+    "fetch.max.bytes": 8 << 20,
+    "fetch.queue.backoff.ms": 10,
+}
+
+
+class TopicState(Struct, frozen=True):
+    """A topic's identity and the readable offsets of each partition."""
+
+    id: str
+    earliest: dict[int, int]
+    latest: dict[int, int]
+    """The last stable offset, before which no transaction is open."""
+
+
+class TopicReader:
+    """A connection to the brokers. It keeps one consumer, so its memory does not depend on the number of mirrors."""
+
+    def __init__(self, connection: Connection, clock: Clock) -> None:
+        tls = connection.tls
+        self._settings: dict[str, Any] = {
+            "client.id": "orrery-tables-mirror",
+            "security.protocol": ("SASL_" if connection.token else "") + ("SSL" if tls.ca_file else "PLAINTEXT"),
+            "reconnect.backoff.max.ms": 1000,
+            "enable.metrics.push": False,
+            "allow.auto.create.topics": False,
+            "log_level": 2,
+        }
+        if connection.token:
+            self._settings |= {"sasl.mechanism": "PLAIN", "sasl.username": "$token", "sasl.password": connection.token}
+        if tls.ca_file:
+            files = {"ca": tls.ca_file, "certificate": tls.certificate_file, "key": tls.key_file}
+            self._settings |= {f"ssl.{name}.location": file for name, file in files.items()}
+        self._clock = clock
+        self._admin: AdminClient | None = None
+        self._consumer: Consumer | None = None
+        self._position: object = None
+        """The topic ID and the offsets at which the consumer continues."""
+
+    def set_brokers(self, brokers: Sequence[str]) -> None:
+        """Sets the addresses with which new connections start."""
+        if (servers := ",".join(brokers)) != self._settings.get("bootstrap.servers", ""):
+            self._settings["bootstrap.servers"] = servers
+            self._admin = AdminClient(self._settings) if servers else None
+
+    def describe(self, topic: str) -> TopicState:
+        """Raises KafkaException, or LookupError if the topic does not exist or no broker is running."""
+        if (admin := self._admin) is None:
+            raise LookupError("no broker is running; `orrery up --services broker` starts them")
+        admin.poll(0)  # This discards queued connection errors.
+        try:
+            found = admin.describe_topics(TopicCollection([topic]), request_timeout=REQUEST_TIMEOUT_S)
+            description = found[topic].result()
+        except KafkaException as error:
+            if error.args[0].code() == KafkaError.UNKNOWN_TOPIC_OR_PART:
+                raise LookupError(f"the topic {topic} does not exist") from None
+            raise
+
+        def list_offsets(spec: OffsetSpec) -> dict[int, int]:
+            futures = admin.list_offsets(
+                {TopicPartition(topic, partition.id): spec for partition in description.partitions},
+                isolation_level=IsolationLevel.READ_COMMITTED,
+                request_timeout=REQUEST_TIMEOUT_S,
+            )
+            return {partition.partition: future.result().offset for partition, future in futures.items()}
+
+        return TopicState(str(description.topic_id), *map(list_offsets, (OffsetSpec.earliest(), OffsetSpec.latest())))
+
+    def read(self, topic: str, state: TopicState, offsets: dict[int, int]) -> Iterator[list[Message]]:
+        """Yields records from `offsets` until about `state.latest`. Raises KafkaException.
+
+        Before each yield, `offsets` is advanced past the records, and past transaction markers and aborted records.
+        """
+        consumer = self._consumer
+        if consumer is None or self._position != (state.id, offsets):
+            self.close_consumer()
+            consumer = self._consumer = Consumer(self._settings | _CONSUMER_SETTINGS)
+            consumer.assign([TopicPartition(topic, *position) for position in offsets.items()])
+        progress_s = self._clock.monotonic_s()
+        while lag(offsets, state.latest) and self._clock.monotonic_s() - progress_s < STALL_S_MAX:
+            self._position, records = None, []
+            for message in consumer.consume(POLL_RECORDS, POLL_S):
+                partition: Any = message.partition()
+                offset: Any = message.offset()
+                if (error := message.error()) is None:
+                    if offset >= offsets[partition]:
+                        offsets[partition] = offset + 1
+                        records.append(message)
+                elif error.code() == KafkaError._PARTITION_EOF:
+                    offsets[partition] = max(offsets[partition], offset)
+                else:
+                    raise KafkaException(error)
+            self._position = (state.id, dict(offsets))
+            if records:
+                yield records
+                progress_s = self._clock.monotonic_s()
+
+    def close_consumer(self) -> None:
+        if self._consumer is not None:
+            self._consumer.close()
+        self._consumer = self._position = None
+
+
+def lag(offsets: Mapping[int, int], latest: Mapping[int, int]) -> int:
+    """Returns the number of offsets between `offsets` and `latest`."""
+    return sum(max(0, end - offsets.get(partition, 0)) for partition, end in latest.items())

@@ -1,0 +1,153 @@
+"""The worker process, which runs all mirrors in turn and maintains their tables.
+
+It reads assignments from standard input and writes reports to standard output. It exits when its input ends, which
+also happens when the service is killed. It is safe to kill at any time, and to run beside another worker.
+"""
+
+import gc
+import os
+import signal
+import sys
+import threading  # noqa: TID251 - the worker is a blocking program that never runs in the simulator
+import time  # noqa: TID251
+from collections.abc import Callable
+from queue import SimpleQueue
+
+import msgspec
+import pyarrow as pa
+from confluent_kafka import KafkaException
+from msgspec.structs import replace
+from requests import RequestException
+
+from runtime import Clock
+from runtime.real import SystemClock
+from services.tables.client.catalog import CatalogClient
+from services.tables.maintenance.run import maintain
+from services.tables.mirror.copier import Copier
+from services.tables.mirror.definition import ERROR_CHARACTERS_MAX, Mirror, MirrorFailed, MirrorStatus
+from services.tables.mirror.protocol import Assignment, Report
+from services.tables.mirror.topics import TopicReader
+
+POLL_INTERVAL_S = 1.0
+RETRY_PAUSE_S_MAX = 8.0
+ORPHAN_INTERVAL_S = 3600.0
+NICENESS = 5
+
+
+class MirrorTask:
+    """Decides when a mirror polls, commits and runs maintenance, and converts its errors to a status."""
+
+    def __init__(
+        self, mirror: Mirror, assignment: Assignment, reader: TopicReader, clock: Clock, send: Callable[[Report], None]
+    ) -> None:
+        self._mirror, self._assignment, self._reader, self._clock, self._send = mirror, assignment, reader, clock, send
+        self._session: tuple[CatalogClient, Copier] | None = None
+        self._status = MirrorStatus()
+        self._failures = self._connections = 0
+        self._commit_due_s = self._orphans_due_s = self.due_s = clock.monotonic_s()
+        self._maintenance_due_s = self.due_s + assignment.maintenance_interval_s
+        self._maintenance_error = ""
+
+    def step(self) -> None:
+        """Does the work that is due, and sets `due_s`."""
+        try:
+            self._run()
+            self._failures = 0
+        except MirrorFailed as error:
+            self._report(replace(self._status, state="failed", error=str(error)))
+            self.due_s = float("inf")
+        except Exception as error:  # noqa: BLE001 - the libraries share no base class, and other mirrors must continue
+            self._report(replace(self._status, state="retrying", error=_describe(error)))
+            self._session, self._failures = None, self._failures + 1
+            self.due_s = self._clock.monotonic_s() + min(RETRY_PAUSE_S_MAX, 0.5 * self._failures)
+
+    def _run(self) -> None:
+        if self._session is None:
+            self._connections += 1
+            catalog = CatalogClient(self._assignment.connection, self._connections)
+            self._session = catalog, Copier(self._mirror, catalog, self._reader, self._clock)
+        catalog, copier = self._session
+        copier.poll_topic()
+        has_backlog, now_s = False, self._clock.monotonic_s()
+        if (status := copier.status()).lag and now_s >= self._commit_due_s:
+            # The last error stays visible until a batch has been committed.
+            self._report(replace(status, state="retrying", error=self._status.error) if self._failures else status)
+            copier.copy_batch()
+            has_backlog = copier.status().lag > 0
+            self._commit_due_s = now_s + (0 if has_backlog else self._mirror.interval_s)
+        if now_s >= self._maintenance_due_s:
+            self._maintain(catalog, copier, now_s)
+        self._report(copier.status())
+        self.due_s = now_s + (0 if has_backlog else POLL_INTERVAL_S)
+
+    def _maintain(self, catalog: CatalogClient, copier: Copier, now_s: float) -> None:
+        with_orphans = now_s >= self._orphans_due_s
+        try:
+            maintain(catalog, copier.table.refresh(), int(self._clock.wall_s() * 1000), with_orphans=with_orphans)
+        except Exception as error:  # noqa: BLE001 - the mirror continues without maintenance
+            self._maintenance_error = _describe(error)
+        else:
+            self._maintenance_error = ""
+            self._orphans_due_s = now_s + ORPHAN_INTERVAL_S if with_orphans else self._orphans_due_s
+        self._maintenance_due_s = self._clock.monotonic_s() + self._assignment.maintenance_interval_s
+
+    def _report(self, status: MirrorStatus) -> None:
+        self._status = replace(status, maintenance_error=self._maintenance_error)
+        self._send(Report(self._mirror.table, self._mirror.id, self._status))
+
+
+def _describe(error: Exception) -> str:
+    if isinstance(error, KafkaException):
+        text = f"broker: {error.args[0].str()}"
+    elif isinstance(error, RequestException):
+        text = f"the catalog is unreachable ({type(error).__name__})"
+    else:
+        text = str(error) if type(error) in (LookupError, TimeoutError) else f"{type(error).__name__}: {error}"
+    return text[:ERROR_CHARACTERS_MAX].encode(errors="replace").decode()
+
+
+def _read_assignments(assignments: SimpleQueue[Assignment]) -> None:
+    try:
+        for line in sys.stdin.buffer:
+            assignments.put(msgspec.json.decode(line, type=Assignment))
+    finally:
+        os._exit(0)  # The main thread may be blocked in a library.
+
+
+def _send_report(report: Report) -> None:
+    sys.stdout.buffer.write(msgspec.json.encode(report) + b"\n")
+    sys.stdout.buffer.flush()
+
+
+def main() -> None:
+    """Runs the assigned mirrors until standard input ends."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C also reaches the service, which then stops the worker.
+    os.nice(NICENESS)
+    gc.freeze()  # Each batch triggers collections, which need not visit the libraries' objects.
+    assignments, clock = SimpleQueue[Assignment](), SystemClock()
+    threading.Thread(target=_read_assignments, args=(assignments,), daemon=True).start()
+    assignment = assignments.get()
+    reader = TopicReader(assignment.connection, clock)
+    tasks: dict[Mirror, MirrorTask] = {}
+    while True:
+        while not assignments.empty():
+            assignment = assignments.get()
+        reader.set_brokers(assignment.connection.brokers)
+        tasks = {
+            mirror: tasks.get(mirror) or MirrorTask(mirror, assignment, reader, clock, _send_report)
+            for mirror in assignment.mirrors
+        }
+        task = min(tasks.values(), key=lambda task: task.due_s, default=None)
+        if task is not None and task.due_s <= clock.monotonic_s():
+            task.step()
+            pa.default_memory_pool().release_unused()
+        else:
+            time.sleep(POLL_INTERVAL_S / 10)
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except BaseException as failure:  # noqa: BLE001 - finalization would wait for the thread that reads the input
+        sys.excepthook(type(failure), failure, failure.__traceback__)
+        os._exit(1)

@@ -1,0 +1,154 @@
+"""`orrery tables` lists, describes, queries and maintains tables, and mirrors topics to tables."""
+
+import argparse
+from datetime import UTC, datetime
+from json import dumps
+from time import monotonic, sleep
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from orrery.arguments import add_data_dir, add_subcommand_parser
+from orrery.errors import OperatorError
+from runtime.terminal import print_rows
+from services.tables.mirror.definition import COLUMN_TYPES, DEFAULT_INTERVAL_S
+from services.tables.mirror.extra import missing_extra_message
+
+MIRRORS_PATH = "/v1/tables/mirrors"
+START_WAIT_S = 30.0
+_MIRROR_VERBS = ("start", "list", "status", "stop")
+_AS_OF_HELP = "a snapshot ID, branch, tag or ISO 8601 time (default: the current snapshot)"
+
+
+def add_arguments(command: argparse.ArgumentParser) -> None:
+    """Declares the subcommands and their arguments."""
+    actions = command.add_subparsers(dest="action", metavar="list|describe|query|mirror|maintain", required=True)
+    listing = add_subcommand_parser(actions, "list", "list tables and views")
+    listing.add_argument("namespace", metavar="NAMESPACE", nargs="?", default="", help="list only this namespace")
+    describe = add_subcommand_parser(actions, "describe", "show a table's columns, statistics, snapshots and files")
+    describe.add_argument("table", metavar="TABLE", help="NAMESPACE.NAME")
+    describe.add_argument("--as-of", metavar="VERSION", default="", help=_AS_OF_HELP)
+    query = add_subcommand_parser(actions, "query", "run a SELECT statement with DuckDB")
+    query.add_argument("sql", metavar="SQL", help="the statement, which names tables as NAMESPACE.NAME")
+    query.add_argument("--as-of", metavar="VERSION", default="", help=_AS_OF_HELP)
+    query.add_argument("--explain", action="store_true", help="also show the files, row groups and columns it read")
+    mirror = add_subcommand_parser(actions, "mirror", "keep a table up to date with a topic, or manage such mirrors")
+    mirror.add_argument("verb", metavar="TOPIC|list|status|stop", help="a topic to mirror (also: start TOPIC)")
+    mirror.add_argument("name", metavar="NAME", nargs="?", default="", help="the topic or table, for status and stop")
+    mirror.add_argument("--table", metavar="TABLE", help="NAMESPACE.NAME (default: topics.TOPIC)")
+    mirror.add_argument(
+        "--schema", metavar="NAME:TYPE,...", help=f"the fields of JSON values; types: {', '.join(COLUMN_TYPES)}"
+    )
+    mirror.add_argument(
+        "--interval", metavar="SECONDS", type=int, help=f"between commits (default: {DEFAULT_INTERVAL_S})"
+    )
+    maintain = add_subcommand_parser(actions, "maintain", "compact files, expire snapshots and remove orphan files")
+    maintain.add_argument("table", metavar="TABLE", help="NAMESPACE.NAME")
+    for parser in (listing, describe, query, mirror, maintain):
+        add_data_dir(parser)
+
+
+def run(action: str, data_dir: str, *, json: bool, **options: Any) -> int:
+    """Runs a subcommand and returns its exit code. Raises OperatorError."""
+    if action == "mirror":
+        return _run_mirror(data_dir, as_json=json, **options)
+    if action == "list":
+        tables = _list_tables(data_dir, options["namespace"])
+        rows = [
+            {"table": f"{each['namespace']}.{each['name']}", "kind": each["kind"], "location": each["location"]}
+            for each in tables
+        ]
+        if json or rows:
+            print_rows(tables if json else rows, as_json=json)
+        else:
+            print("there are no tables")
+        return 0
+    if problem := missing_extra_message():
+        raise OperatorError(problem)
+    from services.tables.operations.table_commands import run_table_command
+
+    run_table_command(action, data_dir, as_json=json, **options)
+    return 0
+
+
+def _request(data_dir: str, target: str, body: object = None, method: str = "") -> Any:
+    from orrery.service_api import request_blocking
+
+    return request_blocking("tables", data_dir, target, body, method)
+
+
+def _list_tables(data_dir: str, namespace: str) -> list[dict[str, Any]]:
+    tables, token = [], ""
+    while True:
+        page = _request(data_dir, f"/v1/tables/tables?{urlencode({'namespace': namespace, 'page_token': token})}")
+        tables += page["tables"]
+        if not (token := page["next_page_token"]):
+            return tables
+
+
+def _run_mirror(data_dir: str, verb: str, name: str, *, as_json: bool, **definition: Any) -> int:
+    if verb not in _MIRROR_VERBS and not name:
+        verb, name = "start", verb
+    if verb not in _MIRROR_VERBS or (verb in ("start", "stop") and not name):
+        raise OperatorError("usage: orrery tables mirror TOPIC | list | status [NAME] | stop NAME")
+    if verb != "start" and any(value is not None for value in definition.values()):
+        raise OperatorError(f"--table, --schema and --interval do not apply to `mirror {verb}`")
+    mirrors = [_start_mirror(data_dir, name, **definition)] if verb == "start" else _find_mirrors(data_dir, name)
+    if verb == "stop":
+        if len(mirrors) > 1:
+            raise OperatorError(f"{name} has several mirrors; name one of {', '.join(m['table'] for m in mirrors)}")
+        _request(data_dir, f"{MIRRORS_PATH}/{quote(mirrors[0]['table'], safe='')}", method="DELETE")
+        print(dumps({"stopped": mirrors[0]["table"]}) if as_json else f"stopped the mirror to {mirrors[0]['table']}")
+        return 0
+    if as_json:
+        print(dumps(mirrors[0] if verb == "start" else mirrors))
+    elif mirrors:
+        print_rows([_definition_row(each) if verb == "list" else status_row(each) for each in mirrors], as_json=False)
+    else:
+        print("there are no mirrors")
+    return int(verb == "start" and mirrors[0]["state"] == "failed")
+
+
+def _start_mirror(data_dir: str, topic: str, table: str | None, schema: str | None, interval: int | None) -> Any:
+    """Stores a mirror, and returns it with the worker's first status unless that takes too long."""
+    if problem := missing_extra_message():
+        raise OperatorError(problem)
+    fields = [field.partition(":") for field in schema.split(",")] if schema else []
+    if not all(colon for _, colon, _ in fields):
+        raise OperatorError("--schema takes NAME:TYPE pairs, such as id:long,name:string")
+    if interval is not None and interval < 1:
+        raise OperatorError("--interval must be at least 1")
+    columns = [{"name": name.strip(), "type": column_type.strip()} for name, _, column_type in fields]
+    body = {"topic": topic, "table": table or "", "columns": columns, "interval_s": interval or 0}
+    table, deadline_s = _request(data_dir, MIRRORS_PATH, body)["table"], monotonic() + START_WAIT_S
+    while (mirror := _find_mirrors(data_dir, table)[0])["state"] == "starting" and monotonic() < deadline_s:
+        sleep(0.25)
+    return mirror
+
+
+def _find_mirrors(data_dir: str, name: str) -> list[dict[str, Any]]:
+    """Returns the mirror to the table `name`, else the mirrors of the topic `name`. An empty name selects all."""
+    mirrors = [parse_mirror(each) for each in _request(data_dir, MIRRORS_PATH)["mirrors"]]
+    for field in ("table", "topic") if name else ():
+        if found := [each for each in mirrors if each[field] == name]:
+            return found
+    if name:
+        raise OperatorError(f"{name} has no mirror; `orrery tables mirror list` shows all")
+    return mirrors
+
+
+def parse_mirror(mirror: dict[str, Any]) -> dict[str, Any]:
+    """Converts the 64-bit integers of a mirror, which the JSON API sends as strings."""
+    return mirror | {field: int(mirror[field]) for field in ("lag", "rows", "commit_time_ms")}
+
+
+def _definition_row(mirror: dict[str, Any]) -> dict[str, object]:
+    schema = ",".join(f"{column['name']}:{column['type']}" for column in mirror["columns"])
+    return {key: mirror[key] for key in ("table", "topic", "state", "interval_s")} | {"schema": schema or None}
+
+
+def status_row(mirror: dict[str, Any]) -> dict[str, object]:
+    """Returns the cells that describe a mirror's progress."""
+    time = datetime.fromtimestamp(mirror["commit_time_ms"] // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    error = mirror["error"] or (mirror["maintenance_error"] and f"maintenance: {mirror['maintenance_error']}")
+    cells = {key: mirror[key] for key in ("table", "topic", "state", "lag", "rows")}
+    return cells | {"committed": time if mirror["commit_time_ms"] else "-", "error": error or "-"}

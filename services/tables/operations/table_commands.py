@@ -1,0 +1,140 @@
+"""The subcommands of `orrery tables` that read a table's files, and therefore need the `tables` extra."""
+
+import time
+from collections.abc import Sequence
+from datetime import timedelta
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+from pyiceberg.exceptions import CommitFailedException, NoSuchTableError, RESTError
+
+from cluster.spec import AWS_REGION
+from net.http import HttpClient
+from net.security.tls import TlsSection
+from orrery.errors import OperatorError
+from orrery.service_api import ServiceApiClient
+from orrery.state import ClusterDirectory
+from orrery.status import client_variables_with_secrets
+from runtime.real import EventLoopNet
+from runtime.terminal import escape_unprintable, format_size, print_rows
+from services.deployment.topology import client_certificate
+from services.tables.client.catalog import CatalogClient
+from services.tables.client.connection import Connection
+from services.tables.maintenance.run import maintain
+from services.tables.query.dataset import ScanReport
+from services.tables.query.description import describe_table
+from services.tables.query.engine import QueryError, run_query, select_version
+
+LISTED_ROWS_MAX = 20
+_encoder = msgspec.json.Encoder(enc_hook=str)
+
+
+def local_connection(data_dir: str) -> Connection:
+    """Returns the operator's connection to a local cluster. Raises OperatorError if it runs no catalog."""
+    directory = ClusterDirectory(data_dir)
+    state = directory.require_state()
+    if (node := next(ServiceApiClient("tables", directory, HttpClient(EventLoopNet())).live_nodes(), None)) is None:
+        raise OperatorError("no process of tables is running; run `orrery up --services tables`")
+    variables, files = client_variables_with_secrets(directory, state), client_certificate(state.certificates)
+    return Connection(
+        catalog_url=variables["PYICEBERG_CATALOG__DEFAULT__URI"],
+        admin_url=f"{'https' if files else 'http'}://{node.address('client')}",
+        s3_urls=(variables["AWS_ENDPOINT_URL"],),
+        access_key=variables["AWS_ACCESS_KEY_ID"],
+        secret_key=variables["AWS_SECRET_ACCESS_KEY"],
+        region=AWS_REGION,
+        token=variables.get("ORRERY_TOKEN", ""),
+        tls=TlsSection(files.certificate, files.key, files.ca) if files else TlsSection(),
+    )
+
+
+def run_table_command(action: str, data_dir: str, *, as_json: bool, **options: Any) -> None:
+    """Runs `query`, `describe` or `maintain`. Raises OperatorError."""
+    try:
+        catalog = CatalogClient(local_connection(data_dir))
+        if action == "query":
+            return _query(catalog, as_json=as_json, **options)
+        if "." not in options["table"]:
+            raise OperatorError("name the table as NAMESPACE.NAME; `orrery tables list` shows all")
+        table = catalog.load_table(options["table"])
+        if action == "describe":
+            description = describe_table(table, select_version(table, options["as_of"]))
+            return print(_encoder.encode(description).decode()) if as_json else _print_description(description)
+        result = maintain(catalog, table, int(time.time() * 1000))
+    except NoSuchTableError:
+        raise OperatorError(f"there is no table {options['table']}; `orrery tables list` shows all") from None
+    except CommitFailedException as error:
+        raise OperatorError(f"another writer changed the table; run the command again ({error})") from error
+    except (QueryError, RESTError, OSError, ValueError, pa.ArrowException) as error:
+        raise OperatorError(str(error)) from error
+    if as_json:
+        return print(_encoder.encode(result).decode())
+    print(f"compacted {result.compacted_files} files into {result.written_files}")
+    print(f"expired {result.expired_snapshots} snapshots")
+    return print(f"deleted {result.deleted_files} orphan files, and marked {result.marked_files} for a later run")
+
+
+def _query(catalog: CatalogClient, sql: str, as_of: str, *, explain: bool, as_json: bool) -> None:
+    reports: list[ScanReport] = []
+    with TemporaryDirectory(prefix="orrery-query-") as spill_dir:
+        result = run_query(catalog, sql, spill_dir, as_of, reports if explain else None)
+    rows = list(zip(*map(_python_values, result.columns), strict=True))
+    if as_json:
+        names = [
+            f"{name}_{at}" if name in result.column_names[:at] else name for at, name in enumerate(result.column_names)
+        ]
+        objects = [dict(zip(names, row, strict=True)) for row in rows]
+        print(_encoder.encode({"rows": objects, "scans": reports} if explain else objects).decode())
+        return
+    print_rows(
+        [dict(zip(map(str, range(len(row))), map(_format_value, row), strict=True)) for row in rows],
+        as_json=False,
+        heads=result.column_names,
+    )
+    for each in reports:
+        lines = [
+            f"scan of {each.table}, snapshot {each.snapshot_id or '-'}",
+            f"  filter      {each.filter or '-'}",
+            f"  columns     {len(each.columns)} of {each.columns_total}: {', '.join(each.columns)}",
+            f"  files       {each.files} of {each.files_total}, with {each.delete_files} delete files",
+            f"  row groups  {each.row_groups} of {each.row_groups_total} in these files",
+            f"  bytes       {format_size(each.bytes)} of {format_size(each.bytes_total)}",
+        ]
+        print("", *map(escape_unprintable, lines), sep="\n")
+
+
+def _python_values(column: pa.ChunkedArray) -> list[Any]:
+    if pa.types.is_decimal(column.type) and column.type.scale == 0:  # DuckDB's sums of integers have this type.
+        return [None if value is None else int(value) for value in column.to_pylist()]
+    if pa.types.is_interval(column.type):
+        return [
+            value
+            and (f"{value.months} months " if value.months else "")
+            + str(timedelta(value.days, 0, value.nanoseconds // 1000))
+            for value in column.to_pylist()
+        ]
+    try:
+        return list(column.to_pylist())
+    except (OverflowError, ValueError):  # Python cannot represent nanoseconds, or years after 9999.
+        return list(column.cast(pa.string()).to_pylist())
+
+
+def _format_value(value: object) -> str:
+    if isinstance(value, list | dict):
+        return _encoder.encode(value).decode()
+    return (
+        "NULL" if value is None else value.decode(errors="backslashreplace") if isinstance(value, bytes) else str(value)
+    )
+
+
+def _print_description(description: dict[str, Any]) -> None:
+    partitioning = ", ".join(description["partitioning"]) or "nothing"
+    summary = f"{description['table']}: format {description['format_version']}, partitioned by {partitioning}"
+    print(escape_unprintable(summary), escape_unprintable(description["location"]), sep="\n")
+    for section in ("columns", "snapshots", "files"):
+        rows: Sequence[dict[str, object]] = description[section]
+        shown = rows if section == "columns" else rows[:LISTED_ROWS_MAX]
+        print(f"\n{len(rows)} {section}" + (" (--json shows all)" if len(shown) < len(rows) else ""))
+        print_rows(shown, as_json=False)

@@ -1,0 +1,128 @@
+"""The console's views of tables and mirrors, and of each table's schema, snapshots, files and column statistics."""
+
+import asyncio
+import sys
+from contextlib import suppress
+from functools import partial
+from typing import Any
+from urllib.parse import urlencode
+
+import msgspec
+
+from net.http import HttpError
+from orrery.console.views import PAGE, ApiView, Row, RowDetails, RowPage, View, ViewQuery
+from orrery.service_api import ServiceApiClient
+from services.tables.operations.command import MIRRORS_PATH, parse_mirror, status_row
+
+DESCRIBE_TIMEOUT_S = 120.0
+_SECTIONS = {
+    "Schema": ("columns", ("name", "type", "required")),
+    "Column statistics": ("columns", ("name", "nulls", "min", "max", "bytes")),
+    "Snapshots": ("snapshots", ("id", "time", "operation", "rows", "references")),
+    "Files": ("files", ("path", "content", "partition", "rows", "bytes")),
+}
+"""The list in the output of `orrery tables describe --json`, and its fields, for each part of a table."""
+
+
+class TableContentsView(View):
+    """A browser with one folder per table. It reads manifests from the object store, so it needs the operator's key."""
+
+    title = "Schemas, snapshots and files"
+    none = "There are no tables."
+    heads = ("Name", "Entries")
+    has_details = needs_key = True
+
+    def __init__(self) -> None:
+        self._cached: tuple[str, Any] = ("", None)
+        """The metadata location and the description of the last table that was opened."""
+        self._describing = asyncio.Lock()
+
+    async def read(self, api: ServiceApiClient, asked: ViewQuery) -> RowPage:
+        if not asked.folder:
+            page = await api.request(f"/v1/tables/tables?{urlencode({'page_token': asked.start})}")
+            names = [_full_name(each) for each in page["tables"] if each["kind"] == "table"]
+            return RowPage(
+                [Row(name, ("",), name) for name in names if name.startswith(asked.prefix)], page["next_page_token"]
+            )
+        description = await self._describe(api, asked.folder)
+        rows = (
+            [Row(title, (f"{len(description[field]):,}",)) for title, (field, _) in _SECTIONS.items()]
+            if description
+            else []
+        )
+        details = None
+        if description and asked.opened in _SECTIONS:
+            field, columns = _SECTIONS[asked.opened]
+            entries = description[field]
+            cells = [[_format_cell(entry[column]) for column in columns] for entry in entries[:PAGE]]
+            note = f"and {len(entries) - PAGE:,} more" if len(entries) > PAGE else ""
+            details = RowDetails([column.capitalize() for column in columns], cells, note=note)
+        return RowPage([Row("..", ("",), ""), *rows], note=asked.folder, details=details)
+
+    async def _describe(self, api: ServiceApiClient, name: str) -> Any:
+        """Returns the description of a table, or None if it does not exist."""
+        namespace, _, short_name = name.rpartition(".")
+        start = f"{namespace.replace('.', chr(0x1F))}\x01{short_name}"
+        page = await api.request(f"/v1/tables/tables?{urlencode({'page_token': start, 'limit': 1})}")
+        location = next((each["metadata_location"] for each in page["tables"] if _full_name(each) == name), None)
+        async with self._describing:
+            if location is not None and self._cached[0] != location:
+                self._cached = location, await _run_describe(str(api.directory.root), name)
+            return location and self._cached[1]
+
+
+async def _run_describe(data_dir: str, table: str) -> Any:
+    """Runs `orrery tables describe` in a subprocess, so that the console does not keep pyarrow in memory."""
+    process = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-m", "orrery.main", "tables", "describe", "--json", "--data-dir", data_dir, "--", table),
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.PIPE,
+    )
+    try:
+        output, errors = await asyncio.wait_for(process.communicate(), DESCRIBE_TIMEOUT_S)
+    except TimeoutError:
+        raise HttpError(504, f"reading the manifests of {table} took too long") from None
+    finally:
+        with suppress(ProcessLookupError):
+            process.kill()
+    if process.returncode:
+        raise HttpError(502, errors[-500:].decode(errors="replace"))
+    return msgspec.json.decode(output)
+
+
+def _full_name(table: dict[str, Any]) -> str:
+    return f"{table['namespace']}.{table['name']}"
+
+
+def _format_cell(value: object) -> str:
+    if isinstance(value, list):
+        return ", ".join(value)
+    return "" if value is None else f"{value:,}" if type(value) is int else str(value)
+
+
+def _mirror_cell(column: str, mirror: dict[str, Any]) -> object:
+    return status_row(parse_mirror(mirror))[column]
+
+
+VIEWS = (
+    ApiView(
+        "Tables and views",
+        "/v1/tables/tables?namespace={prefix}&limit={limit}&page_token={start}",
+        "tables",
+        {"Name": _full_name, "Kind": "kind", "Location": "location"},
+        none="There are no tables. `orrery tables mirror TOPIC` creates one.",
+        next="next_page_token",
+    ),
+    ApiView(
+        "Mirrors",
+        MIRRORS_PATH,
+        "mirrors",
+        {
+            column.capitalize(): partial(_mirror_cell, column)
+            for column in ("table", "topic", "state", "lag", "rows", "committed", "error")
+        },
+        none="There are no mirrors.",
+    ),
+    TableContentsView(),
+)

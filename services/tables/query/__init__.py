@@ -1,0 +1,1 @@
+"""SQL queries: DuckDB executes them on the files that pyiceberg selects."""

@@ -1,0 +1,118 @@
+"""Presents a table to DuckDB as an Arrow dataset, which receives the columns and the filter of each scan."""
+
+from collections.abc import Iterator
+from types import SimpleNamespace
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.dataset as ds
+from msgspec import Struct
+from pyiceberg.expressions import BooleanExpression
+from pyiceberg.expressions.visitors import bind, extract_field_ids, translate_column_names
+from pyiceberg.io import FileIO
+from pyiceberg.io.pyarrow import expression_to_pyarrow, pyarrow_to_schema, schema_to_pyarrow
+from pyiceberg.manifest import FileFormat
+from pyiceberg.table import FileScanTask
+from pyiceberg.table.metadata import TableMetadata
+
+from services.tables.client.scan import ALL_ROWS, Scan
+from services.tables.query.filters import convert_filter
+
+
+class ScanReport(Struct):
+    """The work of one scan. Row groups and bytes cover the files that were opened before the query ended."""
+
+    table: str
+    snapshot_id: str
+    filter: str
+    columns: list[str]
+    columns_total: int
+    files: int
+    files_total: int
+    bytes_total: int
+    delete_files: int
+    row_groups: int = 0
+    row_groups_total: int = 0
+    bytes: int = 0
+    """The compressed size of the selected columns in the selected row groups."""
+
+
+class TableDataset(ds.Dataset):
+    """The current snapshot of `metadata`. DuckDB uses only `schema` and `scanner`."""
+
+    def __init__(self, name: str, metadata: TableMetadata, io: FileIO, reports: list[ScanReport] | None) -> None:
+        """Creates a dataset that appends a report of each scan to `reports`, unless that is None."""
+        self._name, self._metadata, self._io, self._reports = name, metadata, io, reports
+
+    @property
+    def schema(self) -> pa.Schema:
+        return schema_to_pyarrow(self._metadata.schema(), include_field_ids=False)
+
+    def scanner(self, columns: list[str] | None = None, filter: pc.Expression | None = None) -> object:  # noqa: A002
+        """Plans a scan. The result is not an Arrow scanner, whose threads would read ahead without a limit."""
+        output = pa.schema(map(self.schema.field, columns or self.schema.names))
+        row_filter = convert_filter(filter, self._metadata.schema())
+        needed = [name for name in self.schema.names if name in output.names or self._is_needed(filter, name)]
+        scan = Scan(self._metadata, self._io, row_filter)
+        report = None if self._reports is None else self._start_report(self._reports, scan, needed, filter)
+
+        def read() -> Iterator[pa.RecordBatch]:
+            for task in scan.tasks:
+                if report is not None and task.file.file_format == FileFormat.PARQUET:
+                    # pyiceberg reads all row groups of a file that has position deletes.
+                    self._count_row_groups(report, task, ALL_ROWS if task.delete_files else row_filter)
+                for batch in scan.read(task, needed):
+                    rows = pa.Table.from_batches([batch.cast(pa.schema(map(self.schema.field, needed)))])
+                    yield from (rows if filter is None else rows.filter(filter)).select(output.names).to_batches()
+
+        return SimpleNamespace(to_reader=lambda: pa.RecordBatchReader.from_batches(output, read()))
+
+    def _is_needed(self, expression: pc.Expression | None, column: str) -> bool:
+        """Returns whether the filter uses a column, in which case it cannot be bound without that column."""
+        if expression is None or column not in str(expression):
+            return False
+        try:
+            ds.dataset(self.schema.empty_table().drop_columns(column)).scanner(filter=expression)
+        except pa.ArrowInvalid:
+            return True
+        return False
+
+    def _start_report(
+        self, reports: list[ScanReport], scan: Scan, columns: list[str], expression: pc.Expression | None
+    ) -> ScanReport:
+        files = [task.file for task in Scan(self._metadata, self._io).tasks]
+        reports.append(
+            ScanReport(
+                self._name,
+                str(self._metadata.current_snapshot_id or ""),
+                "" if expression is None else " ".join(str(expression).split()),
+                columns,
+                len(self.schema),
+                len(scan.tasks),
+                len(files),
+                sum(file.file_size_in_bytes for file in files),
+                len({file for task in scan.tasks for file in scan.delete_files(task)}),
+            )
+        )
+        return reports[-1]
+
+    def _count_row_groups(self, report: ScanReport, task: FileScanTask, row_filter: BooleanExpression) -> None:
+        """Repeats the selection of row groups that Arrow makes when pyiceberg reads the file."""
+        schema = self._metadata.schema()
+        field_ids = {schema.find_field(name).field_id for name in report.columns}
+        bound = bind(schema, row_filter, case_sensitive=True)
+        with self._io.new_input(task.file.file_path).open() as stream:
+            fragment = ds.ParquetFileFormat().make_fragment(stream)
+            stored = pyarrow_to_schema(fragment.physical_schema, self._metadata.name_mapping(), True)
+            groups = fragment.row_groups
+            report.row_groups_total += len(groups)
+            if extract_field_ids(bound) <= stored.field_ids:
+                translated = bind(stored, translate_column_names(bound, stored), case_sensitive=True)
+                groups = fragment.subset(expression_to_pyarrow(translated, stored)).row_groups
+        prefixes = tuple(f"{field.name}." for field in stored.fields if field.field_id in field_ids)
+        report.row_groups += len(groups)
+        for group in groups:
+            chunks = map(group.metadata.column, range(group.metadata.num_columns))
+            report.bytes += sum(
+                chunk.total_compressed_size for chunk in chunks if f"{chunk.path_in_schema}.".startswith(prefixes)
+            )

@@ -1,0 +1,96 @@
+"""Runs one SELECT statement in an embedded DuckDB that has no access to files, the network or extensions."""
+
+import json
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Any
+
+import duckdb
+import pyarrow as pa
+from pyiceberg.catalog import Catalog
+from pyiceberg.exceptions import NoSuchNamespaceError, NoSuchTableError
+from pyiceberg.table import Table
+from pyiceberg.table.metadata import TableMetadata
+
+from services.tables.query.dataset import ScanReport, TableDataset
+
+_SETTINGS: dict[str, Any] = {
+    "autoinstall_known_extensions": False,
+    "autoload_known_extensions": False,
+    "allow_community_extensions": False,
+    "python_enable_replacements": False,
+}
+
+
+class QueryError(Exception):
+    """A query is invalid or has failed."""
+
+
+def run_query(
+    catalog: Catalog, sql: str, spill_dir: str, as_of: str = "", reports: list[ScanReport] | None = None
+) -> pa.Table:
+    """Returns the result of a query whose tables are named `NAMESPACE.TABLE`. Raises QueryError.
+
+    `as_of` selects a version of every table, as `select_version` describes. `reports` receives one entry per scan.
+    """
+    try:
+        with duckdb.connect(config=_SETTINGS | {"temp_directory": spill_dir}) as database:
+            database.execute("SET enable_external_access = false; SET TimeZone = 'UTC'; SET lock_configuration = true")
+            ((text,),) = database.execute("SELECT json_serialize_sql(?)", [sql]).fetchall()
+            if (tree := json.loads(text))["error"] and tree["error_type"] == "parser":
+                raise QueryError(tree["error_message"])
+            if tree["error"] or len(tree["statements"]) != 1:
+                raise QueryError("the query must be one SELECT statement")
+            for number, (namespace, name) in enumerate(sorted(set(_table_names(tree)))):
+                try:
+                    table = catalog.load_table((*namespace.split("."), name))
+                except (NoSuchTableError, NoSuchNamespaceError):
+                    raise QueryError(f"there is no table {namespace}.{name}; `orrery tables list` shows all") from None
+                dataset = TableDataset(f"{namespace}.{name}", select_version(table, as_of), table.io, reports)
+                database.register(f"iceberg_scan_{number}", dataset)
+                database.execute(f"CREATE SCHEMA IF NOT EXISTS {_quote(namespace)}")
+                database.execute(f"CREATE VIEW {_quote(namespace)}.{_quote(name)} AS FROM iceberg_scan_{number}")
+            return database.sql(sql).to_arrow_table()
+    except duckdb.Error as error:
+        raise QueryError(str(error).partition("\n\nAt:")[0]) from error
+
+
+def select_version(table: Table, as_of: str) -> TableMetadata:
+    """Returns the metadata with the snapshot that a branch, tag, snapshot ID or time (default zone: UTC) selects."""
+    metadata = table.metadata
+    if not as_of:
+        return metadata
+    snapshot = metadata.snapshot_by_name(as_of)
+    if snapshot is None and as_of.isdecimal():
+        snapshot = metadata.snapshot_by_id(int(as_of))
+    elif snapshot is None:
+        try:
+            time = datetime.fromisoformat(as_of)
+        except ValueError:
+            pass
+        else:
+            snapshot = table.snapshot_as_of_timestamp(round(time.replace(tzinfo=time.tzinfo or UTC).timestamp() * 1000))
+    if snapshot is None:
+        name = ".".join(table.name())
+        raise QueryError(f"{name} has no snapshot for {as_of!r}; `orrery tables describe {name}` lists its snapshots")
+    # A branch has the table's current schema. Any other version has the schema with which it was written.
+    is_branch = as_of in metadata.refs and metadata.refs[as_of].snapshot_ref_type == "branch"
+    schema_id = metadata.current_schema_id if is_branch or snapshot.schema_id is None else snapshot.schema_id
+    return metadata.model_copy(update={"current_snapshot_id": snapshot.snapshot_id, "current_schema_id": schema_id})
+
+
+def _table_names(node: object) -> Iterator[tuple[str, str]]:
+    """Yields the namespace and the name of each qualified table in DuckDB's syntax tree."""
+    if isinstance(node, dict) and node.get("type") == "BASE_TABLE" and node["schema_name"]:
+        if node["catalog_name"]:
+            raise QueryError(f'quote a nested namespace: "{node["catalog_name"]}.{node["schema_name"]}".TABLE')
+        if node.get("at_clause"):
+            raise QueryError("the AT clause is not supported; use --as-of")
+        yield node["schema_name"], node["table_name"]
+    elif isinstance(node, dict | list):
+        for child in node.values() if isinstance(node, dict) else node:
+            yield from _table_names(child)
+
+
+def _quote(identifier: str) -> str:
+    return '"' + identifier.replace('"', '""') + '"'

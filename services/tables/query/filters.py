@@ -1,0 +1,89 @@
+"""Converts the Arrow filter that DuckDB pushes into a scan to an Iceberg expression.
+
+The result selects a superset of the rows: a part that has no equivalent becomes "true". The caller applies the Arrow
+filter afterwards, so an unknown function can cost time but cannot change a result.
+"""
+
+import re
+from collections.abc import Iterator
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyiceberg import expressions as iceberg
+from pyiceberg.expressions.visitors import bind
+from pyiceberg.schema import Schema
+
+from services.tables.client.scan import ALL_ROWS
+
+_NODE = re.compile(r"^(call|field_ref|nested_field_ref|literal|options|end): '(.*)'$", re.MULTILINE)
+_COMPARISONS: dict[str, Any] = {
+    "equal": iceberg.EqualTo,
+    "not_equal": iceberg.NotEqualTo,
+    "less": iceberg.LessThan,
+    "less_equal": iceberg.LessThanOrEqual,
+    "greater": iceberg.GreaterThan,
+    "greater_equal": iceberg.GreaterThanOrEqual,
+    "is_in": iceberg.In,
+    "is_null": iceberg.IsNull,
+    "is_valid": iceberg.NotNull,
+}
+
+
+def convert_filter(expression: pc.Expression | None, schema: Schema) -> iceberg.BooleanExpression:
+    """Returns an Iceberg expression that matches at least the rows that `expression` matches."""
+    if expression is None or not all(name.isprintable() for name in schema.column_names):
+        return ALL_ROWS
+    # pyarrow has no API for the nodes of an expression. Its serialized form is a record batch of the constants, whose
+    # metadata lists the nodes in prefix order. The keys repeat, so only the printed schema shows all of them.
+    try:
+        reader = pa.ipc.open_file(expression.__reduce__()[1][0])
+        text = reader.schema.to_string(truncate_metadata=False).partition("-- schema metadata --")[2]
+        nodes = iter(_NODE.findall(text))
+        return _convert(_parse(next(nodes), nodes, reader.get_batch(0)), schema)
+    except (pa.ArrowException, StopIteration):
+        return ALL_ROWS
+
+
+def _parse(node: tuple[str, str], rest: Iterator[tuple[str, str]], constants: pa.RecordBatch) -> Any:
+    """Returns a column name, a constant, or a call as a list of the function's name and its arguments."""
+    kind, value = node
+    if kind == "field_ref":
+        return value
+    if kind == "nested_field_ref":
+        return ["nested", *(_parse(next(rest), rest, constants) for _ in range(int(value)))]
+    if kind != "call":
+        return constants.column(int(value))[0]
+    call = [value]
+    while (node := next(rest))[0] != "end":
+        call.append(_parse(node, rest, constants))
+    return call
+
+
+def _convert(node: Any, schema: Schema) -> iceberg.BooleanExpression:
+    match node:
+        case ["and_kleene", left, right]:
+            return iceberg.And(_convert(left, schema), _convert(right, schema))
+        case ["or_kleene", left, right]:
+            return iceberg.Or(_convert(left, schema), _convert(right, schema))
+        case ["if_else", _, then, pa.Scalar(is_valid=False)]:  # DuckDB guards IN against nulls in this way.
+            return _convert(then, schema)
+        case [str(function), str(column), *constants] if function in _COMPARISONS:
+            try:
+                predicate: iceberg.BooleanExpression = _predicate(function, column, constants, schema)
+                bind(schema, predicate, case_sensitive=True)
+            except (AttributeError, KeyError, OverflowError, TypeError, ValueError):
+                return ALL_ROWS
+            return predicate
+    return ALL_ROWS
+
+
+def _predicate(function: str, column: str, constants: list[pa.Scalar], schema: Schema) -> Any:
+    # Engines disagree about NaN, and Python values cannot represent nanoseconds.
+    column_type = schema.find_type(column)
+    if not column_type.is_primitive or str(column_type) in ("float", "double", "uuid") or "_ns" in str(column_type):
+        return ALL_ROWS
+    if function in ("is_null", "is_valid"):
+        return _COMPARISONS[function](column)
+    (constant,) = constants
+    return _COMPARISONS[function](column, constant["value_set"].as_py() if function == "is_in" else constant.as_py())
