@@ -1,18 +1,31 @@
 """Measures the server CPU time per request with and without users, for kv, the cache, Kafka and S3.
 
-Two clusters in the small profile receive the same requests in alternating rounds. One has `--users`, and its client is
-a user whose grants cover one prefix.
+Clusters in the small profile receive the same requests in short, alternating rounds. A difference is the median of the
+rounds' ratios, with its 95% confidence interval. The columns compare these clients with one of a cluster without users:
+
+- `users`: a user whose grants cover one prefix, in a cluster with `--users`.
+- `header only`: a client that sends a token to the cluster without users. This is the cost of the longer request.
+- `control`: a client of a second cluster without users. Identical processes differ in speed, for example through their
+  memory layout, and more rounds do not remove that error. `--starts` averages it over several sets of processes.
+
+With `--baseline COMMIT`, the reference is a cluster of that commit, and the column `this checkout` is the cost of all
+later changes without users.
 """
 
 import argparse
 import asyncio
 import json
+import math
+import os
 import statistics
 import tempfile
 import time
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack, ExitStack, closing
+from contextlib import AsyncExitStack, ExitStack, closing, suppress
 from pathlib import Path
+from random import Random
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import hiredis
@@ -31,16 +44,32 @@ from services.broker.wire.client import KafkaClient
 from services.broker.wire.messages.records import ProduceRequest
 from services.broker.wire.messages.topics import ByTopic
 from services.broker.wire.records import KafkaRecord, encode_batch
-from tests.conformance.clusters import OrreryCluster
+from tests.conformance.clusters import ORRERY, OrreryCluster
+from tests.upgrade.release import make_release, release_skip_reason
 
 CLIENTS = 8
 PIPELINE = 16
+WARM_UP_S = 0.2
+SERVICE_OF = {"kv": "kv", "cache": "cache", "Kafka": "broker", "S3": "objects"}
+"""The service that a workload measures, by the first word of its name."""
 PREFIX = "bench-"
 NAME = f"{PREFIX}data"
 KEY, VALUE = NAME.encode(), b"v" * 100
 
 Request = Callable[[], Awaitable[int]]
 """Sends requests, checks the responses, and returns their number."""
+Costs = dict[str, dict[str, list[float]]]
+"""The CPU microseconds per request of each round, by workload and variant."""
+
+
+class Variant(NamedTuple):
+    """One side of a comparison."""
+
+    name: str
+    orrery: Path = ORRERY
+    has_users: bool = False
+    sends_unused_token: bool = False
+    """Whether the client sends a token to the first variant's cluster, which ignores it."""
 
 
 class Target:
@@ -51,7 +80,7 @@ class Target:
         self._token = ""
         rows = cluster.status()
         self._kv, self._broker = cluster.client_addresses[0], cluster.broker_addresses[0]
-        self._pids = {row["pid"] for row in rows if row["service"] in ("kv", "cache", "broker", "objects")}
+        self._pids = {name: {row["pid"] for row in rows if row["service"] == name} for name in SERVICE_OF.values()}
         cluster.command("broker", "topic", "create", NAME, "--partitions", "1")
         if has_users:
             cluster.command("users", "roles", "add", "bench")
@@ -61,14 +90,24 @@ class Target:
             self._variables["AWS_ACCESS_KEY_ID"] = user["access_key_id"]
             self._variables["AWS_SECRET_ACCESS_KEY"] = user["secret_access_key"]
 
-    def cpu_s(self) -> float:
-        """Returns the CPU time of the servers. The clock ID is that of clock_getcpuclockid(3) on Linux."""
-        return sum(time.clock_gettime(~pid << 3 | 2) for pid in self._pids)
+    def pin(self, cpu: int) -> None:
+        """Restricts all threads of the servers to one CPU."""
+        for pid in set().union(*self._pids.values()):
+            for thread in Path(f"/proc/{pid}/task").iterdir():
+                with suppress(ProcessLookupError):
+                    os.sched_setaffinity(int(thread.name), {cpu})
+                    # A batch thread does not preempt the client, so each read finds the requests of all connections.
+                    os.sched_setscheduler(int(thread.name), os.SCHED_BATCH, os.sched_param(0))
 
-    async def connect(self, stack: AsyncExitStack) -> dict[str, Request]:
+    def cpu_s(self, service: str) -> float:
+        """Returns the CPU time of a service's processes. The clock ID is that of clock_getcpuclockid(3) on Linux."""
+        return sum(time.clock_gettime(~pid << 3 | 2) for pid in self._pids[service])
+
+    async def connect(self, stack: AsyncExitStack, variant: Variant) -> dict[str, Request]:
         """Opens one client's connections, and returns its request for each workload."""
-        net = with_token(EventLoopNet(), self._token) if self._token else EventLoopNet()
-        kv = KVStub(await stack.enter_async_context(create_channel(self._kv, net=net, random=SystemRandomness())))
+        net = with_token(EventLoopNet(), self._token)
+        kv_net = with_token(net, "x" * 68) if variant.sends_unused_token else net
+        kv = KVStub(await stack.enter_async_context(create_channel(self._kv, net=kv_net, random=SystemRandomness())))
         s3 = s3_client(self._variables, stack.enter_context(closing(HttpClient(EventLoopNet()))), SystemClock())
         await s3("PUT", NAME)
 
@@ -76,9 +115,14 @@ class Target:
             await call
             return 1
 
-        return {
+        kv_requests: dict[str, Request] = {
             "kv put": lambda: once(kv.Put(PutRequest(key=KEY, value=VALUE))),
             "kv range": lambda: once(kv.Range(RangeRequest(key=KEY))),
+        }
+        if variant.sends_unused_token:
+            return kv_requests  # The other protocols log in once, or always sign their requests.
+        return {
+            **kv_requests,
             **await self._connect_cache(stack),
             "Kafka produce": await self._connect_broker(stack, net),
             "S3 PUT": lambda: once(s3("PUT", NAME, "key", body=VALUE)),
@@ -125,51 +169,86 @@ class Target:
         return produce
 
 
-async def measure_round(target: Target, requests: list[Request], seconds: float) -> float:
-    """Returns the servers' CPU microseconds per request."""
-    end_s, cpu_before_s = time.monotonic() + seconds, target.cpu_s()
-
-    async def repeat(request: Request) -> int:
-        count = await request()
-        while time.monotonic() < end_s:
-            count += await request()
-        return count
-
-    count = sum(await asyncio.gather(*map(repeat, requests)))
-    return (target.cpu_s() - cpu_before_s) * 1e6 / count
+async def measure_round(target: Target, service: str, requests: list[Request], seconds: float) -> float:
+    """Returns the CPU microseconds per request. The clients send in lockstep, so that batch sizes do not drift."""
+    end_s, cpu_before_s, count = time.monotonic() + seconds, target.cpu_s(service), 0
+    while not count or time.monotonic() < end_s:
+        count += sum(await asyncio.gather(*(request() for request in requests)))
+    return (target.cpu_s(service) - cpu_before_s) * 1e6 / count
 
 
-async def measure(targets: list[Target], rounds: int, seconds: float) -> None:
-    """Prints the table. `targets` are the clusters without and with users."""
-    rows = []
+async def measure(targets: dict[Variant, Target], options: argparse.Namespace, costs: Costs) -> None:
+    """Runs the rounds of all workloads on one set of clusters, and adds their results to `costs`."""
     async with AsyncExitStack() as stack:
-        clients = {target: [await target.connect(stack) for _ in range(CLIENTS)] for target in targets}
-        for workload in clients[targets[0]][0]:
-            costs: dict[Target, list[float]] = {target: [] for target in targets}
-            for number in range(rounds + 1):
-                for target in targets[:: 1 if number % 2 else -1]:
-                    requests = [client[workload] for client in clients[target]]
-                    costs[target].append(await measure_round(target, requests, seconds))
-            off, on = (each[1:] for each in costs.values())  # The first round is the warm-up.
-            overhead = statistics.median(b / a for a, b in zip(off, on, strict=True)) - 1
-            rows.append((workload, statistics.median(off), statistics.median(on), f"{overhead:+.1%}"))
-    print_table(("request", "CPU time without users (µs)", "CPU time with users (µs)", "difference"), rows)
+        clients = {each: [await targets[each].connect(stack, each) for _ in range(CLIENTS)] for each in targets}
+        for workload in next(iter(clients.values()))[0]:
+            if options.only not in workload:
+                continue
+            service = SERVICE_OF[workload.split()[0]]
+            requests = {v: [each[workload] for each in clients[v]] for v in targets if workload in clients[v][0]}
+            for variant, calls in requests.items():
+                await measure_round(targets[variant], service, calls, WARM_UP_S)
+            for _ in range(options.rounds):
+                for variant in options.random.sample(list(requests), len(requests)):
+                    cost = await measure_round(targets[variant], service, requests[variant], options.seconds)
+                    costs[workload].setdefault(variant.name, []).append(cost)
+
+
+def start_and_measure(variants: list[Variant], options: argparse.Namespace, costs: Costs) -> None:
+    """Starts the variants' clusters, measures them on one CPU, and stops them."""
+    cpus = os.sched_getaffinity(0)
+    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
+        targets: dict[Variant, Target] = {}
+        for number, variant in enumerate(variants):
+            if variant.sends_unused_token:
+                targets[variant] = targets[variants[0]]
+                continue
+            cluster = OrreryCluster(
+                Path(folder, str(number)),
+                services=",".join(SERVICE_OF.values()),
+                options=("--profile", "small", *["--users"] * variant.has_users),
+                orrery=variant.orrery,
+            )
+            targets[variant] = Target(stack.enter_context(closing(cluster)), has_users=variant.has_users)
+            targets[variant].pin(max(cpus))
+        stack.callback(os.sched_setaffinity, 0, cpus)
+        os.sched_setaffinity(0, {max(cpus)})
+        uvloop.run(measure(targets, options, costs))
+
+
+def format_difference(reference: list[float], costs: list[float]) -> str:
+    """Returns the median relative difference of paired rounds, and half the width of its 95% confidence interval."""
+    ratios = sorted(cost / base for base, cost in zip(reference, costs, strict=True))
+    rank = max(0, math.floor((len(ratios) - 1.96 * math.sqrt(len(ratios))) / 2) - 1)
+    return f"{statistics.median(ratios) - 1:+.1%} ± {(ratios[-1 - rank] - ratios[rank]) / 2:.1%}"
 
 
 def main() -> None:
-    """Runs the benchmark on two temporary clusters."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=16)
-    parser.add_argument("--seconds", type=float, default=0.1, help="the duration of one round on one cluster")
-    arguments = parser.parse_args()
-    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
-        targets = []
-        for name, options in ("off", ()), ("on", ("--users",)):
-            cluster = OrreryCluster(
-                Path(folder, name), services="kv,cache,broker,objects", options=("--profile", "small", *options)
-            )
-            targets.append(Target(stack.enter_context(closing(cluster)), has_users=bool(options)))
-        uvloop.run(measure(targets, arguments.rounds, arguments.seconds))
+    """Runs the benchmark on temporary clusters, and prints the table."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--baseline", metavar="COMMIT", help="compare with this commit, both without users")
+    parser.add_argument("--starts", type=int, default=3, help="how often the clusters are created")
+    parser.add_argument("--rounds", type=int, default=60, help="the number of rounds per workload and start")
+    parser.add_argument("--seconds", type=float, default=0.015, help="the duration of one round on one cluster")
+    parser.add_argument("--only", default="", metavar="TEXT", help="run only the workloads whose name contains this")
+    options = parser.parse_args(namespace=argparse.Namespace(random=Random(0)))  # noqa: S311 - the order of rounds
+    if not options.baseline:
+        variants = [Variant("no users"), Variant("users", has_users=True)]
+        variants += [Variant("header only", sends_unused_token=True), Variant("control")]
+    elif reason := release_skip_reason(options.baseline):
+        parser.error(reason)
+    else:
+        old = make_release(options.baseline).orrery
+        variants = [Variant(options.baseline, old), Variant("this checkout"), Variant("control", old)]
+    costs: Costs = defaultdict(dict)
+    for _ in range(options.starts):
+        start_and_measure(variants, options, costs)
+    reference, *others = (variant.name for variant in variants)
+    rows = []
+    for workload, rounds in costs.items():
+        differences = [format_difference(rounds[reference], rounds[name]) if name in rounds else "" for name in others]
+        rows.append((workload, statistics.median(rounds[reference]), *differences))
+    print_table(("request", f"CPU time, {reference} (µs)", *others), rows)
 
 
 if __name__ == "__main__":
