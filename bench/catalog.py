@@ -228,13 +228,14 @@ BENCHMARKS = {
     "users": Benchmark(
         "Authorization overhead",
         "bench.users",
-        "Eight connections send the same requests to two clusters in the small profile, in alternating rounds. One "
-        "cluster has `--users`, and its client is a user whose grants cover one prefix. The table shows the server's "
-        "user and system CPU time per request. The difference is the median over all pairs of rounds. S3 verifies "
-        "signatures in both clusters.",
-        "",
-        "--rounds 1 --seconds 0.05",
-        timeout_s=120,
+        "Eight connections send the same requests to three clusters in the small profile, in short rounds on one CPU. "
+        "The table shows the server's user and system CPU time per request, and the median difference of paired rounds "
+        "with its 95% confidence interval. With `users`, the client's grants cover one prefix. `header only` sends a "
+        "token to the cluster without users. `control` is a second cluster without users, which shows the error "
+        "between identical processes. S3 verifies signatures in all clusters.",
+        "--starts 1 --rounds 250",
+        "--starts 1 --rounds 1",
+        timeout_s=180,
     ),
     "tracing": Benchmark(
         "Tracing overhead",

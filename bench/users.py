@@ -171,6 +171,7 @@ class Target:
 
 async def measure_round(target: Target, service: str, requests: list[Request], seconds: float) -> float:
     """Returns the CPU microseconds per request. The clients send in lockstep, so that batch sizes do not drift."""
+    await asyncio.gather(*(request() for request in requests))  # The previous round has displaced the CPU's caches.
     end_s, cpu_before_s, count = time.monotonic() + seconds, target.cpu_s(service), 0
     while not count or time.monotonic() < end_s:
         count += sum(await asyncio.gather(*(request() for request in requests)))
@@ -228,10 +229,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--baseline", metavar="COMMIT", help="compare with this commit, both without users")
     parser.add_argument("--starts", type=int, default=3, help="how often the clusters are created")
-    parser.add_argument("--rounds", type=int, default=60, help="the number of rounds per workload and start")
-    parser.add_argument("--seconds", type=float, default=0.015, help="the duration of one round on one cluster")
+    parser.add_argument("--rounds", type=int, default=150, help="the number of rounds per workload and start")
+    parser.add_argument("--seconds", type=float, default=0.002, help="the duration of one round on one cluster")
     parser.add_argument("--only", default="", metavar="TEXT", help="run only the workloads whose name contains this")
-    options = parser.parse_args(namespace=argparse.Namespace(random=Random(0)))  # noqa: S311 - the order of rounds
+    options = parser.parse_args(namespace=argparse.Namespace(random=Random(0)))
     if not options.baseline:
         variants = [Variant("no users"), Variant("users", has_users=True)]
         variants += [Variant("header only", sends_unused_token=True), Variant("control")]

@@ -12,7 +12,7 @@ from typing import Any, cast
 
 import grpc
 
-from cluster.service.permissions import AUTHENTICATED, PUBLIC, Permission
+from cluster.service.permissions import AUTHENTICATED, PUBLIC, Permission, Resource
 from cluster.users.access import AccessControl, LoginFailed, Principal
 from cluster.users.audit import DENIED
 from cluster.users.logins import LoginThrottled, PasswordLogins
@@ -68,11 +68,16 @@ class Guard:
 
     def _authenticate_now(self, authorization: str, peer: str) -> Principal | None:
         """Returns the client if its credentials are valid and need no password hashing, or None."""
-        if not authorization or not self._access.is_required:
-            return self._access.anonymous
+        access = self._access
+        if not authorization:
+            return access.anonymous
         scheme, _, rest = authorization.partition(" ")
+        if not access.is_required:
+            # Even an open service reserves some operations for the cluster key.
+            principal = access.find_token(rest or scheme)
+            return principal if principal is not None and principal.holds_cluster_key else access.anonymous
         if not rest or scheme.lower() == "bearer":
-            return self._access.find_token(rest or scheme)
+            return access.find_token(rest or scheme)
         basic = parse_basic(authorization)
         return None if basic is None else self._logins.find_cached(*basic, peer)
 
@@ -105,6 +110,7 @@ class Guard:
             return inner
         assert not (method.streams_requests and permission and permission.resource), "a stream has no single resource"
         is_stream = method.streams_requests or method.streams_responses
+        access, resource_of = self._access, cast(Callable[[object], Resource], permission and permission.resource)
 
         def start(principal: Principal, request: object, context: CallContext) -> Any:
             context.principal = principal
@@ -131,17 +137,32 @@ class Guard:
             await _write_responses(result, context)
             return None
 
-        def behavior(request: object, call: object) -> object:
-            context = cast(CallContext, call)
+        def check_and_start(request: object, context: Any) -> object:
             authorization = _authorization_of(context)
             principal = self._certificate_owner(authorization, context) or self._authenticate_now(
                 authorization, context.peer()
             )
-            if principal is not None and self._permits(principal, permission, request):
-                return start(principal, request, context)
-            return login_and_start(authorization, request, context)
+            if principal is None or not self._permits(principal, permission, request):
+                return login_and_start(authorization, request, context)
+            if not is_stream and (head := context.head) is not None:
+                head.admission = access.epoch, principal, _resource_check(principal, permission)
+            return start(principal, request, context)
 
-        return behavior
+        def start_unary(request: object, context: Any) -> object:
+            """Reuses the decision for the same headers on the same connection, until the users change."""
+            head = context.head
+            if head is not None and head.admission is not None:
+                epoch, principal, check = head.admission
+                if (
+                    epoch == access.epoch
+                    and (not principal.expires_s or principal.expires_s > access.clock.wall_s())
+                    and (check is None or check(resource_of(request)))
+                ):
+                    context.principal = principal
+                    return inner(request, context)
+            return check_and_start(request, context)
+
+        return check_and_start if is_stream else start_unary
 
     def _certificate_owner(self, authorization: str, context: CallContext) -> Principal | None:
         for name in () if authorization else context.auth_context().get("x509_common_name", ()):
@@ -215,6 +236,14 @@ class Guard:
             return await handler(request)
 
         return protected
+
+
+def _resource_check(principal: Principal, permission: Permission | None) -> Callable[[Resource], bool] | None:
+    """Returns the check for an admitted client's further requests, or None if their content does not matter."""
+    if permission is None or permission.resource is None or permission.is_partial:
+        return None
+    policy = principal.policy
+    return policy.compile_check(permission.actions, permission.kind) if policy is not None else lambda _: False
 
 
 def _authorization_of(context: CallContext) -> str:

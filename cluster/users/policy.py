@@ -1,7 +1,8 @@
 """Compiles grants into sorted ranges, so that a check is a binary search. A denial overrides any allowance."""
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 
 from cluster.service.permissions import Resource
 from cluster.users.records import ALL, Grant
@@ -14,21 +15,21 @@ class _Ranges:
 
     def __init__(self, grants: Iterable[Grant]) -> None:
         self.starts: list[bytes] = []
-        self._ends: list[bytes] = []
+        self.ends: list[bytes] = []
         for start, end in sorted((grant.start, grant.end) for grant in grants):
-            if not self._ends or b"" < self._ends[-1] < start:
+            if not self.ends or b"" < self.ends[-1] < start:
                 self.starts.append(start)
-                self._ends.append(end)
-            elif self._ends[-1] and (not end or end > self._ends[-1]):
-                self._ends[-1] = end
+                self.ends.append(end)
+            elif self.ends[-1] and (not end or end > self.ends[-1]):
+                self.ends[-1] = end
 
     def covers(self, start: bytes, end: bytes) -> bool:
         at = bisect_right(self.starts, start) - 1
-        return at >= 0 and (not self._ends[at] or (b"" < end <= self._ends[at] and start < self._ends[at]))
+        return at >= 0 and (not self.ends[at] or (b"" < end <= self.ends[at] and start < self.ends[at]))
 
     def overlaps(self, start: bytes, end: bytes) -> bool:
         at = (bisect_left(self.starts, end) if end else len(self.starts)) - 1
-        return at >= 0 and (not self._ends[at] or self._ends[at] > start)
+        return at >= 0 and (not self.ends[at] or self.ends[at] > start)
 
 
 class Policy:
@@ -39,6 +40,7 @@ class Policy:
         self.granted_actions = {action for grant in self.grants if not grant.deny for action in grant.actions}
         """The actions that are granted on at least one resource."""
         self._compiled: dict[tuple[str, str], tuple[_Ranges, _Ranges]] = {}
+        self._checks: dict[tuple[tuple[str, ...], str], Callable[[Resource], bool] | None] = {}
 
     def allows(self, action: str, resource: Resource = None, kind: str = "") -> bool:
         """Returns whether the action is allowed on all of `resource`."""
@@ -51,6 +53,39 @@ class Policy:
             start = resource.encode(errors="surrogatepass") if isinstance(resource, str) else resource
             end = start + b"\0"
         return allowed.covers(start, end) and not (denied.starts and denied.overlaps(start, end))
+
+    def compile_check(self, actions: tuple[str, ...], kind: str) -> Callable[[Resource], bool] | None:
+        """Returns a function that is true if `allows` is true for all `actions`, or None if it always would be."""
+        key = actions, kind
+        if key not in self._checks:
+            restricted = [action for action in actions if not self.allows(action, None, kind)]
+            self._checks[key] = self._make_check(restricted, kind) if restricted else None
+        return self._checks[key]
+
+    def _make_check(self, actions: list[str], kind: str) -> Callable[[Resource], bool]:
+        def allows_all(resource: Resource) -> bool:
+            return all(self.allows(action, resource, kind) for action in actions)
+
+        allowed, denied = self._compile(actions[0], kind)
+        if len(actions) > 1:
+            return allows_all
+        if denied.starts or len(allowed.starts) != 1 or not allowed.ends[0]:
+            return partial(self.allows, actions[0], kind=kind)
+        low, high = allowed.starts[0], allowed.ends[0]
+
+        def is_in_only_range(resource: Resource) -> bool:
+            if type(resource) is bytes:
+                return low <= resource < high
+            if type(resource) is tuple:
+                return low <= resource[0] < high and b"" < resource[1] <= high
+            return self.allows(actions[0], resource, kind)
+
+        return is_in_only_range
+
+    def ranges(self, action: str) -> tuple[list[tuple[bytes, bytes]], list[tuple[bytes, bytes]]]:
+        """Returns the allowed and the denied ranges of an action, each disjoint and in ascending order."""
+        allowed, denied = self._compiled.get((action, "")) or self._compile(action, "")
+        return list(zip(allowed.starts, allowed.ends, strict=True)), list(zip(denied.starts, denied.ends, strict=True))
 
     def denies(self, action: str, resource: str | tuple[bytes, bytes]) -> bool:
         """Returns whether a denial applies to the action on any part of `resource`."""

@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 
 from cluster.clients.kv.ranges import prefix_end
 from cluster.clients.kv.recipes import queue_prefix
-from cluster.pb.etcd.etcdserverpb.rpc_pb2 import DeleteRangeRequest, RangeRequest
+from cluster.pb.etcd.etcdserverpb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest
 from cluster.service.permissions import ADMIN, AUTHENTICATED, PUBLIC, READ, READ_WRITE, WRITE, Permission, Resource
 from services.kv.errors import EtcdError
 
@@ -13,8 +13,8 @@ from services.kv.errors import EtcdError
 class KeyAccess(NamedTuple):
     """The functions through which servicers use the user store. The first two raise RequestRejected for a denial."""
 
-    authorize_request: Callable[[Any, object], Awaitable[None]]
-    """Checks the keys of a unary request for a principal."""
+    call_authorized: Callable[[Any, Callable[..., Awaitable[object]], object], Awaitable[object]]
+    """Checks the keys of a unary request for a principal, and passes the request to a method."""
     authorize_lease: Callable[[Any, str, int], None]
     """Checks an action of a principal on the keys of a lease."""
     denial_of: Callable[[Any], EtcdError]
@@ -31,7 +31,11 @@ def key_interval(key: bytes, range_end: bytes = b"") -> tuple[bytes, bytes]:
 
 def key_range(request: RangeRequest | DeleteRangeRequest) -> Resource:
     """Returns the keys of a request."""
-    return key_interval(request.key, request.range_end)
+    return key_interval(request.key, request.range_end) if request.range_end else request.key
+
+
+def _put_key(request: PutRequest) -> Resource:
+    return request.key or None
 
 
 def _queue_keys(request: Any) -> Resource:
@@ -42,7 +46,7 @@ def _queue_keys(request: Any) -> Resource:
 PERMISSIONS: dict[str, Permission] = {
     "KV/Range": READ.on(key_range),
     "KV/RangeStream": READ.on(key_range),
-    "KV/Put": WRITE.on("key"),
+    "KV/Put": WRITE.on(_put_key),
     "KV/DeleteRange": WRITE.on(key_range),
     "KV/Txn": READ_WRITE.checked_by_servicer(),
     "KV/Compact": ADMIN,

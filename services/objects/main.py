@@ -24,7 +24,7 @@ from net.rpc.bulk import BulkServer
 from net.rpc.response_budget import ResponseBudget
 from runtime.tasks import TaskScope
 from services.objects.access.root import ensure_root_user
-from services.objects.access.shared_users import SharedUser
+from services.objects.access.shared_users import SharedUser, SharedUsers
 from services.objects.api.grpc.admin import ObjectsAdmin
 from services.objects.api.s3.handler import LIMITS, S3Handler
 from services.objects.api.s3.operation import ObjectStore
@@ -223,6 +223,7 @@ class ObjectsService(ShardedService[ObjectsConfig]):
             lacks_room=lambda: self.full_disks.reject_reason,
             supports=lambda feature: is_feature_supported(feature, self._peer_channels()),
             users=self.process.users,
+            shared_users=self.process.users and SharedUsers(self.process.users.access),
         )
         handler = S3Handler(store, RequestCounters(self.process.metrics))
         return HttpServer(

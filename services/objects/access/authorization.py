@@ -76,9 +76,11 @@ def is_allowed(request: AccessRequest) -> bool:
     granted = user.evaluate(request) if isinstance(user, SharedUser) else PolicyVerdict.SILENT
     if granted is PolicyVerdict.DENIED:
         return False
+    document = bucket.settings.get(POLICY)
+    if document is None and granted is PolicyVerdict.ALLOWED:
+        return True
     owner = _resource_owner(request)
     is_owner = user is not None and user.id == owner
-    document = bucket.settings.get(POLICY)
     if document is not None and not (is_owner and request.action in _POLICY_ACTIONS):
         policy = parse_policy(document, bucket.name)
         verdict = policy.evaluate(request)

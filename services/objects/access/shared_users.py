@@ -16,6 +16,7 @@ POLICY_PREFIX = "objects.policy."
 """The prefix of the user attributes that hold IAM user policies."""
 IMPORTED = "objects.imported"
 """The attribute of a user that was imported from the object store's metadata."""
+CACHED_KEYS_MAX = 4096
 
 
 class SharedUser(User, frozen=True, kw_only=True):
@@ -29,6 +30,8 @@ class SharedUser(User, frozen=True, kw_only=True):
     def evaluate(self, request: AccessRequest) -> PolicyVerdict:
         """Returns the combined result of the user's grants and IAM policies."""
         action, resource = REQUIRED_GRANTS.get(request.action, "admin"), _grant_resource(request)
+        if not self.policies and self.grants.allows(action, resource):
+            return PolicyVerdict.ALLOWED
         verdicts = [policy.evaluate(request) for policy in self.policies]
         if PolicyVerdict.DENIED in verdicts or self.grants.denies(action, resource):
             return PolicyVerdict.DENIED
@@ -54,21 +57,30 @@ class SharedUsers:
 
     def __init__(self, access: "AccessControl") -> None:
         self.access = access
+        self._found: dict[tuple[str, str], tuple[AccessKey, SharedUser]] = {}
+        self._epoch = access.epoch
 
     def find_access_key(self, key_id: str, session_token: str) -> tuple[AccessKey, User] | None:
         """Returns an access key and its user, or None if it is unknown, expired or revoked."""
+        if self._epoch != self.access.epoch or len(self._found) >= CACHED_KEYS_MAX:
+            self._epoch, self._found = self.access.epoch, {}
+        known = self._found.get((key_id, session_token))
+        if known is not None and (not session_token or known[1].principal.policy is not None):  # Sessions expire.
+            return known
         found = self.access.find_access_key(key_id, session_token)
         user = None if found is None else self._to_s3_user(found[1])
         if found is None or user is None:
             return None
-        return AccessKey(id=key_id, secret=found[0], user=user.id, created_ms=0), user
+        key = AccessKey(id=key_id, secret=found[0], user=user.id, created_ms=0)
+        self._found[key_id, session_token] = key, user
+        return key, user
 
     def list_users(self) -> list[User]:
         """Returns the users that are valid in the object store."""
         stored = self.access.directory.users if self.access.directory is not None else {}
         return [User(id=user.id, name=user.name) for user in stored.values() if self.access.find_user(user.name)]
 
-    def _to_s3_user(self, principal: "Principal") -> User | None:
+    def _to_s3_user(self, principal: "Principal") -> SharedUser | None:
         # `orrery users require objects --off` must not give every user all buckets.
         grants = principal.policy if self.access.is_required else self.access.granted_policy(principal)
         if grants is None:

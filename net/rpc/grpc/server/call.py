@@ -51,6 +51,7 @@ _SERVER_ERRORS = frozenset(
 class ServerCall(NetworkCall):
     """A server-side call and its `ServicerContext`. Attributes that most calls never set have class-level defaults."""
 
+    head: RequestHead
     _initial_sent = False
     _task: "asyncio.Task[None] | None" = None
     _timer: asyncio.TimerHandle | None = None
@@ -70,7 +71,7 @@ class ServerCall(NetworkCall):
     def __init__(self, connection: ConnectedClient, stream: Stream, head: RequestHead, method: Method) -> None:
         self._connection = connection
         self._stream = stream
-        self._head = head
+        self.head = head
         self.method = method
 
     def count_traffic(self, traffic: Http2Traffic) -> None:
@@ -80,7 +81,7 @@ class ServerCall(NetworkCall):
     # ---- connection callbacks
 
     def start(self) -> None:
-        timeout_s = self._head.timeout_s
+        timeout_s = self.head.timeout_s
         if timeout_s is not None:
             loop = self._connection.loop
             self._deadline_s = loop.time() + timeout_s
@@ -111,7 +112,7 @@ class ServerCall(NetworkCall):
         assembler = self._assembler
         if assembler is None:
             assembler = self._assembler = MessageAssembler(
-                self._head.encoding, self._connection.options.receive_bytes_max, decompresses=False
+                self.head.encoding, self._connection.options.receive_bytes_max, decompresses=False
             )
         try:
             messages = assembler.feed(data)
@@ -207,9 +208,9 @@ class ServerCall(NetworkCall):
                 return
             self._task = task
         method = self.method
-        if self._head.trace is not None:
+        if self.head.trace is not None:
             # This changes the task's context, so the worker is not reused. Only traced calls pay that cost.
-            trace = self._head.trace
+            trace = self.head.trace
             if trace.flags & SAMPLED and (tracer := self._connection.serving.tracer) and tracer.is_enabled:
                 CURRENT_TRACE.set(self._start_span(tracer, trace) or trace)
             else:
@@ -221,7 +222,7 @@ class ServerCall(NetworkCall):
             else:
                 message = self._message
                 if type(message) is CompressedMessage:
-                    message = await self._connection.decompress(message, self._head.encoding)
+                    message = await self._connection.decompress(message, self.head.encoding)
                 try:
                     request = method.deserialize(message)
                 except Exception:
@@ -370,7 +371,7 @@ class ServerCall(NetworkCall):
         compressed = messages[0]
         await asyncio.sleep(0)
         try:
-            message = await self._connection.decompress(compressed, self._head.encoding)
+            message = await self._connection.decompress(compressed, self.head.encoding)
         except CallDataError as error:
             self.terminate(error.code, error.details)
             return
@@ -543,14 +544,14 @@ class ServerCall(NetworkCall):
         self._connection.schedule_flush(0)
 
     def invocation_metadata(self) -> grpc.aio.Metadata | None:
-        return cast("grpc.aio.Metadata", self._head.metadata)
+        return cast("grpc.aio.Metadata", self.head.metadata)
 
     def set_compression(self, compression: grpc.Compression) -> None:
         """Enables response compression if the peer accepts it. Must be called before the first message."""
         if self._initial_sent:
             raise RuntimeError("Compression setting must be specified before sending initial metadata")
         encoding = framing.ENCODING_OF[compression]
-        if encoding in self._head.accepts:
+        if encoding in self.head.accepts:
             self._encoding = encoding
 
     def disable_next_message_compression(self) -> None:

@@ -10,7 +10,7 @@ import grpc
 import grpc.aio
 
 from net.rpc.grpc.metadata import MetadataLike, Pairs, as_metadata, as_pairs
-from net.rpc.grpc.server.method import Method
+from net.rpc.grpc.server.method import Method, RequestHead
 from net.rpc.grpc.status import OK
 
 log = logging.getLogger(__name__)
@@ -20,6 +20,8 @@ class CallContext(grpc.aio.ServicerContext):  # type: ignore[type-arg]  # the ru
     """A call's `ServicerContext`. Attributes that most calls never set have class-level defaults."""
 
     method: Method
+    head: RequestHead | None = None
+    """The parsed request headers, or None for an in-process call."""
     principal: Any = None
     """The client as the authorization check has identified it, or None if the server has no such check."""
     observed_s = 0.0

@@ -41,7 +41,10 @@ def _identity(message: object) -> object:
 
 
 class RequestHead:
-    """Parsed request headers, cached for calls with an identical block. They hold no per-call state."""
+    """Parsed request headers, cached for a connection's calls with an identical block. They hold no per-call state."""
+
+    admission: Any = None
+    """A slot in which the authorization check caches the client that these headers identify."""
 
     def __init__(self, block: HeaderBlock, find: Callable[[str, Pairs], Method | None]) -> None:
         self.path = ""

@@ -70,10 +70,8 @@ class ObjectStore(NamedTuple):
     """An async callback that returns whether all members support the named feature of `features.SUPPORTED`."""
     users: "ProcessUsers | None" = None
     """The cluster's user store, or None in a cluster without users."""
-
-    @property
-    def shared_users(self) -> SharedUsers | None:
-        return None if self.users is None else SharedUsers(self.users.access)
+    shared_users: SharedUsers | None = None
+    """The access keys of `users`."""
 
     def now_ms(self) -> int:
         return int(self.clock.wall_s() * 1000)
