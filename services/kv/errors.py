@@ -76,7 +76,8 @@ OLD_MEMBERS = EtcdError(
 AUTH_NOT_ENABLED = EtcdError(StatusCode.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
 AUTH_NOT_SUPPORTED = EtcdError(
     StatusCode.UNIMPLEMENTED,
-    "etcdserver: authentication cannot be enabled here; start the cluster with `orrery up --users`",
+    "etcdserver: authentication cannot be enabled here; run `orrery down` and `orrery up --users`, or set "
+    "users.kv_peers in every process",
 )
 ROOT_NOT_FOUND = EtcdError(StatusCode.FAILED_PRECONDITION, "etcdserver: root user does not exist")
 USER_EMPTY = EtcdError(StatusCode.INVALID_ARGUMENT, "etcdserver: user name is empty")

@@ -194,6 +194,7 @@ class UserKeysRaftGroup(KvGroup):
         """Publishes this member's name and client URLs, unless the member table already has them."""
         member = self.identity.member
         wanted = MemberAttributes(id=member.id, name=member.name, client_urls=self.client_urls, knows_changes=True)
+        wanted.checks_writable_keys = self.calls.key_access is not None
         # The local table may be stale until this member has caught up.
         await self.catch_up()
         while self.machine.members.get(member.id) != merge_published_attributes(wanted, self.machine.members):

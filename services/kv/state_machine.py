@@ -27,6 +27,7 @@ from services.kv.mvcc.snapshots import read_snapshot, write_snapshot
 from services.kv.mvcc.staged_transaction import StagedTransaction
 from services.kv.mvcc.store import KvChange, MvccStore, WriteTransaction
 from services.kv.mvcc.transactions import DELETION_UNITS
+from services.kv.writable_keys import check_writable
 from storage.engine import EngineMetric
 from storage.memory import MemoryEngine
 
@@ -283,6 +284,9 @@ class KvStateMachine:
         return response
 
     def _lease_revoke(self, command: Command, is_asked: bool, begin: Begin) -> Steps[Result]:
+        lease = self.store.leases.get(command.lease_revoke.ID)
+        if lease is not None and command.HasField("writable_keys"):
+            yield from check_writable(lease.keys, command.writable_keys)
         if not (yield from self._end_lease(command.lease_revoke.ID, begin)):
             return errors.LEASE_NOT_FOUND
         response = pb.LeaseRevokeResponse()

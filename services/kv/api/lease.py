@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable
 
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
+from cluster.pb.orrery.kv.v1.command_pb2 import Command, WritableKeys
 from runtime import Randomness
 from services.kv import commands
 from services.kv.api.request_context import Context, RequestContext, abort_with_error, principal_of
@@ -93,8 +94,12 @@ class LeaseServicer:
         self._calls.fill_header(response.header)
         return response
 
-    async def lease_revoke(self, request: pb.LeaseRevokeRequest) -> pb.LeaseRevokeResponse:
-        response = await self._calls.propose(commands.LEASE_REVOKE, request, pb.LeaseRevokeResponse)
+    async def lease_revoke(
+        self, request: pb.LeaseRevokeRequest, writable: WritableKeys | None = None
+    ) -> pb.LeaseRevokeResponse:
+        """Revokes a lease. With `writable`, the command fails if the lease has any other key when it is applied."""
+        fields = b"" if writable is None else Command(writable_keys=writable).SerializeToString()
+        response = await self._calls.propose(commands.LEASE_REVOKE, request, pb.LeaseRevokeResponse, fields)
         self._calls.fill_header(response.header)
         return response
 

@@ -187,9 +187,12 @@ class RequestContext:
             self._header_end = ResponseHeader(raft_term=term).SerializeToString()
         return encode_field(HEADER, self._header_start + varint(revision) + self._header_end)
 
-    async def propose(self, tag: bytes, request: Message, answer: type[AnswerT]) -> AnswerT:
-        """Proposes a request through Raft and returns its result. Raises RequestRejected."""
-        command = commands.encode(tag, request)
+    async def propose(self, tag: bytes, request: Message, answer: type[AnswerT], fields: bytes = b"") -> AnswerT:
+        """Proposes a request through Raft and returns its result. Raises RequestRejected.
+
+        `fields` are further serialized fields of the command.
+        """
+        command = commands.encode(tag, request) + fields
         if len(command) > self.limits.request_bytes_max:
             raise errors.RequestRejected(errors.REQUEST_TOO_LARGE)
         if self.no_space_reason and (
@@ -228,9 +231,9 @@ class RequestContext:
                 self.check_leader(context)
                 if isinstance(method, errors.EtcdError):
                     raise errors.RequestRejected(method)
-                if self.key_access is not None and (principal := principal_of(context)) is not None:
-                    await self.key_access.authorize_request(principal, request)
-                return await method(request)
+                if self.key_access is None:
+                    return await method(request)
+                return await self.key_access.call_authorized(getattr(context, "principal", None), method, request)
             except errors.RequestRejected as refused:
                 await abort_with_error(context, refused.refusal)
 

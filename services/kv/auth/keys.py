@@ -1,17 +1,19 @@
 """Checks the keys that a unary request reads and writes, by the rules of etcd 3.7.
 
-The check precedes the proposal, because the logs of the user store and of the keys have no common order. A key that
-is attached to a lease after the check therefore does not prevent a revocation that is already in progress.
+The check precedes the proposal, because the logs of the user store and of the keys have no common order. Another
+client can attach a key to a lease after the check, so a lease revocation also carries the client's writable keys.
 """
 
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from cluster.pb.etcd.v3electionpb.v3election_pb2 import CampaignRequest
 from cluster.pb.etcd.v3lockpb.v3lock_pb2 import LockRequest
+from cluster.pb.orrery.kv.v1.command_pb2 import WritableKeys
 from cluster.users.access import ANONYMOUS, Principal
 from services.kv import errors
 from services.kv.api.request_context import RequestContext
+from services.kv.member_table import members_of
 from services.kv.permissions import key_interval
 
 RequiredAccess = tuple[str, tuple[bytes, bytes] | int]
@@ -54,10 +56,24 @@ def denial_of(principal: Principal) -> errors.EtcdError:
     return errors.USER_EMPTY if principal.name == ANONYMOUS and not principal.user_id else errors.PERMISSION_DENIED
 
 
-async def authorize_request(calls: RequestContext, principal: Principal, request: object) -> None:
-    """Raises RequestRejected unless the client may access all keys of a request."""
-    if isinstance(request, pb.RangeRequest) or (principal.allows("write") and principal.allows("read")):
-        return  # The guard has checked a range request.
+def call_authorized(
+    calls: RequestContext, principal: Principal | None, method: Callable[..., Awaitable[object]], request: object
+) -> Awaitable[object]:
+    """Returns the call of a unary method. It raises RequestRejected unless the client may access all its keys.
+
+    `principal` is None for the calls that servicers make to each other.
+    """
+    is_checked_by_guard = type(request) is pb.RangeRequest or (
+        type(request) is pb.PutRequest and not (request.lease or request.prev_kv)
+    )
+    if is_checked_by_guard or principal is None or (principal.allows("write") and principal.allows("read")):
+        return method(request)
+    return _authorize_and_call(calls, principal, method, request)
+
+
+async def _authorize_and_call(
+    calls: RequestContext, principal: Principal, method: Callable[..., Awaitable[object]], request: object
+) -> object:
     leases: dict[tuple[str, int], None] = {}
     for action, target in required_access(request):
         if isinstance(target, int):
@@ -68,6 +84,22 @@ async def authorize_request(calls: RequestContext, principal: Principal, request
         await calls.read_barrier()  # This member may not have applied the puts that attached keys.
     for action, lease_id in leases:
         authorize_lease(calls, principal, action, lease_id)
+    if isinstance(request, pb.LeaseRevokeRequest) and _all_members_check_writable_keys(calls):
+        return await method(request, _writable_keys(principal))
+    return await method(request)
+
+
+def _all_members_check_writable_keys(calls: RequestContext) -> bool:
+    table = calls.machine.members
+    ids = {*table, *(member.id for member in members_of(table) or calls.identity.members)}
+    return all(each in table and (table[each].is_removed or table[each].checks_writable_keys) for each in ids)
+
+
+def _writable_keys(principal: Principal) -> WritableKeys:
+    if (policy := principal.policy) is None:
+        raise errors.RequestRejected(errors.INVALID_AUTH_TOKEN)
+    allowed, denied = ([WritableKeys.Range(start=a, end=b) for a, b in each] for each in policy.ranges("write"))
+    return WritableKeys(allowed=allowed, denied=denied)
 
 
 def authorize_lease(calls: RequestContext, principal: Principal, action: str, lease_id: int) -> None:

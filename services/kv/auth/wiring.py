@@ -5,7 +5,7 @@ from functools import partial
 from cluster.users.process_users import ProcessUsers
 from runtime import Randomness
 from services.kv import errors
-from services.kv.auth.keys import authorize_lease, authorize_request, denial_of
+from services.kv.auth.keys import authorize_lease, call_authorized, denial_of
 from services.kv.auth.servicer import UserStoreAuthServicer
 from services.kv.auth.snapshot_buckets import write_auth_buckets
 from services.kv.node import UserKeysRaftGroup
@@ -26,7 +26,7 @@ def enforce_permissions(node: UserKeysRaftGroup, users: ProcessUsers, random: Ra
 
     calls = node.calls
     calls.key_access = KeyAccess(
-        partial(authorize_request, calls), partial(authorize_lease, calls), denial_of, access.subscribe, auth_buckets
+        partial(call_authorized, calls), partial(authorize_lease, calls), denial_of, access.subscribe, auth_buckets
     )
     servicer = UserStoreAuthServicer(calls, users, random)
     node.auth_servicer = servicer, servicer.adapt

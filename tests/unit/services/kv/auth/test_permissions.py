@@ -4,15 +4,20 @@ import asyncio
 from typing import Any
 
 import grpc
+import pytest
 
 from cluster.pb.etcd.authpb.auth_pb2 import Permission
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import AuthStub, KVStub, LeaseStub, WatchStub
 from cluster.pb.etcd.v3lockpb.v3lock_pb2 import LockRequest
 from cluster.pb.etcd.v3lockpb.v3lock_pb2_grpc import LockStub
+from cluster.users.changes import Change
+from cluster.users.records import Grant
 from lab.sim.cluster import SimCluster
 from runtime import Runtime
 from runtime.sim import SwarmOptions, World, run
+from services.kv import commands
+from services.kv.api.request_context import RequestContext
 
 DENIED = "etcdserver: permission denied"
 
@@ -87,4 +92,42 @@ def test_requests_need_permissions_for_all_their_keys() -> None:
         async with asyncio.timeout(300):
             await cluster.clients[0].boot(client)
 
+    run(1, scenario, options=SwarmOptions())
+
+
+@pytest.mark.parametrize(("key", "expected"), [(b"a1", "ok"), (b"ax", DENIED), (b"b", DENIED), (b"0", DENIED)])
+def test_revocation_checks_a_key_that_is_attached_after_the_proposer_has_checked(
+    monkeypatch: pytest.MonkeyPatch, key: bytes, expected: str
+) -> None:
+    propose = RequestContext.propose
+
+    async def attach_key_first(calls: RequestContext, tag: bytes, *arguments: Any) -> Any:
+        if tag == commands.LEASE_REVOKE:
+            await propose(calls, commands.PUT, pb.PutRequest(key=key, lease=1), object)
+        return await propose(calls, tag, *arguments)
+
+    def add_user(change: Change) -> str:
+        change.add_user("ann")
+        grants = Grant("kv", ("write",)).for_prefix(b"a"), Grant("kv", ("write",), deny=True).for_name(b"ax")
+        change.update_user("ann", grants=grants)
+        return change.add_token("ann")[1]
+
+    async def scenario(world: World) -> None:
+        cluster = SimCluster(world, {"kv": 1}, ["client"], {"kv": {"users.kv_peers": ("kv-1:2380",)}})
+        cluster.boot_all()
+        await asyncio.sleep(20)  # Simulated time, in which kv elects its leader.
+        ann = [("token", (await cluster.services["kv-1"].process.users.change(add_user, actor="root"))[0])]
+
+        async def client(runtime: Runtime) -> None:
+            async with cluster.channel(runtime, "kv-1") as channel:
+                leases = LeaseStub(channel)
+                await leases.LeaseGrant(pb.LeaseGrantRequest(ID=1, TTL=3600), metadata=ann)
+                assert await outcome(leases.LeaseRevoke(pb.LeaseRevokeRequest(ID=1), metadata=ann)) == expected
+                left = await leases.LeaseTimeToLive(pb.LeaseTimeToLiveRequest(ID=1), metadata=ann)
+                assert (left.TTL > 0) == (expected == DENIED)
+
+        async with asyncio.timeout(300):
+            await cluster.clients[0].boot(client)
+
+    monkeypatch.setattr(RequestContext, "propose", attach_key_first)
     run(1, scenario, options=SwarmOptions())
