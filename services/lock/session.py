@@ -22,7 +22,7 @@ from runtime.tasks import TaskScope
 from services.lock import limits, validation
 from services.lock.entry import SessionEntry
 from services.lock.holds import LockServiceContext, SessionLocks
-from services.lock.records import AUDIT, AuditRecord, SessionRecord, decode_record, session_key
+from services.lock.records import AUDIT, AuditRecord, SessionRecord, decode_record, lock_name_of, session_key
 from services.lock.store import SessionVersion
 
 if TYPE_CHECKING:
@@ -98,11 +98,16 @@ class SessionState:
     is_resumed: bool
 
 
-async def open_session(kv: KvClient, request: pb.Open, client: "Principal | None" = None) -> SessionState:
-    """Creates a session, or resumes and renews an existing one. Raises LockRequestError or KvError."""
+async def open_session(
+    kv: KvClient, request: pb.Open, client: "Principal | None" = None, *, is_ending: bool = False
+) -> SessionState:
+    """Creates a session, or resumes and renews an existing one. Raises LockRequestError or KvError.
+
+    With `is_ending`, the client may resume its session although it may no longer hold one of its locks.
+    """
     validation.check_open_request(request)
     if request.session_id:
-        return await _resume_session(kv, request.session_id, client)
+        return await _resume_session(kv, request.session_id, client, is_ending=is_ending)
     return await _create_session(kv, request, client.user_id if client is not None else "")
 
 
@@ -119,7 +124,7 @@ async def _create_session(kv: KvClient, request: pb.Open, user_id: str) -> Sessi
     return SessionState(SessionVersion(lease.ID, key, revision), record, is_resumed=False)
 
 
-async def _resume_session(kv: KvClient, lease: int, client: "Principal | None") -> SessionState:
+async def _resume_session(kv: KvClient, lease: int, client: "Principal | None", *, is_ending: bool) -> SessionState:
     key = session_key(lease)
     for _ in range(limits.CAS_ATTEMPTS_MAX):
         found = await kv.range(RangeRequest(key=key))
@@ -128,6 +133,8 @@ async def _resume_session(kv: KvClient, lease: int, client: "Principal | None") 
             raise limits.SessionGone("there is no such session")
         if client is not None and (record.user_id or "") != client.user_id and not client.authorize("write"):
             raise limits.LockRequestError(StatusCode.PERMISSION_DENIED, "the session belongs to another user")
+        if client is not None and not is_ending:
+            await _require_grants_for_locks(kv, lease, client)
         left_s = (await kv.time_to_live(lease)).TTL
         if left_s < record.lock_delay_s:
             raise limits.SessionGone("the session is over; its locks are in their lock-delay")
@@ -138,6 +145,19 @@ async def _resume_session(kv: KvClient, lease: int, client: "Principal | None") 
         if revision is not None:
             return SessionState(SessionVersion(lease, key, revision), record, is_resumed=True)
     raise limits.LockRequestError(StatusCode.ABORTED, "too many streams are resuming this session")
+
+
+async def _require_grants_for_locks(kv: KvClient, lease: int, client: "Principal") -> None:
+    """Raises SessionGone if a session holds or awaits a lock that its client may no longer write.
+
+    The lock is not released, because its holder may still be working. It ends when the unrenewed lease expires.
+    """
+    if client.allows("write"):
+        return
+    for key in (await kv.time_to_live(lease, keys=True)).keys:
+        name = lock_name_of(key, lease)
+        if name is not None and key != session_key(lease) and not client.authorize("write", name):
+            raise limits.SessionGone(f"the session cannot be renewed: its user may no longer hold the lock {name!r}")
 
 
 async def _write_session_record(kv: KvClient, key: bytes, lease: int, value: bytes, mod_revision: int) -> int | None:
@@ -165,6 +185,8 @@ class Session:
         self, kv: KvClient, context: LockServiceContext, terms: SessionState, client: "Principal | None" = None
     ) -> None:
         self._client = client
+        self._checked_policy = None if client is None or terms.is_resumed else client.policy
+        """The client's grants that are known to cover all locks of the session."""
         self.terms = terms
         self.outbox = SessionOutbox()
         self._kv = kv
@@ -281,6 +303,12 @@ class Session:
         if asked_s - self._renewed_s > self.terms.record.ttl_s:
             # The client's own clock has already expired the session, even if kv still has the lease.
             raise limits.SessionGone("the session was not renewed in time")
+        client = self._client
+        if client is not None and ((policy := client.policy) is None or policy is not self._checked_policy):
+            # A request in progress may have been authorized by earlier grants, and may still create its entry.
+            is_only_request = len(self._open_ids) == 1
+            await _require_grants_for_locks(self._kv, self.terms.version.lease, client)
+            self._checked_policy = policy if is_only_request else None
         if await self._kv.renew(self.terms.version.lease) <= 0:
             raise limits.SessionGone("the session is over: its lease has ended")
         self._renewed_s = max(self._renewed_s, asked_s)

@@ -51,11 +51,13 @@ async def acquire(
                 await kv.revoke(opened.session_id)
 
 
-async def renew(kv: KvClient, request: pb.SessionReference, client: "Principal | None") -> pb.Opened:
+async def renew(
+    kv: KvClient, request: pb.SessionReference, client: "Principal | None", *, is_ending: bool = False
+) -> pb.Opened:
     """Renews a session. Raises LockRequestError or KvError."""
     if not request.session_id:
         raise invalid_argument("session_id is missing")
-    terms = await open_session(kv, pb.Open(session_id=request.session_id), client)
+    terms = await open_session(kv, pb.Open(session_id=request.session_id), client, is_ending=is_ending)
     record = terms.record
     return pb.Opened(
         session_id=request.session_id, ttl_s=record.ttl_s, lock_delay_s=record.lock_delay_s, resumed=terms.is_resumed
@@ -64,7 +66,7 @@ async def renew(kv: KvClient, request: pb.SessionReference, client: "Principal |
 
 async def end_session(kv: KvClient, request: pb.SessionReference, client: "Principal | None") -> pb.Released:
     """Ends a session. Raises LockRequestError or KvError."""
-    await renew(kv, request, client)  # Verifies that the lease belongs to a lock session of this client.
+    await renew(kv, request, client, is_ending=True)  # Verifies that the lease is a lock session of this client.
     await kv.revoke(request.session_id)
     return pb.Released()
 

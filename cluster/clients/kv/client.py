@@ -207,9 +207,9 @@ class KvClient:
         """
         return self._renewals.renew(lease, self._within_s)
 
-    async def time_to_live(self, lease: int) -> pb.LeaseTimeToLiveResponse:
+    async def time_to_live(self, lease: int, *, keys: bool = False) -> pb.LeaseTimeToLiveResponse:
         """Returns the remaining TTL of a lease, which is -1 if the lease does not exist. Raises KvError."""
-        request = pb.LeaseTimeToLiveRequest(ID=lease)
+        request = pb.LeaseTimeToLiveRequest(ID=lease, keys=keys)
         return (await self._call(lambda member, timeout_s: member.lease.LeaseTimeToLive(request, timeout=timeout_s)))[0]
 
     async def revoke(self, lease: int) -> None:

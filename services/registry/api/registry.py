@@ -74,12 +74,12 @@ class RegistryServicer:
 
     def _adapt(self, method: Unary) -> Behavior:
         """Wraps a unary method so that it runs with the client's grants, and maps its errors to statuses."""
-        if (access := self.access) is None:
+        if self.access is None:
             return _with_error_mapping(method)
 
         async def handle(request: Any, context: Any) -> object:
             principal, servicer = context.principal, self
-            if access.is_required and not principal.holds_cluster_key:
+            if not principal.holds_cluster_key:
                 servicer = copy_object(self)
                 servicer.registrar = authorized_registrar(self.registrar, principal)
                 if isinstance(request, pb.ListServicesRequest | pb.ListNodesRequest):

@@ -36,11 +36,11 @@ class TokenAuthenticator:
         access = self._users.access
         if request.path in PUBLIC_PATHS:
             return await self._unrestricted(request)
-        was_required = access.is_required
-        if not was_required:
+        # Writes are always checked, because only the cluster key may change the cluster's own services.
+        if not access.is_required and request.method == "GET":
             response = await self._unrestricted(request)
             # Authentication may have become required during a blocking query.
-            return _DENIED if access.is_required and request.method == "GET" else response
+            return _DENIED if access.is_required else response
         token = ConsulQuery(request.query).get("token") or request.headers.get("x-consul-token", "")
         guard = self._users.guard
         try:
