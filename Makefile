@@ -11,7 +11,7 @@ PROTOS := $(shell find proto -name '*.proto' 2>/dev/null)
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup up down test example sim sim-determinism lint types format proto lock clients programs cache-programs conformance chaos upgrade installed bench bench-page bench-smoke bench-kv bench-kv-latency bench-replica bench-rpc bench-lock bench-registry bench-registry-dns bench-storage bench-broker bench-objects bench-telemetry bench-scheduler bench-cache bench-fixture bench-idle bench-gateway bench-gateway-faults gateway-restarts s3-tests dynamodb-tests sqs-tests sqs-celery scheduler-operations aws-sdk-tests pynamodb-tests bench-documents dynalite-peer bench-sqs bench-search opensearch-peer elasticmq-peer search-peer search-tests kafka-peer seaweedfs-peer jaeger-peer peers soak-storage base-image wheels compose-file kubernetes-files dashboards settings-page image compose-test ci clean
+.PHONY: help setup up down test example sim sim-determinism lint types format proto lock clients programs cache-programs conformance chaos upgrade installed bench bench-page bench-smoke bench-kv bench-kv-latency bench-replica bench-rpc bench-lock bench-registry bench-registry-dns bench-storage bench-broker bench-objects bench-telemetry bench-scheduler bench-cache bench-fixture bench-idle bench-gateway bench-gateway-faults gateway-restarts s3-tests dynamodb-tests sqs-tests sqs-celery scheduler-operations aws-sdk-tests pynamodb-tests bench-documents dynalite-peer bench-sqs bench-search opensearch-peer elasticmq-peer search-peer search-tests kafka-peer seaweedfs-peer jaeger-peer peers soak-storage base-image wheels compose-file kubernetes-files dashboards settings-page image compose-test deployments-test ci clean
 
 # The base image. Without an image registry: make base-image wheels image BASE=orrery-base:local
 BASE ?= python:3.11-slim
@@ -241,6 +241,9 @@ image: ## build the image (BASE=... names another base image)
 
 compose-test: image setup ## build the image, start the compose cluster, kill containers, and verify the data
 	@ORRERY_IMAGE=$(IMAGE) ORRERY_BASE=$(BASE) $(BIN)/python -m pytest -q tests/compose
+
+deployments-test: setup ## run the containers of compose and Kubernetes with users as local processes (Linux)
+	@$(BIN)/python -m pytest -q tests/deployments
 
 # A peer that fails to install does not stop the run: bench.figures skips its benchmark and names the install command.
 bench: setup ## run the benchmarks on an idle machine, in at most 20 minutes, and write docs/figures.md (ONLY=kv)

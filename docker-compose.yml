@@ -666,13 +666,19 @@ services:
     ports:
       - "127.0.0.1:${ORRERY_DOCUMENTS_DYNAMODB_PORT:-24439}:24439"
 
-  # The read-only web console.
+  # The read-only web console. With users, it asks for a password.
   console:
     <<: *image
     restart: unless-stopped
     command: ["console", "--registry", "registry-1:8500,registry-2:8500,registry-3:8500", "--listen", "0.0.0.0:23980", "--insecure"]
     environment:
       ORRERY_ADMIN__LISTEN: "0.0.0.0:23980"
+      ORRERY_MEMBERSHIP__KEYS_FILE: "/run/orrery/membership.keys"
+      ORRERY_USERS__KV_PEERS: "${KV_PEERS_FOR_USERS:-}"
+    volumes: ["secrets:/run/orrery:ro"]
+    depends_on:
+      keys:
+        condition: service_completed_successfully
     ports: ["127.0.0.1:${ORRERY_CONSOLE_PORT:-23980}:23980"]
 
   backup:
@@ -687,13 +693,25 @@ services:
       AWS_SECRET_ACCESS_KEY:
       BACKUP_PASSPHRASE:
       ORRERY_MEMBERSHIP__KEYS_FILE: "/run/orrery/membership.keys"
+      ORRERY_USERS__KV_PEERS: "${KV_PEERS_FOR_USERS:-}"
     volumes: ["backups:/var/lib/orrery", "secrets:/run/orrery:ro"]
+
+  # Writes the token with which Prometheus reads the registry. A cluster without users ignores the token.
+  prometheus-token:
+    <<: *node
+    profiles: ["watch"]
+    restart: on-failure
+    command: ["users", "prometheus-token", "/run/orrery-prometheus/token", "--kv-peers", "kv-1:2380,kv-2:2380,kv-3:2380"]
+    healthcheck: {disable: true}
+    environment:
+      ORRERY_MEMBERSHIP__KEYS_FILE: "/run/orrery/membership.keys"
+    volumes: ["prometheus-token:/run/orrery-prometheus", "secrets:/run/orrery:ro"]
 
   alarms:
     image: ${ORRERY_PROMETHEUS_IMAGE:-prom/prometheus}
     profiles: ["watch"]
     restart: unless-stopped
-    volumes: ["./deploy/prometheus:/etc/prometheus:ro"]
+    volumes: ["./deploy/prometheus:/etc/prometheus:ro", "prometheus-token:/run/orrery-prometheus:ro"]
     ports: ["127.0.0.1:${ORRERY_PROMETHEUS_PORT:-9090}:9090"]
 
   dashboards:
@@ -738,3 +756,4 @@ volumes:
   documents-3:
   secrets:
   backups:
+  prometheus-token:

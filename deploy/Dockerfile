@@ -53,7 +53,8 @@ COPY --from=builder /opt/orrery /opt/orrery
 COPY deploy/healthy /opt/orrery/healthy
 # A fixed user ID for the volume's owner, which is unlikely to belong to a user of the host.
 RUN useradd --uid 10379 --user-group --no-create-home --home-dir /var/lib/orrery --shell /usr/sbin/nologin orrery \
-    && install -d -o orrery -g orrery -m 700 /var/lib/orrery /run/orrery
+    && install -d -o orrery -g orrery -m 700 /var/lib/orrery /run/orrery \
+    && install -d -o orrery -g orrery -m 755 /run/orrery-prometheus
 ENV PATH=/opt/orrery/venv/bin:$PATH \
     PYTHONUNBUFFERED=1 \
     ORRERY_DATA_DIR=/var/lib/orrery \

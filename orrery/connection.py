@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from cluster.membership.config import MembershipSection
 from cluster.membership.internal_net import wrap_with_cluster_auth
 from cluster.spec import CERTIFICATE_VARIABLES as FILES
-from cluster.spec import TOKEN_VARIABLE
 from cluster.users.tokens import read_root_token
 from net.bearer import with_token
 from net.security.tls import TlsFiles, TlsNet, TlsSection
+from orrery.container_credentials import KEYS_FILE, token_from_environment
 from orrery.errors import OperatorError
 from orrery.state import ClusterDirectory
 from orrery.status import client_environment
@@ -17,9 +17,6 @@ from orrery.value_files import resolve_value_files
 from runtime import Net
 from runtime.real import EventLoopNet, SystemRandomness
 from services.deployment.topology import client_certificate
-
-KEYS_FILE = "ORRERY_MEMBERSHIP__KEYS_FILE"
-"""The environment variable that names the cluster's key file in containers."""
 
 
 def resolve_service(
@@ -38,7 +35,7 @@ def resolve_service(
         files: tuple[str, ...] = client_certificate(state.certificates) or ()
         token = read_root_token(state.users_keys_file)
     else:
-        token = os.environ.get(TOKEN_VARIABLE, "")
+        token = token_from_environment()
         files = tuple(os.environ[name] for name in FILES if name in os.environ)
     return with_token(create_client_net(files), token), (given or own or "").split(",")
 

@@ -1,7 +1,6 @@
 """Sends membership changes to the peer ports of a local or remote cluster."""
 
 import asyncio
-import os
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
@@ -15,10 +14,10 @@ from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import ClusterStub
 from cluster.pb.orrery.registry.v1.registry_pb2 import DeregisterRequest
 from cluster.replica import CommandRefused, ReplicaError
 from cluster.service.member_client import MemberClient
-from cluster.spec import TOKEN_VARIABLE
 from net.bearer import with_token
 from orrery.backup.source import RPC_TIMEOUT_S, PeerClient, PeerReplicaHost, missing_key_hint
 from orrery.connection import create_authenticated_net, create_client_net, load_membership_keys
+from orrery.container_credentials import token_from_environment
 from orrery.errors import OperatorError
 from orrery.registry_discovery import RegistryDiscovery
 from orrery.state import ClusterDirectory
@@ -57,7 +56,7 @@ class MembershipAdmin:
         net = create_client_net(registry.certificate or ())
         return MembershipAdmin(
             nodes,
-            with_token(net, os.environ.get(TOKEN_VARIABLE, "")),
+            with_token(net, token_from_environment()),
             wrap_with_cluster_auth(load_membership_keys(), net, SystemRandomness()),
             registry.addresses,
         )

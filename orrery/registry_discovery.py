@@ -6,8 +6,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from cluster.spec import CERTIFICATE_VARIABLES, TOKEN_VARIABLE, ServiceSpec
+from cluster.spec import CERTIFICATE_VARIABLES, ServiceSpec
 from orrery.admin_client import Unreachable, admin_get
+from orrery.container_credentials import token_from_environment
 from orrery.errors import OperatorError
 from services.deployment.catalogue import SERVICES
 from services.deployment.topology import Address, ClientCertificate, Node
@@ -100,7 +101,7 @@ class RegistryDiscovery:
                     TIMEOUT_S,
                     "application/json",
                     self.certificate,
-                    os.environ.get(TOKEN_VARIABLE, ""),
+                    token_from_environment(),
                 )
                 if response.status == 200:
                     return json.loads(response.body)

@@ -4,12 +4,11 @@ Uses Consul's public HTTP API: `/v1/health/service/NAME` on the first registry p
 """
 
 import json
-import os
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from cluster.spec import TOKEN_VARIABLE
 from orrery.admin_client import Unreachable, admin_get
+from orrery.container_credentials import token_from_environment
 from services.deployment.topology import Node
 
 REGISTRY = "registry"
@@ -64,7 +63,7 @@ def _fetch_service_health(registry: Node, service: str) -> tuple[dict[str, str],
         timeout_s=TIMEOUT_S,
         accept="application/json",
         tls=registry.client_certificate,
-        token=registry.token or os.environ.get(TOKEN_VARIABLE, ""),
+        token=registry.token or token_from_environment(),
     )
     if status != 200:
         raise Unreachable(f"{path} answers {status}: {body[:200].decode(errors='replace').strip()}")

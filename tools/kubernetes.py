@@ -18,6 +18,7 @@ from tools.kubernetes_workloads import (
     console_resources,
     restore_patch,
     service_resources,
+    users_patches,
 )
 
 FOLDER = Path(__file__).resolve().parent.parent / "deploy" / "kubernetes"
@@ -61,7 +62,10 @@ def kubernetes_files() -> dict[str, str]:
         "routes/kustomization.yaml": _file(
             "Mounts routes.toml of the ConfigMap orrery-routes in the gateway.", _routes_component()
         ),
-        "users/kustomization.yaml": _file("Requires clients to log in; see docs/users.md.", _users_component(nodes)),
+        "users/kustomization.yaml": _file(
+            "Requires clients to log in; see docs/users.md. List it after all other components.",
+            _users_component(nodes),
+        ),
         "tls/kustomization.yaml": _file("Enables TLS with the certificate in the Secret orrery-tls.", _tls_component()),
     }
     for name, spec in SERVICES.items():
@@ -136,8 +140,14 @@ def _routes_component() -> Manifest:
 
 def _users_component(nodes: Sequence[Node]) -> Manifest:
     peers = ",".join(node.address("peer") for node in nodes if node.service.name == "kv")
-    additions = {f"{_CONTAINER}/env/-": {"name": "ORRERY_USERS__KV_PEERS", "value": peers}}
-    return {**_COMPONENT, "patches": [_json_patch(additions, labelSelector="app.kubernetes.io/part-of=orrery")]}
+    variable = {"name": "ORRERY_USERS__KV_PEERS", "value": peers}
+    servers = _json_patch({f"{_CONTAINER}/env/-": variable}, labelSelector="app.kubernetes.io/part-of=orrery")
+    # A patch with a target is skipped if nothing matches, so the backup component is optional.
+    commands = [
+        {"target": {"kind": patch["kind"], "name": patch["metadata"]["name"]}, "patch": _dump(patch)}
+        for patch in users_patches(variable)
+    ]
+    return {**_COMPONENT, "patches": [servers, *commands]}
 
 
 def _tls_component() -> Manifest:

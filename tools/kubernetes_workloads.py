@@ -23,6 +23,7 @@ _VOLUMES: dict[str, Manifest] = {
     "tls": {"secret": {"secretName": "orrery-tls", "defaultMode": 0o440, "optional": True}},
     "scratch": {"emptyDir": {}},
 }
+_NAMESPACE_VARIABLE = {"name": "POD_NAMESPACE", "valueFrom": {"fieldRef": {"fieldPath": "metadata.namespace"}}}
 _TLS_VARIABLES = {"configMapRef": {"name": "orrery-tls", "optional": True}}
 _BACKUP_VARIABLES = [{"secretRef": {"name": "orrery-backup"}}, _TLS_VARIABLES]
 
@@ -96,6 +97,22 @@ def backup_cron_job() -> Manifest:
     job = _resource("batch/v1", "CronJob", "backup", spec)
     job["metadata"]["namespace"] = "orrery"
     return job
+
+
+def users_patches(kv_peers: Manifest) -> list[Manifest]:
+    """Returns the patches that give the console and the backup job the variable `kv_peers` and the cluster key."""
+    env = [_NAMESPACE_VARIABLE, kv_peers]
+    console = {
+        "name": "console",
+        "env": [*env, {"name": "ORRERY_MEMBERSHIP__KEYS_FILE", "value": KEYS_FILE}],
+        "volumeMounts": [{"name": "keys", **_MOUNTS["keys"]}],
+    }
+    console_pod = {"containers": [console], "volumes": [{"name": "keys", **_VOLUMES["keys"]}]}
+    job = {"template": {"spec": {"containers": [{"name": "backup", "env": env}]}}}
+    return [
+        _resource("apps/v1", "Deployment", "console", {"template": {"spec": console_pod}}),
+        _resource("batch/v1", "CronJob", "backup", {"jobTemplate": {"spec": job}}),
+    ]
 
 
 def _stateful_set(spec: ServiceSpec, nodes: Sequence[Node]) -> Manifest:
@@ -190,7 +207,7 @@ def _environment(spec: ServiceSpec, nodes: Sequence[Node]) -> list[Manifest]:
     settings = build_node_config(node, nodes, cluster="orrery", data_dir="/var/lib/orrery", keys_file=KEYS_FILE)
     variables: list[Manifest] = [
         {"name": "ORRERY_NODE", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}},
-        {"name": "POD_NAMESPACE", "valueFrom": {"fieldRef": {"fieldPath": "metadata.namespace"}}},
+        _NAMESPACE_VARIABLE,
     ]
     for key, value in as_variables(settings).items():
         if key != "ORRERY_NODE":

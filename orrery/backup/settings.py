@@ -1,14 +1,14 @@
 """Reads the settings to record in a backup of a registry-discovered cluster; a restore needs them."""
 
 import json
-import os
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
 from cluster.service.settings_page import FILES_PATH, SETTINGS_PATH
-from cluster.spec import TOKEN_VARIABLE, ServiceSpec
+from cluster.spec import ServiceSpec
 from orrery.admin_client import Unreachable, admin_get
+from orrery.container_credentials import token_from_environment
 from runtime.terminal import print_error
 from services.deployment.topology import Node
 
@@ -50,7 +50,7 @@ def _service_settings(nodes: Sequence[Node]) -> ReportedSettings:
                     path,
                     TIMEOUT_S,
                     tls=node.client_certificate,
-                    token=os.environ.get(TOKEN_VARIABLE, ""),
+                    token=token_from_environment(),
                 )
                 for path in (SETTINGS_PATH, FILES_PATH)
             )

@@ -1,9 +1,9 @@
 """`orrery console`: a read-only console for a cluster that `orrery up` did not start."""
 
 import argparse
+import os
 import socket
 import sys
-from functools import partial
 
 ADDRESS = "127.0.0.1:23980"
 """The default address, which is also that of the console of `orrery up`."""
@@ -31,21 +31,27 @@ def run(registry: str, listen: str, *, insecure: bool, login: str = "") -> int:
     import tempfile
 
     from net.security.tls import TlsFiles, TlsSection
+    from orrery.connection import load_membership_keys
     from orrery.console.access_control import AccessControl
     from orrery.console.clusters import DiscoveredCluster
     from orrery.console.idle import open_listening_socket as listen_at
     from orrery.console.login import LoginFile, read_login_options
     from orrery.console.process import STOP_S_MAX, serve
+    from orrery.container_credentials import KEYS_FILE, USERS_KV_PEERS
     from orrery.errors import OperatorError
     from orrery.registry_discovery import parse_addresses
     from orrery.state import ClusterDirectory
     from runtime.logs import configure_logs
     from runtime.loopback import is_loopback
-    from runtime.process import run_process
+    from runtime.process import StopSignal, run_process
+    from runtime.tasks import TaskScope
 
     addresses, (at, *_) = parse_addresses(registry), parse_addresses(listen)
     if not insecure and not is_loopback(at.host):
         raise OperatorError(f"{listen} can be reached from other machines; add --insecure if that is intended", code=2)
+    kv_peers = parse_addresses(os.environ[USERS_KV_PEERS]) if os.environ.get(USERS_KV_PEERS) else []
+    if kv_peers and not load_membership_keys().keys:
+        raise OperatorError(f"{USERS_KV_PEERS} requires the cluster key: set {KEYS_FILE}", code=2)
     if login:
         try:
             read_login_options(login)
@@ -66,4 +72,15 @@ def run(registry: str, listen: str, *, insecure: bool, login: str = "") -> int:
         access = AccessControl(
             None, is_open=not login, login=LoginFile(login, secrets.token_bytes(32)) if login else None
         )
-        return run_process(partial(serve, cluster, access, None, listening, client_files=tls), STOP_S_MAX)
+
+        async def serve_with_users(stop: StopSignal) -> None:
+            async with TaskScope("console") as scope:
+                if kv_peers:
+                    from orrery.console.users import ConsoleUsers  # Imported lazily: most clusters have no users.
+
+                    access.users = ConsoleUsers.for_registered_cluster(os.environ[KEYS_FILE], kv_peers, own)
+                    scope.spawn(access.users.run(), name="users")
+                await serve(cluster, access, None, listening, stop, client_files=tls)
+                scope.cancel()
+
+        return run_process(serve_with_users, STOP_S_MAX)

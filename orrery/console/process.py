@@ -7,13 +7,11 @@ It is usually idle, waiting for a browser (`waiting.py`). See docs/decisions/006
 
 import asyncio
 import math
-import os
 import socket
 import sys
 from contextlib import suppress
 from functools import partial
 
-from cluster.spec import TOKEN_VARIABLE
 from cluster.users.tokens import read_root_token
 from net.bearer import with_token
 from net.http import ClientLimits, HttpClient, HttpConnections
@@ -23,6 +21,7 @@ from orrery.console.clusters import LocalCluster
 from orrery.console.idle import CERTIFICATE, exec_idle_listener
 from orrery.console.login import LoginFile
 from orrery.console.server import LIMITS, Console
+from orrery.container_credentials import token_from_environment
 from orrery.state import ClusterDirectory, ClusterState
 from runtime.logs import configure_logs
 from runtime.process import StopSignal, run_process
@@ -47,7 +46,7 @@ async def _serve_until_unused(directory: ClusterDirectory, listening: socket.soc
         if (state := directory.require_state()).users_keys_file:
             from orrery.console.users import ConsoleUsers  # Imported lazily: most clusters have no users.
 
-            access.users = ConsoleUsers(directory, state)
+            access.users = ConsoleUsers.for_local_cluster(directory, state)
             following = scope.spawn(access.users.run(), name="users")
         await serve(LocalCluster(directory), access, files, listening, stop, unused_s_max=UNUSED_S_MAX)
         if following is not None:
@@ -71,7 +70,7 @@ async def serve(
     client_files = client_files or files
     tls = client_files.client_context("http/1.1") if client_files else None
     state = cluster.directory.load()
-    token = read_root_token(state.users_keys_file) if state is not None else os.environ.get(TOKEN_VARIABLE, "")
+    token = read_root_token(state.users_keys_file) if state is not None else token_from_environment()
     http, page_http = (
         HttpClient(with_token(EventLoopNet(), token), limits, tls=tls) for limits in (CLIENT_LIMITS, PAGE_CLIENT_LIMITS)
     )

@@ -1,12 +1,14 @@
 """Logins to the console with the cluster's user store. A session is a signed token in a cookie."""
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
 from cluster.clients.kv import KvClient
 from cluster.membership.config import MembershipSection, membership_keys
+from cluster.membership.internal_net import wrap_with_cluster_auth
 from cluster.oidc.cookies import find_cookies
 from cluster.oidc.options import COOKIE_PREFIX
 from cluster.users.access import AccessControl, LoginFailed, Principal
@@ -15,12 +17,14 @@ from cluster.users.guard import parse_basic
 from cluster.users.logins import LoginThrottled, PasswordLogins
 from cluster.users.replica import UserReplica
 from cluster.users.store import UserStore
+from cluster.users.tokens import derive_secret, read_root_token
 from net.http import HttpError, Request, Response
-from orrery.connection import create_authenticated_net, create_client_net
+from orrery.connection import create_authenticated_net, create_client_net, load_membership_keys
 from orrery.layout import cluster_nodes
 from orrery.state import ClusterDirectory, ClusterState
+from runtime import Net
 from runtime.real import SystemClock, SystemRandomness
-from services.deployment.topology import client_certificate
+from services.deployment.topology import ClientCertificate, client_certificate
 
 SERVICE = "console"
 SESSION_S = 8 * 3600
@@ -32,21 +36,40 @@ LOAD_S_MAX = 20.0
 class ConsoleUsers:
     """Authenticates and authorizes the console's users. `run` keeps their copy current."""
 
-    def __init__(self, directory: ClusterDirectory, state: ClusterState) -> None:
+    def __init__(self, keys_file: str, peers: Sequence[str], net: Net, *, cluster: str, has_tls: bool) -> None:
+        """Creates an instance without users. `net` reaches kv's `peers`, and `cluster` distinguishes the cookie."""
         clock, random = SystemClock(), SystemRandomness()
-        keys = membership_keys(MembershipSection(keys=tuple(_key_lines(state.users_keys_file))))
+        keys = membership_keys(MembershipSection(keys=tuple(_key_lines(keys_file))))
         self._access = AccessControl(SERVICE, keys, clock)
         self._logins = PasswordLogins(self._access, random)
-        peers = [node.address("peer") for node in cluster_nodes(state) if node.service.name == "kv"]
-        client_net = create_client_net(list(client_certificate(state.certificates) or ()))
-        net = create_authenticated_net(client_net, str(directory.root))
         store = UserStore(KvClient(peers, net=net, random=random, clock=clock, within_s=KV_TIMEOUT_S), clock, random)
         self._replica = UserReplica(store, self._access, clock, None, SERVICE, 0)
         self._loaded = asyncio.Event()
         self._access.subscribe(self._loaded.set)
         # Browsers send cookies to all ports of a host. The gateway strips those with this prefix.
-        self._cookie = f"{COOKIE_PREFIX}user-{sha256(str(directory.root).encode()).hexdigest()[:12]}"
-        self._cookie_attributes = "Path=/; HttpOnly; SameSite=Strict" + "; Secure" * bool(state.certificates)
+        self._cookie = f"{COOKIE_PREFIX}user-{sha256(cluster.encode()).hexdigest()[:12]}"
+        self._cookie_attributes = "Path=/; HttpOnly; SameSite=Strict" + "; Secure" * has_tls
+
+    @staticmethod
+    def for_local_cluster(directory: ClusterDirectory, state: ClusterState) -> "ConsoleUsers":
+        """Returns the users of a cluster that `orrery up` started."""
+        peers = [node.address("peer") for node in cluster_nodes(state) if node.service.name == "kv"]
+        client_net = create_client_net(list(client_certificate(state.certificates) or ()))
+        net = create_authenticated_net(client_net, str(directory.root))
+        return ConsoleUsers(
+            state.users_keys_file, peers, net, cluster=str(directory.root), has_tls=bool(state.certificates)
+        )
+
+    @staticmethod
+    def for_registered_cluster(
+        keys_file: str, peers: Sequence[str], certificate: ClientCertificate | None
+    ) -> "ConsoleUsers":
+        """Returns the users of a cluster that `orrery up` did not start."""
+        client_net = create_client_net(certificate or ())
+        net = wrap_with_cluster_auth(load_membership_keys(keys_file), client_net, SystemRandomness())
+        # The consoles of two projects on one host have the same peers, but different keys.
+        cluster = derive_secret(read_root_token(keys_file).encode(), "console cookie")
+        return ConsoleUsers(keys_file, peers, net, cluster=cluster, has_tls=False)
 
     async def run(self) -> None:
         await self._replica.run()

@@ -1,5 +1,6 @@
 """The arguments of `orrery users`."""
 
+import os
 from argparse import ArgumentParser
 from typing import Any
 
@@ -14,7 +15,10 @@ def add_arguments(command: ArgumentParser) -> None:
         action = add_subcommand_parser(parent, name, text)
         add_data_dir(action)
         action.add_argument(
-            "--kv-peers", metavar="HOST:PORT,...", help="kv's peer ports in a cluster that `orrery up` did not start"
+            "--kv-peers",
+            metavar="HOST:PORT,...",
+            default=os.environ.get("ORRERY_USERS__KV_PEERS") or None,
+            help="kv's peer ports in a cluster that `orrery up` did not start (default: $ORRERY_USERS__KV_PEERS)",
         )
         for each in positional:
             action.add_argument(each, metavar=each.upper())
@@ -31,6 +35,7 @@ def add_arguments(command: ArgumentParser) -> None:
     add(actions, "remove", "remove a user", "name")
 
     add(actions, "import", "import the object store's users and the gateway's API keys")
+    add(actions, "prometheus-token", "write a token for Prometheus's service discovery to a file", "file")
 
     roles = group("roles", "manage roles")
     add(roles, "list", "list the roles")

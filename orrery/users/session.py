@@ -6,6 +6,7 @@ import os
 from argparse import Namespace
 from datetime import UTC, datetime
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from cluster.clients.kv import KvClient, KvError
@@ -20,6 +21,7 @@ from orrery.logs import last_lines, parse_log_record
 from orrery.processes import is_alive
 from orrery.state import ClusterDirectory, ClusterState
 from orrery.users.edits import Row, edit, list_rows, prepare_password
+from orrery.users.prometheus_token import ensure_token_file
 from runtime.real import SystemClock, SystemRandomness
 from runtime.terminal import print_error, print_rows
 from services.deployment.catalogue import SERVICES
@@ -61,6 +63,9 @@ async def _connect_and_run(options: Namespace) -> None:
             from orrery.users.importing import import_all  # Imported lazily: it loads code of several services.
 
             print_rows(await import_all(store, directory, state), as_json=options.json)
+        elif options.action == "prometheus-token":
+            is_new = await ensure_token_file(store, Path(options.file))
+            print(f"{options.file} has a {'new' if is_new else 'valid'} token.")
         elif options.action == "audit":
             print_rows(await _audit_rows(store, directory, state, max(1, options.lines)), as_json=options.json)
         else:

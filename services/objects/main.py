@@ -223,7 +223,7 @@ class ObjectsService(ShardedService[ObjectsConfig]):
             lacks_room=lambda: self.full_disks.reject_reason,
             supports=lambda feature: is_feature_supported(feature, self._peer_channels()),
             users=self.process.users,
-            shared_users=self.process.users and SharedUsers(self.process.users.access),
+            shared_users=None if self.process.users is None else SharedUsers(self.process.users.access),
         )
         handler = S3Handler(store, RequestCounters(self.process.metrics))
         return HttpServer(

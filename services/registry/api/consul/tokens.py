@@ -37,7 +37,8 @@ class TokenAuthenticator:
         if request.path in PUBLIC_PATHS:
             return await self._unrestricted(request)
         # Writes are always checked, because only the cluster key may change the cluster's own services.
-        if not access.is_required and request.method == "GET":
+        was_required = access.is_required
+        if not was_required and request.method == "GET":
             response = await self._unrestricted(request)
             # Authentication may have become required during a blocking query.
             return _DENIED if access.is_required else response
