@@ -11,7 +11,7 @@ PROTOS := $(shell find proto -name '*.proto' 2>/dev/null)
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup up down test example sim sim-determinism lint types format proto lock clients programs cache-programs conformance chaos upgrade installed bench bench-page bench-smoke bench-kv bench-kv-latency bench-replica bench-rpc bench-lock bench-registry bench-registry-dns bench-storage bench-broker bench-objects bench-telemetry bench-scheduler bench-cache bench-fixture bench-idle bench-gateway bench-gateway-faults gateway-restarts s3-tests dynamodb-tests sqs-tests sqs-celery scheduler-operations aws-sdk-tests pynamodb-tests bench-documents dynalite-peer bench-sqs bench-search opensearch-peer elasticmq-peer search-peer search-tests kafka-peer seaweedfs-peer jaeger-peer peers soak-storage base-image wheels compose-file kubernetes-files dashboards settings-page image compose-test deployments-test ci clean
+.PHONY: help setup up down test example sim sim-determinism lint types format proto lock clients programs cache-programs conformance chaos upgrade installed bench bench-page bench-smoke bench-kv bench-kv-latency bench-replica bench-rpc bench-lock bench-registry bench-registry-dns bench-storage bench-broker bench-objects bench-telemetry bench-scheduler bench-cache bench-fixture bench-idle bench-gateway bench-gateway-faults gateway-restarts s3-tests dynamodb-tests sqs-tests sqs-celery scheduler-operations iceberg-peer iceberg-tests tables-operations bench-tables aws-sdk-tests pynamodb-tests bench-documents dynalite-peer bench-sqs bench-search opensearch-peer elasticmq-peer search-peer search-tests kafka-peer seaweedfs-peer jaeger-peer peers soak-storage base-image wheels compose-file kubernetes-files dashboards settings-page image compose-test deployments-test ci clean
 
 # The base image. Without an image registry: make base-image wheels image BASE=orrery-base:local
 BASE ?= python:3.11-slim
@@ -206,6 +206,19 @@ sqs-celery: setup build/programs/.stamp ## run Celery on SQS while brokers are k
 aws-sdk-tests: setup clients ## test the AWS APIs with the AWS CLI, boto3 and the JavaScript and Java SDKs (needs npm, java, mvn)
 	@$(BIN)/python -m pytest -q --timeout 900 tests/conformance/aws_sdks/*_suite.py
 
+build/iceberg/.stamp: tests/conformance/tables/pom.xml
+	@command -v mvn >/dev/null || { echo "iceberg-peer: mvn not found: apt-get install maven" >&2; exit 1; }
+	@mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/build/iceberg/lib
+	@touch $@
+
+iceberg-peer: build/iceberg/.stamp ## fetch Iceberg's compatibility kit and reference REST servlet (needs Maven and Java)
+
+iceberg-tests: setup iceberg-peer ## run Iceberg's REST Compatibility Kit against the catalog
+	@$(BIN)/python -m tests.conformance.tables.compatibility_kit
+
+tables-operations: setup ## crash a secure catalog under load, replace a member, and restore a backup
+	@$(BIN)/python -m pytest -q tests/chaos/tables_operations_suite.py
+
 scheduler-operations: setup ## crash a secure scheduler under load, replace a member, and restore a backup
 	@$(BIN)/python -m pytest -q tests/chaos/scheduler_operations_suite.py
 
@@ -357,6 +370,9 @@ opensearch-peer: build/opensearch/libexec/opensearch/bin/opensearch ## install O
 
 bench-search: setup opensearch-peer ## compare the search service with OpenSearch (optional: CRANFIELD=DIR, a checkout of oussbenk/cranfield-trec-dataset)
 	@$(BIN)/python -m bench.search
+
+bench-tables: setup iceberg-peer ## compare the catalog with Iceberg's reference REST servlet
+	@$(BIN)/python -m bench.tables
 
 bench-cache: setup ## compare the cache with redis-server (needs redis-server)
 	@$(BIN)/python -m bench.cache

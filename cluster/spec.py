@@ -120,6 +120,8 @@ class ServiceSpec:
     """The required services, as a map from the setting that holds their addresses to (service, port name)."""
     stable_urls: Mapping[str, tuple[str, str]] = field(default_factory=dict)
     """The settings that hold the stable address of a required service in a local cluster, as (service, endpoint)."""
+    refers_to: tuple[str, ...] = ()
+    """The services whose data this service's data refers to. A backup reads them later than this service."""
     secret_files: tuple[str, ...] = ()
     """The settings (without the `_file` suffix) that name secret files that `orrery` commands modify."""
     local_settings: tuple[str, ...] = ()

@@ -25,7 +25,7 @@ from orrery.supervisor import unready_reason
 from runtime.decode_errors import DECODE_ERRORS
 from runtime.terminal import MULTILINE_WHITESPACE, escape_unprintable, format_elapsed, format_table, print_error
 from runtime.toml_writer import Value
-from services.deployment.catalogue import SERVICES
+from services.deployment.catalogue import SERVICES, import_service_module, services_with_module
 from services.deployment.topology import Node, client_certificate
 
 CONCURRENT_REQUESTS_MAX = 16
@@ -283,7 +283,12 @@ def secret_env_variables(directory: ClusterDirectory, state: ClusterState) -> di
 
 def client_variables_with_secrets(directory: ClusterDirectory, state: ClusterState) -> dict[str, str]:
     """Returns all environment variables that clients read, including secrets."""
-    return client_environment(directory, state) | secret_env_variables(directory, state)
+    variables = client_environment(directory, state) | secret_env_variables(directory, state)
+    if certificate := client_certificate(state.certificates):
+        for service in services_with_module("operations.environment"):
+            if service in state.services:
+                variables |= import_service_module(service, "operations.environment").secure_variables(certificate)
+    return variables
 
 
 def env(directory: ClusterDirectory, *, as_json: bool = False) -> int:

@@ -139,4 +139,6 @@ def _stateful_services(available: Sequence[str], wanted: Sequence[str]) -> list[
     for service in wanted:
         if service not in available:
             raise OperatorError(f"the cluster has no service {service}; it has: {', '.join(available)}", code=2)
-    return [service for service in services_with_dependencies(wanted or available) if SERVICES[service].has_members]
+    found = [service for service in services_with_dependencies(wanted or available) if SERVICES[service].has_members]
+    # A reference is written after its target, so reading the references first leaves none of them dangling.
+    return sorted(found, key=lambda service: not SERVICES[service].refers_to)

@@ -3,6 +3,7 @@
 from cluster.replica import CommandRefused
 
 BAD_REQUEST = "BadRequestException"
+ILLEGAL_ARGUMENT = "IllegalArgumentException"
 NOT_AUTHORIZED = "NotAuthorizedException"
 FORBIDDEN = "ForbiddenException"
 NOT_FOUND = "NotFoundException"
@@ -24,6 +25,7 @@ DUPLICATE_REQUEST = "DuplicateRequest"
 
 _STATUS = {
     BAD_REQUEST: 400,
+    ILLEGAL_ARGUMENT: 400,
     NOT_AUTHORIZED: 401,
     FORBIDDEN: 403,
     **dict.fromkeys((NOT_FOUND, NO_SUCH_NAMESPACE, *NO_SUCH_ENTRY.values()), 404),

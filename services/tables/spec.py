@@ -17,6 +17,7 @@ SPEC = ServiceSpec(
     has_members=True,
     needs={"tables.objects": ("objects", "client")},
     stable_urls={"tables.client_s3_endpoint": ("objects", "s3")},
+    refers_to=("objects",),
     local_settings=("tables.client_s3_endpoint",),
     environment=(
         EnvironmentVariable("PYICEBERG_CATALOG__DEFAULT__URI", "iceberg", takes_all=False),

@@ -101,6 +101,8 @@ class Survey:
                     await self._check_grpc_port(runtime, address, port, process.users.guard)
                 elif name == "admin":
                     await self._check_routes(address, self._routes(is_admin=True) - PUBLIC_ADMIN_ROUTES)
+                elif name == "iceberg":
+                    await self._check_routes(address, self._routes(is_admin=False))
                 elif name in AWS_MODELS:
                     for request in aws_requests(name):
                         await self._check_request(address, *request)
@@ -139,7 +141,7 @@ class Survey:
                 if found is None or method.replace("HEAD", "GET") not in found[0]:
                     self.faults.append(f"{method} {template} declares no permission")
             await self._check_routes(address, routes - PUBLIC_ROUTES.get(self.service, set()) | {"GET /unknown"})
-        elif self._routes(is_admin=False) and self.service not in PORTS_TESTED_ELSEWHERE:
+        elif self._routes(is_admin=False) and self.service not in (*PORTS_TESTED_ELSEWHERE, "tables"):
             self.faults.append("the HTTP routes declare no permissions")
 
     async def _check_routes(self, address: str, routes: set[str]) -> None:

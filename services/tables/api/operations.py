@@ -231,7 +231,13 @@ class Operations:
     async def _commit(self, kind: Kind, call: Call) -> Response:
         call.caller.require("write", call.namespace)
         commit = call.body(TableCommit) if kind == "table" else call.body(ViewCommit)
-        return await self._commit_one(call, call.identifier, commit)
+        try:
+            return await self._commit_one(call, call.identifier, commit)
+        except CatalogError as error:
+            # For a staged table, an existing table violates the requirement `assert-create`.
+            is_conflict = error.code == errors.ALREADY_EXISTS and error.message.startswith("Table")
+            require(not is_conflict, "Requirement failed: table already exists", errors.COMMIT_FAILED)
+            raise
 
     async def _commit_one(self, call: Call, identifier: Identifier, commit: Commit) -> Response:
         if call.is_replay:

@@ -32,6 +32,7 @@ PATH_PROPERTIES = ("write.metadata.path", "write.data.path", "write.object-stora
 
 FormatVersion = Literal[1, 2, 3]
 Positive = Annotated[int, Meta(gt=0, le=2**63 - 1)]
+RowCount = Annotated[int, Meta(ge=0, lt=2**62)]
 
 
 class Snapshot(Struct, rename="kebab"):
@@ -45,8 +46,8 @@ class Snapshot(Struct, rename="kebab"):
     manifests: list[str] = []
     summary: dict[str, str] | None = None
     schema_id: Int | None = None
-    first_row_id: Long | None = None
-    added_rows: Annotated[int, Meta(ge=0, lt=2**62)] | None = None
+    first_row_id: RowCount | None = None
+    added_rows: RowCount | None = None
 
 
 class _SnapshotId(Document):

@@ -6,7 +6,7 @@ from typing import Annotated, Literal, TypeAlias
 from msgspec import Meta, Raw, Struct
 from msgspec.structs import replace
 
-from services.tables.errors import require
+from services.tables.errors import ILLEGAL_ARGUMENT, require
 from services.tables.metadata.documents import (
     LAST_ADDED,
     Document,
@@ -147,7 +147,8 @@ class AddViewVersion(Update, tag="add-view-version"):
         schema_id = resolve_id(view, view.metadata.schemas, "schema_id", self.view_version.schema_id)
         version, seen = replace(self.view_version, schema_id=schema_id), set()
         for dialect in version.dialects:
-            require(dialect not in seen, f"Invalid view version: Cannot add multiple queries for dialect {dialect}")
+            message = f"Invalid view version: Cannot add multiple queries for dialect {dialect}"
+            require(dialect not in seen, message, ILLEGAL_ARGUMENT)
             seen.add(dialect)
         number = add_or_reuse(versions, version, "version_id", version.has_same_definition, first_id=1)
         view.last_added["version_id"] = number

@@ -1,0 +1,17 @@
+"""The panels of the tables dashboard."""
+
+from services.deployment.panels import Panel, RequestMetricSpec
+
+REQUESTS = RequestMetricSpec(
+    "orrery_tables_request_seconds", "operation", 'orrery_tables_requests_total{SELECTED, status=~"5.."}'
+)
+PANELS = (
+    Panel(
+        "Commits per second, by status",
+        'sum by (status) (rate(orrery_tables_requests_total{SELECTED, operation=~"commit_.*"}[$__rate_interval]))',
+        "{{status}}",
+    ),
+    Panel("Tables and views", "orrery_tables_entries{SELECTED}"),
+    Panel("Namespaces", "orrery_tables_namespaces{SELECTED}"),
+    Panel("Pending purges", "orrery_tables_pending_purges{SELECTED}"),
+)

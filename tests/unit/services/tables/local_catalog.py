@@ -1,0 +1,104 @@
+"""The catalog's REST API on an unreplicated state and an in-memory file store."""
+
+import json
+import random
+from typing import Any
+
+from prometheus_client import CollectorRegistry
+
+from cluster.replica import local_state
+from net.http import Headers, Request
+from runtime.sim import SeededRandomness
+from services.tables import errors
+from services.tables.api.operations import Operations
+from services.tables.api.rest import RestApi
+from services.tables.catalog import Catalog
+from services.tables.metrics import CatalogMetrics
+from services.tables.state import CatalogState
+from services.tables.warehouse import Warehouse
+
+SCHEMA = {"type": "struct", "fields": [{"id": 1, "name": "id", "type": "long", "required": True}]}
+TABLES = "namespaces/db/tables"
+
+
+class FixedClock:
+    def wall_s(self) -> float:
+        return 1_800_000_000.0
+
+    def monotonic_s(self) -> float:
+        return 0.0
+
+
+class MemoryFileStore:
+    def __init__(self) -> None:
+        self.files: dict[str, bytes] = {}
+        self.is_available = True
+
+    async def create_bucket(self, bucket: str) -> None:
+        errors.require(self.is_available, "The object store failed", errors.UNAVAILABLE)
+
+    async def read(self, location: str) -> bytes:
+        errors.require(location in self.files, f"{location} does not exist", errors.NOT_FOUND)
+        return self.files[location]
+
+    async def write(self, location: str, data: bytes) -> None:
+        errors.require(self.is_available, "The object store failed", errors.UNAVAILABLE)
+        self.files[location] = data
+
+    async def delete_directory(self, location: str) -> None:
+        self.files = {name: data for name, data in self.files.items() if not name.startswith(f"{location}/")}
+
+
+class LocalCatalog:
+    """Sends requests directly to the REST handler."""
+
+    def __init__(self, users: Any = None) -> None:
+        self.state, self.store, clock = local_state(CatalogState()), MemoryFileStore(), FixedClock()
+        self.catalog = Catalog(
+            self.state, self.store, Warehouse(["warehouse"]), clock, SeededRandomness(random.Random(1))
+        )
+        self.api = RestApi(
+            self.catalog, Operations(self.catalog, {}), CatalogMetrics(CollectorRegistry()), clock, users
+        )
+
+    async def call(self, method: str, path: str, body: object = b"", **headers: str) -> tuple[int, Any]:
+        fields = Headers([(name.replace("_", "-"), value) for name, value in headers.items()])
+        data = body if isinstance(body, bytes) else json.dumps(body).encode()
+        response = await self.api.handle(Request(method, f"/v1/{path}", fields, data, "1.1"))
+        assert isinstance(response.body, bytes)
+        return response.status, json.loads(response.body or b"null")
+
+    async def ok(self, method: str, path: str, body: object = b"", **headers: str) -> Any:
+        status, document = await self.call(method, path, body, **headers)
+        assert status in (200, 204), document
+        return document
+
+    async def create(self, name: str = "t", **fields: object) -> Any:
+        """Creates a table in the namespace `db`, and returns its metadata."""
+        await self.call("POST", "namespaces", {"namespace": ["db"]})
+        return (await self.ok("POST", TABLES, {"name": name, "schema": SCHEMA, **fields}))["metadata"]
+
+
+def append(base: Any, number: int, **fields: object) -> dict[str, Any]:
+    """Returns the commit that adds a snapshot to the main branch of the metadata `base`."""
+    parent = base["refs"].get("main", {}).get("snapshot-id")
+    snapshot = {
+        "snapshot-id": number,
+        "parent-snapshot-id": parent,
+        "sequence-number": base["last-sequence-number"] + 1,
+        "timestamp-ms": base["last-updated-ms"],
+        "manifest-list": f"{base['location']}/metadata/snap-{number}.avro",
+        "summary": {"operation": "append"},
+        **{name.replace("_", "-"): value for name, value in fields.items()},
+    }
+    return {
+        "requirements": [{"type": "assert-ref-snapshot-id", "ref": "main", "snapshot-id": parent}],
+        "updates": [
+            {"action": "add-snapshot", "snapshot": snapshot},
+            {"action": "set-snapshot-ref", "ref-name": "main", "type": "branch", "snapshot-id": number},
+        ],
+    }
+
+
+def commit(*updates: object) -> dict[str, Any]:
+    return {"requirements": [], "updates": updates}

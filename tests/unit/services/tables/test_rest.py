@@ -1,0 +1,301 @@
+"""The Iceberg REST API on a local state: outcomes, idempotency keys, locations, purges, grants and limits."""
+
+import asyncio
+import copy
+import gzip
+import json
+import random
+import subprocess
+import sys
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+from cluster.pb.orrery.tables.v1 import mirrors_pb2
+from cluster.pb.orrery.tables.v1.tables_pb2 import DESCRIPTOR, ListTablesRequest
+from cluster.replica import NoLeader, ProposalTimeout
+from cluster.users.policy import Policy
+from cluster.users.records import Grant
+from orrery.backup.create import _stateful_services
+from services.tables.api.admin import TablesApi
+from services.tables.metadata.documents import FILE_BYTES_MAX, REQUEST_BYTES_MAX
+from services.tables.permissions import PERMISSIONS
+from services.tables.state import CatalogState, Entry, Failure, Namespace
+from tests.unit.services.tables.local_catalog import SCHEMA, TABLES, LocalCatalog, append, commit
+
+TABLE = f"{TABLES}/t"
+KEY = "017f22e2-79b0-7cc3-98c4-dc0c0c07398f"
+VERSION = {
+    "version-id": 1,
+    "timestamp-ms": 1,
+    "schema-id": 0,
+    "summary": {},
+    "default-namespace": ["db"],
+    "representations": [{"type": "sql", "sql": "select 1", "dialect": "spark"}],
+}
+
+
+@pytest.fixture
+def rest():
+    return LocalCatalog()
+
+
+async def snapshot_ids(rest, table=TABLE):
+    return [each["snapshot-id"] for each in (await rest.ok("GET", table))["metadata"]["snapshots"]]
+
+
+async def test_one_of_several_concurrent_appends_wins(rest):
+    base = await rest.create()
+    results = await asyncio.gather(*(rest.call("POST", TABLE, append(base, number)) for number in (1, 2, 3)))
+    assert [status for status, _ in results] == [200, 409, 409]
+    assert await snapshot_ids(rest) == [1]
+
+
+async def test_a_transaction_changes_all_tables_or_none(rest):
+    def change(name, number):
+        return {"identifier": {"namespace": ["db"], "name": name}, **append(bases[name], number)}
+
+    bases = {name: await rest.create(name) for name in "abc"}
+    await rest.ok("POST", "transactions/commit", {"table-changes": [change("a", 1), change("b", 1)]})
+    for names, status in (("ca", 409), ("cc", 400)):
+        body = {"table-changes": [change(name, 2) for name in names]}
+        assert (await rest.call("POST", "transactions/commit", body))[0] == status
+    assert [await snapshot_ids(rest, f"{TABLES}/{name}") for name in "abc"] == [[1], [1], []]
+
+
+@pytest.mark.parametrize(("error", "status"), [(ProposalTimeout, 500), (NoLeader, 503), (RuntimeError, 500)])
+async def test_only_a_definite_failure_is_reported_as_one(rest, monkeypatch, error, status):
+    async def fail(command):
+        raise error
+
+    base = await rest.create()
+    monkeypatch.setattr(rest.state, "propose", fail)
+    assert (await rest.call("POST", TABLE, append(base, 1)))[0] == status
+
+
+async def test_a_failed_write_changes_nothing(rest):
+    base = await rest.create()
+    rest.store.is_available = False
+    assert (await rest.call("POST", TABLE, append(base, 1)))[0] == 503
+    assert await snapshot_ids(rest) == []
+
+
+async def test_requests_with_one_idempotency_key_have_one_outcome(rest):
+    base = await rest.create()
+    first = await rest.ok("POST", TABLE, append(base, 1), idempotency_key=KEY)
+    assert await rest.ok("POST", TABLE, append(base, 1), idempotency_key=KEY) == first
+    assert (await rest.call("DELETE", f"{TABLES}/u", idempotency_key=KEY))[0] == 404
+    await rest.create("u")
+    assert (await rest.call("DELETE", f"{TABLES}/u", idempotency_key=KEY))[0] == 404
+    await rest.ok("DELETE", TABLE, idempotency_key=KEY)
+    # The commit succeeded, so its repetition must not get a 4xx even though the table is gone.
+    assert (await rest.call("POST", TABLE, append(base, 1), idempotency_key=KEY))[0] == 500
+    await rest.create()
+    await rest.ok("DELETE", TABLE, idempotency_key=KEY)
+    assert [each["name"] for each in (await rest.ok("GET", TABLES))["identifiers"]] == ["t", "u"]
+
+
+async def test_listings_are_paged(rest):
+    for name in "cäab":
+        await rest.create(name)
+    first = await rest.ok("GET", f"{TABLES}?pageToken=&pageSize=3")
+    last = await rest.ok("GET", f"{TABLES}?pageSize=3&pageToken={first['next-page-token']}")
+    assert [[each["name"] for each in page["identifiers"]] for page in (first, last)] == [[*"abc"], ["ä"]]
+    assert last["next-page-token"] is None
+    admin = TablesApi(rest.catalog)
+    token = (await admin.list_tables(ListTablesRequest(limit=3))).next_page_token
+    assert [each.name for each in (await admin.list_tables(ListTablesRequest(page_token=token))).tables] == ["ä"]
+
+
+@pytest.mark.parametrize(
+    "location",
+    ["file:/tmp/t", "s3://other/t", "s3://warehouse", "s3://warehouse/a/../b", "s3://warehouse/" + "a" * 1100],
+)
+async def test_locations_outside_the_warehouse_are_rejected(rest, location):
+    base = await rest.create()
+    requests = [
+        (TABLES, {"name": "u", "schema": SCHEMA, "location": location}),
+        ("namespaces/db/register", {"name": "u", "metadata-location": location}),
+        ("namespaces/db/views", {"name": "u", "schema": SCHEMA, "view-version": VERSION, "location": location}),
+        (TABLE, commit({"action": "set-location", "location": location})),
+        (TABLE, commit({"action": "set-properties", "updates": {"write.metadata.path": location}})),
+        (TABLE, append(base, 1, manifest_list=location)),
+    ]
+    assert [(await rest.call("POST", *request))[0] for request in requests] == [400] * len(requests)
+
+
+async def test_oversized_and_unknown_input_is_rejected(rest):
+    await rest.create()
+    fields = [{"id": n, "name": f"c{n}", "type": "int", "required": False} for n in range(10_001)]
+    bodies = {
+        "at most 8388608 bytes": json.dumps(commit()).encode() + b" " * REQUEST_BYTES_MAX,
+        "nested at most": b'{"requirements": [], "updates": [], "x": ' + b"[" * 64 + b"]" * 64 + b"}",
+        "Invalid JSON": b"[" * 100_000,
+        "250000 values": commit() | {"x": [0] * 250_000},
+        "Invalid value 'shuffle'": commit({"action": "shuffle"}),
+        "10000 columns": commit({"action": "add-schema", "schema": {"type": "struct", "fields": fields}}),
+    }
+    for message, body in bodies.items():
+        status, document = await rest.call("POST", TABLE, body)
+        assert (status, message in document["error"]["message"]) == (400, True), document
+    for content in (gzip.compress(bytes(FILE_BYTES_MAX + 1), 1), b"\x1f\x8bxxxx", b"{}", b""):
+        rest.store.files[location := "s3://warehouse/file"] = content
+        assert (await rest.call("POST", "namespaces/db/register", {"name": "u", "metadata-location": location}))[
+            0
+        ] == 400
+
+
+async def test_a_registered_v1_file_is_upgraded_and_keeps_unknown_fields(rest):
+    await rest.create()
+    snapshot = {"snapshot-id": 7, "timestamp-ms": 1, "manifests": ["s3://warehouse/old/m.avro"], "custom": [1]}
+    file = {
+        "format-version": 1,
+        "table-uuid": KEY,
+        "location": "s3://warehouse/old",
+        "last-updated-ms": 1,
+        "last-column-id": 1,
+        "schema": SCHEMA,
+        "current-snapshot-id": 7,
+        "snapshots": [snapshot],
+        "vendor": {},
+        "partition-spec": [{"source-id": 1, "name": "id", "transform": "identity"}],
+    }
+    rest.store.files[location := "s3://warehouse/old/v1.gz.metadata.json"] = gzip.compress(json.dumps(file).encode())
+    await rest.ok("POST", "namespaces/db/register", {"name": "old", "metadata-location": location})
+    upgrade = commit({"action": "upgrade-format-version", "format-version": 2})
+    new = (await rest.ok("POST", f"{TABLES}/old", upgrade))["metadata"]
+    assert (new["vendor"], new["snapshots"], new["last-partition-id"]) == ({}, [snapshot], 1000)
+    assert (new["refs"]["main"]["snapshot-id"], new["metadata-log"][0]["metadata-file"]) == (7, location)
+
+
+async def test_row_ids_of_format_3_never_overlap(rest):
+    base = await rest.create(properties={"format-version": "3"})
+    base = (await rest.ok("POST", TABLE, append(base, 1, first_row_id=0, added_rows=5)))["metadata"]
+    assert base["next-row-id"] == 5
+    assert (await rest.call("POST", TABLE, append(base, 2, first_row_id=4, added_rows=1)))[0] == 409
+    assert (await rest.call("POST", TABLE, append(base, 2)))[0] == 400
+
+
+async def test_a_purge_never_covers_another_tables_files(rest):
+    location = (await rest.create())["location"]
+    copy_request = {"name": "copy", "metadata-location": (await rest.ok("GET", TABLE))["metadata-location"]}
+    await rest.create("custom", location="s3://warehouse/shared")
+    await rest.ok("POST", "namespaces/db/register", copy_request)
+    for table in ("custom", "t"):
+        assert (await rest.call("DELETE", f"{TABLES}/{table}?purgeRequested=true"))[0] == 400
+    await rest.ok("DELETE", f"{TABLES}/copy")
+    await rest.ok("DELETE", f"{TABLE}?purgeRequested=True")
+    assert list((await rest.catalog.read()).purges) == [location]
+    assert (await rest.call("POST", "namespaces/db/register", copy_request))[0] == 400
+
+
+async def test_grants_confine_a_user_to_a_namespace(rest):
+    await rest.create()
+    secret = (await rest.ok("GET", TABLE))["metadata-location"]
+    await rest.ok("POST", "namespaces", {"namespace": ["team", "own"]})
+    policy = Policy([Grant("tables", ("read", "write"), start=b"team.own", end=b"team.own\0")])
+    user = SimpleNamespace(name="ann", policy=policy, allows=policy.allows, authorize=policy.allows)
+
+    async def authenticate_request(request):
+        return user
+
+    guard, access = SimpleNamespace(authenticate_request=authenticate_request), SimpleNamespace(anonymous=None)
+    rest.api._users, own = SimpleNamespace(guard=guard, access=access), "namespaces/team%1Fown"
+    await rest.ok("POST", f"{own}/tables", {"name": "t", "schema": SCHEMA})
+    assert (await rest.ok("GET", "namespaces"))["namespaces"] == [["team"]]
+    ours, theirs = {"namespace": ["team", "own"], "name": "t"}, {"namespace": ["db"], "name": "t"}
+    denied = [
+        *((method, TABLE, commit()) for method in ("GET", "HEAD", "POST", "DELETE")),
+        *(("GET", path) for path in (TABLES, "namespaces/db", "namespaces?parent=db")),
+        ("DELETE", own),
+        ("POST", f"{own}/properties", {}),
+        ("POST", "namespaces", {"namespace": ["new"]}),
+        ("POST", "tables/rename", {"source": theirs, "destination": ours}),
+        ("POST", "tables/rename", {"source": ours, "destination": theirs}),
+        ("POST", "transactions/commit", {"table-changes": [commit() | {"identifier": theirs}]}),
+        ("POST", f"{own}/register", {"name": "u", "metadata-location": secret}),
+        ("POST", f"{own}/tables/t", commit({"action": "set-location", "location": "s3://warehouse/db.db/x"})),
+    ]
+    assert [(await rest.call(*request))[0] for request in denied] == [403] * len(denied)
+
+
+def mutate(document, source):
+    """Replaces or removes one random value of a JSON document."""
+    slots, pending = [], [document]
+    while pending:
+        parent = pending.pop()
+        for key in parent if isinstance(parent, dict) else range(len(parent)):
+            slots.append((parent, key))
+            pending += [parent[key]] if isinstance(parent[key], dict | list) else []
+    parent, key = source.choice(slots)
+    other, other_key = source.choice(slots)
+    parent[key] = copy.deepcopy(source.choice([None, -1, 0, 2, 2**63 - 1, 2**70, "", "x", [], {}, other[other_key]]))
+    if source.random() < 0.2:
+        del parent[key]
+
+
+async def test_mutated_requests_cause_no_internal_error_and_no_unreadable_file():
+    source, statuses = random.Random(1), set()
+    tags = {"type": "list", "element-id": 3, "element": "string", "element-required": False}
+    schema = SCHEMA | {"fields": [*SCHEMA["fields"], {"id": 2, "name": "tags", "type": tags, "required": False}]}
+    spec = {"fields": [{"source-id": 1, "name": "p", "transform": "bucket[4]"}]}
+    order = {"fields": [{"source-id": 1, "transform": "identity", "direction": "asc", "null-order": "nulls-last"}]}
+    evolution = commit(
+        {"action": "add-schema", "schema": schema},
+        {"action": "set-current-schema", "schema-id": -1},
+        {"action": "add-spec", "spec": spec},
+        {"action": "set-default-spec", "spec-id": -1},
+        {"action": "add-sort-order", "sort-order": order},
+        {"action": "remove-snapshots", "snapshot-ids": [1]},
+    )
+    for _ in range(30):
+        rest = LocalCatalog()
+        base = await rest.create(properties={"format-version": source.choice("123")})
+        for number in range(1, 40):
+            path, body = source.choice(
+                [
+                    (TABLE, evolution),
+                    (TABLE, append(base, number, first_row_id=0, added_rows=2) | {"requirements": []}),
+                    (TABLES, {"name": f"t{number}", "schema": schema, "partition-spec": spec, "write-order": order}),
+                    ("namespaces/db/views", {"name": f"v{number}", "schema": schema, "view-version": VERSION}),
+                    ("file", base),
+                ]
+            )
+            mutate(body := json.loads(json.dumps(body)), source)
+            if path == "file":
+                rest.store.files[location := f"s3://warehouse/{number}"] = json.dumps(body).encode()
+                path, body = "namespaces/db/register", {"name": "t", "metadata-location": location, "overwrite": True}
+            status, document = await rest.call("POST", path, body)
+            assert status in (200, 400, 409), (body, document)
+            statuses.add(status)
+            await rest.ok("POST", TABLE, commit({"action": "set-properties", "updates": {"round": str(number)}}))
+    assert statuses == {200, 400, 409}
+
+
+def test_a_stored_state_is_readable():
+    stored = (
+        b"\x83\xaanamespaces\x81\xa3a\x1fb\x82\xaaproperties\x80\xa7entries\x81\xa1t\x84\xa4kind\xa5table\xa4uuid\xa1u"
+        b"\xa8location\xa1l\xb1metadata_location\xa1m\xa8outcomes\x81\xc4\x01k\x82\xa4code\xa1c\xa7message\xa1m"
+        b"\xa6purges\x81\xa1p\x01"
+    )
+    namespaces = {"a\x1fb": Namespace({}, {"t": Entry("table", "u", "l", "m")})}
+    assert msgspec.msgpack.decode(stored, type=CatalogState) == CatalogState(
+        namespaces, {b"k": Failure("c", "m")}, {"p": 1}
+    )
+
+
+def test_a_backup_reads_pointers_before_objects():
+    for wanted in ([], ["tables"], ["objects", "tables"]):
+        order = _stateful_services(["kv", "broker", "objects", "tables"], wanted)
+        assert order.index("tables") < order.index("objects")
+
+
+def test_every_method_has_a_permission():
+    services = [*DESCRIPTOR.services_by_name.values(), *mirrors_pb2.DESCRIPTOR.services_by_name.values()]
+    assert set(PERMISSIONS) == {f"{service.name}/{method.name}" for service in services for method in service.methods}
+
+
+def test_the_catalog_imports_no_table_library():
+    code = "import sys, services.tables.main; sys.exit(bool({'pyiceberg', 'pyarrow', 'duckdb'} & sys.modules.keys()))"
+    assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
