@@ -22,6 +22,7 @@ from net.http.fields import (
 from net.http.message import HttpError
 from net.http.writer import REASONS, has_no_body, http_date
 from net.rpc.transcoding.errors import rejection_body
+from services.gateway.routing.aws import HEADER_MARK
 
 Fields = Sequence[tuple[bytes, bytes]]
 _HOP_BY_HOP = frozenset(
@@ -86,6 +87,7 @@ class HeadLayout:
         self.connection_at = positions.get(b"connection", -1)
         self.forwarded = [(name, at) for at, name in enumerate(names) if name in FORWARDED]
         """The name and position of each forwarding header."""
+        self.has_authorization = b"authorization" in positions
         self.has_cookie = b"cookie" in positions
         self.has_request_id = REQUEST_ID in positions
         self.has_traceparent = b"traceparent" in positions
@@ -103,7 +105,7 @@ class RequestHead:
 
     __slots__ = (
         "_fields", "_hyphenated_names", "_layout", "_source", "_values",
-        "forwarded", "host", "length", "lines", "may_be_sampled", "may_have_request_id",
+        "forwarded", "host", "length", "lines", "may_be_sampled", "may_be_signed", "may_have_request_id",
     )  # fmt: skip
 
     _source: bytes
@@ -142,6 +144,8 @@ class RequestHead:
         """Whether `lines` may contain an X-Request-Id header. If False, it certainly does not."""
         self.may_be_sampled = _find_sampled_traceparent(lower)
         """The match for a sampled `traceparent` header in `lines`, or None if the request has no such header."""
+        self.may_be_signed = self.lines.find(HEADER_MARK) >= 0
+        """Whether the Authorization header may hold an AWS signature. If False, it certainly does not."""
 
     @classmethod
     def from_fields(cls, fields: MessageFields[Self]) -> Self:
@@ -164,6 +168,7 @@ class RequestHead:
         head.lines = _strip_login_cookies(_join_header_lines(lines, cookies))
         head.may_have_request_id = REQUEST_ID in (lower := head.lines.lower())
         head.may_be_sampled = _find_sampled_traceparent(lower)
+        head.may_be_signed = head.lines.find(HEADER_MARK) >= 0
         return head
 
     @classmethod
@@ -183,6 +188,7 @@ class RequestHead:
         head.lines = _strip_login_cookies(lines) if layout.has_cookie else lines
         head.may_have_request_id = layout.has_request_id
         head.may_be_sampled = _find_sampled_traceparent(lines.lower()) if layout.has_traceparent else None
+        head.may_be_signed = layout.has_authorization and lines.find(HEADER_MARK) >= 0
         return head
 
     def with_content_length(self, length: int) -> "RequestHead":

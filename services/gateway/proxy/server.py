@@ -33,7 +33,7 @@ from services.gateway.proxy.long_lived_responses import WebSocketSink, end_long_
 from services.gateway.proxy.request_ids import RequestIds
 from services.gateway.proxy.request_spans import RequestSampler
 from services.gateway.proxy.upstream import Upstream
-from services.gateway.routing.aws import HEADER_MARK, TARGET_MARK, signed_service
+from services.gateway.routing.aws import TARGET_MARK, signed_service
 from services.gateway.routing.paths import (
     has_dot_segments,
     normalize_path,
@@ -289,7 +289,7 @@ class Proxy:
     def _route(self, exchange: Exchange) -> GatewayResponse | None:
         routing = self.routing
         key = exchange.method, exchange.host, exchange.target
-        may_be_signed = routing.table.reads_signatures and exchange.head.lines.find(HEADER_MARK) >= 0
+        may_be_signed = exchange.head.may_be_signed and routing.table.reads_signatures
         decision = None if may_be_signed else routing.decisions.get(key)
         if decision is None:
             reads_headers = routing.table.reads_headers or exchange.method == b"OPTIONS"
@@ -478,7 +478,7 @@ class Proxy:
 
 
 def _signed_service(exchange: Exchange) -> str:
-    authorization = exchange.header(b"authorization") if HEADER_MARK in exchange.head.lines else None
+    authorization = exchange.header(b"authorization") if exchange.head.may_be_signed else None
     return signed_service(authorization or b"", exchange.target)
 
 

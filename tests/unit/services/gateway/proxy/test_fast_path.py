@@ -11,6 +11,7 @@ from net.http.fields import CACHE_ENTRIES_MAX
 from net.http.reader import IncomingRequest, IncomingResponse, RequestReader, ResponseReader
 from services.gateway.proxy.fast_path import FastHeadParser
 from services.gateway.proxy.heads import RequestHead, parse_header_lines, request_head_cache, response_head_cache
+from services.gateway.routing.aws import HEADER_MARK
 from tests.unit.net.http.header_blocks import FIELDS, header_blocks
 
 SPECIAL = b"Content-Length content-length Connection TE Host Transfer-Encoding Upgrade Forwarded".split()
@@ -52,7 +53,7 @@ def test_fast_path_responses_match_full_parser(lines: list[tuple[bytes, bytes, b
 GATEWAY_FIELDS = [
     *FIELDS,
     (b"Cookie", [b"a=b", b"a=b; %bx=1" % COOKIE_PREFIX.encode(), b"__Host-%bx=1" % COOKIE_PREFIX.encode()]),
-    (b"Authorization", [b"Bearer a", b"Bearer b \t"]),
+    (b"Authorization", [b"Bearer a", b"AWS k:s", b"Bearer b \t"]),
     (b"X-Request-Id", [b"1", b"a b"]),
     (b"X_User", [b"root"]),
     (b"X-Forwarded-For", [b"10.0.0.1", b"10.0.0.2, 10.0.0.3 "]),
@@ -67,6 +68,7 @@ def observe(head: RequestHead) -> object:
     names = [name.lower() for name, _ in GATEWAY_FIELDS]
     return (
         (head.host, head.length, head.lines, head.forwarded, bool(head.may_be_sampled)),
+        head.may_be_signed and HEADER_MARK in b"".join(head.get_all(b"authorization")),
         (head.may_have_request_id and head.get_all(b"x-request-id")) or [],
         [(head.get(name), head.get_all(name), head.has_any(frozenset({name.replace(b"_", b"-")}))) for name in names],
         head.fields,
