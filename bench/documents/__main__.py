@@ -20,6 +20,7 @@ import uvloop
 from bench import prerequisites as needs
 from bench.documents import load
 from bench.documents.load import Server, create_table, make_item, make_key
+from bench.procfs import cpu_seconds
 from bench.report import Headline, print_table, record_headline
 from bench.sqs.load import exchange
 from net.s3.signature import Credentials
@@ -164,11 +165,13 @@ async def measure_memory(cluster: OrreryCluster, items: int) -> None:
         elapsed_s, peak_mb = time.perf_counter() - started_s, max(map(peak_memory_mb, server.pids))
         print(f"{end:,} items after {elapsed_s:.0f} s, peak memory {peak_mb:.0f} MB", file=sys.stderr)
     rate = items / (time.perf_counter() - started_s)
+    cpu_us = sum(map(cpu_seconds, server.pids)) * 1e6 / items
     for number in range(0, items, max(1, items // 1000)):
         found = await server.call("GetItem", TableName="items", Key=make_key(number), ConsistentRead=True)
         if found.get("Item") != make_item(number):
             raise SystemExit(f"item {number} is missing or differs")
-    print(f"Loaded {items:,} items into {len(list_all(cluster, 'shards'))} shards at {rate:,.0f} items/s.\n")
+    print(f"Loaded {items:,} items into {len(list_all(cluster, 'shards'))} shards at {rate:,.0f} items/s.")
+    print(f"The servers used {cpu_us:.0f} µs of CPU time per item.\n")
     rows = [(f"documents-{number}", peak_memory_mb(pid)) for number, pid in enumerate(server.pids, 1)]
     print_table(("process", "peak resident size (MB)"), rows)
 

@@ -6,7 +6,7 @@ cached by their bytes, and so are individual lines.
 
 import re
 from collections.abc import Callable
-from typing import Any, AnyStr, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from net.http.message import HttpError
 
@@ -147,7 +147,7 @@ class CachingHeaderParser(Generic[ViewT]):
         return entry
 
 
-def add_to_cache(known: dict[AnyStr, T], block: AnyStr, value: T) -> None:
+def add_to_cache(known: dict[bytes, T], block: bytes, value: T) -> None:
     """Caches `value` under `block`, unless that is too long. Clears the cache if it is full."""
     if len(block) <= CACHE_KEY_BYTES_MAX:
         if len(known) >= CACHE_ENTRIES_MAX:

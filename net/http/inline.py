@@ -5,14 +5,15 @@ of whole heads are useless. Any request that is not of this simple form is left 
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeAlias
 
 from net.http.connection import HttpConnection
-from net.http.fields import REQUEST_CONTROL_HEADERS, add_to_cache, is_host
+from net.http.fields import REQUEST_CONTROL_HEADERS, is_host
+from net.http.layouts import LayoutCache
 from net.http.message import Headers, HttpError, HttpLimits, Request, Response
 from net.http.reader import COMPLETE, IDLE
-from net.http.writer import TOKEN, encode_short_response
+from net.http.writer import encode_short_response
 
 log = logging.getLogger(__name__)
 
@@ -20,7 +21,15 @@ InlineHandler: TypeAlias = Callable[[Request], Response | Coroutine[Any, Any, Re
 """A handler that returns its response, or a coroutine for it if it has to wait. It must not use the current task."""
 
 _REQUEST_LINE = b"POST / HTTP/1.1\r\n"
-_CONTROL_HEADERS = frozenset(name.decode() for name in REQUEST_CONTROL_HEADERS)
+_REQUIRED_HEADERS = frozenset({b"host", b"content-length"})
+_UNSUPPORTED_HEADERS = REQUEST_CONTROL_HEADERS - _REQUIRED_HEADERS - {b"connection"}
+
+
+def _simple_names(names: Sequence[bytes], _: Sequence[bytes]) -> list[str] | None:
+    """Returns the decoded header names, or None if a request with these headers needs the general parser."""
+    unique = set(names)
+    is_simple = len(unique) == len(names) and unique >= _REQUIRED_HEADERS and unique.isdisjoint(_UNSUPPORTED_HEADERS)
+    return [name.decode() for name in names] if is_simple else None
 
 
 class SimplePostParser:
@@ -28,53 +37,26 @@ class SimplePostParser:
 
     def __init__(self, limits: HttpLimits) -> None:
         self._limits = limits
-        self._fields: dict[str, tuple[str, str]] = {}
-        """A cache of the name and value of valid header lines."""
-        self._names: dict[str, str] = {}
-        """A cache of the lower-case form of valid header names."""
+        self._layouts = LayoutCache(_simple_names)
 
     def parse(self, data: bytes, peer: str = "", client_name: str = "") -> Request | None:
         """Returns the request if `data` is exactly one such request, and otherwise None."""
         limits, end = self._limits, data.find(b"\r\n\r\n")
         if not 0 < end <= limits.header_bytes_max - 4 or not data.startswith(_REQUEST_LINE):
             return None
-        lines = data[len(_REQUEST_LINE) : end].decode("latin-1").split("\r\n")
-        cached, parse_field, body = self._fields.get, self._parse_field, data[end + 4 :]
-        try:
-            headers = Headers([cached(line) or parse_field(line) for line in lines])
-        except ValueError:
+        found, body = self._layouts.split(data[:end]), data[end + 4 :]
+        if found is None or len(found[0]) > limits.headers_max or not 0 < len(body) <= limits.body_bytes_max:
             return None
+        values = b"\n".join(found[1]).decode("latin-1").split("\n")
+        headers = Headers(list(zip(found[0], values)))  # noqa: B905 - the lengths are equal, and `strict` is slow
+        by_name = headers.first_values
         if (
-            headers.get("content-length") != str(len(body))
-            or headers.get("host") is None
-            or len(headers.first_values) != len(lines)
-            or len(lines) > limits.headers_max
-            or not 0 < len(body) <= limits.body_bytes_max
+            by_name["content-length"] != str(len(body))
+            or not is_host(by_name["host"].encode("latin-1"))
+            or ("connection" in by_name and by_name["connection"].lower() != "keep-alive")
         ):
             return None
         return Request("POST", "/", headers, body, "1.1", peer, client_name=client_name)
-
-    def _parse_field(self, line: str) -> tuple[str, str]:
-        """Returns a header's name and value. Raises ValueError if it needs the general parser."""
-        spelling, value = line.split(": ", 1)
-        name = self._names.get(spelling)
-        if name is None:
-            if not TOKEN.fullmatch(spelling):
-                raise ValueError(line)
-            name = spelling.lower()
-            add_to_cache(self._names, spelling, name)
-        if not value.isprintable() or value[:1] == " ":
-            raise ValueError(line)
-        if name in _CONTROL_HEADERS and not _is_simple_control_header(name, value):
-            raise ValueError(line)
-        add_to_cache(self._fields, line, (name, value))
-        return name, value
-
-
-def _is_simple_control_header(name: str, value: str) -> bool:
-    if name == "host":
-        return is_host(value.encode("latin-1")) is not None
-    return name == "content-length" or (name == "connection" and value.lower() == "keep-alive")
 
 
 class InlineConnection(HttpConnection):
