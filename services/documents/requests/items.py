@@ -49,6 +49,7 @@ _RETURN_VALUES = ("ALL_NEW", "UPDATED_OLD", "ALL_OLD", "NONE", "UPDATED_NEW")
 _ACTION_KINDS = {"ConditionCheck": "check", "Put": "put", "Delete": "delete", "Update": "update"}
 DUPLICATE_KEYS = "Provided list of item keys contains duplicates"
 _DUPLICATE_ACTIONS = "Transaction request cannot include multiple operations on one item"
+_TRANSACTION_TOO_LARGE = "Transaction request cannot be larger than 4 MB"
 
 
 def check_unique(keys: Iterable[bytes], message: str = _DUPLICATE_ACTIONS) -> None:
@@ -277,7 +278,7 @@ def plan_transaction(fields: Fields, writes: list[WriteItem]) -> WriteItems:
     fields.check()
     check_unique(each.write.key for each in writes)
     if sum(_write_size(each.write) for each in writes) > TRANSACTION_BYTES_MAX:
-        raise invalid("Transaction request cannot be larger than 4 MB")
+        raise invalid(_TRANSACTION_TOO_LARGE)
     _check_encoded_size(each.write for each in writes)
     try:
         encoded = msgspec.json.encode(fields.raw, order="sorted") if token else b""
@@ -290,13 +291,17 @@ def transact_write_items(fields: Fields, tables: Tables) -> WriteItems:
     """Validates TransactWriteItems. An invalid key cancels the transaction."""
     entries = fields.children("TransactItems", 1, TRANSACTION_ACTIONS_MAX, required=True)
     fields.check()
-    parsed = []
+    parsed, values_bytes = [], 0
     for entry in entries:
         choice, request = _one_of(
             entry, _ACTION_KINDS, "TransactItems can only contain one of Check, Put, Update or Delete"
         )
         request.get("UpdateExpression", str, required=choice == "Update")
         parsed.append((request.table_name(), *_parse_write(_ACTION_KINDS[choice], request)))
+        # Repeated placeholders can make a small request very large, so stop before all actions are expanded.
+        values_bytes += _write_size(parsed[-1][2])
+        if values_bytes > TRANSACTION_BYTES_MAX:
+            raise invalid(_TRANSACTION_TOO_LARGE)
     writes = []
     errors: list[RequestError | None] = []
     for name, item, write in parsed:

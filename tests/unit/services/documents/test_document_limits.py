@@ -117,6 +117,17 @@ def test_validation_stops_early_in_an_oversized_request(monkeypatch, action, req
     assert next(calls) <= numbers_max
 
 
+def test_a_transaction_is_rejected_before_all_of_its_placeholders_are_expanded():
+    check = {
+        "TableName": "things",
+        "Key": KEY,
+        "ConditionExpression": f"a IN ({', '.join([':v'] * 100)})",
+        "ExpressionAttributeValues": {":v": {"S": "x" * 20_000}},
+    }
+    with pytest.raises(RequestError, match="larger than 4 MB"):
+        filled_store().call("TransactWriteItems", TransactItems=[{"ConditionCheck": check}] * 3 + [{"Put": {}}])
+
+
 def test_only_values_outside_strings_count_toward_the_limit(monkeypatch):
     generator = random.Random(1)
     for length in range(1, 200):
