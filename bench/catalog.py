@@ -225,6 +225,19 @@ BENCHMARKS = {
         "--schedules 500 --rate 100 --seconds 2",
         timeout_s=400,
     ),
+    "tables": Benchmark(
+        "Table catalog",
+        "bench.tables",
+        "Eight clients each commit 50 snapshots to their own table of 20 columns, and then load it 50 times. Both "
+        "catalogs store metadata files in the same three object nodes. Orrery runs three catalog nodes, syncs each "
+        "pointer on a majority, and caches the immutable metadata files. Iceberg's reference servlet is one process "
+        "with a JDBC catalog in SQLite, and reads the metadata file for every request. Rates are medians of three "
+        "alternating rounds, and CPU time is the sum over the catalog's processes, without the object store.",
+        "",
+        "--requests 3 --rounds 1 --warm-up-seconds 0",
+        (needs.ICEBERG, needs.JAVA),
+        timeout_s=180,
+    ),
     "users": Benchmark(
         "Authorization overhead",
         "bench.users",

@@ -184,6 +184,14 @@ tests:
         exp_alerts: [{exp_labels: {state: failed, node: scheduler-1}}]
   - interval: 30s
     input_series:
+      - {series: 'orrery_tables_requests_total{status="503", node="tables-1"}', values: '0+1x40'}
+      - {series: 'orrery_tables_requests_total{status="409", node="tables-1"}', values: '0+1x40'}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: CatalogRequestsFailing
+        exp_alerts: [{exp_labels: {status: "503", node: tables-1}}]
+  - interval: 30s
+    input_series:
       - {series: 'orrery_search_index_errors_total{node="search-1"}', values: '0+1x40'}
       - {series: 'orrery_search_lag_changes{node="search-1"}', values: '20000x40'}
       - {series: 'orrery_search_lag_changes{node="search-2"}', values: '500x40'}

@@ -41,6 +41,7 @@ from services.registry.dns.message import QUERY_BYTES_MAX
 from services.registry.dns.tcp import WRITE_BYTES_MAX
 from services.scheduler.main import EVENTBRIDGE_LIMITS as SCHEDULER
 from services.search.main import HTTP_LIMITS as SEARCH
+from services.tables.main import REST_LIMITS as ICEBERG
 from services.telemetry.api import otlp, otlp_json
 
 PAGE = Path(__file__).parents[3] / "docs/security.md"
@@ -96,6 +97,8 @@ LIMITS: dict[str, list[float]] = {
     "documents: DynamoDB": plain(DYNAMODB),
     "search: gRPC": grpc(DEFAULT_OPTIONS.message_bytes_max),
     "search: OpenSearch": plain(SEARCH),
+    "tables: gRPC": grpc(DEFAULT_OPTIONS.message_bytes_max),
+    "tables: Iceberg REST": plain(ICEBERG),
     "gRPC on any port: the calls of a connection": [HTTP2.streams_max, PARTIAL_REQUESTS_MAX, BYTES_MAX],
     "HTTP/1.1 on any port: the head": [HttpLimits().header_bytes_max, HttpLimits().headers_max],
     "administration": plain(ADMIN),
