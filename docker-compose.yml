@@ -134,6 +134,16 @@ x-documents: &documents-environment
   ORRERY_DOCUMENTS__MEMBERS: "documents-1=documents-1:7641,documents-2=documents-2:7641,documents-3=documents-3:7641"
   ORRERY_DOCUMENTS__PEER_LISTEN: "0.0.0.0:7641"
 
+x-tables: &tables-environment
+  <<: *environment
+  ORRERY_AWS__ROOT_SECRET_KEY_FILE: "/run/orrery/objects.root_secret_key"
+  ORRERY_TABLES__CLUSTER_TOKEN: "${ORRERY_CLUSTER_TOKEN:-orrery-compose}"
+  ORRERY_TABLES__ICEBERG_LISTEN: "0.0.0.0:8181"
+  ORRERY_TABLES__LISTEN: "0.0.0.0:8180"
+  ORRERY_TABLES__MEMBERS: "tables-1=tables-1:8183,tables-2=tables-2:8183,tables-3=tables-3:8183"
+  ORRERY_TABLES__OBJECTS: "objects-1:9000,objects-2:9000,objects-3:9000"
+  ORRERY_TABLES__PEER_LISTEN: "0.0.0.0:8183"
+
 services:
   # Generates the cluster key and the services' secrets at the first start, and keeps them afterwards.
   keys:
@@ -589,6 +599,51 @@ services:
       - "127.0.0.1:${ORRERY_DOCUMENTS_3_ADMIN_PORT:-24452}:2381"
     volumes: ["documents-3:/var/lib/orrery", "secrets:/run/orrery:ro"]
 
+  tables-1:
+    <<: *node
+    profiles: ["tables", "all"]
+    command: ["serve", "tables", "--insecure"]
+    environment:
+      <<: *tables-environment
+      ORRERY_MEMBERSHIP__ADVERTISE: "tables-1:2382"
+      ORRERY_NODE: "tables-1"
+      ORRERY_TABLES__ADVERTISE: "tables-1:8180"
+    ports:
+      - "127.0.0.1:${ORRERY_TABLES_1_PORT:-24550}:8180"
+      - "127.0.0.1:${ORRERY_TABLES_1_ICEBERG_PORT:-24554}:8181"
+      - "127.0.0.1:${ORRERY_TABLES_1_ADMIN_PORT:-24552}:2381"
+    volumes: ["tables-1:/var/lib/orrery", "secrets:/run/orrery:ro"]
+
+  tables-2:
+    <<: *node
+    profiles: ["tables", "all"]
+    command: ["serve", "tables", "--insecure"]
+    environment:
+      <<: *tables-environment
+      ORRERY_MEMBERSHIP__ADVERTISE: "tables-2:2382"
+      ORRERY_NODE: "tables-2"
+      ORRERY_TABLES__ADVERTISE: "tables-2:8180"
+    ports:
+      - "127.0.0.1:${ORRERY_TABLES_2_PORT:-24560}:8180"
+      - "127.0.0.1:${ORRERY_TABLES_2_ICEBERG_PORT:-24564}:8181"
+      - "127.0.0.1:${ORRERY_TABLES_2_ADMIN_PORT:-24562}:2381"
+    volumes: ["tables-2:/var/lib/orrery", "secrets:/run/orrery:ro"]
+
+  tables-3:
+    <<: *node
+    profiles: ["tables", "all"]
+    command: ["serve", "tables", "--insecure"]
+    environment:
+      <<: *tables-environment
+      ORRERY_MEMBERSHIP__ADVERTISE: "tables-3:2382"
+      ORRERY_NODE: "tables-3"
+      ORRERY_TABLES__ADVERTISE: "tables-3:8180"
+    ports:
+      - "127.0.0.1:${ORRERY_TABLES_3_PORT:-24570}:8180"
+      - "127.0.0.1:${ORRERY_TABLES_3_ICEBERG_PORT:-24574}:8181"
+      - "127.0.0.1:${ORRERY_TABLES_3_ADMIN_PORT:-24572}:2381"
+    volumes: ["tables-3:/var/lib/orrery", "secrets:/run/orrery:ro"]
+
   # One address per protocol that keeps working while any one node is down.
   addresses:
     <<: *image
@@ -665,6 +720,19 @@ services:
       - "24439=documents-1:8000,documents-2:8000,documents-3:8000"
     ports:
       - "127.0.0.1:${ORRERY_DOCUMENTS_DYNAMODB_PORT:-24439}:24439"
+
+  tables-addresses:
+    <<: *image
+    profiles: ["tables", "all"]
+    restart: unless-stopped
+    healthcheck: {disable: true}
+    command:
+      - "forward"
+      - "--host=0.0.0.0"
+      - "--insecure"
+      - "24559=tables-1:8181,tables-2:8181,tables-3:8181"
+    ports:
+      - "127.0.0.1:${ORRERY_TABLES_ICEBERG_PORT:-24559}:24559"
 
   # The read-only web console. With users, it asks for a password.
   console:
@@ -754,6 +822,9 @@ volumes:
   documents-1:
   documents-2:
   documents-3:
+  tables-1:
+  tables-2:
+  tables-3:
   secrets:
   backups:
   prometheus-token:
