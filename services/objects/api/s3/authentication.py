@@ -61,8 +61,10 @@ async def authenticate(
     metadata: Metadata, now_s: float, sent: SignedRequest, shared: SharedUsers | None = None
 ) -> AuthenticatedUser | None:
     """Verifies the signature and returns the sender, or None for an unsigned request. Raises S3Error."""
-    query = sent.query
-    token = sent.headers.get(SESSION_TOKEN) or query.get("X-Amz-Security-Token") or query.get(SESSION_TOKEN, "")
+    token = ""
+    if shared is not None:
+        query = sent.query
+        token = sent.headers.get(SESSION_TOKEN) or query.get("X-Amz-Security-Token") or query.get(SESSION_TOKEN, "")
     try:
         return await _authenticate(partial(find_access_key, metadata, shared, token), now_s, sent)
     except SignatureError as error:
