@@ -27,7 +27,7 @@ def parse_offsets(text: str) -> dict[int, int]:
     require(len(text) <= OFFSETS_CHARACTERS_MAX, f"Offsets may have at most {OFFSETS_CHARACTERS_MAX} characters")
     try:
         return _decoder.decode(text)
-    except DECODE_ERRORS:
+    except (*DECODE_ERRORS, UnicodeError):
         raise CatalogError(BAD_REQUEST, 'Offsets must be a JSON object such as {"0": 42}') from None
 
 

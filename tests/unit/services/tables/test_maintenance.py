@@ -1,0 +1,146 @@
+"""Compaction, snapshot expiry and orphan removal, also while other writers commit."""
+
+from types import SimpleNamespace
+
+import pytest
+from pyiceberg.exceptions import CommitFailedException
+from pyiceberg.types import StringType
+
+from services.tables.client.scan import Scan
+from services.tables.client.snapshots import commit_snapshot
+from services.tables.maintenance.compaction import compact, plan_groups
+from services.tables.maintenance.expiry import AGE_PROPERTY, COUNT_PROPERTY, expire_snapshots
+from services.tables.maintenance.orphans import DELETE_DELAY_MS, FILE_AGE_MS, HOUR_MS, remove_orphans
+from services.tables.maintenance.run import maintain
+from tests.unit.services.tables.client_fakes import LocalCatalog, append, delete_rows, now_ms, read_ids
+
+
+@pytest.fixture
+def catalog(tmp_path):
+    return LocalCatalog(tmp_path)
+
+
+@pytest.fixture
+def table(catalog):
+    return catalog.create_table("db.t", properties={AGE_PROPERTY: "1", COUNT_PROPERTY: "1"})
+
+
+def fill(table):
+    return [append(table, number, number + 10) for number in range(5)]
+
+
+def sweep(catalog, table, after_ms):
+    """Runs the two passes that delete a file, and returns the number of deleted files."""
+    start_ms = now_ms() + after_ms
+    assert remove_orphans(table, catalog.io, catalog.metadata_locations, start_ms)[0] == 0
+    assert remove_orphans(table, catalog.io, catalog.metadata_locations, start_ms + DELETE_DELAY_MS - 1)[0] == 0
+    return remove_orphans(table, catalog.io, catalog.metadata_locations, start_ms + DELETE_DELAY_MS)[0]
+
+
+@pytest.mark.parametrize(
+    ("sizes_mib", "groups"),
+    [
+        ([1] * 4, []),
+        ([40, *[1] * 5], [[1] * 5]),
+        ([100, 50, 50, 50, 1], [[50, 50, 50]]),
+        ([3, *[1] * 4], [[3, *[1] * 4]]),
+    ],
+)
+def test_only_rewrites_that_double_a_file_are_planned(sizes_mib, groups):
+    files = [SimpleNamespace(spec_id=0, partition=0, file_size_in_bytes=size << 20) for size in sizes_mib]
+    planned = plan_groups([SimpleNamespace(file=file, number=at) for at, file in enumerate(files)])
+    assert [[task.file.file_size_in_bytes >> 20 for task in group] for group in planned] == groups
+
+
+@pytest.mark.parametrize("version", ["1", "2"])
+def test_compaction_keeps_the_rows_of_a_concurrent_append_and_of_an_older_schema(catalog, version):
+    table = catalog.create_table("db.t", properties={"format-version": version})
+    fill(table)
+    table.update_schema().rename_column("name", "label").commit()
+    table.update_schema().add_column("name", StringType()).commit()
+    catalog.before_commit.append(lambda: append(catalog.load_table("db.t"), 99))
+    assert compact(table, now_ms()) == (5, 1)
+    assert read_ids(table) == [*range(5), *range(10, 15), 99]
+    assert read_ids(table, row_filter="label = 'n3' AND name IS NULL") == [3]
+    summary = table.current_snapshot().summary
+    assert (summary.operation.value, summary["total-records"], summary["total-data-files"]) == ("replace", "11", "2")
+
+
+def test_compaction_applies_deletes(table, monkeypatch):
+    files = fill(table)
+    delete_rows(table, monkeypatch, file=files[0], positions=[1])
+    delete_rows(table, monkeypatch, ids=[2])
+    assert compact(table, now_ms()) == (5, 1)
+    scan = Scan(table.metadata, table.io)
+    (task,) = scan.tasks
+    assert [each for batch in scan.read(task, ["id"]) for each in batch["id"].to_pylist()] == [
+        0,
+        1,
+        11,
+        12,
+        3,
+        13,
+        4,
+        14,
+    ]
+
+
+@pytest.mark.parametrize("conflict", ["position delete", "equality delete", "compaction"])
+def test_compaction_fails_if_its_input_changes(catalog, table, monkeypatch, conflict):
+    files, other = fill(table), catalog.load_table("db.t")
+    writers = {
+        "position delete": lambda: delete_rows(other, monkeypatch, file=files[0], positions=[0]),
+        "equality delete": lambda: delete_rows(other, monkeypatch, ids=[0]),
+        "compaction": lambda: compact(other, now_ms()),
+    }
+    catalog.before_commit.append(writers[conflict])
+    with pytest.raises(CommitFailedException):
+        compact(table, now_ms())
+    assert table.refresh().metadata_location == other.metadata_location
+
+
+def test_compaction_does_not_copy_files_of_another_directory(catalog, table):
+    commit_snapshot(table, now_ms(), fill(catalog.create_table("db.other")))
+    assert compact(table, now_ms()) == (0, 0)
+
+
+def test_expiry_and_orphan_removal_keep_what_references_and_other_tables_need(catalog, table):
+    files = fill(table)
+    first, second = (snapshot.snapshot_id for snapshot in table.snapshots()[:2])
+    table.manage_snapshots().create_branch(second, "audit").commit()
+    commit_snapshot(other := catalog.create_table("db.other"), now_ms(), [files[4]])
+    compact(table, now_ms())
+    # This tag is created after the expiry has selected its snapshot.
+    catalog.before_commit.append(lambda: catalog.load_table("db.t").manage_snapshots().create_tag(first, "v1").commit())
+    assert expire_snapshots(table, now_ms() + HOUR_MS) == 3
+    assert set(table.refs()) == {"main", "audit", "v1"}
+    assert sweep(catalog, table, FILE_AGE_MS + HOUR_MS) > 0
+    assert [catalog.path(file.file_path).exists() for file in files] == [True, True, False, False, True]
+    assert (read_ids(table, snapshot_id=first), read_ids(table, snapshot_id=second)) == ([0, 10], [0, 1, 10, 11])
+    assert (len(read_ids(table)), read_ids(other)) == (10, [4, 14])
+
+
+def test_a_staged_snapshot_outlives_the_tables_retention(table):
+    append(table, 0)
+    with table.transaction() as transaction:
+        transaction.update_snapshot(branch=None).fast_append().commit()
+    assert (expire_snapshots(table, now_ms() + HOUR_MS), len(table.snapshots())) == (0, 2)
+
+
+def test_orphan_removal_keeps_the_files_of_a_commit_in_flight(catalog, table):
+    catalog.before_commit.append(lambda: sweep(catalog, catalog.load_table("db.t"), FILE_AGE_MS - 7 * HOUR_MS))
+    append(table, 1)
+    assert read_ids(table) == [1]
+
+
+def test_nothing_is_deleted_while_another_table_is_unreadable_or_gc_is_off(catalog, table):
+    (orphan := catalog.path(f"{table.location()}/data/orphan")).touch()
+    later_ms = now_ms() + FILE_AGE_MS + HOUR_MS
+    assert maintain(catalog, table, later_ms).marked_files == 1
+    catalog.pointers["db", "broken"] = "s3://warehouse/missing.metadata.json"
+    with pytest.raises(FileNotFoundError):
+        maintain(catalog, table, later_ms + DELETE_DELAY_MS)
+    del catalog.pointers["db", "broken"]
+    table.transaction().set_properties({"gc.enabled": "false"}).commit_transaction()
+    maintain(catalog, table, later_ms + DELETE_DELAY_MS)
+    assert orphan.exists()

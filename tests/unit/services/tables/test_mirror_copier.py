@@ -1,0 +1,159 @@
+"""The mirror's exactly-once protocol, with the catalog's real commit code."""
+
+import random
+from contextlib import suppress
+
+import pytest
+from pyiceberg.exceptions import CommitFailedException, CommitStateUnknownException
+
+from services.tables.errors import CatalogError
+from services.tables.mirror import worker
+from services.tables.mirror.commit_checks import END_OFFSETS, OFFSETS_PROPERTY, START_OFFSETS, parse_offsets
+from services.tables.mirror.copier import TRUNCATION_S_MIN, Copier
+from services.tables.mirror.definition import Mirror, MirrorFailed
+from services.tables.mirror.protocol import Assignment
+from tests.unit.services.tables.client_fakes import FakeTopic, LocalCatalog, ManualClock, append, read_ids
+
+MIRROR = Mirror("topics.orders", "orders", (("id", "long"),))
+
+
+@pytest.fixture
+def catalog(tmp_path):
+    return LocalCatalog(tmp_path)
+
+
+@pytest.fixture
+def topic():
+    topic = FakeTopic()
+    topic.produce(0, 1)
+    return topic
+
+
+def copy(catalog, topic, mirror=MIRROR, clock=None):
+    copier = Copier(mirror, catalog, topic, clock or ManualClock())
+    copier.poll_topic()
+    if copier.status().lag:
+        copier.copy_batch()
+    return copier
+
+
+def test_a_new_copier_continues_and_includes_added_partitions(catalog, topic):
+    copy(catalog, topic)
+    topic.produce(2, time_ms=0)
+    topic.produce(3, partition=1, time_ms=-1)
+    copier = copy(catalog, topic)
+    assert read_ids(copier.table) == [0, 1, 2, 3]
+    assert read_ids(copier.table, row_filter="_timestamp < '1971-01-01T00:00:00+00:00'") == [2]
+    assert {task.file.partition[0] for task in copier.table.scan().plan_files()} == {None, 0, 19675}
+    assert parse_offsets(copier.table.properties[OFFSETS_PROPERTY]) == {0: 3, 1: 1}
+    assert (copier.status().lag, copier.status().rows) == (0, 4)
+
+
+def test_the_slower_of_two_copiers_adds_nothing(catalog, topic):
+    catalog.before_commit.append(lambda: copy(catalog, topic))
+    assert read_ids(copy(catalog, topic).table) == [0, 1]
+
+
+def test_a_commit_with_an_unknown_outcome_is_not_repeated(catalog, topic):
+    def lose_response():
+        raise CommitStateUnknownException
+
+    catalog.after_commit.append(lose_response)
+    with pytest.raises(CommitStateUnknownException):
+        copy(catalog, topic)
+    assert read_ids(copy(catalog, topic).table) == [0, 1]
+
+
+def test_a_commit_is_retried_after_an_unrelated_snapshot(catalog, topic):
+    catalog.before_commit.append(lambda: append(catalog.load_table(MIRROR.table), 9))
+    assert read_ids(copy(catalog, topic).table) == [0, 1, 9]
+
+
+def test_the_catalog_rejects_stale_offsets_on_the_newest_snapshot(catalog):
+    table = catalog.create_table("db.t")
+    append(table, 0, **{START_OFFSETS: "{}", END_OFFSETS: '{"0": 1}'})
+    with pytest.raises(CommitFailedException, match=OFFSETS_PROPERTY):
+        append(table, 0, **{START_OFFSETS: "{}", END_OFFSETS: '{"0": 1}'})
+    for end in ('{"0": 0}', "{}", "[]", '{"0": -1}', '{"x": 1}'):
+        with pytest.raises(CatalogError) as caught:
+            append(table, 0, **{START_OFFSETS: '{"0": 1}', END_OFFSETS: end})
+        assert caught.value.status == 400
+    assert read_ids(table) == [0]
+
+
+def test_fuzzed_offsets_are_parsed_or_rejected():
+    generator, accepted = random.Random(1), 0
+    for _ in range(2000):
+        text = list('{"0":12,"7":3}')
+        text[generator.randrange(len(text))] = generator.choice('{}[]":,-.e019\ud800')
+        with suppress(CatalogError):
+            assert min(parse_offsets("".join(text)).values()) >= 0
+            accepted += 1
+    assert 0 < accepted < 2000
+
+
+def test_a_topic_that_is_recreated_during_a_read_is_not_mixed_in(catalog, topic):
+    topic.during_read = lambda: setattr(topic, "id", "second")
+    for _ in range(2):
+        with pytest.raises(MirrorFailed, match="deleted and created again"):
+            copy(catalog, topic)
+    assert read_ids(catalog.load_table(MIRROR.table)) == []
+
+
+@pytest.mark.parametrize(("partition", "lost"), [(0, "2 to 2"), (1, "0 to 2")])
+def test_records_lost_to_retention_stop_only_a_mirror_that_has_begun(catalog, topic, partition, lost):
+    topic.earliest[0] = 1
+    assert read_ids(copy(catalog, topic).table) == [1]
+    topic.produce(2, 3, 4, partition=partition)
+    topic.earliest[partition] = 3
+    with pytest.raises(MirrorFailed, match=f"offsets {lost} of partition {partition} were deleted"):
+        copy(catalog, topic)
+
+
+def test_a_topic_that_stays_behind_the_table_stops_the_mirror(catalog, topic):
+    copier = copy(catalog, topic, clock=(clock := ManualClock()))
+    topic.partitions[0].pop()
+    copier.poll_topic()
+    clock.elapsed_s += TRUNCATION_S_MIN
+    with pytest.raises(MirrorFailed, match="ends before"):
+        copier.poll_topic()
+
+
+def test_columns_can_be_added_but_not_changed(catalog, topic):
+    copy(catalog, topic, Mirror(MIRROR.table, "orders"))
+    topic.produce(2)
+    rows = copy(catalog, topic).table.scan(selected_fields=("id", "_value")).to_arrow().sort_by("id").to_pydict()
+    assert rows == {"id": [2, None, None], "_value": [None, b'{"id": 0}', b'{"id": 1}']}
+    with pytest.raises(MirrorFailed, match="has the type long"):
+        copy(catalog, topic, Mirror(MIRROR.table, "orders", (("id", "string"),)))
+
+
+def test_an_unrelated_table_is_not_changed(catalog, topic):
+    location = catalog.create_table(MIRROR.table).metadata_location
+    with pytest.raises(MirrorFailed, match="not a mirror of orders"):
+        copy(catalog, topic)
+    assert catalog.metadata_locations() == [location]
+
+
+def test_the_worker_retries_commits_at_intervals_and_maintains_the_table(catalog, topic, monkeypatch):
+    monkeypatch.setattr(worker, "CatalogClient", lambda *_: catalog)
+    clock, reports = ManualClock(), []
+    task = worker.MirrorTask(MIRROR, Assignment(None, (MIRROR,), 100), topic, clock, reports.append)
+
+    def step(after_s):
+        clock.elapsed_s += after_s
+        task.step()
+        return reports[-1].status.state, reports[-1].status.lag
+
+    catalog.before_commit.append(lambda: 1 / 0)
+    assert step(0) == ("retrying", 2)
+    assert step(1) == ("running", 0)
+    for number in range(2, 8):
+        topic.produce(number)
+        assert (step(1), step(MIRROR.interval_s)) == (("running", 1), ("running", 0))
+    step(100)
+    table = catalog.load_table(MIRROR.table)
+    assert (len(table.scan().plan_files()), read_ids(table)) == (1, [*range(8)])
+    assert reports[-1].status.maintenance_error == ""
+    topic.id = "second"
+    assert (step(1), task.due_s) == (("failed", 0), float("inf"))

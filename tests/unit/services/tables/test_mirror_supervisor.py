@@ -1,0 +1,152 @@
+"""The API for mirrors, its grants, and the supervision of a worker process."""
+
+import asyncio
+import os
+import subprocess
+import sys
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+
+from cluster.pb.orrery.tables.v1 import mirrors_pb2 as pb
+from cluster.replica.state import local_state
+from cluster.users.records import Grant
+from orrery.errors import OperatorError
+from runtime.real import SystemClock, SystemRandomness
+from services.tables.api.mirrors import MirrorsApi
+from services.tables.catalog import Catalog
+from services.tables.errors import CatalogError
+from services.tables.mirror import extra, supervisor
+from services.tables.mirror.commands import SetMirrorStatus
+from services.tables.mirror.definition import MirrorStatus
+from services.tables.operations import command
+from services.tables.state import CatalogState
+from tests.unit.cluster.users.local_users import LocalUsers
+
+WRITE_TABLES = Grant("tables", ("read", "write")).for_name(b"topics")
+READ_ORDERS = Grant("broker", ("read",), kind="topic").for_name(b"orders")
+FAKE_WORKER = """
+import json, os, sys
+for line in sys.stdin:
+    for mirror in json.loads(line)["mirrors"]:
+        status = {"state": "running", "rows": os.getpid()}
+        print(json.dumps({"table": mirror["table"], "mirror_id": mirror["id"], "status": status}), flush=True)
+"""
+"""A worker that reports its process ID as the number of rows."""
+
+
+class Service:
+    def __init__(self) -> None:
+        self.state, self.users, self.is_leader = CatalogState(), LocalUsers("tables", SystemClock()), True
+        self.catalog = Catalog(local_state(self.state), None, None, SystemClock(), SystemRandomness())
+        self.api = MirrorsApi(self.catalog, self.users.access, SystemRandomness())
+
+    def login(self, *grants):
+        self.users.set_user("ann", *grants)
+        return self.users.access.principal(self.users.directory.users["ann"])
+
+    async def wait_for_status(self, condition) -> MirrorStatus:
+        while not condition(status := self.state.mirrors["topics.orders"][1]):
+            await asyncio.sleep(0.01)
+        return status
+
+    @asynccontextmanager
+    async def supervising(self):
+        runner = supervisor.MirrorSupervisor(
+            self.catalog,
+            lambda: self.state if self.is_leader else None,
+            lambda: None,
+            self.users.access,
+            300,
+            (sys.executable, "-S", "-c", FAKE_WORKER),
+        )
+        task = asyncio.create_task(runner.run())
+        try:
+            yield
+        finally:
+            task.cancel()
+            with suppress(asyncio.CancelledError):
+                await task
+
+
+@pytest.fixture
+def service(monkeypatch):
+    monkeypatch.setattr(supervisor, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(supervisor, "RESTART_PAUSE_S", 0.01)
+    return Service()
+
+
+async def wait_for_exit(pid):
+    with suppress(ProcessLookupError):
+        while True:
+            os.kill(pid, 0)
+            await asyncio.sleep(0.01)
+
+
+@pytest.mark.parametrize(
+    ("fields", "status"),
+    [
+        ({"topic": "payments"}, 403),
+        ({"table": "private.orders"}, 403),
+        ({"topic": "a b"}, 400),
+        ({"table": "orders"}, 400),
+        ({"interval_s": 10**6}, 400),
+        ({"columns": [{"name": "_offset", "type": "long"}]}, 400),
+        ({"columns": [{"name": "id", "type": "uuid"}]}, 400),
+        ({"columns": [{"name": "id", "type": "int"}, {"name": "ID", "type": "int"}]}, 400),
+    ],
+)
+async def test_a_mirror_needs_a_valid_definition_and_both_grants(service, fields, status):
+    with pytest.raises(CatalogError) as caught:
+        await service.api.start_mirror(
+            pb.Mirror(**{"topic": "orders"} | fields), service.login(WRITE_TABLES, READ_ORDERS)
+        )
+    assert (caught.value.status, service.state.mirrors) == (status, {})
+
+
+async def test_a_table_has_one_mirror_and_ignores_reports_of_an_earlier_one(service):
+    root = service.users.access.root
+    await service.api.start_mirror(pb.Mirror(topic="orders"), root)
+    earlier = service.state.mirrors["topics.orders"][0]
+    await service.api.start_mirror(pb.Mirror(topic="orders"), root)
+    await service.catalog.propose(SetMirrorStatus(earlier.table, earlier.id, MirrorStatus("failed")))
+    with pytest.raises(CatalogError, match="mirrors the topic orders"):
+        await service.api.start_mirror(pb.Mirror(topic="other", table="topics.orders"), root)
+    await service.api.start_mirror(pb.Mirror(topic="orders", table="private.orders"), root)
+    listed = await service.api.list_mirrors(pb.ListMirrorsRequest(), service.login(WRITE_TABLES))
+    assert [(each.table, each.state) for each in listed.mirrors] == [("topics.orders", "starting")]
+
+
+async def test_a_worker_is_replaced_and_runs_only_on_the_leader_for_an_authorized_owner(service):
+    await service.api.start_mirror(pb.Mirror(topic="orders"), service.login(WRITE_TABLES, READ_ORDERS))
+    async with service.supervising():
+        first = (await service.wait_for_status(lambda status: status.rows)).rows
+        os.kill(first, 9)
+        second = (await service.wait_for_status(lambda status: status.rows != first)).rows
+        service.is_leader = False
+        await wait_for_exit(second)
+        service.is_leader = True
+        third = (await service.wait_for_status(lambda status: status.rows != second)).rows
+        service.login(WRITE_TABLES)
+        assert "read grant on topic orders" in (await service.wait_for_status(lambda s: s.state == "failed")).error
+        await wait_for_exit(third)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"action": "query"},
+        {"action": "mirror", "verb": "t", "name": "", "table": None, "schema": None, "interval": None},
+    ],
+)
+def test_commands_print_the_install_command_without_the_extra(monkeypatch, options):
+    monkeypatch.setattr(extra, "MODULES", ("not_installed",))
+    with pytest.raises(OperatorError, match=r'pip install "\.\[tables\]"'):
+        command.run(data_dir="", json=False, **options)
+
+
+def test_the_service_and_the_command_do_not_import_the_extra():
+    program = "import sys, services.tables.main, services.tables.operations.views; print(*sys.modules)"
+    modules = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
+    assert "services.tables.mirror.supervisor" in modules
+    assert set(extra.MODULES).isdisjoint(modules)

@@ -1,0 +1,123 @@
+"""SQL queries: pruning, time travel, delete files, and DuckDB's isolation."""
+
+import duckdb
+import pytest
+from pyiceberg.types import StringType
+
+from services.tables.query.description import describe_table
+from services.tables.query.engine import QueryError, run_query
+from tests.unit.services.tables.client_fakes import LocalCatalog, append, delete_rows
+
+
+@pytest.fixture
+def catalog(tmp_path):
+    return LocalCatalog(tmp_path)
+
+
+@pytest.fixture(scope="module")
+def filled(tmp_path_factory):
+    """A catalog whose table has three files of two row groups, with the IDs 0 to 11."""
+    catalog = LocalCatalog(tmp_path_factory.mktemp("warehouse"))
+    table = catalog.create_table("db.t")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("services.tables.client.data_files.ROW_GROUP_ROWS", 2)
+        for start in (0, 4, 8):
+            append(table, *range(start, start + 4))
+    return catalog
+
+
+def query(catalog, sql, as_of="", reports=None):
+    result = run_query(catalog, sql, str(catalog.root / "spill"), as_of, reports)
+    return [tuple(row.values()) for row in result.to_pylist()]
+
+
+@pytest.mark.parametrize(
+    ("condition", "files", "row_groups"),
+    [("id = 5", 1, 1), ("id BETWEEN 3 AND 4", 2, 2), ("name > 'n8'", 1, 1), ("id > 99", 0, 0), ("id % 2 = 0", 3, 6)],
+)
+def test_filters_prune_files_and_row_groups(filled, condition, files, row_groups):
+    query(filled, f"SELECT id FROM db.t WHERE {condition}", reports=(reports := []))
+    (report,) = reports
+    assert (report.files, report.files_total, report.row_groups) == (files, 3, row_groups)
+    assert report.columns == (["id", "name"] if "name" in condition else ["id"])
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT count(*) FROM db.t",
+        "SELECT name, id FROM db.t WHERE id IN (1, 6, 99) OR name IS NULL",
+        "SELECT id FROM db.t WHERE id NOT IN (1, 6) AND NOT name < 'n3' AND id <> 7",
+        "SELECT id FROM db.t WHERE id > 4.5 AND name LIKE 'n1%'",
+        "WITH t AS (FROM db.t WHERE id < 3) SELECT t.id, b.name FROM t JOIN db.t b ON b.id = t.id + 7",
+    ],
+)
+def test_results_equal_those_on_a_native_table(filled, sql):
+    with duckdb.connect(config={"autoinstall_known_extensions": False}) as native:
+        native.execute("CREATE SCHEMA db; CREATE TABLE db.t AS SELECT range AS id, 'n' || range AS name FROM range(12)")
+        assert sorted(query(filled, sql)) == sorted(native.sql(sql).fetchall())
+
+
+def test_time_travel_uses_the_schema_of_the_snapshot(catalog):
+    append(table := catalog.create_table("db.t"), 1, time_ms=1_900_000_000_000)
+    first = table.current_snapshot().snapshot_id
+    table.manage_snapshots().create_tag(first, "v1").commit()
+    table.update_schema().rename_column("name", "label").commit()
+    table.update_schema().add_column("name", StringType()).commit()
+    append(table, 2, time_ms=1_900_000_060_000)
+    assert query(catalog, "SELECT * FROM db.t ORDER BY id") == [(1, "n1", None), (2, None, "n2")]
+    for version in (str(first), "v1", "2030-03-17T17:47"):
+        assert query(catalog, "SELECT * FROM db.t WHERE name = 'n1'", version) == [(1, "n1")]
+    for version in ("7", "v2", "2020-01-01"):
+        with pytest.raises(QueryError, match="has no snapshot"):
+            query(catalog, "FROM db.t", version)
+
+
+def test_position_and_equality_deletes_are_applied(catalog, monkeypatch):
+    file = append(table := catalog.create_table("db.t"), 1, 2, 3, 4)
+    delete_rows(table, monkeypatch, file=file, positions=[0])
+    delete_rows(table, monkeypatch, ids=[2, 3])
+    append(table, 3)
+    assert query(catalog, "SELECT name FROM db.t ORDER BY name") == [("n3",), ("n4",)]
+    assert query(catalog, "SELECT count(*) FROM db.t WHERE id < 4") == [(1,)]
+
+
+@pytest.mark.parametrize(
+    ("sql", "message"),
+    [
+        ("SELEC 1", "syntax error"),
+        ("FROM db.missing", "there is no table db.missing"),
+        ("DROP VIEW db.t", "one SELECT"),
+        ("SELECT 1; SELECT 2", "one SELECT"),
+        ("FROM db.t AT (VERSION => 1)", "--as-of"),
+        ("FROM read_text('{root}/file')", "disabled by configuration"),
+    ],
+)
+def test_errors(filled, sql, message):
+    with pytest.raises(QueryError, match=message):
+        query(filled, sql.format(root=filled.root))
+
+
+def test_duckdb_cannot_load_extensions_or_leave_the_process(filled):
+    names = ("autoinstall_known_extensions", "autoload_known_extensions", "enable_external_access")
+    assert query(filled, "SELECT " + ", ".join(f"current_setting('{name}')" for name in names)) == [(False,) * 3]
+
+
+def test_a_manifest_cannot_name_a_local_file(filled):
+    with pytest.raises(ValueError, match="not in the object store"):
+        filled.io.new_input(f"file://{filled.root}/file")
+
+
+def test_the_description_combines_the_statistics_of_all_files(filled):
+    table = filled.load_table("db.t")
+    description = describe_table(table, table.metadata)
+    assert [(each["nulls"], each["min"], each["max"]) for each in description["columns"]] == [
+        (0, "0", "11"),
+        (0, "n0", "n9"),
+    ]
+    assert sorted((each["rows"], each["references"]) for each in description["snapshots"]) == [
+        (4, []),
+        (8, []),
+        (12, ["main"]),
+    ]
+    assert [each["rows"] for each in description["files"]] == [4, 4, 4]
