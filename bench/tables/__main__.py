@@ -107,6 +107,7 @@ async def measure_round(http: HttpClient, server: Server, requests: int) -> dict
         tables[f"{base}/{name}"] = created["metadata"]["location"]
 
     async def run_client(url: str, operation: str) -> bytes:
+        body = b""
         for number in range(1, requests + 1):
             body = await send(http, url, append(tables[url], number) if operation == "commit" else None)
         return body

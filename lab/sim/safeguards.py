@@ -15,6 +15,7 @@ from runtime.terminal import format_table
 
 DETECTING_CHECKERS = frozenset(
     {"kv", "watch", "lock", "log", "queue", "audit", "lease", "list-append", "register", "registers", "convergence"}
+    | {"cas-register"}
 )
 """The checkers whose failure counts as detecting a disabled safeguard in a mutation test."""
 HINT_WIDTH = 80

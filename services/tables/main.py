@@ -4,7 +4,7 @@ from functools import partial
 
 from cluster.clients.objects import Credentials, S3Client
 from cluster.pb.orrery.tables.v1 import mirrors_pb2, tables_pb2
-from cluster.replica.state import LocalReplicatedState
+from cluster.replica.state import LocalReplicatedState, StateReplica
 from cluster.service import Process
 from cluster.service.replicated import ReplicatedService
 from net.http import ClientLimits, HttpClient, HttpLimits, HttpServer, parse_url, with_origin_check
@@ -52,7 +52,8 @@ class TablesService(ReplicatedService[TablesConfig]):
         process, section, clock = self.process, self.config.tables, self.process.runtime.clock
         state = await self.replicate(GROUP, CatalogState(), name="Catalog")
         assert isinstance(state, LocalReplicatedState), "every member has a replica"
-        self.replica, self.machine = state.shards[0]
+        shard: StateReplica[CatalogState] = state.shards[0]
+        self.replica, self.machine = shard
         self.catalog = Catalog(
             state,
             self._file_store(),

@@ -17,7 +17,8 @@ from orrery.chaos.traffic import client_addresses
 from orrery.layout import cluster_nodes
 from orrery.state import ClusterDirectory
 from tests.chaos.test_backup import command
-from tests.conformance.clusters import ORRERY, OrreryCluster, free_block, orrery_skip_reason, port_offsets
+from tests.conformance.clusters import ORRERY, OrreryCluster, orrery_skip_reason, port_offsets
+from tests.unit.free_ports import free_block
 
 pytestmark = [pytest.mark.timeout(900), pytest.mark.skipif(bool(orrery_skip_reason()), reason="orrery cannot run")]
 

@@ -10,7 +10,7 @@ from typing import Any
 from unittest.mock import patch
 
 from cluster.replica import ReplicaError
-from cluster.replica.state import PROPOSE_TIMEOUT_S
+from cluster.replica import state as replicated_state
 from cluster.spec import AWS_ROOT_ACCESS_KEY
 from lab.sim.cluster import SimCluster
 from lab.sim.faults.schedule import inject_swarm_faults
@@ -25,8 +25,10 @@ from services.tables.simulation.workload import GROUPS, TablesWorkload
 from services.tables.state import CatalogState, PointerSwap, ReadState, SwapPointers
 
 CLIENTS = ("client-1", "client-2", "client-3", "client-4")
-PAUSE_S_MAX, STEADY_S, FAULTS_S, RECOVERY_S_MAX = 1.0, 2.0, 20.0, 120.0
-REQUEST_TIMEOUT_S = PROPOSE_TIMEOUT_S + 2
+PAUSE_S_MAX, STEADY_S, FAULTS_S, RECOVERY_S_MAX = 1.0, 1.0, 10.0, 120.0
+PROPOSE_TIMEOUT_S = 2.0
+"""It is shorter than in production, so that short faults cause unknown outcomes."""
+REQUEST_TIMEOUT_S = PROPOSE_TIMEOUT_S + 1
 """It exceeds the timeout of a proposal, so that clients see the catalog's response to an unknown outcome."""
 POLL_S = 0.0001
 KEY = Credentials(AWS_ROOT_ACCESS_KEY, "simulated secret")
@@ -77,7 +79,7 @@ async def _isolate_proposer(cluster: TablesCluster, table: str) -> None:
         await asyncio.sleep(POLL_S)
     for host in others:
         cluster.world.net.cut(follower.name, host.name)
-    await asyncio.sleep(PROPOSE_TIMEOUT_S + 1)
+    await asyncio.sleep(REQUEST_TIMEOUT_S)
     cluster.heal()
 
 
@@ -87,9 +89,9 @@ async def _interrupt_commits(cluster: TablesCluster) -> None:
         await asyncio.sleep(STEADY_S)
     (store,) = cluster.hosts_of_service("objects")
     # While the object store is paused, commits with the same base accumulate on different nodes.
-    for _ in range(3):
+    for _ in range(2):
         store.pause()
-        await asyncio.sleep(STEADY_S)
+        await asyncio.sleep(1.5 * STEADY_S)
         store.resume()
         await asyncio.sleep(STEADY_S / 2)
     store.kill()
@@ -174,10 +176,11 @@ SAFEGUARDS: Mapping[str, Patch] = {
 """docs/simulator.md describes the bug that each patch injects."""
 
 LIMITS = SimLimits(virtual_s_max=1200.0)
+_SHORT_TIMEOUT: Patch = partial(patch.object, replicated_state, "PROPOSE_TIMEOUT_S", PROPOSE_TIMEOUT_S)
 SETTINGS = {
-    "tables": ScenarioConfig(partial(run_scenario, _inject_all_faults, 3), LIMITS, SAFEGUARDS),
+    "tables": ScenarioConfig(partial(run_scenario, _inject_all_faults, 3), LIMITS, SAFEGUARDS, always=_SHORT_TIMEOUT),
     "tables-outcomes": ScenarioConfig(
-        partial(run_scenario, _interrupt_commits, 1), LIMITS, SAFEGUARDS, options=SwarmOptions()
+        partial(run_scenario, _interrupt_commits, 1), LIMITS, SAFEGUARDS, SwarmOptions(), _SHORT_TIMEOUT
     ),
 }
 """The configuration of each simulation scenario, by scenario name."""
