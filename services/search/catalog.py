@@ -1,6 +1,7 @@
 """The replicated catalog of indexes, aliases and templates, and the resolution of index names."""
 
 import zlib
+from collections.abc import Collection
 from typing import Any, NamedTuple
 
 from msgspec import Struct
@@ -46,6 +47,15 @@ class Target(NamedTuple):
     filter: Any = None
 
 
+class Expansion(NamedTuple):
+    """The rules by which an expression selects indexes. `states` and `aliases` restrict what a pattern matches."""
+
+    ignore_missing: bool = False
+    allow_none: bool = True
+    states: Collection[str] = ("open", "closed")
+    aliases: bool = True
+
+
 def index_not_found(name: str) -> SearchError:
     """Returns the error for a missing index."""
     return SearchError("index_not_found_exception", f"no such index [{name}]", 404)
@@ -73,7 +83,7 @@ class Catalog(Struct):
             Target(each, each.aliases[name].get("filter")) for each in self.indexes.values() if name in each.aliases
         ]
 
-    def resolve(self, expression: str, caller: Caller, action: str, *, ignore_missing: bool = False) -> list[Target]:
+    def resolve(self, expression: str, caller: Caller, action: str, expansion: Expansion) -> list[Target]:
         """Returns the indexes of a comma-separated list of names, aliases, patterns and `-` exclusions.
 
         A pattern matches only indexes on which the caller may perform the action. Raises SearchError.
@@ -82,22 +92,25 @@ class Catalog(Struct):
         if len(parts := (expression or "*").split(",")) > EXPRESSION_PARTS_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"a request can name at most {EXPRESSION_PARTS_MAX} indexes")
         for part in ("*" if each == "_all" else each for each in parts):
-            if part.startswith("-"):
+            if part.startswith("-") and len(parts) > 1:
                 found = {name: filters for name, filters in found.items() if not glob_matches(part[1:], name)}
                 continue
             if "*" in part:
                 targets = [
                     Target(index, index.aliases.get(name, {}).get("filter"))
                     for index in self.indexes.values()
-                    for name in (index.name, *index.aliases)
+                    if ("closed" if index.is_closed else "open") in expansion.states
+                    for name in (index.name, *(index.aliases if expansion.aliases else ()))
                     if glob_matches(part, name) and caller.allows(action, index.name)
                 ]
             else:
                 targets = self.named(part)
                 for name in [target.entry.name for target in targets] or [part]:
                     caller.require(action, name)
-                if not targets and not ignore_missing:
-                    raise index_not_found(part)
+                if targets and part not in self.indexes and not expansion.aliases:
+                    raise SearchError(ILLEGAL_ARGUMENT, f"[{part}] matches an alias; specify the indexes instead")
+            if not targets and not (expansion.allow_none if "*" in part else expansion.ignore_missing):
+                raise index_not_found(part)
             for target in targets:
                 if target.filter not in (filters := found.setdefault(target.entry.name, [])):
                     filters.append(target.filter)

@@ -51,6 +51,8 @@ class Update:
     upsert: dict[str, Any] | None
     detect_noop: bool
     retries: int
+    returned: Any = False
+    """The `_source` option, which selects the part of the updated document that the response contains."""
 
 
 @dataclass(slots=True)

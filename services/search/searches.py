@@ -14,10 +14,12 @@ import grpc
 import grpc.aio
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from cluster.service.members import ClusterIdentity
 from runtime import Runtime
 from runtime.search_index import QueryFailed, SearchIndexes, Snapshot
+from services.search.aggregations.reduction import prefer_mapped
 from services.search.catalog import Target, index_not_found
 from services.search.catalog_store import CatalogStore
 from services.search.documents import FAILURES, DocumentStore, to_search_error
@@ -140,13 +142,16 @@ class Searches:
         mappings = [self._catalog.mapping(target.entry) for target in targets]
 
         def compile_all() -> Scroll:
-            cursors = []
+            cursors, plans = [], []
             for (index, alias_filter), mapping in zip(targets, mappings, strict=True):
-                plan = compile_search(index.name, mapping, body, now_ms, alias_filter)
+                plans.append(plan := compile_search(index.name, mapping, body, now_ms, alias_filter))
                 cursors += [
                     _Cursor(key, plan, mapping) for key in sorted(set(map(index.route, routing))) or index.shard_keys
                 ]
-            return Scroll(cursors[0].plan if cursors else compile_search("", Mapping({}, {}), {}, now_ms), cursors)
+            merged = plans[0] if plans else compile_search("", Mapping({}, {}), {}, now_ms)
+            for plan in plans[1:]:
+                merged = replace(merged, aggregations=prefer_mapped(merged.aggregations, plan.aggregations))
+            return Scroll(merged, cursors)
 
         return await self._indexes.run(compile_all) if is_large else compile_all()
 

@@ -100,7 +100,7 @@ class AggregationCompiler:
         unmapped = (
             ("date", "i:") if kind.startswith("date") else ("double", "f:") if kind in _NUMERIC else ("keyword", "k:")
         )
-        field = self._queries.mapping.field(field_name) or Field(field_name, *unmapped)
+        field = (mapped := self._queries.mapping.field(field_name)) or Field(field_name, *unmapped)
         if not (field.type == "text" and field.fielddata and kind in ("terms", "cardinality")):
             check_doc_values(field)
         if kind in _NUMERIC and field.key[0] not in "if":
@@ -108,6 +108,7 @@ class AggregationCompiler:
             raise SearchError(ILLEGAL_ARGUMENT, reason)
         missing = options.get("missing")
         own: dict[str, Any] = {"missing": None if missing is None else field_value(field, missing)}
+        own["is_mapped"] = mapped is not None
         own["format"] = (
             dates.check_format(options.text("format", field.format)) if field.type == "date" else field.format
         )

@@ -3,6 +3,8 @@
 from collections import Counter
 from typing import Any
 
+from msgspec.structs import replace
+
 from services.search.aggregations.compiler import STATISTICS
 from services.search.aggregations.intervals import BUCKETS_MAX, Intervals, too_many_buckets
 from services.search.execution.hits import merge_hits
@@ -67,6 +69,18 @@ def _typed_name(aggregation: Aggregation) -> str:
         "percentiles": "tdigest_percentiles",
     }
     return f"{names.get(aggregation.kind, aggregation.kind)}#{aggregation.name}"
+
+
+def prefer_mapped(first: list[Aggregation], second: list[Aggregation]) -> list[Aggregation]:
+    """Combines the aggregations compiled for two indexes. An index that maps a field determines its type and format."""
+    return [
+        replace(
+            own if own.options.get("is_mapped", True) else other,
+            children=prefer_mapped(own.children, other.children),
+            sources=prefer_mapped(own.sources, other.sources),
+        )
+        for own, other in zip(first, second, strict=True)
+    ]
 
 
 class Reducer:

@@ -2,7 +2,7 @@
 
 import asyncio
 from io import BytesIO
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
@@ -25,7 +25,7 @@ _STATUSES = {"created": 201, "not_found": 404}
 
 class _Target(msgspec.Struct, forbid_unknown_fields=True, gc=False, rename={"index": "_index", "id": "_id"}):
     index: str | None = None
-    id: str = ""
+    id: Annotated[str, msgspec.Meta(min_length=1)] = ""
 
 
 class _IndexAction(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -52,13 +52,25 @@ def _long(options: Options, key: str) -> int | None:
     return int(text)
 
 
+def _selected(source: bytes, selection: Any) -> Any:
+    """Returns the part of a source that a `_source` option selects. The option False is treated as True."""
+    if isinstance(selection, bool):
+        return msgspec.Raw(source)
+    patterns = Options("_source", selection if isinstance(selection, dict) else {"includes": selection})
+    includes, excludes = (patterns.texts(key) + patterns.texts(key + "s") for key in ("include", "exclude"))
+    patterns.finish()
+    return filter_source(msgspec.json.decode(source), includes, excludes)
+
+
 def _operation(action: str, index: str, document_id: str, source: bytes, options: Options) -> Operation:
     if not index or not 0 < len(document_id.encode()) <= ID_BYTES_MAX:
-        raise SearchError(INVALID, f"an index and an ID of at most {ID_BYTES_MAX} bytes are required")
+        raise SearchError(INVALID, f"an [_index] and an [_id] of 1 to {ID_BYTES_MAX} bytes are required")
     if action != "delete" and not source:
         raise SearchError(INVALID, "the document is missing")
     operation = Operation(action, index, write := Write(document_id, source, must_create=action == "create"))
     if options.unread:
+        if ("if_seq_no" in options.unread) != ("if_primary_term" in options.unread):
+            raise SearchError(INVALID, "[if_seq_no] and [if_primary_term] must be used together")
         if options.text("pipeline", "_none") != "_none":
             raise unsupported("an ingest [pipeline]")
         write.routing = options.text("routing", "") or None
@@ -77,10 +89,10 @@ def _operation(action: str, index: str, document_id: str, source: bytes, options
         fields = Options("doc", body.required("doc")).unread
         upsert = body.object("upsert") if "upsert" in body.unread else None
         upsert = fields if body.flag("doc_as_upsert") else upsert
-        operation.update = Update(
-            fields, upsert, body.flag("detect_noop", True), options.integer("retry_on_conflict", 0)
-        )
-        body.finish("_source", "scripted_upsert")
+        retries, returned = options.integer("retry_on_conflict", 0), body.get("_source", options.get("_source", False))
+        _selected(b"{}", returned)  # An invalid option must fail before the write.
+        operation.update = Update(fields, upsert, body.flag("detect_noop", True), retries, returned)
+        body.finish("scripted_upsert")
     return operation
 
 
@@ -89,7 +101,7 @@ def _result(operation: Operation) -> dict[str, Any]:
         return {"_index": operation.index, "_id": operation.write.id, "status": error.status, "error": error.cause()}
     assert operation.outcome is not None
     result, version, sequence = operation.outcome
-    return {
+    item = {
         "_index": operation.index,
         "_id": operation.write.id,
         "_version": version,
@@ -99,6 +111,9 @@ def _result(operation: Operation) -> dict[str, Any]:
         "_primary_term": 1,
         "status": _STATUSES.get(result, 200),
     }
+    if operation.update and operation.update.returned is not False:
+        item["get"] = {"found": True, "_source": _selected(operation.source, operation.update.returned)}
+    return item
 
 
 def source_filter(call: Call) -> dict[str, list[str]] | bool:
@@ -133,6 +148,8 @@ class DocumentApi:
         return await self._write(call, "create", index, name)
 
     async def update(self, call: Call, index: str, name: str) -> Any:
+        if any(key.startswith("_source") for key in call.options.unread):
+            call.options.unread["_source"] = source_filter(call)
         return await self._write(call, "update", index, name)
 
     async def delete(self, call: Call, index: str, name: str) -> Any:
@@ -148,7 +165,7 @@ class DocumentApi:
         return result
 
     async def bulk(self, call: Call, index: str = "") -> Any:
-        defaults = {key: call.options.text(key) for key in ("routing", "pipeline") if key in call.options.unread}
+        defaults = {"routing": routing} if (routing := call.options.text("routing", "")) else {}
         operations: list[Operation] = []
         for count, line in enumerate(lines := BytesIO(call.body), 1):
             if count > BULK_ITEMS_MAX:
@@ -167,11 +184,12 @@ class DocumentApi:
             if action not in ("index", "create", "update", "delete"):
                 raise unsupported(f"the bulk action [{action}]")
             options = Options(action, metadata, ILLEGAL_ARGUMENT)
-            options.unread = defaults | options.unread
-            name = options.text("_id", "") or (self._store.new_id() if action in ("index", "create") else "")
+            options.unread = defaults | {key: value for key, value in options.unread.items() if value is not None}
+            needs_id = action in ("index", "create") and "_id" not in options.unread
+            name = options.text("_id", self._store.new_id() if needs_id else "")
             source = b"" if action == "delete" else next(lines, b"").strip()
             operations.append(_operation(action, options.text("_index", index), name, source, options))
-            options.finish("_type", "_source", "retry_on_conflict", "if_primary_term")
+            options.finish("_type", "_source", "retry_on_conflict")
         if not operations:
             raise SearchError(INVALID, "no requests added")
         await self._store.execute(operations, call.caller, refresh=call.flag("refresh"))
@@ -197,6 +215,7 @@ class DocumentApi:
         catalog, current, documents, size = await self._catalog.read(), set[bytes](), [], 0
         for each in (Options("docs", each) for each in wanted):
             address = each.text("_index", index), each.text("_id"), each.text("routing", routing)
+            each.finish("_source", "_type")
             try:
                 found = await self._read(call, catalog, address, each.get("_source", selection), current)
             except SearchError as error:
@@ -222,10 +241,6 @@ class DocumentApi:
             found.update(_version=document.version, _seq_no=document.sequence - 1, _primary_term=1)
             if document.routing:
                 found["_routing"] = document.routing
-            if selection is True:
-                found["_source"] = msgspec.Raw(document.source)
-            elif selection is not False:
-                patterns = Options("_source", selection if isinstance(selection, dict) else {"includes": selection})
-                source = msgspec.json.decode(document.source)
-                found["_source"] = filter_source(source, patterns.texts("includes"), patterns.texts("excludes"))
+            if selection is not False:
+                found["_source"] = _selected(document.source, selection)
         return found

@@ -6,7 +6,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from services.search.api.rest import ACKNOWLEDGED, Call, RestApi
-from services.search.catalog import Catalog, Index, index_not_found
+from services.search.catalog import Catalog, Expansion, Index, index_not_found
 from services.search.catalog_store import ALIASES_MAX, CatalogStore, alias_definition, build_index, validate_name
 from services.search.documents import DocumentStore
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
@@ -72,24 +72,13 @@ class IndexApi:
             _TemplateApi(rest, catalog, kind)
 
     async def _find(self, call: Call, expression: str) -> list[Index]:
-        targets = (await self._catalog.read()).resolve(
-            expression, call.caller, "read", ignore_missing=call.flag("ignore_unavailable")
-        )
+        targets = (await self._catalog.read()).resolve(expression, call.caller, "read", call.expansion())
         return [each.entry for each in targets]
 
-    async def _edit(self, call: Call, expression: str, edit: Callable[[Index], Index | None]) -> Any:
+    async def _edit(self, call: Call, expression: str, edit: Callable[[Index], Index]) -> Any:
         def edit_all(catalog: Catalog) -> None:
-            for index, _ in catalog.resolve(
-                expression, call.caller, "admin", ignore_missing=call.flag("ignore_unavailable")
-            ):
-                if (edited := edit(index)) is not None:
-                    catalog.indexes[index.name] = edited
-                elif index.name in expression.split(",") or any(
-                    _matches(each, index.name) for each in expression.split(",")
-                ):
-                    del catalog.indexes[index.name]
-                elif "*" not in expression:
-                    raise SearchError(ILLEGAL_ARGUMENT, f"[{expression}] matches an alias; specify the indexes instead")
+            for index, _ in catalog.resolve(expression, call.caller, "admin", call.expansion()):
+                catalog.indexes[index.name] = edit(index)
 
         await self._catalog.change(edit_all)
         return ACKNOWLEDGED
@@ -140,7 +129,12 @@ class IndexApi:
         }
 
     async def delete_index(self, call: Call, index: str) -> Any:
-        return await self._edit(call, index, lambda _: None)
+        def edit(catalog: Catalog) -> None:
+            for each, _ in catalog.resolve(index, call.caller, "admin", call.expansion()._replace(aliases=False)):
+                del catalog.indexes[each.name]
+
+        await self._catalog.change(edit)
+        return ACKNOWLEDGED
 
     async def close_index(self, call: Call, index: str) -> Any:
         return await self._edit(call, index, lambda each: replace(each, is_closed=True))
@@ -149,9 +143,7 @@ class IndexApi:
         return await self._edit(call, index, lambda each: replace(each, is_closed=False))
 
     async def refresh(self, call: Call, index: str = "") -> Any:
-        targets = (await self._catalog.read()).resolve(
-            index, call.caller, "write", ignore_missing=call.flag("ignore_unavailable")
-        )
+        targets = (await self._catalog.read()).resolve(index, call.caller, "write", call.expansion())
         keys = [key for each in targets for key in each.entry.shard_keys]
         failed = await self._documents.refresh(keys)
         call.status = 503 if failed else 200
@@ -216,7 +208,7 @@ class IndexApi:
                 names = options.texts("alias") + options.texts("aliases")
                 if kind not in ("add", "remove") or not expression or not 0 < len(names) <= ALIASES_MAX:
                     raise unsupported(f"the alias action [{kind}] with these options")
-                for index, _ in catalog.resolve(expression, call.caller, "admin"):
+                for index, _ in catalog.resolve(expression, call.caller, "admin", Expansion(aliases=False)):
                     aliases = {key: own for key, own in index.aliases.items() if not _matches(",".join(names), key)}
                     removed += len(index.aliases) - len(aliases)
                     for name in names if kind == "add" else ():
@@ -225,8 +217,10 @@ class IndexApi:
                             name, Options(kind, options.unread), self._catalog.mapping(index)
                         )
                     catalog.indexes[index.name] = replace(index, aliases=aliases)
-                if kind == "remove" and not removed and len(actions) == 1:
-                    raise SearchError("aliases_not_found_exception", f"aliases {names} missing", 404)
+                if kind == "remove":
+                    if options.flag("must_exist", len(actions) == 1) and not removed:
+                        raise SearchError("aliases_not_found_exception", f"aliases {names} missing", 404)
+                    options.finish()
 
         if not 0 < len(actions) <= ALIASES_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"a request requires 1 to {ALIASES_MAX} alias actions")
@@ -279,9 +273,13 @@ class _TemplateApi:
             template |= {"priority": options.integer("priority", 0), "template": layer}
         options.finish("version", "_meta")
         build_index("template", [layer])
-        await self._catalog.change(
-            lambda catalog: catalog.templates.update({self._prefix + name: template | options.unread})
-        )
+
+        def edit(catalog: Catalog) -> None:
+            if call.flag("create") and self._prefix + name in catalog.templates:
+                raise SearchError(ILLEGAL_ARGUMENT, f"index template [{name}] already exists")
+            catalog.templates[self._prefix + name] = template | options.unread
+
+        await self._catalog.change(edit)
         return ACKNOWLEDGED
 
     async def delete_template(self, call: Call, name: str) -> Any:

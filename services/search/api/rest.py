@@ -12,6 +12,7 @@ from cluster.service import Process
 from net.http import PathTemplates, Request, Response
 from net.rpc.grpc.framing import CallDataError, decompress_in_steps
 from runtime.durations import parse_duration
+from services.search.catalog import Expansion
 from services.search.documents import FAILURES, to_search_error
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.metrics import SearchMetrics
@@ -21,6 +22,27 @@ from services.search.permissions import UNRESTRICTED, Caller
 BODY_BYTES_MAX = 100 << 20
 JSON_BYTES_MAX = 9 << 20
 ACKNOWLEDGED = {"acknowledged": True}
+EXPANSION_OPTIONS = ("allow_no_indices", "expand_wildcards", "ignore_unavailable")
+_PARAMETERS = frozenset((
+    "_source", "_source_excludes", "_source_includes", "allow_no_indices", "allow_partial_search_results", "conflicts",
+    "create", "default_operator", "df", "docvalue_fields", "expand_wildcards", "explain", "format", "from", "h",
+    "if_primary_term", "if_seq_no", "ignore_unavailable", "max_docs", "op_type", "pretty", "q", "refresh",
+    "retry_on_conflict", "routing", "scroll", "scroll_id", "seq_no_primary_term", "size", "sort", "source",
+    "stored_fields", "timeout", "track_total_hits", "typed_keys", "v", "version", "version_type", "wait_for_completion",
+))  # fmt: skip
+HINTS = frozenset((
+    "analyze_wildcard", "batched_reduce_size", "bytes", "cancel_after_time_interval", "ccs_minimize_roundtrips",
+    "cluster_manager_timeout", "error_trace", "filter_path", "human", "ignore_throttled", "level", "local",
+    "master_timeout", "max_concurrent_searches", "max_concurrent_shard_requests", "pre_filter_shard_size", "preference",
+    "realtime", "request_cache", "requests_per_second", "scroll_size", "search_timeout", "search_type", "slices",
+    "source_content_type", "stats", "wait_for_active_shards", "wait_for_events", "wait_for_no_initializing_shards",
+    "wait_for_no_relocating_shards", "wait_for_nodes", "wait_for_status",
+))  # fmt: skip
+"""The URL parameters that are accepted and have no effect."""
+_DEFAULTS = {"pipeline": "_none", "s": "index"} | dict.fromkeys(
+    ("flat_settings", "include_defaults", "lenient", "require_alias", "rest_total_hits_as_int"), "false"
+)
+"""The URL parameters of which only the default value is supported."""
 
 
 @dataclass(slots=True)
@@ -37,7 +59,21 @@ class Call:
         return decode_object(self.body) if self.body.strip() else {}
 
     def flag(self, name: str) -> bool:
-        return self.options.text(name, "false") != "false"
+        return self.options.unread.get(name, "false") != "false"
+
+    def expansion(self, header: dict[str, Any] | None = None) -> Expansion:
+        """Returns the rules for index expressions. The header of an `_msearch` item overrides the parameters."""
+        if not header and self.options.unread.keys().isdisjoint(EXPANSION_OPTIONS):
+            return Expansion()
+        options = Options("parameters", self.options.unread | (header or {}), ILLEGAL_ARGUMENT)
+        states = set((",".join(options.texts("expand_wildcards")) or "all").split(","))
+        if unknown := states - {"open", "closed", "hidden", "none", "all"}:
+            raise unsupported(f"[expand_wildcards] with the value [{min(unknown)}]")
+        return Expansion(
+            options.text("ignore_unavailable", "false") != "false",
+            options.text("allow_no_indices", "true") != "false",
+            ("open", "closed") if "all" in states else states,
+        )
 
     def names(self, name: str) -> list[str]:
         return [each for each in self.options.text(name, "").split(",") if each]
@@ -78,8 +114,15 @@ class RestApi:
         try:
             caller = await self._authenticate(request)
             methods, parameters = self._routes.match(request.target.partition("?")[0].rstrip("/") or "/") or ({}, {})
-            if (operation := methods.get("GET" if request.method == "HEAD" else request.method)) is None:
+            operation, index = (
+                methods.get("GET" if request.method == "HEAD" else request.method),
+                parameters.get("index"),
+            )
+            if operation is None or (index and index[0] == "_" and index.partition(",")[0] != "_all"):
                 raise unsupported(f"the request [{request.method} {request.path}]")
+            for key, value in query.items():
+                if key not in _PARAMETERS and key not in HINTS and value != _DEFAULTS.get(key):
+                    raise unsupported(f"the parameter [{key}]")
             name, options = operation.__name__, Options("parameters", query, ILLEGAL_ARGUMENT)
             # As in OpenSearch, the `source` parameter replaces the body for clients that cannot send one with GET.
             content = await _body(request) or query.get("source", "").encode()

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from services.search.api.documents import INVALID, source_filter
-from services.search.api.rest import Call, RestApi, decode_object, parse_seconds
+from services.search.api.rest import EXPANSION_OPTIONS, HINTS, Call, RestApi, decode_object, parse_seconds
 from services.search.catalog import require_open
 from services.search.catalog_store import CatalogStore
 from services.search.documents import CONFLICT, FAILURES, DocumentStore, Operation, to_search_error
@@ -65,9 +65,10 @@ class SearchApi:
         self, call: Call, index: str, body: Any, options: Options, *, is_scroll: bool = False
     ) -> tuple[Scroll, Any]:
         catalog = await self._catalog.read()
-        targets = catalog.resolve(index, call.caller, "read", ignore_missing=options.flag("ignore_unavailable"))
+        expansion = call.expansion(None if options is call.options else options.unread)
+        targets = catalog.resolve(index, call.caller, "read", expansion)
         for target in targets:
-            if target.entry.name in index.split(","):
+            if target.entry.name in index.split(",") and not expansion.ignore_missing:
                 require_open(target.entry)
         targets = [each for each in targets if not each.entry.is_closed]
         routing = [each for each in options.text("routing", "").split(",") if each]
@@ -106,10 +107,10 @@ class SearchApi:
             raise SearchError(INVALID, f"_msearch requires 1 to {MSEARCH_ITEMS_MAX} pairs of header and body")
         for header, body in zip(lines[::2], lines[1::2], strict=True):
             options = Options("header", decode_object(header.strip() or b"{}"))
+            names = ",".join(options.texts("index") + options.texts("indices"))
+            options.finish("routing", "allow_partial_search_results", *EXPANSION_OPTIONS, *HINTS)
             try:
-                _, page = await self._start(
-                    call, ",".join(options.texts("index")) or index, decode_object(body), options
-                )
+                _, page = await self._start(call, names or index, decode_object(body), options)
                 page["status"] = 200
             except FAILURES as error:
                 page = to_search_error(error).body()

@@ -18,6 +18,13 @@ from services.search.query.page import missing_sort_value
 HITS_BYTES_MAX = 100 << 20
 
 
+def _selects(patterns: list[str], path: str) -> bool:
+    """Returns whether a pattern matches the path or an object that contains it. A key can contain dots."""
+    return any(
+        glob_matches(pattern, path) or ("." in path and glob_matches(pattern + ".*", path)) for pattern in patterns
+    )
+
+
 def filter_source(source: Any, includes: list[str], excludes: list[str], prefix: str = "") -> Any:
     """Returns the part of a source that the patterns select. An empty `includes` selects everything."""
     if isinstance(source, list):
@@ -28,8 +35,8 @@ def filter_source(source: Any, includes: list[str], excludes: list[str], prefix:
     result = {}
     for key, value in source.items():
         path = prefix + key
-        if not any(glob_matches(pattern, path) for pattern in excludes):
-            own = [] if any(glob_matches(pattern, path) for pattern in includes) else includes
+        if not _selects(excludes, path):
+            own = [] if _selects(includes, path) else includes
             if (kept := filter_source(value, own, excludes, path + ".")) or not own:
                 result[key] = kept
     return result

@@ -15,6 +15,8 @@ from services.search.options import as_list, decode_json
 DOCUMENT_BYTES_MAX = 8 << 20
 TERM_BYTES_MAX = 32_766
 NESTED_DOCUMENTS_MAX = 10_000
+UNCHECKED_TEXT_LENGTH_MAX = 32_768
+"""Validation analyzes a longer text, because the index omits a value that exceeds the analyzer's limit on tokens."""
 _CHARACTER_BYTES_MAX = 4
 _NODE_BITS = 14
 _SLASHED_DATE = "yyyy/MM/dd HH:mm:ss||yyyy/MM/dd||epoch_millis"
@@ -61,7 +63,9 @@ def _is_indexed_unchanged(field: Field, value: Any) -> bool:
         return False
     if type(value) is str and len(value) <= field.ignore_above:
         is_short = len(value) <= TERM_BYTES_MAX // _CHARACTER_BYTES_MAX
-        return field.type == "text" or (field.type == "keyword" and is_short and field.analyzer is None)
+        return (field.type == "text" and len(value) <= UNCHECKED_TEXT_LENGTH_MAX) or (
+            field.type == "keyword" and is_short and field.analyzer is None
+        )
     return type(value) is int and value.bit_length() < INTEGER_BITS.get(field.type, 0)
 
 
@@ -131,6 +135,9 @@ class _Parser:
                 if not each.ignore_malformed:
                     self._reject(f"failed to parse field [{each.name}] of type [{each.type}]: {error}")
                 continue
+            is_long = type(own) is str and len(own) > UNCHECKED_TEXT_LENGTH_MAX
+            if is_long and not self._lenient and each.analyzer is not None and not each.analyzer.is_standard:
+                each.analyzer.terms(own)
             if each.type == "keyword" and len(str(converted).encode()) > TERM_BYTES_MAX:
                 self._reject(f"field [{each.name}] has a term longer than {TERM_BYTES_MAX} bytes", ILLEGAL_ARGUMENT)
             else:

@@ -12,6 +12,7 @@ from services.search.options import Options, as_list, glob_matches
 FIELDS_MAX = 1000
 DEPTH_MAX = 20
 METADATA_FIELDS = ("_id", "_index", "_source", "_routing", "_version", "_seq_no", "_node", "_root", "_parent", "_marks")
+_UNSEARCHABLE = ("_index", "_routing", "_version", "_seq_no")
 _UPDATABLE = (
     "search_analyzer",
     "ignore_above",
@@ -77,6 +78,9 @@ class Mapping:
         self.has_nested = any(each.is_nested for each in self.objects.values())
 
     def field(self, name: str) -> Field | None:
+        """Returns a field, or None if it is unmapped. Raises SearchError for a metadata field other than `_id`."""
+        if name in _UNSEARCHABLE:  # Treated as unmapped, it would make a negated clause match every document.
+            raise unsupported(f"a search on the metadata field [{name}]")
         return _ID if name == "_id" else self.fields.get(name)
 
     def matching(self, pattern: str) -> list[Field]:

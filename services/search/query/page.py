@@ -5,7 +5,7 @@ from typing import Any
 from runtime.search_query import Query
 from services.search.errors import ILLEGAL_ARGUMENT, QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.fields import NODE, Field
-from services.search.mapping.mapping import Mapping
+from services.search.mapping.mapping import METADATA_FIELDS, Mapping
 from services.search.options import Options, as_list, as_text
 from services.search.plan import SCORE, Highlight, Page, SortKey
 from services.search.query.dsl import QueryCompiler
@@ -137,7 +137,7 @@ def compile_page(compiler: QueryCompiler, options: Options, query: Query, size: 
         source is not False,
         includes,
         excludes,
-        sorted({field.name for pattern in patterns for field in mapping.matching(pattern)}),
+        sorted({field.name for name in set(patterns) - set(METADATA_FIELDS) for field in mapping.matching(name)}),
         _highlights(compiler, options.object("highlight"), query),
         options.flag("version"),
         options.flag("seq_no_primary_term"),

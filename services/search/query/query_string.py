@@ -106,7 +106,7 @@ class _Parser:
         leaves, options = self._leaves, replace(self._options, minimum_should_match="")
 
         def on_fields(make: Callable[[Field], q.Query | None]) -> q.Query | None:
-            queries = []
+            queries, has_failed = [], False
             for field, boost in fields:
                 try:
                     if (query := make(field)) is not None:
@@ -114,7 +114,9 @@ class _Parser:
                 except SearchError as error:
                     if error.error_type != QUERY_SHARD or not (is_all or options.lenient or len(fields) > 1):
                         raise
-            return build.best_of(queries, self._tie_breaker) if queries or not fields else None
+                    has_failed = True
+            # A clause without terms is omitted, but an invalid one matches nothing.
+            return build.best_of(queries, self._tie_breaker) if queries or has_failed or not fields else None
 
         if quoted := self._take(_QUOTED):
             slop = Options("query_string", {"slop": self._tilde() or None}).integer("slop", self._slop, 0, 10_000)

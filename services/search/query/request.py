@@ -17,7 +17,7 @@ def compile_search(index: str, mapping: Mapping, body: Any, now_ms: int, alias_f
     filters = [in_scope("")] if mapping.has_nested else []
     if alias_filter is not None:
         filters.append(compiler.compile(alias_filter))
-    own = compiler.compile(options.get("query") or {"match_all": {}})
+    own = compiler.compile(options.get("query", {"match_all": {}}))
     post_filter = options.get("post_filter")
     total_max: int | None
     if isinstance(options.unread.get("track_total_hits"), bool):

@@ -171,3 +171,10 @@ async def test_queries_on_several_fields_need_no_tie_breaker(indexes):
     for kind in ("query_string", "multi_match"):
         response = await index.search({"query": {kind: {"query": "desert", "fields": ["title", "note"]}}})
         assert response["hits"]["total"]["value"] == 1
+
+
+def test_a_text_with_too_many_tokens_is_rejected(monkeypatch):
+    monkeypatch.setattr("services.search.mapping.analysis.TERM_CHARACTERS_MAX", 1000)
+    mapping = Mapping({}, {}).merged({"properties": {"body": {"type": "text", "analyzer": "english"}}})
+    with pytest.raises(SearchError, match="too many tokens"):
+        validate_document(mapping, encode({"body": "word " * 10_000}))

@@ -1,0 +1,139 @@
+"""Requests that must not delete, overwrite or return more than the client asked for, on one simulated search node."""
+
+import json
+from unittest.mock import patch
+
+from services.search.api import searches
+from tests.sim.test_search_requests import run_client
+
+EVERYTHING = {"query": {"match_all": {}}}
+
+
+async def succeed(call, method, path, *lines):
+    status, body = await call(method, path, *lines)
+    assert status in (200, 201), body
+    return json.loads(body)
+
+
+async def assert_rejected(call, reason, method, path, *lines):
+    status, body = await call(method, path, *lines)
+    assert (status, reason in body.decode()) == (400, True), (path, lines, body)
+
+
+async def count(call, index):
+    return (await succeed(call, "GET", f"/{index}/_count"))["count"]
+
+
+def test_a_query_that_cannot_be_evaluated_deletes_nothing():
+    async def steps(call):
+        await succeed(call, "PUT", "/books/_doc/1?refresh", {"tag": "a", "year": 1})
+        path = "/books/_delete_by_query?refresh"
+        for query in ({}, [], "", 0, False):
+            await assert_rejected(call, "[query]", "POST", path, {"query": query})
+        for name in ("_index", "_routing", "_seq_no"):
+            for query in ({"term": {name: "books"}}, {"exists": {"field": name}}):
+                await assert_rejected(call, name, "POST", path, {"query": {"bool": {"must_not": query}}})
+        for text in ("tag:a AND year:[x TO y]", "tag:a AND year:x*"):
+            await succeed(call, "POST", path, {"query": {"query_string": {"query": text, "lenient": True}}})
+        assert await count(call, "books") == 1
+        await succeed(call, "GET", "/books/_search?stored_fields=_routing")
+
+    run_client(steps)
+
+
+def test_a_parameter_applies_to_every_batch_and_every_search():
+    async def steps(call):
+        await succeed(call, "POST", "/books/_bulk?refresh", *[{"index": {}}, {"year": 1}] * 5)
+        search = [{}, {"aggs": {"a": {"max": {"field": "year"}}}}]
+        responses = (await succeed(call, "POST", "/books/_msearch?typed_keys", *search * 2))["responses"]
+        assert [[*each["aggregations"]] for each in responses] == [["max#a"]] * 2
+        with patch.object(searches, "BATCH_DOCUMENTS", 2):
+            assert (await succeed(call, "POST", "/books/_delete_by_query?refresh", EVERYTHING))["batches"] == 3
+        assert await count(call, "books") == 0
+
+    run_client(steps)
+
+
+def test_unsupported_parameters_and_options_are_rejected_before_any_change():
+    async def steps(call):
+        await succeed(call, "PUT", "/books/_doc/1?refresh&timeout=1m&filter_path=result", {"year": 1})
+        await succeed(call, "PUT", "/books/_alias/a")
+        await succeed(call, "PUT", "/_template/t?create=true", {"index_patterns": "t*"})
+        for reason, *request in (
+            ("if_seqno", "PUT", "/books/_doc/1?if_seqno=7", {}),
+            ("if_seq_no", "PUT", "/books/_doc/1?if_primary_term=1", {}),
+            ("if_primary_term", "PUT", "/books/_doc/1?if_seq_no=0", {}),
+            ("require_alias", "PUT", "/other/_doc/1?require_alias=true", {}),
+            ("pipeline", "POST", "/books/_update_by_query?pipeline=p"),
+            ("terminate_after", "POST", "/books/_delete_by_query?terminate_after=1", EVERYTHING),
+            ("_id", "POST", "/books/_bulk", {"index": {"_id": ""}}, {}),
+            ("_id", "POST", "/books/_bulk", {"create": {"_id": ""}}, {}),
+            ("indexes", "POST", "/_msearch", {"indexes": "other"}, {}),
+            ("ruting", "POST", "/books/_mget", {"docs": [{"_id": 1, "ruting": "a"}]}),
+            ("filter", "POST", "/_aliases", {"actions": [{"remove": {"index": "books", "alias": "a", "filter": {}}}]}),
+            ("already exists", "PUT", "/_template/t?create=true", {"index_patterns": "u*"}),
+            ("_stats", "GET", "/_stats"),
+        ):
+            await assert_rejected(call, reason, *request)
+        assert [*await succeed(call, "GET", "/_alias")] == ["books"]
+        assert (await succeed(call, "GET", "/books/_doc/1"))["_version"] == 1
+        assert (await succeed(call, "POST", "/_msearch", {"indices": ["other"]}, {}))["responses"][0]["status"] == 404
+
+    run_client(steps)
+
+
+def test_patterns_select_only_the_requested_indexes():
+    async def steps(call):
+        for name in ("foo_foo", "bar_bar", "foo_closed"):
+            await succeed(call, "PUT", f"/{name}", {"aliases": {"foo": {}}})
+        await succeed(call, "POST", "/foo_closed/_close")
+        await succeed(call, "DELETE", "/foo*?expand_wildcards=closed")
+        await succeed(call, "DELETE", "/foo*?expand_wildcards=none")
+        await assert_rejected(call, "matches an alias", "DELETE", "/foo,foo_*")
+        assert (await call("DELETE", "/-foo_foo"))[0] == 404
+        assert (await call("GET", "/none*?allow_no_indices=false"))[0] == 404
+        # Elasticsearch issues 23960 and 62642.
+        remove = {"remove": {"index": "foo*", "alias": "foo", "must_exist": True}}
+        await succeed(call, "POST", "/_aliases", {"actions": [remove]})
+        add = {"add": {"index": "foo_foo", "alias": "new"}}
+        assert (await call("POST", "/_aliases", {"actions": [add, remove]}))[0] == 404
+        assert await succeed(call, "GET", "/_alias") == {
+            "bar_bar": {"aliases": {"foo": {}}},
+            "foo_foo": {"aliases": {}},
+        }
+
+    run_client(steps)
+
+
+def test_source_filters_apply_to_names_with_dots():
+    async def steps(call):
+        await succeed(call, "PUT", "/books/_doc/1", {"user.password": "x", "username": "ann"})
+        assert await succeed(call, "GET", "/books/_source/1?_source_excludes=user") == {"username": "ann"}
+        assert await succeed(call, "GET", "/books/_source/1?_source_includes=user") == {"user.password": "x"}
+
+    run_client(steps)
+
+
+def test_an_update_returns_the_requested_source():
+    async def steps(call):
+        await succeed(call, "PUT", "/books/_doc/1", {"a": 1})
+        updated = await succeed(call, "POST", "/books/_update/1?_source=true", {"doc": {"b": 2}})
+        assert updated["get"]["_source"] == {"a": 1, "b": 2}
+        bulk = await succeed(call, "POST", "/books/_bulk", {"update": {"_id": 1}}, {"doc": {}, "_source": ["b"]})
+        assert bulk["items"][0]["update"]["get"]["_source"] == {"b": 2}
+
+    run_client(steps)
+
+
+def test_an_aggregation_has_the_type_of_the_index_that_maps_its_field():
+    async def steps(call):
+        await succeed(call, "PUT", "/logs-1/_doc/1?refresh", {})
+        await succeed(call, "PUT", "/logs-2", {"mappings": {"properties": {"client": {"type": "ip"}}}})
+        await succeed(call, "PUT", "/logs-2/_doc/1?refresh", {"client": "10.0.0.1"})
+        terms = {"terms": {"field": "client"}}
+        aggregations = {"a": {"global": {}, "aggs": {"b": terms}}, "c": {"composite": {"sources": [{"d": terms}]}}}
+        found = (await succeed(call, "POST", "/logs-*/_search", {"aggs": aggregations}))["aggregations"]
+        assert found["a"]["b"]["buckets"] == [{"key": "10.0.0.1", "doc_count": 1}]
+        assert found["c"]["buckets"] == [{"key": {"d": "10.0.0.1"}, "doc_count": 1}]
+
+    run_client(steps)
