@@ -11,7 +11,7 @@ PROTOS := $(shell find proto -name '*.proto' 2>/dev/null)
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup up down test example sim sim-determinism lint types format proto lock clients programs cache-programs conformance chaos upgrade installed bench bench-page bench-smoke bench-kv bench-kv-latency bench-replica bench-rpc bench-lock bench-registry bench-registry-dns bench-storage bench-broker bench-objects bench-telemetry bench-scheduler bench-cache bench-fixture bench-idle bench-gateway bench-gateway-faults gateway-restarts s3-tests dynamodb-tests sqs-tests sqs-celery scheduler-operations iceberg-peer iceberg-tests tables-operations bench-tables aws-sdk-tests pynamodb-tests bench-documents dynalite-peer bench-sqs bench-search opensearch-peer elasticmq-peer search-peer search-tests kafka-peer seaweedfs-peer jaeger-peer peers soak-storage base-image wheels compose-file kubernetes-files dashboards settings-page image compose-test deployments-test ci clean
+.PHONY: help setup up down test example sim sim-determinism lint types format proto lock clients programs cache-programs conformance chaos upgrade installed bench bench-page bench-smoke bench-kv bench-kv-latency bench-replica bench-rpc bench-lock bench-registry bench-registry-dns bench-storage bench-broker bench-objects bench-telemetry bench-scheduler bench-cache bench-fixture bench-idle bench-gateway bench-gateway-faults gateway-restarts s3-tests dynamodb-tests sqs-tests sqs-celery scheduler-operations iceberg-peer iceberg-tests tables-operations tables-mirror-chaos bench-tables-mirror bench-tables aws-sdk-tests pynamodb-tests bench-documents dynalite-peer bench-sqs bench-search opensearch-peer elasticmq-peer search-peer search-tests kafka-peer seaweedfs-peer jaeger-peer peers soak-storage base-image wheels compose-file kubernetes-files dashboards settings-page image compose-test deployments-test ci clean
 
 # The base image. Without an image registry: make base-image wheels image BASE=orrery-base:local
 BASE ?= python:3.11-slim
@@ -219,6 +219,9 @@ iceberg-tests: setup iceberg-peer ## run Iceberg's REST Compatibility Kit agains
 tables-operations: setup ## crash a secure catalog under load, replace a member, and restore a backup
 	@$(BIN)/python -m pytest -q tests/chaos/tables_operations_suite.py
 
+tables-mirror-chaos: setup ## check that mirrors deliver each record once while nodes and workers are killed (ROUNDS=10)
+	@$(BIN)/python -m pytest -q -rP tests/chaos/tables_mirror_suite.py
+
 scheduler-operations: setup ## crash a secure scheduler under load, replace a member, and restore a backup
 	@$(BIN)/python -m pytest -q tests/chaos/scheduler_operations_suite.py
 
@@ -373,6 +376,9 @@ bench-search: setup opensearch-peer ## compare the search service with OpenSearc
 
 bench-tables: setup iceberg-peer ## compare the catalog with Iceberg's reference REST servlet
 	@$(BIN)/python -m bench.tables
+
+bench-tables-mirror: setup ## measure the CPU time and memory with which a mirror copies a million records
+	@$(BIN)/python -m bench.tables_mirror
 
 bench-cache: setup ## compare the cache with redis-server (needs redis-server)
 	@$(BIN)/python -m bench.cache

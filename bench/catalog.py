@@ -238,6 +238,16 @@ BENCHMARKS = {
         (needs.ICEBERG, needs.JAVA),
         timeout_s=180,
     ),
+    "tables-mirror": Benchmark(
+        "Topic mirror",
+        "bench.tables_mirror",
+        "A mirror copies a backlog of one million JSON records with five fields from four partitions to a table, in a "
+        "cluster with the small profile. CPU time and peak resident memory are those of the worker process, including "
+        "its start. A query then verifies that the table has each record once.",
+        "",
+        "--records 1000",
+        timeout_s=120,
+    ),
     "users": Benchmark(
         "Authorization overhead",
         "bench.users",

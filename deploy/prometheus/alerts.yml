@@ -76,6 +76,9 @@ groups:
       - alert: ScheduledRunsFailing
         expr: increase(orrery_scheduler_attempts_total{state!="pending", state!="succeeded"}[15m]) > 0
         for: 1m
+      - alert: MirrorStalled
+        expr: orrery_tables_mirrors{state!="running"} > 0
+        for: 10m
       - alert: CatalogRequestsFailing
         expr: rate(orrery_tables_requests_total{status=~"5.."}[5m]) > 0
         for: 10m

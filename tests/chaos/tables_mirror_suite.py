@@ -18,7 +18,7 @@ import pytest
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient, NewPartitions
 
-from bench.procfs import all_processes
+from bench.procfs import all_processes, descendants
 from services.tables.client.catalog import CatalogClient
 from services.tables.maintenance.expiry import AGE_PROPERTY, COUNT_PROPERTY
 from services.tables.mirror.definition import Mirror
@@ -101,14 +101,17 @@ def test_two_mirrors_and_a_stale_worker_deliver_every_record_once(cluster, data_
             with suppress(ProcessLookupError):
                 os.kill(find_worker(), signal.SIGKILL)
             wait_for_progress()
-            worker = find_worker()
-            parent = all_processes()[worker].parent_pid
-            leader = next(row["node"] for row in cluster.status() if row["pid"] == parent)
-            victims = (leader, f"broker-{number}", f"objects-{number}")
+            leader = cluster.wait_for_role("tables")
+            workers = descendants(leader["pid"], all_processes())
+            victims = (leader["node"], f"broker-{number}", f"objects-{number}")
             cluster.kill_processes(*victims)
-            wait_for("the worker ends with its parent", lambda pid=worker: not is_running(pid), mirrors.WAIT_S)
+            wait_for(
+                "the worker ends with its parent", lambda pids=workers: not any(map(is_running, pids)), mirrors.WAIT_S
+            )
             wait_for_progress()
             cluster.command("start", *victims)
+        first, second = map(CatalogClient(connection).load_table, TABLES)
+        wait_for("the tables are maintained", lambda: has_expired(first) and is_compacted(second), mirrors.WAIT_S, 1)
         stop.set()
         count = producing.result()
         assert stale.poll() is None
@@ -119,10 +122,15 @@ def test_two_mirrors_and_a_stale_worker_deliver_every_record_once(cluster, data_
         sql = f"SELECT count(*) n, count(DISTINCT id) ids, min(id) low, max(id) high, max(_partition) p FROM {table}"
         result = json.loads(cluster.command("tables", "query", "--json", sql))
         assert result == [{"n": count, "ids": count, "low": 0, "high": count - 1, "p": 2}]
-    first, second = map(CatalogClient(local_connection(str(data_dir))).load_table, TABLES)
-    assert len(first.snapshots()) < first.metadata.last_sequence_number, "no snapshot has expired"
-    assert "replace" in {snapshot.summary.operation.value for snapshot in second.snapshots()}
-    print(f"{count} records, {first.metadata.last_sequence_number} and {len(second.snapshots())} commits")
+    print(f"{count} records in {first.refresh().metadata.last_sequence_number} commits")
+
+
+def has_expired(table):
+    return len(table.refresh().snapshots()) < table.metadata.last_sequence_number
+
+
+def is_compacted(table):
+    return any(snapshot.summary.operation.value == "replace" for snapshot in table.refresh().snapshots())
 
 
 def is_running(pid):

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -66,7 +67,7 @@ def _row_groups(batches: Iterable[pa.RecordBatch]) -> Iterator[list[pa.RecordBat
         yield group
 
 
-def _statistics(table: Table, footer: pq.FileMetaData) -> dict[str, object]:
+def _statistics(table: Table, footer: pq.FileMetaData) -> dict[str, Any]:
     field_ids = parquet_path_to_id_mapping(table.schema())
     plan = compute_statistics_plan(table.schema(), table.properties)
     statistics = data_file_statistics_from_parquet_metadata(footer, plan, field_ids)

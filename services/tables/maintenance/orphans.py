@@ -10,13 +10,14 @@ A file is deleted only if all of these hold:
 
 import gzip
 from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
 from posixpath import normpath
 from typing import Any
 
 import msgspec
 from pyarrow.fs import FileSelector
 from pyiceberg.io import FileIO
-from pyiceberg.manifest import read_manifest_list
+from pyiceberg.manifest import ManifestFile, read_manifest_list
 from pyiceberg.table import Table
 
 from services.tables.client.catalog import WarehouseIO, object_path
@@ -58,9 +59,11 @@ def remove_orphans(
     if not old:
         return 0, 0
     # The references are read after the listing, so they include every commit that finished before it.
-    for locations in (lambda: [table.refresh().metadata_location], metadata_locations):
-        for location in locations() if old else ():
-            old.difference_update(normpath(each.partition("://")[2]) for each in _referenced_files(io, location))
+    own = table.refresh().metadata_location
+    for location in chain([own], (each for each in metadata_locations() if each != own)):
+        old.difference_update(normpath(each.partition("://")[2]) for each in _referenced_files(io, location))
+        if not old:
+            break
     previous = _read_marks(io, marks_location)
     marks = {path: previous.get(path, now_ms) for path in old}
     due = [path for path, marked_ms in marks.items() if now_ms - marked_ms >= DELETE_DELAY_MS][:DELETIONS_MAX]
@@ -82,7 +85,7 @@ def _referenced_files(io: FileIO, metadata_location: str) -> Iterator[str]:
     yield from (entry["metadata-file"] for entry in metadata.get("metadata-log") or ())
     for kind in ("statistics", "partition-statistics"):
         yield from (entry["statistics-path"] for entry in metadata.get(kind) or ())
-    manifests = set()
+    manifests = set[ManifestFile]()
     for snapshot in metadata.get("snapshots") or ():
         if "manifest-list" not in snapshot:
             raise ValueError(f"{metadata_location} has a snapshot without a manifest list, which is not supported")

@@ -1,9 +1,11 @@
 """Runs the maintenance actions on one table."""
 
+from collections.abc import Callable, Iterable
+
 from msgspec import Struct
 from pyiceberg.table import Table
 
-from services.tables.client.catalog import CatalogClient
+from services.tables.client.catalog import WarehouseIO
 from services.tables.maintenance.compaction import compact
 from services.tables.maintenance.expiry import expire_snapshots
 from services.tables.maintenance.orphans import remove_orphans
@@ -20,11 +22,17 @@ class MaintenanceResult(Struct, frozen=True):
     """The number of unreferenced files that a later run will delete."""
 
 
-def maintain(catalog: CatalogClient, table: Table, now_ms: int, *, with_orphans: bool = True) -> MaintenanceResult:
-    """Compacts files, expires snapshots and removes orphans. Iceberg's `gc.enabled=false` turns the last two off."""
+def maintain(
+    table: Table, io: WarehouseIO, metadata_locations: Callable[[], Iterable[str]] | None, now_ms: int
+) -> MaintenanceResult:
+    """Compacts files, expires snapshots and, if `metadata_locations` is given, removes orphans.
+
+    Iceberg's table property `gc.enabled=false` turns the last two off.
+    """
     compacted, written = compact(table, now_ms)
     if table.properties.get("gc.enabled", "true").lower() != "true":
         return MaintenanceResult(compacted, written)
     expired = expire_snapshots(table, now_ms)
-    deleted, marked = remove_orphans(table, catalog.io, catalog.metadata_locations, now_ms) if with_orphans else (0, 0)
-    return MaintenanceResult(compacted, written, expired, deleted, marked)
+    if metadata_locations is None:
+        return MaintenanceResult(compacted, written, expired)
+    return MaintenanceResult(compacted, written, expired, *remove_orphans(table, io, metadata_locations, now_ms))

@@ -164,7 +164,7 @@ class Copier:
 
 def _find_daily_spec(table: Table) -> int:
     """Returns the ID of the spec that the table was created with. Iceberg accepts files of an earlier spec."""
-    wanted = [(table.schema().find_field(TIMESTAMP_COLUMN).field_id, DayTransform())]
+    wanted: object = [(table.schema().find_field(TIMESTAMP_COLUMN).field_id, DayTransform())]
     for spec_id, spec in table.specs().items():
         if [(field.source_id, field.transform) for field in spec.fields] == wanted:
             return spec_id

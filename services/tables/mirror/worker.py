@@ -10,7 +10,7 @@ import signal
 import sys
 import threading  # noqa: TID251 - the worker is a blocking program that never runs in the simulator
 import time  # noqa: TID251
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from queue import SimpleQueue
 
 import msgspec
@@ -31,6 +31,8 @@ from services.tables.mirror.topics import TopicReader
 POLL_INTERVAL_S = 1.0
 RETRY_PAUSE_S_MAX = 8.0
 ORPHAN_INTERVAL_S = 3600.0
+ORPHAN_SEARCH_S_MAX, ORPHAN_TIME_SHARE_MAX = 120.0, 0.05
+"""Orphan removal reads the manifests of all tables. These limit one run, and the share of the worker's time."""
 NICENESS = 5
 
 
@@ -40,13 +42,13 @@ class MirrorTask:
     def __init__(
         self, mirror: Mirror, assignment: Assignment, reader: TopicReader, clock: Clock, send: Callable[[Report], None]
     ) -> None:
-        self._mirror, self._assignment, self._reader, self._clock, self._send = mirror, assignment, reader, clock, send
+        self._mirror, self.assignment, self._reader, self._clock, self._send = mirror, assignment, reader, clock, send
         self._session: tuple[CatalogClient, Copier] | None = None
         self._status = MirrorStatus()
         self._failures = self._connections = 0
         self._commit_due_s = self._orphans_due_s = self.due_s = clock.monotonic_s()
         self._maintenance_due_s = self.due_s + assignment.maintenance_interval_s
-        self._maintenance_error = ""
+        self._maintenance_error = self._orphans_error = ""
 
     def step(self) -> None:
         """Does the work that is due, and sets `due_s`."""
@@ -64,7 +66,7 @@ class MirrorTask:
     def _run(self) -> None:
         if self._session is None:
             self._connections += 1
-            catalog = CatalogClient(self._assignment.connection, self._connections)
+            catalog = CatalogClient(self.assignment.connection, self._connections)
             self._session = catalog, Copier(self._mirror, catalog, self._reader, self._clock)
         catalog, copier = self._session
         copier.poll_topic()
@@ -76,23 +78,36 @@ class MirrorTask:
             has_backlog = copier.status().lag > 0
             self._commit_due_s = now_s + (0 if has_backlog else self._mirror.interval_s)
         if now_s >= self._maintenance_due_s:
-            self._maintain(catalog, copier, now_s)
+            self._maintain(catalog, copier)
         self._report(copier.status())
         self.due_s = now_s + (0 if has_backlog else POLL_INTERVAL_S)
 
-    def _maintain(self, catalog: CatalogClient, copier: Copier, now_s: float) -> None:
-        with_orphans = now_s >= self._orphans_due_s
+    def _maintain(self, catalog: CatalogClient, copier: Copier) -> None:
+        start_s = self._clock.monotonic_s()
+        with_orphans = start_s >= self._orphans_due_s
+
+        def list_tables() -> Iterator[str]:
+            for location in catalog.metadata_locations():
+                if self._clock.monotonic_s() > start_s + ORPHAN_SEARCH_S_MAX:
+                    raise TimeoutError(
+                        "reading all tables takes too long; remove orphans with `orrery tables maintain`"
+                    )
+                yield location
+
         try:
-            maintain(catalog, copier.table.refresh(), int(self._clock.wall_s() * 1000), with_orphans=with_orphans)
-        except Exception as error:  # noqa: BLE001 - the mirror continues without maintenance
-            self._maintenance_error = _describe(error)
-        else:
-            self._maintenance_error = ""
-            self._orphans_due_s = now_s + ORPHAN_INTERVAL_S if with_orphans else self._orphans_due_s
-        self._maintenance_due_s = self._clock.monotonic_s() + self._assignment.maintenance_interval_s
+            now_ms = int(self._clock.wall_s() * 1000)
+            maintain(copier.table.refresh(), catalog.io, list_tables if with_orphans else None, now_ms)
+            error = ""
+        except Exception as failure:  # noqa: BLE001 - the mirror continues without maintenance
+            error = _describe(failure)
+        end_s, self._maintenance_error = self._clock.monotonic_s(), error
+        self._maintenance_due_s = end_s + self.assignment.maintenance_interval_s
+        if with_orphans:
+            pause_s = (end_s - start_s) * len(self.assignment.mirrors) / ORPHAN_TIME_SHARE_MAX
+            self._orphans_due_s, self._orphans_error = end_s + max(ORPHAN_INTERVAL_S, pause_s), error
 
     def _report(self, status: MirrorStatus) -> None:
-        self._status = replace(status, maintenance_error=self._maintenance_error)
+        self._status = replace(status, maintenance_error=self._maintenance_error or self._orphans_error)
         self._send(Report(self._mirror.table, self._mirror.id, self._status))
 
 
@@ -139,6 +154,7 @@ def main() -> None:
         }
         task = min(tasks.values(), key=lambda task: task.due_s, default=None)
         if task is not None and task.due_s <= clock.monotonic_s():
+            task.assignment = assignment
             task.step()
             pa.default_memory_pool().release_unused()
         else:

@@ -13,5 +13,7 @@ PANELS = (
     ),
     Panel("Tables and views", "orrery_tables_entries{SELECTED}"),
     Panel("Namespaces", "orrery_tables_namespaces{SELECTED}"),
+    Panel("Mirrors, by state", "max by (state) (orrery_tables_mirrors{SELECTED})", "{{state}}"),
+    Panel("Mirror lag in offsets", "orrery_tables_mirror_lag{SELECTED}"),
     Panel("Pending purges", "orrery_tables_pending_purges{SELECTED}"),
 )

@@ -62,7 +62,7 @@ def run_table_command(action: str, data_dir: str, *, as_json: bool, **options: A
         if action == "describe":
             description = describe_table(table, select_version(table, options["as_of"]))
             return print(_encoder.encode(description).decode()) if as_json else _print_description(description)
-        result = maintain(catalog, table, int(time.time() * 1000))
+        result = maintain(table, catalog.io, catalog.metadata_locations, int(time.time() * 1000))
     except NoSuchTableError:
         raise OperatorError(f"there is no table {options['table']}; `orrery tables list` shows all") from None
     except CommitFailedException as error:

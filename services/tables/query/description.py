@@ -62,9 +62,9 @@ def _describe_column(field: types.NestedField, files: Sequence[DataFile]) -> dic
 
     def bound(statistic: str, select: Any) -> str | None:
         filled = [file for file in files if (file.null_value_counts or {}).get(field.field_id) != file.record_count]
-        if not (values := [from_bytes(field.field_type, each) for each in collect(statistic, filled)]):
+        if not isinstance(field.field_type, types.PrimitiveType) or not (bounds := collect(statistic, filled)):
             return None
-        value = select(values)
+        value = select(from_bytes(field.field_type, each) for each in bounds)
         if isinstance(field.field_type, types.BinaryType):
             return repr(value)[2:-1][:BOUND_CHARACTERS_MAX]
         try:

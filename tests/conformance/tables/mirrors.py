@@ -1,4 +1,4 @@
-"""Produces records and inspects mirrors in a real cluster without users."""
+"""Produces records and inspects mirrors in a real cluster."""
 
 import json
 from collections.abc import Callable, Iterable
@@ -18,8 +18,15 @@ WAIT_S = 300.0
 
 
 def kafka_settings(cluster: OrreryCluster) -> dict[str, Any]:
-    servers = json.loads(cluster.command("env", "--json"))["ORRERY_KAFKA_BOOTSTRAP"]
-    return {"bootstrap.servers": servers, "enable.metrics.push": False, "log_level": 2}
+    """Returns the operator's client settings. With TLS, its certificate identifies it."""
+    variables = json.loads(cluster.command("env", "--json"))
+    settings = {"bootstrap.servers": variables["ORRERY_KAFKA_BOOTSTRAP"], "enable.metrics.push": False, "log_level": 2}
+    if "ORRERY_CA_FILE" in variables:
+        files = {
+            f"ssl.{name}.location": variables[f"ORRERY_{name.upper()}_FILE"] for name in ("ca", "certificate", "key")
+        }
+        settings |= {"security.protocol": "SSL", **files}
+    return settings
 
 
 def create_topic(settings: dict[str, Any], topic: str, partitions: int) -> None:

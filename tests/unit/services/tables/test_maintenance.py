@@ -136,11 +136,11 @@ def test_orphan_removal_keeps_the_files_of_a_commit_in_flight(catalog, table):
 def test_nothing_is_deleted_while_another_table_is_unreadable_or_gc_is_off(catalog, table):
     (orphan := catalog.path(f"{table.location()}/data/orphan")).touch()
     later_ms = now_ms() + FILE_AGE_MS + HOUR_MS
-    assert maintain(catalog, table, later_ms).marked_files == 1
+    assert maintain(table, catalog.io, catalog.metadata_locations, later_ms).marked_files == 1
     catalog.pointers["db", "broken"] = "s3://warehouse/missing.metadata.json"
     with pytest.raises(FileNotFoundError):
-        maintain(catalog, table, later_ms + DELETE_DELAY_MS)
+        maintain(table, catalog.io, catalog.metadata_locations, later_ms + DELETE_DELAY_MS)
     del catalog.pointers["db", "broken"]
     table.transaction().set_properties({"gc.enabled": "false"}).commit_transaction()
-    maintain(catalog, table, later_ms + DELETE_DELAY_MS)
+    maintain(table, catalog.io, catalog.metadata_locations, later_ms + DELETE_DELAY_MS)
     assert orphan.exists()

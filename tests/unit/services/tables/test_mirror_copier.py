@@ -12,6 +12,7 @@ from services.tables.mirror.commit_checks import END_OFFSETS, OFFSETS_PROPERTY, 
 from services.tables.mirror.copier import TRUNCATION_S_MIN, Copier
 from services.tables.mirror.definition import Mirror, MirrorFailed
 from services.tables.mirror.protocol import Assignment
+from services.tables.query.engine import run_query
 from tests.unit.services.tables.client_fakes import FakeTopic, LocalCatalog, ManualClock, append, read_ids
 
 MIRROR = Mirror("topics.orders", "orders", (("id", "long"),))
@@ -45,6 +46,8 @@ def test_a_new_copier_continues_and_includes_added_partitions(catalog, topic):
     assert read_ids(copier.table) == [0, 1, 2, 3]
     assert read_ids(copier.table, row_filter="_timestamp < '1971-01-01T00:00:00+00:00'") == [2]
     assert {task.file.partition[0] for task in copier.table.scan().plan_files()} == {None, 0, 19675}
+    sql, reports = "SELECT id FROM topics.orders WHERE _timestamp >= '2023-11-14'", []
+    assert (run_query(catalog, sql, str(catalog.root), reports=reports).num_rows, reports[0].files) == (2, 1)
     assert parse_offsets(copier.table.properties[OFFSETS_PROPERTY]) == {0: 3, 1: 1}
     assert (copier.status().lag, copier.status().rows) == (0, 4)
 

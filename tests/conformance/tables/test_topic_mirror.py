@@ -1,0 +1,38 @@
+"""A topic is mirrored, queried and shown in the console, in a cluster with TLS and users."""
+
+import asyncio
+import json
+from types import SimpleNamespace
+
+import pytest
+
+from orrery.console.views import ViewQuery
+from orrery.state import ClusterDirectory
+from services.tables.operations.views import TableContentsView
+from tests.conformance.tables import mirrors
+
+pytestmark = pytest.mark.timeout(900)
+
+
+def test_committed_records_reach_a_query_and_the_console(tables_cluster, tables_dir):
+    settings = mirrors.kafka_settings(tables_cluster)
+    mirrors.create_topic(settings, "order-events", 2)
+    producer = mirrors.transactional_producer(settings, "orders")
+    mirrors.run_transaction(producer, "order-events", [(0, b'{"id": 1}'), (1, b'{"id": 2}'), (1, b"{")], commit=True)
+    mirrors.run_transaction(producer, "order-events", [(0, b'{"id": 3}')], commit=False)
+    tables_cluster.command("tables", "mirror", "order-events", "--schema", "id:long", "--interval", "1")
+    mirrors.wait_for_mirror(tables_dir, "topics.order_events", lambda status: status["rows"] >= 3 and not status["lag"])
+    tables_cluster.command("tables", "mirror", "stop", "order-events")
+
+    sql = "SELECT id, _error IS NOT NULL AS bad FROM topics.order_events ORDER BY id"
+    rows = json.loads(tables_cluster.command("tables", "query", "--json", sql))
+    assert rows == [{"id": 1, "bad": False}, {"id": 2, "bad": False}, {"id": None, "bad": True}]
+
+    api = SimpleNamespace(
+        directory=ClusterDirectory(str(tables_dir)),
+        request=lambda target: asyncio.to_thread(mirrors.retry_request, tables_dir, target),
+    )
+    page = asyncio.run(
+        TableContentsView().read(api, ViewQuery(folder="topics.order_events", opened="Column statistics"))
+    )
+    assert page.details.rows[0][:4] == ["id", "1", "1", "2"]
