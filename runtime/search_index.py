@@ -94,7 +94,7 @@ class SearchIndexes(Protocol):
     """The full-text indexes of one process."""
 
     async def open(self, directory: str) -> SearchIndex:
-        """Opens an index. A missing or unreadable index is replaced by an empty one with the watermark 0."""
+        """Verifies and opens an index. A missing or damaged index is replaced by an empty one with the watermark 0."""
 
     async def remove(self, directory: str) -> None:
         """Deletes a closed index, if it exists."""

@@ -1,13 +1,16 @@
 """Full-text indexes on tantivy, run on thread pools.
 
 A tantivy schema is fixed, so an index has spare fields (slots) of each kind and assigns them on first use. The file
-`state.json` records the assignment before the commit that first uses it, and the watermark after each commit.
+`state.json` records the assignment before the commit that first uses it, and the watermark after each commit. Its
+second line is the checksum of the first.
 """
 
 import asyncio
+import logging
 import os
 import shutil
 import time
+import zlib
 from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -17,13 +20,14 @@ import msgspec
 import tantivy
 
 from runtime.memory import release_free_memory
+from runtime.real.search_checksums import Summary, read_metadata, verify_index
 from runtime.real.search_snapshot import TantivySnapshot
 from runtime.real.search_words import separate_words
 from runtime.search_index import Change, Entry, IndexBusy, QueryFailed, RebuildRequired, Snapshot
 
 ResultT = TypeVar("ResultT")
 
-FORMAT_VERSION = 1
+FORMAT_VERSION = 2
 SLOTS_INITIAL = 16
 WRITER_HEAP_BYTES = 32_000_000
 SEARCH_THREADS = 2
@@ -31,20 +35,26 @@ QUEUED_SEARCHES_MAX = 1000
 INLINE_S_MAX = 0.025
 """The time that inline searches may take in one iteration of the event loop."""
 
+_log = logging.getLogger(__name__)
+
 
 class _State(msgspec.Struct):
     version: int
     capacity: dict[str, int]
     slots: dict[str, str]
     watermark: int
+    summary: Summary = Summary()
 
 
 def _guarded(call: Callable[[], ResultT], error_type: type[Exception]) -> ResultT:
-    """Converts tantivy's errors and panics to `error_type`. A panic is a BaseException that cannot be imported."""
+    """Converts tantivy's errors and panics to `error_type`. A panic is a BaseException that cannot be imported.
+
+    Stored data that cannot be decoded is converted too, because it shows that the index is damaged.
+    """
     try:
         return call()
     except BaseException as error:
-        if type(error) is ValueError or type(error).__name__ == "PanicException":
+        if isinstance(error, ValueError | msgspec.DecodeError) or type(error).__name__ == "PanicException":
             raise error_type(str(error)) from error
         raise
 
@@ -61,7 +71,9 @@ class TantivyIndex:
         self._slots_changed = False
         try:
             _guarded(self._load, OSError)
-        except (OSError, msgspec.DecodeError):
+        except OSError as error:
+            if os.path.exists(path):
+                _log.warning("rebuilding an unusable index", extra={"index": path, "error": str(error)})
             self._create(dict.fromkeys("tkif", SLOTS_INITIAL), {"k:_id": "key"})
             self._publish()
 
@@ -79,11 +91,15 @@ class TantivyIndex:
 
     def _load(self) -> None:
         with open(os.path.join(self._path, "state.json"), "rb") as file:
-            self._state = msgspec.json.decode(file.read(), type=_State)
+            encoded, _, checksum = file.read().partition(b"\n")
+        if checksum != b"%d" % zlib.crc32(encoded):
+            raise OSError("the checksum of state.json does not match")
+        self._state = msgspec.json.decode(encoded, type=_State)
         if self._state.version != FORMAT_VERSION:
             raise OSError(f"the index has the unknown format version {self._state.version}")
         if not self._state.watermark:  # A crash can leave committed documents that the watermark does not cover.
             raise OSError("the index has no complete commit")
+        verify_index(self._path, self._state.summary)
         self._attach(tantivy.Index.open(self._path))
         self._publish()
 
@@ -113,8 +129,7 @@ class TantivyIndex:
 
     def _publish(self) -> None:
         # A merge between this read and the reload can only remove deleted documents.
-        with open(os.path.join(self._path, "meta.json"), "rb") as file:
-            has_deletions = any(each["deletes"] for each in msgspec.json.decode(file.read())["segments"])
+        has_deletions = any(each.deletes for each in read_metadata(self._path).segments)
         self._index.reload()
         slots, watermark = dict(self._state.slots), self._state.watermark
         self.snapshot = TantivySnapshot(self._index, slots, watermark, has_deletions=has_deletions)
@@ -122,7 +137,8 @@ class TantivyIndex:
     def _save_state(self) -> None:
         path = os.path.join(self._path, "state.json")
         with open(path + ".new", "wb") as file:
-            file.write(msgspec.json.encode(self._state))
+            encoded = msgspec.json.encode(self._state)
+            file.write(b"%b\n%d" % (encoded, zlib.crc32(encoded)))
             file.flush()
             os.fsync(file.fileno())
         os.replace(path + ".new", path)
@@ -182,7 +198,7 @@ class TantivyIndex:
             self._save_state()
         if self._writer is not None:
             self._writer.commit()
-        self._state.watermark = watermark
+        self._state.watermark, self._state.summary = watermark, read_metadata(self._path).summary()
         self._save_state()
         self._publish()
 

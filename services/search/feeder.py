@@ -30,6 +30,8 @@ WRITER_IDLE_S = 5.0
 WRITERS_MAX = 4
 RETRY_PAUSE_S = 2.0
 VERIFY_INTERVAL_S = 60.0
+SCRUB_INTERVAL_S = 3600.0
+"""Seconds after which an open index is verified again, because most damage makes no search fail."""
 COLLECT_INTERVAL_S = 5.0
 TOMBSTONE_RETENTION_S = 600.0
 BATCH_CHANGES_MAX = 2000
@@ -60,6 +62,7 @@ class LocalShard:
     waiters: int = 0
     committed_s: float = -inf
     verified_s: float = -inf
+    opened_s: float = -inf
     failed_s: float = -inf
     published: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -198,7 +201,9 @@ class Feeder:
             del self.shards[shard.key]
 
     async def _open(self, shard: LocalShard) -> SearchIndex:
-        if shard.must_verify or shard.must_rebuild:
+        must_verify = shard.must_verify or self._now_s() - shard.opened_s > SCRUB_INTERVAL_S
+        # Closing discards uncommitted changes, so a verification could prevent a long rebuild from ever finishing.
+        if (must_verify and not shard.is_dirty) or shard.must_rebuild:
             await self._close(shard)
         if shard.must_rebuild:
             await self._indexes.remove(shard.directory)
@@ -207,8 +212,9 @@ class Feeder:
             shard.position = shard.deletions_applied = shard.index.snapshot.watermark
             if shard.position:
                 self._publish(shard, shard.index.snapshot)
-            elif shard.must_verify:
+            elif not shard.must_rebuild:
                 shard.snapshot = None
+            shard.opened_s = self._now_s()
             shard.must_verify = shard.must_rebuild = False
         return shard.index
 

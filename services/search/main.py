@@ -4,6 +4,7 @@ import asyncio
 from typing import Any
 
 from cluster.pb.orrery.search.v1 import search_pb2
+from cluster.replica.space_reclaimer import SpaceReclaimer
 from cluster.service import Process
 from cluster.service.sharded import ShardedService
 from net.http import HttpLimits
@@ -87,6 +88,12 @@ class SearchService(ShardedService[SearchConfig]):
         scope.spawn(self.groups.run_on_leaders(self.feeder.purge_tombstones), name="tombstones")
         scope.spawn(self.feeder.run(), name="feeder")
         scope.spawn(self._expire_scrolls(), name="scrolls")
+        disk, lock = self.process.runtime.disk, asyncio.Lock()
+        for group in self.groups.shards:
+            reclaimer = SpaceReclaimer(
+                group.disk, Records.live_bytes, disk, lambda: bool(self.free_space.reject_reason), lock
+            )
+            scope.spawn(reclaimer.run(), name=f"space reclaimer {group.group}")
 
     async def close(self) -> None:
         if self.feeder is not None:

@@ -1,0 +1,83 @@
+"""Detects damage in the files of a tantivy index. tantivy writes checksums, but it does not verify them.
+
+It can abort the process on a damaged length, so the files must be verified before it opens them.
+"""
+
+import os
+import struct
+import zlib
+
+import msgspec
+
+SEGMENT_EXTENSIONS = ("idx", "pos", "term", "store", "fast", "fieldnorm")
+FOOTER_BYTES_MAX = 1024
+READ_BYTES = 1 << 20
+_TRAILER = struct.Struct("<II")
+"""The last bytes of a segment file: the length of the JSON footer that precedes them, and a magic number."""
+
+
+class _Footer(msgspec.Struct):
+    crc: int
+
+
+class _Deletes(msgspec.Struct):
+    num_deleted_docs: int
+    opstamp: int
+
+
+class _Segment(msgspec.Struct):
+    segment_id: str
+    max_doc: int
+    deletes: _Deletes | None
+
+
+class Summary(msgspec.Struct, frozen=True):
+    """The properties of a commit that no merge changes. They substitute for a checksum of `meta.json`."""
+
+    opstamp: int = 0
+    documents: int = 0
+    schema_crc: int = 0
+
+
+class Metadata(msgspec.Struct):
+    """The contents of `meta.json`, which every commit and every merge replaces."""
+
+    index_settings: msgspec.Raw
+    schema: msgspec.Raw
+    segments: list[_Segment]
+    opstamp: int
+
+    def summary(self) -> Summary:
+        documents = sum(each.max_doc - (each.deletes.num_deleted_docs if each.deletes else 0) for each in self.segments)
+        return Summary(self.opstamp, documents, zlib.crc32(bytes(self.index_settings) + bytes(self.schema)))
+
+
+def read_metadata(path: str) -> Metadata:
+    """Reads the metadata of the index in a directory. Raises OSError or ValueError."""
+    with open(os.path.join(path, "meta.json"), "rb") as file:
+        return msgspec.json.decode(file.read(), type=Metadata)
+
+
+def verify_index(path: str, expected: Summary) -> None:
+    """Raises OSError or ValueError unless the index is intact and contains the expected commit or a later one."""
+    metadata = read_metadata(path)
+    found = metadata.summary()
+    # A crash after a commit can leave the summary of the previous commit.
+    if found != expected and not (found.opstamp > expected.opstamp and found.schema_crc == expected.schema_crc):
+        raise OSError("meta.json does not match the last commit")
+    for segment in metadata.segments:
+        for extension in (*SEGMENT_EXTENSIONS, *([f"{segment.deletes.opstamp}.del"] if segment.deletes else ())):
+            _verify_file(os.path.join(path, f"{segment.segment_id.replace('-', '')}.{extension}"))
+
+
+def _verify_file(path: str) -> None:
+    with open(path, "rb") as file:
+        end = file.seek(-_TRAILER.size, os.SEEK_END)
+        footer_bytes, _ = _TRAILER.unpack(file.read())
+        remaining = file.seek(max(0, end - min(footer_bytes, FOOTER_BYTES_MAX)))
+        footer, crc = msgspec.json.decode(file.read(end - remaining), type=_Footer), 0
+        file.seek(0)
+        while block := file.read(min(remaining, READ_BYTES)):
+            crc, remaining = zlib.crc32(block, crc), remaining - len(block)
+    if crc != footer.crc:
+        raise OSError(f"the checksum of {os.path.basename(path)} does not match")

@@ -1,0 +1,61 @@
+"""An index with a damaged file is either discarded when it is opened, or returns the correct results."""
+
+import random
+import shutil
+
+import pytest
+
+from runtime.real.search_index import TantivyIndexes
+from runtime.search_index import Entry
+from runtime.search_query import All, Term
+
+
+@pytest.fixture
+async def indexes(tmp_path):
+    """Returns indexes in which `intact` has 19 documents, one deletion, and the watermark 21."""
+    indexes = TantivyIndexes(lambda directory: str(tmp_path / directory))
+    try:
+        index = await indexes.open("intact")
+        await index.write(lambda: [(str(n), [Entry({"t:a": [f"w{n % 3}"], "i:n": [n]}, b"%d" % n)]) for n in range(20)])
+        await index.commit(20)
+        shutil.copytree(tmp_path / "intact", tmp_path / "previous")
+        await index.write(lambda: [("0", [])])
+        await index.commit(21)
+        await index.close()
+        yield indexes
+    finally:
+        indexes.close()
+
+
+def contents(snapshot):
+    documents = [(n, snapshot.stored(at)) for n, at in snapshot.top_by(All(), "i:n", False, 100)]
+    return snapshot.watermark, snapshot.count(All()), snapshot.count(Term("t:a", "w0")), documents
+
+
+async def test_a_damaged_index_is_discarded(indexes, tmp_path):
+    rng, expected = random.Random(1), contents((await indexes.open("intact")).snapshot)
+    assert expected[:3] == (21, 19, 6)
+    for number, file in enumerate(each for each in sorted((tmp_path / "intact").iterdir()) if each.stat().st_size):
+        data = file.read_bytes()
+        at = rng.randrange(max(1, len(data) - 100))
+        variants = [data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :], data[:at], None]
+        variants += {
+            "state.json": [data.replace(b'"watermark":21', b'"watermark":29')],
+            "meta.json": [
+                data.replace(b'"max_doc": 20', b'"max_doc": 10'),
+                (tmp_path / "previous/meta.json").read_bytes(),
+            ],
+        }.get(file.name, [])
+        for variant, damaged in enumerate(variants):
+            assert damaged != data
+            copy = shutil.copytree(tmp_path / "intact", tmp_path / f"{number}-{variant}")
+            (copy / file.name).unlink()
+            if damaged is not None:
+                (copy / file.name).write_bytes(damaged)
+            found = contents((await indexes.open(copy.name)).snapshot)
+            assert found == (0, 0, 0, []) or (found == expected and file.suffix == ".json"), (file.name, variant)
+
+
+async def test_a_crash_between_a_commit_and_its_watermark_needs_no_rebuild(indexes, tmp_path):
+    shutil.copy(tmp_path / "previous/state.json", tmp_path / "intact")
+    assert (await indexes.open("intact")).snapshot.watermark == 20
