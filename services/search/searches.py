@@ -28,6 +28,7 @@ from services.search.execution.search import ShardSearch, advance_scroll, merge_
 from services.search.feeder import Feeder
 from services.search.mapping.mapping import Mapping
 from services.search.metrics import SearchMetrics
+from services.search.permissions import Caller
 from services.search.plan import Plan, ShardResult
 from services.search.query.request import compile_search
 
@@ -65,6 +66,8 @@ class _PeerResponse(Struct, frozen=True):
     result: ShardResult | None = None
     json: bytes = b""
     error: tuple[str, str, int] | None = None
+    indexes: list[str] = []
+    """The indexes that a scroll reads."""
 
 
 class _TimedSnapshot:
@@ -300,34 +303,36 @@ class Searches:
     def expire_scrolls(self) -> None:
         self._scrolls = {key: each for key, each in self._scrolls.items() if each.expires_s > self._now_s()}
 
-    async def scroll(self, request: ScrollRequest) -> bytes:
+    async def scroll(self, request: ScrollRequest, caller: Caller) -> bytes:
         """Returns the JSON of the next page, or of the number of cleared scrolls, from the node that has the scroll."""
         others = [each.id for each in self._identity.others if request.id[:16] in (f"{each.id:016x}", "_all")]
         responses = await asyncio.gather(*(self._call(member, request, self.timeout_s) for member in others))
         if request.clear:
-            return b"%d" % (
-                int(await self._scroll_locally(request)) + sum(int(each.json) for each in responses if each)
-            )
-        for response in responses:
-            if response is None:
-                raise SearchError("node_not_connected_exception", "the node that has the scroll did not respond", 503)
-            if response.error is not None:
-                raise SearchError(*response.error)
-            return response.json
-        return await self._scroll_locally(request)
+            return b"%d" % sum(int(each.json) for each in (await self._scroll_locally(request), *responses) if each)
+        if (response := responses[0] if responses else await self._scroll_locally(request)) is None:
+            raise SearchError("node_not_connected_exception", "the node that has the scroll did not respond", 503)
+        if response.error is not None:
+            raise SearchError(*response.error)
+        for index in response.indexes:  # A grant can be revoked while a scroll is open.
+            caller.require("read", index)
+        return response.json
 
-    async def _scroll_locally(self, request: ScrollRequest) -> bytes:
+    async def _scroll_locally(self, request: ScrollRequest) -> _PeerResponse:
         self.expire_scrolls()
         own = [key for key, each in self._scrolls.items() if each.user == request.user]
         if request.clear:
-            return b"%d" % len([self._scrolls.pop(key) for key in own if request.id in (key, "_all")])
+            return _PeerResponse(
+                json=b"%d" % len([self._scrolls.pop(key) for key in own if request.id in (key, "_all")])
+            )
         if request.id not in own:
             raise SearchError("search_context_missing_exception", f"No search context found for id [{request.id}]", 404)
         scroll, started_s = self._scrolls[request.id], self._now_s()
         scroll.keep_alive_s = request.keep_alive_s or scroll.keep_alive_s
         scroll.expires_s = started_s + scroll.keep_alive_s
         page = await self.next_page(scroll)
-        return msgspec.json.encode({"_scroll_id": request.id, "took": int((self._now_s() - started_s) * 1000), **page})
+        page = {"_scroll_id": request.id, "took": int((self._now_s() - started_s) * 1000), **page}
+        indexes = sorted({each.plan.index for each in scroll.cursors})
+        return _PeerResponse(json=msgspec.json.encode(page), indexes=indexes)
 
     # Calls between members
 
@@ -350,7 +355,7 @@ class Searches:
     async def _serve_peer(self, request: ShardRequest | ScrollRequest, context: object) -> _PeerResponse:
         try:
             if isinstance(request, ScrollRequest):
-                return _PeerResponse(json=await self._scroll_locally(request))
+                return await self._scroll_locally(request)
             index = (await self._catalog.read()).indexes.get(request.plan.index)
             if index is None or request.key not in index.shard_keys:
                 raise index_not_found(request.plan.index)

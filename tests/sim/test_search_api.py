@@ -3,7 +3,8 @@
 import json
 from unittest.mock import patch
 
-from services.search.api import searches
+from services.search.api import rest, searches
+from services.search.permissions import Caller
 from tests.sim.test_search_requests import run_client
 
 EVERYTHING = {"query": {"match_all": {}}}
@@ -135,5 +136,16 @@ def test_an_aggregation_has_the_type_of_the_index_that_maps_its_field():
         found = (await succeed(call, "POST", "/logs-*/_search", {"aggs": aggregations}))["aggregations"]
         assert found["a"]["b"]["buckets"] == [{"key": "10.0.0.1", "doc_count": 1}]
         assert found["c"]["buckets"] == [{"key": {"d": "10.0.0.1"}, "doc_count": 1}]
+
+    run_client(steps)
+
+
+def test_a_scroll_requires_the_permission_for_every_page():
+    async def steps(call):
+        await succeed(call, "POST", "/books/_bulk?refresh", *[{"index": {}}, {}] * 3)
+        path = "/_search/scroll/" + (await succeed(call, "GET", "/books/_search?scroll=1d&size=1"))["_scroll_id"]
+        assert (await call("GET", path))[0] == 200
+        with patch.object(rest, "UNRESTRICTED", Caller(authorize=lambda action, index: index != "books")):
+            assert (await call("GET", path))[0] == 403
 
     run_client(steps)

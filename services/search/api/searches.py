@@ -124,12 +124,12 @@ class SearchApi:
         seconds = _keep_alive_s(text) if (text := options.text("scroll", "")) else None
         if (name := name or options.text("scroll_id")) == "_all":
             raise SearchError(ILLEGAL_ARGUMENT, "Cannot parse scroll id")
-        return msgspec.Raw(await self._searches.scroll(ScrollRequest(name, call.caller.name, seconds)))
+        return msgspec.Raw(await self._searches.scroll(ScrollRequest(name, call.caller.name, seconds), call.caller))
 
     async def clear_scroll(self, call: Call, name: str = "") -> Any:
         names = name.split(",") if name else Options("scroll", call.options.unread | call.json()).texts("scroll_id")
         freed = [
-            int(await self._searches.scroll(ScrollRequest(each, call.caller.name, clear=True)))
+            int(await self._searches.scroll(ScrollRequest(each, call.caller.name, clear=True), call.caller))
             for each in names[:SCROLLS_MAX]
         ]
         call.status = 200 if sum(freed) or "_all" in names else 404

@@ -25,8 +25,9 @@ _BYTE_ORDER_MARKS = (
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
-# Postal codes with leading zeros, and numbers that a double cannot represent, are text.
-_NUMBER = re.compile(r"-?(?:0|[1-9][0-9]{0,14})(?:\.[0-9]{1,15})?")
+METADATA_ID = "_id"
+# Postal codes with leading zeros, codes such as 12E345, and integers that a double cannot represent, are text.
+_NUMBER = re.compile(r"-?(?:0|[1-9][0-9]{0,14})(?:([.,])[0-9]{1,30})?([eE][+-][0-9]{1,2})?")
 _UNDECODABLE = "\udc80"
 # A decoder works ahead of the current line. It therefore marks invalid bytes, and the line reader reports them.
 codecs.register_error("orrery-mark", lambda error: (_UNDECODABLE, getattr(error, "end", 0)))
@@ -49,6 +50,11 @@ def detect_encoding(start: bytes) -> str:
     return "utf-16-be" if start[:1] == b"\0" else "utf-16-le" if start[1:2] == b"\0" else "utf-8"
 
 
+def _field_name(column: str) -> str:
+    """Returns the field for a CSV column. In a field name, a dot would separate the names of nested objects."""
+    return column.strip().strip(".").replace(".", "_")
+
+
 class InputFile:
     """A file of documents. Call `validate` before `documents`. Methods raise OperatorError and OSError."""
 
@@ -68,6 +74,7 @@ class InputFile:
             raise OperatorError("--delimiter must be one character other than a quote or a line break", code=2)
         self._id_field = id_field
         self._column_types: dict[str, type] = {}
+        self._decimal_marks = "."
         self._record_characters = 0
         if not file_format and path.suffix.lower() not in (".csv", ".tsv"):
             first = next((text.lstrip() for text in self._lines() if text.strip()), "")
@@ -77,39 +84,49 @@ class InputFile:
 
     def validate(self) -> int:
         """Reads the whole file, infers the types of CSV columns, and returns the number of documents."""
-        count = 0
+        count, marks = 0, dict[str, str]()
         for line, fields, _ in self._records():
             count += 1
             self._document_id(line, fields)
             for name, value in fields.items() if self._is_csv else ():
-                if name == self._id_field or not _NUMBER.fullmatch(value):
+                number = None if name == _field_name(self._id_field) else _NUMBER.fullmatch(value)
+                mark = number and number[1]
+                if not number or (mark and (mark not in self._decimal_marks or marks.setdefault(name, mark) != mark)):
                     self._column_types[name] = str
                 elif self._column_types.get(name, int) is int:
-                    self._column_types[name] = float if "." in value else int
+                    self._column_types[name] = float if mark or number[2] else int
         return count
 
     def documents(self) -> Iterator[InputDocument]:
         """Yields the documents in the order of the file."""
         for line, fields, source in self._records():
             document_id = self._document_id(line, fields)
+            # The index rejects a document that contains its metadata field.
+            has_metadata = self._id_field in ("", METADATA_ID) and fields.pop(METADATA_ID, None) is not None
             if self._is_csv:
                 try:
-                    typed = {name: self._column_types.get(name, str)(value) for name, value in fields.items()}
+                    typed = {name: self._converted(name, value) for name, value in fields.items()}
                 except ValueError:
                     raise self._error(line, "the file changed while it was being loaded") from None
                 yield InputDocument(line, document_id, msgspec.json.encode(typed))
             else:
-                yield InputDocument(line, document_id, source)
+                yield InputDocument(line, document_id, msgspec.json.encode(fields) if has_metadata else source)
+
+    def _converted(self, column: str, value: str) -> Any:
+        kind = self._column_types.get(column, str)
+        return kind(value.replace(",", ".") if kind is float else value)
 
     def _error(self, line: int, problem: str) -> OperatorError:
         return OperatorError(f"{self._path}, line {line}: {problem}", code=2)
 
     def _document_id(self, line: int, fields: dict[str, Any]) -> str:
-        if not self._id_field:
+        if not (name := self._id_field or METADATA_ID * (METADATA_ID in fields)):
             return ""
-        value = fields.get(self._id_field)
+        value = fields.get(_field_name(name) if self._is_csv else name)
+        if isinstance(value, dict):  # mongoexport writes an ObjectId as an object.
+            value = value.get("$oid")
         if type(value) not in (str, int) or not 0 < len(str(value).encode()) <= ID_BYTES_MAX:
-            raise self._error(line, f"field {self._id_field} must be an integer or text of 1 to {ID_BYTES_MAX} bytes")
+            raise self._error(line, f"field {name} must be an integer or text of 1 to {ID_BYTES_MAX} bytes")
         return str(value)
 
     def _lines(self) -> Iterator[str]:
@@ -167,14 +184,17 @@ class InputFile:
             quotes += text.count('"')
         delimiter = delimiter or max(DELIMITERS, key="".join("".join(header_lines).split('"')[::2]).count)
         csv.field_size_limit(RECORD_CHARACTERS_MAX)
-        reader = csv.reader(chain(header_lines, lines), delimiter=delimiter, strict=True)
+        # Spreadsheets separate values with semicolons in the locales that have a decimal comma.
+        self._decimal_marks = ".," if delimiter == ";" else "."
+        is_padded = 0 < first.count(delimiter) == first.count(delimiter + " ")
+        reader = csv.reader(chain(header_lines, lines), delimiter=delimiter, skipinitialspace=is_padded, strict=True)
         names: list[str] = []
         line = skipped + 1
         try:
             for row in reader:
                 self._record_characters = 0
                 if not names:
-                    names = [name.strip() for name in row]
+                    names = [_field_name(name) for name in row]
                     if len(set(filter(None, names))) != len(names) - names.count(""):
                         raise self._error(line, "the header has two columns with the same name")
                 elif any(cell.strip() for cell in row):

@@ -39,9 +39,23 @@ def test_encodings_delimiters_and_line_endings_are_detected(tmp_path: Path, enco
 
 def test_spreadsheet_conventions(tmp_path: Path) -> None:
     path = tmp_path / "a.csv"
-    assert read(path, b"sep=;\r\na,b;c\r\n1,5;x;\r\n") == {3: {"a,b": "1,5", "c": "x"}}
+    assert read(path, b"sep=;\r\na,b;c\r\n1,5;x;\r\n") == {3: {"a,b": 1.5, "c": "x"}}
+    assert read(path, b'a,b\n"1,500",12E345\n') == {2: {"a": "1,500", "b": "12E345"}}
+    assert [each["a"] for each in read(path, b"a;b\n1,5;\n1.000;\n").values()] == ["1,5", "1.000"]
+    assert read(path, b"a,b\n0.30000000000000004,1E-05\n") == {2: {"a": 0.1 + 0.2, "b": 1e-5}}
+    assert read(path, b'a, b\n1965, "x, y"\n') == {2: {"a": 1965, "b": "x, y"}}
+    assert read(path, b"No.,a,a.1\n7,2,3\n", id_field="No.") == {2: {"No": "7", "a": 2, "a_1": 3}}
     assert read(path, b",name\n0,Caf\xe9\n", encoding="cp1252") == {2: {"column_1": 0, "name": "Café"}}
     assert read(path, b'"a\nb";c\nx;y\n') == {3: {"a\nb": "x", "c": "y"}}
+
+
+@pytest.mark.parametrize("content", [b"_id,a\n5f,1\n", b'{"_id": "5f", "a": 1}', b'{"_id": {"$oid": "5f"}, "a": 1}'])
+@pytest.mark.parametrize("id_field", ["", "_id"])
+def test_an_exported_id_becomes_the_document_id(tmp_path: Path, content: bytes, id_field: str) -> None:
+    (path := tmp_path / "export.txt").write_bytes(content)
+    file = InputFile(path, id_field=id_field)
+    file.validate()
+    assert [(each.id, each.source) for each in file.documents()] == [("5f", b'{"a":1}')]
 
 
 @pytest.mark.parametrize(
