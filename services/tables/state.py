@@ -13,7 +13,7 @@ from services.tables import errors
 from services.tables.errors import CatalogError, require
 from services.tables.mirror.definition import Mirror, MirrorStatus
 from services.tables.names import SEPARATOR, Identifier, Kind, Levels
-from services.tables.warehouse import contains
+from services.tables.warehouse import contains, enclosing_directories
 
 ResultT = TypeVar("ResultT")
 
@@ -200,7 +200,7 @@ class SwapPointers(Change[None], tag="SwapPointers"):
             swap.check(state)
             old, new = state.find(swap.identifier), swap.entry
             if old is None or _directories(old) != _directories(new):
-                is_purged = any(contains(each, place) for each in state.purges for place in _directories(new))
+                is_purged = any(each in state.purges for at in _directories(new) for each in enclosing_directories(at))
                 require(not is_purged, f"Location {new.location} belongs to a purged table")
         if created := sum(not swap.expected for swap in self.swaps):
             require(state.entry_count() + created <= ENTRIES_MAX, f"The limit is {ENTRIES_MAX} tables and views")

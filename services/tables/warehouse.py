@@ -1,6 +1,6 @@
 """The locations of tables and their files, and the check that a location lies in the warehouse."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from urllib.parse import quote
 
 from services.tables.errors import BAD_REQUEST, CatalogError, require
@@ -24,6 +24,14 @@ def contains(directory: str, location: str) -> bool:
     """Returns whether the S3 location `location` is `directory` or lies below it, whatever their S3 schemes."""
     (outer_bucket, outer_key), (bucket, key) = split_location(directory), split_location(location)
     return bool(bucket) and bucket == outer_bucket and f"{key}/".startswith(f"{outer_key}/")
+
+
+def enclosing_directories(location: str) -> Iterator[str]:
+    """Yields an S3 location and each directory above it, in all S3 schemes."""
+    bucket, key = split_location(location)
+    while key:
+        yield from (f"{scheme}://{bucket}/{key}" for scheme in _SCHEMES)
+        key = key.rpartition("/")[0]
 
 
 def is_assigned_directory(location: str, uuid: str) -> bool:

@@ -16,7 +16,7 @@ SYSTEMS = (
     "worker pool, promise, semaphore, read-write lock, channel pool, fan-out/fan-in, producer-consumer",
     "connection pool, task scheduler",
     "B-tree, LSM tree with merge operators, WAL, Haystack volumes, erasure coding, key-value store, graph store",
-    "geospatial index, time series, document store",
+    "geospatial index, time series, document store, column store",
     "leader election, distributed lock, gossip, vector clocks, CRDT, saga, single-leader replication",
     "multi-leader replication, leaderless replication, sharding, Raft, service discovery, load balancer",
     "linearizability checking, tracing, two-phase commit, inverted index, search engine",

@@ -1,5 +1,7 @@
 """The request bodies that create and change tables and views. Creation is expressed as a commit."""
 
+from collections.abc import Sequence
+from itertools import groupby
 from typing import Annotated, Any, ClassVar, TypeAlias, cast
 
 from msgspec import Meta, Struct
@@ -11,12 +13,15 @@ from services.tables.metadata.documents import LAST_ADDED, Document, integer_pro
 from services.tables.metadata.requirements import AssertCreate, AssertViewUuid, TableRequirement
 from services.tables.metadata.schema import PartitionSpec, Schema, SortOrder
 from services.tables.metadata.table import DEFAULT_FORMAT_VERSION, FormatVersion, TableBuilder
-from services.tables.metadata.view import AddViewVersion, SetCurrentViewVersion, ViewBuilder, ViewUpdate, ViewVersion
+from services.tables.metadata.view import ViewBuilder, ViewVersion
+from services.tables.metadata.view_updates import AddViewVersion, SetCurrentViewVersion, ViewUpdate
 from services.tables.mirror.commit_checks import OFFSETS_PROPERTY, advance_offsets, protect_references
 from services.tables.names import Identifier, Kind
 
 UPDATES_MAX = 20_000
 """Maximum updates in a commit. Java clients send one update for each snapshot that they expire."""
+MERGED_UPDATES_MAX = 1000
+"""Maximum updates in a commit once consecutive snapshot removals are merged. Several take linear time."""
 SCHEMA_UPDATES_MAX = 32
 """Maximum added schemas, partition specs, sort orders and view versions in a commit. Each is compared with all."""
 _SCHEMA_UPDATES = (change.AddSchema, change.AddSpec, change.AddSortOrder, AddViewVersion)
@@ -80,10 +85,19 @@ def apply_commit(commit: Commit, builder: Any) -> None:
     offsets = builder.metadata.properties.get(OFFSETS_PROPERTY, "{}")
     if commit.kind == "table":
         protect_references(builder, commit.updates)
-    for update in commit.updates:
+    for update in _merge_removals(commit.updates):
         update.apply(builder)
     if commit.kind == "table":
         advance_offsets(builder, offsets)
+
+
+def _merge_removals(updates: Sequence[Any]) -> list[Any]:
+    merged: list[Any] = []
+    for is_removal, group in groupby(updates, lambda update: isinstance(update, change.RemoveSnapshots)):
+        run = list(group)
+        merged += [change.RemoveSnapshots({n for each in run for n in each.snapshot_ids})] if is_removal else run
+    require(len(merged) <= MERGED_UPDATES_MAX, f"A commit may have at most {MERGED_UPDATES_MAX} updates")
+    return merged
 
 
 class CreateTable(Document):

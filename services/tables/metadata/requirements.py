@@ -1,13 +1,11 @@
 """The requirements of a commit: the client's assumptions about the metadata on which it based its updates."""
 
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from services.tables.errors import COMMIT_FAILED, require
 from services.tables.metadata.documents import Document, Int, Long
 from services.tables.metadata.table import TableBuilder
-
-if TYPE_CHECKING:
-    from services.tables.metadata.view import ViewBuilder
+from services.tables.metadata.view import ViewBuilder
 
 
 class Requirement(Document, tag_field="type"):
@@ -34,7 +32,7 @@ class AssertTableUuid(Requirement, tag="assert-table-uuid"):
 
     uuid: str
 
-    def check(self, base: "TableBuilder | ViewBuilder") -> None:
+    def check(self, base: TableBuilder | ViewBuilder) -> None:
         _check(self.uuid.lower() == base.uuid.lower(), f"UUID does not match: expected {self.uuid} != {base.uuid}")
 
 

@@ -2,7 +2,7 @@
 CatalogError. Views use those in `SharedUpdate` too.
 """
 
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 from msgspec import Raw
 from msgspec.json import encode
@@ -24,9 +24,7 @@ from services.tables.metadata.table import (
     TableBuilder,
     find_by_id,
 )
-
-if TYPE_CHECKING:
-    from services.tables.metadata.view import ViewBuilder
+from services.tables.metadata.view import ViewBuilder
 
 CLOCK_SKEW_MS_MAX = 60_000
 """The amount by which a snapshot log entry may precede the previous one. Java clients cannot load a table beyond it."""
@@ -41,7 +39,7 @@ class SetLocation(Update, tag="set-location"):
 
     location: str
 
-    def apply(self, builder: "TableBuilder | ViewBuilder") -> None:
+    def apply(self, builder: TableBuilder | ViewBuilder) -> None:
         builder.metadata.location = self.location.rstrip("/")
 
 
@@ -50,7 +48,7 @@ class SetProperties(Update, tag="set-properties"):
 
     updates: dict[str, str]
 
-    def apply(self, builder: "TableBuilder | ViewBuilder") -> None:
+    def apply(self, builder: TableBuilder | ViewBuilder) -> None:
         builder.metadata.properties.update(self.updates)
 
 
@@ -59,7 +57,7 @@ class RemoveProperties(Update, tag="remove-properties"):
 
     removals: list[str]
 
-    def apply(self, builder: "TableBuilder | ViewBuilder") -> None:
+    def apply(self, builder: TableBuilder | ViewBuilder) -> None:
         for name in self.removals:
             builder.metadata.properties.pop(name, None)
 
@@ -69,7 +67,7 @@ class AssignUuid(Update, tag="assign-uuid"):
 
     uuid: Uuid
 
-    def apply(self, builder: "TableBuilder | ViewBuilder") -> None:
+    def apply(self, builder: TableBuilder | ViewBuilder) -> None:
         if isinstance(builder, TableBuilder) and builder.is_new:
             builder.metadata.table_uuid = self.uuid
         require(self.uuid.lower() == builder.uuid.lower(), "Cannot reassign uuid")
@@ -96,7 +94,7 @@ def add_or_reuse(items: list[Any], new: Any, id_field: str, equal: Any, first_id
     return number
 
 
-def resolve_id(builder: "TableBuilder | ViewBuilder", items: list[Any], id_field: str, number: int) -> int:
+def resolve_id(builder: TableBuilder | ViewBuilder, items: list[Any], id_field: str, number: int) -> int:
     """Returns the ID of an existing item, replacing LAST_ADDED."""
     if number == LAST_ADDED:
         require(
@@ -113,7 +111,7 @@ class AddSchema(Update, tag="add-schema"):
     schema: Schema
     last_column_id: Int | None = None
 
-    def apply(self, builder: "TableBuilder | ViewBuilder") -> None:
+    def apply(self, builder: TableBuilder | ViewBuilder) -> None:
         self.schema.validate(builder.metadata.format_version if isinstance(builder, TableBuilder) else 3)
         schemas = builder.metadata.schemas
         builder.last_added["schema_id"] = add_or_reuse(schemas, self.schema, "schema_id", self.schema.has_same_columns)

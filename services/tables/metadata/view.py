@@ -1,12 +1,12 @@
-"""The metadata file of a view, its builder, and the updates that only views have."""
+"""The metadata file of a view, and the builder that derives its next version."""
 
 from collections.abc import Iterator
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, Literal
 
 from msgspec import Meta, Raw, Struct
 from msgspec.structs import replace
 
-from services.tables.errors import ILLEGAL_ARGUMENT, require
+from services.tables.errors import require
 from services.tables.metadata.documents import (
     LAST_ADDED,
     Document,
@@ -20,7 +20,6 @@ from services.tables.metadata.documents import (
 )
 from services.tables.metadata.schema import Schema
 from services.tables.metadata.table import find_by_id
-from services.tables.metadata.updates import SharedUpdate, Update, add_or_reuse, resolve_id
 
 VERSIONS_KEPT_DEFAULT = 10
 DROP_DIALECT_PROPERTY = "replace.drop-dialect.allowed"
@@ -126,43 +125,3 @@ class ViewBuilder:
         gaps = (at for at, entry in enumerate(metadata.version_log) if entry.version_id not in kept)
         del metadata.version_log[: max(gaps, default=-1) + 1]
         return encode_file(metadata, self._extra_fields)
-
-
-class UpgradeViewFormatVersion(Update, tag="upgrade-format-version"):
-    """Confirms the only format version of views."""
-
-    format_version: Literal[1]
-
-    def apply(self, view: ViewBuilder) -> None:
-        view.metadata.format_version = self.format_version
-
-
-class AddViewVersion(Update, tag="add-view-version"):
-    """Adds a version, unless an equal one exists."""
-
-    view_version: ViewVersion
-
-    def apply(self, view: ViewBuilder) -> None:
-        versions, count = view.metadata.versions, len(view.metadata.versions)
-        schema_id = resolve_id(view, view.metadata.schemas, "schema_id", self.view_version.schema_id)
-        version, seen = replace(self.view_version, schema_id=schema_id), set()
-        for dialect in version.dialects:
-            message = f"Invalid view version: Cannot add multiple queries for dialect {dialect}"
-            require(dialect not in seen, message, ILLEGAL_ARGUMENT)
-            seen.add(dialect)
-        number = add_or_reuse(versions, version, "version_id", version.has_same_definition, first_id=1)
-        view.last_added["version_id"] = number
-        if len(versions) > count:
-            view.added_versions.add(number)
-
-
-class SetCurrentViewVersion(Update, tag="set-current-view-version"):
-    """Selects the current version."""
-
-    view_version_id: Int
-
-    def apply(self, view: ViewBuilder) -> None:
-        view.metadata.current_version_id = resolve_id(view, view.metadata.versions, "version_id", self.view_version_id)
-
-
-ViewUpdate: TypeAlias = SharedUpdate | UpgradeViewFormatVersion | AddViewVersion | SetCurrentViewVersion

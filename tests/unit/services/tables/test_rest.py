@@ -134,6 +134,7 @@ async def test_oversized_and_unknown_input_is_rejected(rest):
         "Invalid JSON": b"[" * 100_000,
         "250000 values": commit() | {"x": [0] * 250_000},
         "Invalid value 'shuffle'": commit({"action": "shuffle"}),
+        "1000 updates": commit(*[{"action": "remove-statistics", "snapshot-id": 1}] * 1001),
         "10000 columns": commit({"action": "add-schema", "schema": {"type": "struct", "fields": fields}}),
     }
     for message, body in bodies.items():
@@ -167,6 +168,18 @@ async def test_a_registered_v1_file_is_upgraded_and_keeps_unknown_fields(rest):
     new = (await rest.ok("POST", f"{TABLES}/old", upgrade))["metadata"]
     assert (new["vendor"], new["snapshots"], new["last-partition-id"]) == ({}, [snapshot], 1000)
     assert (new["refs"]["main"]["snapshot-id"], new["metadata-log"][0]["metadata-file"]) == (7, location)
+
+
+async def test_expiry_leaves_no_gap_in_the_snapshot_log(rest):
+    base = await rest.create()
+    for number in (1, 2, 3, 4):
+        base = (await rest.ok("POST", TABLE, append(base, number)))["metadata"]
+    removals = ({"action": "remove-snapshots", "snapshot-ids": [number]} for number in (2, *range(10, 2000)))
+    base = (await rest.ok("POST", TABLE, commit(*removals)))["metadata"]
+    assert [[each["snapshot-id"] for each in base[name]] for name in ("snapshots", "snapshot-log")] == [
+        [1, 3, 4],
+        [3, 4],
+    ]
 
 
 async def test_row_ids_of_format_3_never_overlap(rest):
