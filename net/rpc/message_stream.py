@@ -15,8 +15,10 @@ PING_S = 7.5
 """Seconds between pings. If one is unanswered when the next is due, the connection is closed, because the peer's host
 may have failed silently.
 """
+INITIAL_READ_BYTES = 16 << 10
+"""Initial size of the read buffer. It is small because many connections carry only heartbeats."""
 READ_BYTES = 256 << 10
-"""Initial size of the read buffer. It grows for longer messages."""
+"""Size of the read buffer after a read has filled the initial one. It grows further for longer messages."""
 RETAINED_BYTES_MAX = 4 << 20
 """Maximum size of a read buffer that is kept for reuse, because allocating costs more than copying."""
 
@@ -29,7 +31,7 @@ class MessageBuffer:
         available, the number needed to determine it. It raises ValueError for invalid data.
         """
         self._measure = measure
-        self._buffer = bytearray(READ_BYTES)
+        self._buffer = bytearray(INITIAL_READ_BYTES)
         self._filled = 0
         self._awaited = 0
         """The number of bytes that must be buffered before the next message can be complete."""
@@ -56,7 +58,8 @@ class MessageBuffer:
             at += size
         left = self._filled = filled - at
         self._awaited = size
-        if size > len(buffer) or len(buffer) > max(RETAINED_BYTES_MAX, size):
+        is_too_small = size > len(buffer) or filled == len(buffer) < READ_BYTES
+        if is_too_small or len(buffer) > max(RETAINED_BYTES_MAX, size):
             self._buffer = bytearray(max(READ_BYTES, size))
         if at or self._buffer is not buffer:
             self._buffer[:left] = view[at:filled]

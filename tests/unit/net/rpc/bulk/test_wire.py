@@ -6,9 +6,9 @@ from hypothesis import strategies as st
 
 from net.rpc.bulk import wire
 from net.rpc.bulk.wire import FIXED_BYTES, BulkMessageKind
-from net.rpc.message_stream import READ_BYTES, MessageBuffer
+from net.rpc.message_stream import INITIAL_READ_BYTES, READ_BYTES, MessageBuffer
 
-SIZES = st.integers(0, 300) | st.sampled_from([READ_BYTES, 3 * READ_BYTES])
+SIZES = st.integers(0, 300) | st.sampled_from([INITIAL_READ_BYTES, READ_BYTES, 3 * READ_BYTES])
 
 
 @given(st.lists(st.tuples(st.binary(max_size=9), SIZES), max_size=5), st.lists(st.integers(1, 1 << 20), min_size=1))
@@ -33,6 +33,23 @@ def test_messages_are_reassembled_from_any_chunk_size(sent: list[tuple[bytes, in
     assert [(m.kind, m.call, m.method, m.timeout_ms, m.head, bytes(m.payload)) for m in messages] == [
         (BulkMessageKind.REQUEST, call, 3, 5, head, b"%d" % call * size) for call, (head, size) in enumerate(sent)
     ]
+
+
+def test_read_buffer_grows_only_after_a_read_fills_it() -> None:
+    message = b"".join(map(bytes, wire.encode(BulkMessageKind.REQUEST, 1, b"head", [], method=3, timeout_ms=5)))
+    buffer = MessageBuffer(wire.message_size)
+
+    def receive(data: bytes) -> list[bytes]:
+        buffer.free_space()[: len(data)] = data
+        return [bytes(each) for each in buffer.extract_messages(len(data))]
+
+    count = INITIAL_READ_BYTES // len(message) + 1
+    for _ in range(count):
+        assert receive(message) == [message]
+    assert len(buffer.free_space()) == INITIAL_READ_BYTES
+    burst = message * count
+    assert receive(burst[:INITIAL_READ_BYTES]) + receive(burst[INITIAL_READ_BYTES:]) == [message] * count
+    assert len(buffer.free_space()) == READ_BYTES
 
 
 @given(st.binary(min_size=FIXED_BYTES, max_size=FIXED_BYTES + 50))
