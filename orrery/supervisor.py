@@ -4,7 +4,6 @@ There is no daemon. The state file lists the processes, and every command checks
 command depends on an earlier one having finished.
 """
 
-import gc
 import json
 import os
 import secrets
@@ -14,7 +13,6 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from importlib import import_module
 from itertools import chain
 from pathlib import Path
 
@@ -26,11 +24,12 @@ from orrery.errors import OperatorError
 from orrery.keys import create_key_file
 from orrery.logs import format_log_line, last_lines, node_of_line
 from orrery.ports import port_unavailable_reason
+from orrery.preload import preload_services
 from orrery.stable_addresses import find_shared_port_conflicts
 from orrery.state import ClusterDirectory, ClusterState, NodeState, write_atomically
 from runtime.loopback import is_loopback
 from runtime.toml_writer import Value
-from services.deployment.catalogue import SERVICES, default_services, require_installed, service_class
+from services.deployment.catalogue import SERVICES, default_services, require_installed
 from services.deployment.topology import Address, Node
 
 READY_S_MAX = 60.0
@@ -46,22 +45,6 @@ WAITING_DETAIL_PREFIX = "waiting for "
 
 ProgressCallback = Callable[[str, str, str], None]
 """A progress callback, called with a node, its status text and a colour."""
-
-
-def preload_services(nodes: Sequence[Node]) -> None:
-    """Imports the code of the nodes, so that their forked processes share it."""
-    # Imports create many objects and almost no garbage, so collections during them are wasted.
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        import_module("orrery.serve")
-        for node in nodes:
-            service_class(node.service)
-    finally:
-        gc.freeze()
-        gc.unfreeze()  # This moves them to the oldest generation without examining them.
-        if was_enabled:
-            gc.enable()
 
 
 def serve_nodes(directory: ClusterDirectory, nodes: Sequence[Node], log: Path) -> int:

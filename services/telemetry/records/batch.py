@@ -14,6 +14,7 @@ from typing import NamedTuple, TypeAlias
 
 import msgspec
 import numpy as np
+import numpy.ma  # Otherwise the first `np.unique` imports it, which blocks the event loop.
 import zstandard
 from numpy.typing import NDArray
 
