@@ -239,6 +239,9 @@ class TransactionsApi:
     async def list_transactions(
         self, request: ListTransactionsRequest, call: RequestContext
     ) -> ListTransactionsResponse:
+        # Flink aborts the transactions of a failed job from this list, so a new leader must not omit any.
+        if any(shard.leadership.is_self and not shard.is_active_leader for shard in self._node.shards):
+            return ListTransactionsResponse(error_code=ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
         known = {status.value for status in TransactionStatus}
         now_ms = self._node.now_ms()
         return ListTransactionsResponse(

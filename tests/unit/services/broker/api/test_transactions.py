@@ -171,6 +171,18 @@ def test_list_transactions_applies_filters() -> None:
     run_simulated(main)
 
 
+def test_new_leader_does_not_return_an_incomplete_list_of_transactions() -> None:
+    async def main() -> None:
+        async with serving() as (broker, api, _):
+            replica = broker.node.shard_for_key("x").replica
+            assert isinstance(replica, LocalReplica)
+            replica.set_leader(replica.leadership.leader)
+            answer = await api.list_transactions(ListTransactionsRequest(), call_with_version(1))
+            assert answer.error_code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+
+    run_simulated(main)
+
+
 def test_non_leader_returns_not_coordinator() -> None:
     async def main() -> None:
         async with serving() as (broker, api, producer):
