@@ -72,7 +72,8 @@ def subcommands_of(parser: argparse.ArgumentParser) -> dict[str, argparse.Argume
 
 
 def test_documented_make_targets_exist() -> None:
-    targets = set(re.findall(r"^([a-z][\w-]*):", (ROOT / "Makefile").read_text(), re.MULTILINE))
+    rules = "".join(path.read_text() for path in [ROOT / "Makefile", *ROOT.glob("examples/*/*.mk")])
+    targets = set(re.findall(r"^([a-z][\w-]*):", rules, re.MULTILINE))
     documented = {
         (str(page.relative_to(ROOT)), target)
         for page in [*PAGES, *DECISIONS.glob("*.md")]
