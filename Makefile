@@ -267,7 +267,7 @@ deployments-test: setup ## run the containers of compose and Kubernetes with use
 	@$(BIN)/python -m pytest -q tests/deployments
 
 # A peer that fails to install does not stop the run: bench.figures skips its benchmark and names the install command.
-bench: setup ## run the benchmarks on an idle machine, in at most 20 minutes, and write docs/figures.md (ONLY=kv)
+bench: setup ## run the benchmarks on an idle machine, in at most 30 minutes, and write docs/figures.md (ONLY=kv)
 	-@$(if $(ONLY),true,$(MAKE) --no-print-directory --silent --keep-going clients peers kafka-peer elasticmq-peer iceberg-peer dynalite-peer seaweedfs-peer jaeger-peer opensearch-peer)
 	@$(BIN)/python -m bench.figures $(ONLY)
 

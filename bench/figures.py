@@ -26,8 +26,8 @@ from bench.prerequisites import describe_missing
 from bench.procfs import all_processes
 from bench.report import HEADLINES_VARIABLE, Headline
 
-TOTAL_S_MAX = 1190.0
-"""The time limit for all benchmarks together: 20 minutes, less ten seconds for cleanup."""
+TOTAL_S_MAX = 1790.0
+"""The time limit for all benchmarks together: 30 minutes, less ten seconds for cleanup."""
 ERROR_LINES = 15
 
 

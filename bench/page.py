@@ -30,7 +30,7 @@ benchmark's section before you compare them."""
 INSTRUCTIONS = f"""\
 ## Running the benchmarks
 
-    make bench                    # runs all benchmarks, in at most 20 minutes, and generates this page
+    make bench                    # runs all benchmarks, in at most 30 minutes, and generates this page
     make bench ONLY="kv cache"    # runs these benchmarks and keeps the other results
     make bench-page               # generates this page from bench/figures.json, without measuring
     make bench-smoke              # checks that every benchmark runs, and records nothing
