@@ -53,6 +53,11 @@ class LeadershipLogger:
             )
             self._log_rate_limited(now_s, logging.WARNING, f"{name} {what}", leader=name)
 
+    @property
+    def needs_ticks(self) -> bool:
+        """Whether `on_tick` may have to log a record."""
+        return self._known.leader == NO_NODE or self._suppressed > 0
+
     def on_tick(self, now_s: float) -> None:
         """Logs, when due, a warning about a long period without a leader and a summary of suppressed log records."""
         vacant_s = now_s - self._leaderless_since_s

@@ -132,6 +132,11 @@ class ReadIndexRounds:
             asked.asked = 0
             self._retry_due[context] = None
 
+    @property
+    def needs_ticks(self) -> bool:
+        """Whether a ReadIndex request is waiting to be sent or may have to be retried."""
+        return bool(self._next or self._retry_due or self._in_flight)
+
     def tick(self) -> bool:
         """Advances by one tick. Returns whether a ReadIndex request must be sent or retried."""
         self._ticks += 1

@@ -534,6 +534,10 @@ class Replica(Generic[ResultT]):
             self._reads.retry_all()
             self._host.schedule(self.group)
 
+    @property
+    def needs_ticks(self) -> bool:
+        return bool(self._pending or self._waiting) or self._reads.needs_ticks or self._leadership_log.needs_ticks
+
     def on_tick(self) -> None:
         self._ticks += 1
         self._leadership_log.on_tick(asyncio.get_running_loop().time())

@@ -20,17 +20,7 @@ def step_follower(core: RaftState, message: RaftMessage) -> None:
         if not core.is_non_voting or message.log_id == core.recovery_state.log_id:
             # Otherwise the commit index may refer to entries that this member acknowledged before it lost its log.
             core.log.commit_to(message.commit)
-        core.send(
-            RaftMessage(
-                MessageKind.HEARTBEAT_REPLY,
-                core.id,
-                message.source,
-                core.term,
-                context=message.context,
-                log_id=core.recovery_state.log_id,
-                withheld=core.is_non_voting,
-            )
-        )
+        core.send(make_heartbeat_reply(core, message))
     elif kind is MessageKind.SNAPSHOT:
         _record_leader_contact(core, message)
         _handle_snapshot(core, message)
@@ -42,6 +32,19 @@ def step_follower(core: RaftState, message: RaftMessage) -> None:
         recovery.handle_recover_reply(core, message)
     elif kind in FORWARDED:
         _forward_to_leader(core, message)
+
+
+def make_heartbeat_reply(core: RaftState, message: RaftMessage) -> RaftMessage:
+    """Returns the HEARTBEAT_REPLY for a heartbeat, which echoes its ReadIndex round."""
+    return RaftMessage(
+        MessageKind.HEARTBEAT_REPLY,
+        core.id,
+        message.source,
+        core.term,
+        context=message.context,
+        log_id=core.recovery_state.log_id,
+        withheld=core.is_non_voting,
+    )
 
 
 def _record_leader_contact(core: RaftState, message: RaftMessage) -> None:

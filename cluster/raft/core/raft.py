@@ -9,7 +9,7 @@ from contextlib import suppress
 from types import MappingProxyType
 from typing import NamedTuple
 
-from cluster.raft.core import election, follower, leader, membership, recovery
+from cluster.raft.core import election, follower, leader, membership, quiescence, recovery
 from cluster.raft.core.config import RaftConfig
 from cluster.raft.core.configuration import ChangeKind, ConfigurationChange, MemberChange, decode, encode
 from cluster.raft.core.errors import DropReason, ProposalDropped, ReadDropped
@@ -392,6 +392,33 @@ class Raft:
             # Exempt from the limits, so that a busy group does not stay in a joint configuration.
             core.append_entry(EntryKind.CONFIGURATION, encode(ConfigurationChange()))
             core.pending_configuration_index = core.log.last_index
+
+    # Quiescence. The other methods of this section require that `is_quiescent` was true after the last ordinary input.
+
+    def is_quiescent(self) -> bool:
+        """Returns whether this member has no work except to send or expect heartbeats."""
+        return not self.has_ready() and not self._inflight and quiescence.is_quiescent(self._core)
+
+    @property
+    def skippable_ticks(self) -> int:
+        """The maximum number of ticks for `skip_ticks`. A leader must also observe `ticks_until_heartbeat`."""
+        return quiescence.skippable_ticks(self._core)
+
+    @property
+    def ticks_until_heartbeat(self) -> int:
+        return max(1, self._core.config.heartbeat_ticks - self._core.heartbeat_elapsed)
+
+    def skip_ticks(self, count: int) -> None:
+        """Advances the logical clock by `count` ticks in constant time. A leader sends no heartbeats."""
+        quiescence.skip_ticks(self._core, count)
+
+    def take_heartbeats(self) -> list[RaftMessage]:
+        """Returns a leader's heartbeats, which may be sent before they are due, and restarts its heartbeat interval."""
+        return quiescence.take_heartbeats(self._core)
+
+    def step_quiescent(self, message: RaftMessage, responses: list[RaftMessage]) -> bool:
+        """Handles a message that needs no Ready, and appends any response. Returns False if it needs `step`."""
+        return quiescence.step(self._core, message, responses)
 
     # Status
 

@@ -78,7 +78,11 @@ class GroupStateMachine(Protocol):
         """Called when the applied index has advanced."""
 
     def on_tick(self) -> None:
-        """Called after each tick of the Raft group's logical clock."""
+        """Called after each tick of the Raft group's logical clock, unless the host is quiescent."""
+
+    @property
+    def needs_ticks(self) -> bool:
+        """Whether `on_tick` may have work to do, which keeps the host from becoming quiescent."""
 
     def on_stopped(self) -> None:
         """Handles the stop or failure of the Raft host, after which no more entries are applied."""
@@ -161,6 +165,11 @@ class RaftGroup:
         """An event that is set while the state matches `applied_index`, and clear during a partly applied batch."""
         self.batch_complete.set()
         self._backlog: deque[LogEntry] = deque()
+
+    def is_quiescent(self) -> bool:
+        """Returns whether the group has no work except to send or expect heartbeats."""
+        is_busy = self.scheduled or self.writes_in_flight or self._backlog or self._restores or self._pauses
+        return not is_busy and not self.machine.needs_ticks and self.core.is_quiescent()
 
     def submit_pending_requests(self, *, may_propose: bool) -> None:
         machine = self.machine

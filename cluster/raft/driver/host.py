@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import nullcontext
 from functools import partial
 
+from cluster.raft.core.progress import ProgressState
 from cluster.raft.core.types import Role
 from cluster.raft.driver import quarantine
 from cluster.raft.driver.errors import HostStopped, ReplicaCorrupted
@@ -125,6 +126,7 @@ class RaftHost(HostLoop):
         """
         assert group_id in self.tombstones.groups, "the tombstone must be durable first"
         self._opener.recovered.pop(group_id, None)
+        self._end_quiescence()
         if (group := self.groups.pop(group_id, None)) is not None:
             # A group that counts as scheduled is never added to the schedule again.
             group.scheduled = True
@@ -212,14 +214,15 @@ class RaftHost(HostLoop):
             if core.role is not Role.LEADER or group_id not in (None, group.group_id) or self._ended.done():
                 continue
             others = [
-                (member not in self.disk_full_members, progress.match, member)
+                (progress.recent_active, member not in self.disk_full_members, progress.match, member)
                 for member, progress in core.progress.items()
                 if member in core.configuration.voters
                 and member != self.member_id
-                and progress.recent_active
+                # A quorum check clears `recent_active` until the member's next response.
+                and (progress.recent_active or progress.state is ProgressState.REPLICATE)
                 and progress.counts
             ]
-            successor = target or max(others, default=(False, 0, 0))[2]
+            successor = target or max(others, default=(False, False, 0, 0))[-1]
             if successor:
                 core.transfer_leadership(successor)
                 self.schedule(group)

@@ -19,6 +19,8 @@ Each iteration has a fixed cost in messages, records and system calls, on every 
 therefore pauses longer between iterations as more entries are in flight. With hundreds of writers, batches grow from
 ten entries to a hundred, which saves a third of the CPU time per entry. There is no pause if few entries are in flight,
 or if they all arrived in one batch, because waiting would not collect more.
+
+While all groups are idle, the loop does not run and the groups are not ticked; see `quiescence`.
 """
 
 import asyncio
@@ -34,6 +36,7 @@ from cluster.raft.driver.errors import HostStopped
 from cluster.raft.driver.group import RaftGroup
 from cluster.raft.driver.log_queue import WalWriteQueue
 from cluster.raft.driver.options import HostOptions
+from cluster.raft.driver.quiescence import QuiescentGroups
 from cluster.raft.driver.snapshot_lifecycle import SnapshotLifecycle
 from cluster.raft.driver.transport import GroupMessage, PeerTransport
 from runtime import Clock
@@ -85,6 +88,11 @@ class HostLoop:
         self._ticks = 0
         self._tick_timer: asyncio.TimerHandle | None = None
         self._tick_next_s = 0.0
+        """The loop time of the first tick that has been neither counted nor skipped."""
+        self._tick_s = options.tick_s or 1.0
+        self._quiescent: QuiescentGroups | None = None
+        self._ticks_before_timer = 0
+        """The number of ticks that a quiescent host skips before the tick for which its timer is set."""
         self._held = DelayedAppends(options.hold_back_s)
         self._held_timer: asyncio.TimerHandle | None = None
         self._wake = asyncio.Event()
@@ -123,6 +131,10 @@ class HostLoop:
         self._wake.set()
 
     def receive(self, messages: Sequence[GroupMessage]) -> None:
+        if self._quiescent is not None and not self._wake.is_set():
+            messages = self._receive_while_quiescent(self._quiescent, messages)
+            if not messages:
+                return
         if self._inbox_bytes > self.options.inbox_bytes_max:
             self.counters.messages_dropped += len(messages)
             return
@@ -153,11 +165,24 @@ class HostLoop:
     # The loop
 
     def _set_tick_timer(self) -> None:
-        self._tick_timer = asyncio.get_running_loop().call_at(self._tick_next_s, self._on_tick_timer)
+        self._ticks_before_timer = 0 if self._quiescent is None else self._quiescent.ticks_before_timer
+        due_s = self._tick_next_s + self._ticks_before_timer * self._tick_s
+        if self._tick_timer is not None:
+            self._tick_timer.cancel()
+        self._tick_timer = asyncio.get_running_loop().call_at(due_s, self._on_tick_timer)
 
     def _on_tick_timer(self) -> None:
-        loop = asyncio.get_running_loop()
-        tick_s = self.options.tick_s or 1.0
+        loop, tick_s, self._tick_timer = asyncio.get_running_loop(), self._tick_s, None
+        if (quiescent := self._quiescent) is not None:
+            self._skip_ticks(quiescent, self._ticks_before_timer)
+            is_on_time = loop.time() < self._tick_next_s + tick_s
+            if is_on_time and quiescent.is_only_heartbeat_due and not self._wake.is_set():
+                self._skip_ticks(quiescent, 1)
+                self._send_heartbeat_messages(quiescent.take_heartbeats())
+                self._set_tick_timer()
+                return
+            self._quiescent = None
+            self._send_heartbeat_messages(quiescent.take_deferred_replies())
         late = int((loop.time() - self._tick_next_s) / tick_s)
         self._tick_next_s += (late + 1) * tick_s
         # Ticks missed in a stall are dropped beyond the cap, not replayed later.
@@ -168,6 +193,8 @@ class HostLoop:
             self._tick_groups()
         if self._ticks or self._scheduled:
             self._wake.set()
+        elif self._may_quiesce():
+            self._quiescent = QuiescentGroups(self.groups.values(), self.options)
         self._set_tick_timer()
 
     def _resend_heartbeats_if_busy(self) -> None:
@@ -175,7 +202,14 @@ class HostLoop:
 
         It can interrupt any code, so it must not access a core. Raft tolerates duplicated messages.
         """
-        overdue_s = self._clock.monotonic_s() - self._tick_next_s
+        now_s, due_s, quiescent = self._clock.monotonic_s(), self._tick_next_s, self._quiescent
+        if quiescent is not None:
+            # No tick is due, so request an iteration, which ends quiescence, and measure its delay instead.
+            if quiescent.busy_since_s is None:
+                quiescent.busy_since_s = now_s
+                self._ended.get_loop().call_soon_threadsafe(self._wake.set)
+            due_s = quiescent.busy_since_s
+        overdue_s = now_s - due_s
         if (self.options.tick_s or 0) / 2 < overdue_s < self.options.busy_s_max:
             for group_id, messages in self._heartbeats.items():
                 for target, message in messages.items():
@@ -202,6 +236,8 @@ class HostLoop:
     def _run_iteration(self) -> bool:
         """Runs one iteration of the Raft host loop. Returns whether it sent any messages."""
         self.counters.turns += 1
+        if self._quiescent is not None:
+            self._end_quiescence()
         self._handle_completed_log_writes()
         if self._unreachable:
             self._report_unreachable()
@@ -395,6 +431,64 @@ class HostLoop:
         if self._held_timer is None:
             self._held_timer = loop.call_at(self._held.next_due_s or now_s, self._send_delayed_appends)
         return True
+
+    # Quiescence
+
+    @property
+    def is_quiescent(self) -> bool:
+        return self._quiescent is not None
+
+    def _may_quiesce(self) -> bool:
+        if not self.groups or self._wake.is_set() or self._inbox or self._postponed or self._busy.messages:
+            return False
+        return all(group.is_quiescent() for group in self.groups.values())
+
+    def _end_quiescence(self) -> None:
+        if (quiescent := self._quiescent) is not None and not self._ended.done():
+            self._skip_elapsed_ticks(quiescent)
+            self._quiescent = None
+            self._send_heartbeat_messages(quiescent.take_deferred_replies())
+            self._set_tick_timer()
+
+    def _receive_while_quiescent(
+        self, quiescent: QuiescentGroups, messages: Sequence[GroupMessage]
+    ) -> Sequence[GroupMessage]:
+        """Handles heartbeats and their replies without a loop iteration, and returns the remaining messages."""
+        if self._ended.done() or not self._skip_elapsed_ticks(quiescent):
+            return messages
+        replies, remaining = quiescent.step(messages)
+        if replies:
+            self._send_heartbeat_messages(replies)
+        if quiescent.ticks_before_timer != self._ticks_before_timer:
+            self._set_tick_timer()
+        return remaining
+
+    def _skip_elapsed_ticks(self, quiescent: QuiescentGroups) -> bool:
+        """Skips the ticks that have elapsed. Returns False if the timer is overdue, and its tick must be counted.
+
+        It must precede every message: ticks from before a heartbeat would otherwise shorten the leader's lease.
+        """
+        elapsed = int((asyncio.get_running_loop().time() - self._tick_next_s) // self._tick_s) + 1
+        allowed = self._ticks_before_timer
+        self._skip_ticks(quiescent, min(elapsed, allowed))
+        return elapsed <= allowed
+
+    def _skip_ticks(self, quiescent: QuiescentGroups, count: int) -> None:
+        if count > 0:
+            quiescent.skip_ticks(count)
+            self._held.advance_ticks(count)
+            self._tick_next_s += count * self._tick_s
+            self._ticks_before_timer -= count
+
+    def _send_heartbeat_messages(self, messages: list[GroupMessage]) -> None:
+        """Sends heartbeats or their replies, in one batch per peer."""
+        batches: defaultdict[int, list[GroupMessage]] = defaultdict(list)
+        for item in messages:
+            group_id, message = item
+            batches[message.target].append(item)
+            self._heartbeats[group_id][message.target] = message
+        for target, batch in batches.items():
+            self._transport.send(target, self._held.merge_with_delayed(target, batch))
 
     # The log
 

@@ -1,0 +1,87 @@
+"""Lets a member of an idle group skip ticks, and exchange heartbeats without a Ready.
+
+Quiescence is local and changes no message or timeout. Skipping n ticks has the same effect as n calls of `tick`, and
+a heartbeat that is handled here has the same effect as one that is stepped. Everything else is left to the ordinary
+path. docs/decisions/0103-quiescent-raft-hosts.md compares this with protocols that stop the heartbeats.
+"""
+
+from cluster.raft.core import follower, leader
+from cluster.raft.core.progress import ProgressState
+from cluster.raft.core.state import RaftState
+from cluster.raft.core.types import NO_NODE, MessageKind, RaftMessage, Role
+
+
+def is_quiescent(core: RaftState) -> bool:
+    """Returns whether the member only sends or expects heartbeats. The caller must also check for a pending Ready."""
+    if core.is_non_voting or core.leader == NO_NODE:
+        return False
+    if core.role is not Role.LEADER:
+        return not core.lease_left
+    last = core.log.last_index
+    return (
+        core.transfer_target == NO_NODE
+        and not core.reads
+        and not core.tracker.configuration.learners
+        and core.log.committed == last
+        and all(
+            progress.counts and progress.match == last and progress.state is ProgressState.REPLICATE
+            for progress in core.tracker.progress.values()
+        )
+    )
+
+
+def skippable_ticks(core: RaftState) -> int:
+    """Returns the number of ticks that a quiescent member may skip, apart from sending its heartbeats.
+
+    A follower may skip ticks until a heartbeat is overdue. It then counts single ticks again, so that a stall of its
+    own process does not count towards the election timeout. A leader may skip a quorum check that is certain to pass.
+    """
+    config = core.config
+    if core.role is not Role.LEADER:
+        return max(0, config.heartbeat_ticks - core.election_elapsed)
+    before_check = config.election_ticks - core.election_elapsed - 1
+    for member, progress in core.tracker.progress.items():
+        if not progress.recent_active and member != core.id:
+            return before_check
+    return before_check + config.election_ticks
+
+
+def skip_ticks(core: RaftState, count: int) -> None:
+    """Advances the clock by at most `skippable_ticks`, without sending heartbeats."""
+    core.election_elapsed += count
+    if core.role is Role.LEADER:
+        core.heartbeat_elapsed += count
+        if core.election_elapsed >= core.config.election_ticks:
+            core.election_elapsed -= core.config.election_ticks
+            if core.config.check_quorum:
+                core.tracker.reset_recent_active()
+
+
+def take_heartbeats(core: RaftState) -> list[RaftMessage]:
+    """Starts a quiescent leader's next heartbeat interval, and returns the heartbeats to send."""
+    core.heartbeat_elapsed = 0
+    leader.broadcast_heartbeat(core)
+    messages, core.outbox = core.outbox, []
+    return messages
+
+
+def step(core: RaftState, message: RaftMessage, responses: list[RaftMessage]) -> bool:
+    """Handles a heartbeat or heartbeat reply that only shows that its sender is alive, and appends any response to
+    `responses`. Returns False, without changing any state, for every other message.
+    """
+    if message.term != core.term or message.target != core.id or message.reject:
+        return False
+    if core.role is Role.FOLLOWER:
+        is_heartbeat = message.kind is MessageKind.HEARTBEAT and message.source == core.leader
+        if not is_heartbeat or message.commit > core.log.committed:
+            return False
+        core.election_elapsed = 0
+        responses.append(follower.make_heartbeat_reply(core, message))
+        return True
+    progress = core.tracker.progress.get(message.source)
+    if message.kind is not MessageKind.HEARTBEAT_REPLY or progress is None or message.source == core.id:
+        return False
+    if message.context or message.withheld or message.log_id != progress.log_id:
+        return False
+    progress.recent_active, progress.probe_sent = True, False
+    return True
