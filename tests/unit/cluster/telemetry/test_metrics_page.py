@@ -2,9 +2,12 @@
 
 import asyncio
 
-from prometheus_client import CollectorRegistry, Counter
+import pytest
+from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
+from prometheus_client.exposition import choose_encoder
 
 from cluster.telemetry.metrics_page import MetricsPage
+from cluster.telemetry.samples import GAUGE, Sample, ScrapeTimeCollector
 from net.http import Request, Response
 from net.http.message import Headers
 
@@ -33,3 +36,18 @@ async def test_concurrent_scrapes_share_one_collection() -> None:
         assert {answer.body for answer in answers} == {answers[0].body}
         assert isinstance(answers[0].body, bytes)
         assert f"reads_total {time}" in answers[0].body.decode()
+
+
+@pytest.mark.parametrize("accept", ["", "application/openmetrics-text;version=1.0.0"])
+async def test_reused_text_equals_a_complete_encoding(accept: str) -> None:
+    registry = CollectorRegistry()
+    Gauge("constant", "Never changes.", registry=registry).set(float("nan"))
+    ScrapeTimeCollector(registry, "", None, Sample(GAUGE, "large", "Exceeds 64 bits.", lambda: 1 << 70))
+    calls = Counter("calls", "Calls.", ["method"], registry=registry)
+    durations = Histogram("duration_seconds", "Durations.", registry=registry)
+    page, (encode, _) = MetricsPage(registry), choose_encoder(accept)
+    for method in ("a", "a", 'b"\n'):
+        calls.labels(method).inc()
+        durations.observe(0.1, {"trace_id": "1"})
+        response = await page(Request("GET", "/metrics", Headers([("accept", accept)]), b"", "1.1"))
+        assert response.body == encode(registry)
