@@ -7,6 +7,8 @@ of C libraries. A rotating log handler would miss those, and a pipe to a supervi
 import asyncio
 import os
 
+from runtime.timers import aligned_delay_s
+
 BYTES_MAX = 16 * 1024 * 1024
 """The size above which a log file is renamed to `.1`, replacing the previous one. Checked every CHECK_S."""
 CHECK_S = 2.0
@@ -23,7 +25,7 @@ class LogFile:
         self._redirect()
 
     def start(self) -> None:
-        self._handle = asyncio.get_running_loop().call_later(CHECK_S, self._rotate_and_reschedule)
+        self._handle = asyncio.get_running_loop().call_later(aligned_delay_s(CHECK_S), self._rotate_and_reschedule)
 
     def stop(self) -> None:
         if self._handle is not None:

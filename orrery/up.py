@@ -20,7 +20,7 @@ from orrery.supervisor import POLL_S, NodeFailed, Supervisor
 from runtime.loopback import is_loopback
 from runtime.terminal import colourize, print_error
 
-WATCH_S = 0.3
+WATCH_S = 1.0
 """Seconds between checks of the processes while `orrery up` runs in the foreground."""
 
 REGISTERED_S_MAX = 5.0

@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 
 from cluster.discovery.source import BackgroundEndpointSource
 from net.resilience import Endpoint, EndpointSet
+from runtime.timers import aligned_delay_s
 
 POLL_INTERVAL_S = 1.0
 
@@ -19,4 +20,4 @@ class PolledSource(BackgroundEndpointSource):
     async def _run(self) -> None:
         while True:
             self.publish(EndpointSet.from_endpoints(map(Endpoint, self._addresses())))
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))

@@ -83,6 +83,8 @@ class Presence:
         self._membership: Membership | None = None
         self._registration: Registration | None = None
         self._registering: asyncio.Task[None] | None = None
+        self._addresses: dict[tuple[str, str], tuple[int, list[str]]] = {}
+        """The result of `member_addresses` by its arguments, with the digest of the member list that it is from."""
 
     @property
     def membership(self) -> Membership | None:
@@ -101,12 +103,17 @@ class Presence:
 
     def registry_addresses(self) -> list[str]:
         """Returns the `host:port` of all known registry processes, from the configuration and the membership."""
-        members = self._membership.members() if self._membership is not None else ()
-        return [*self._settings.endpoints, *registry_addresses(members)]
+        return [*self._settings.endpoints, *self.member_addresses(REGISTRY, REGISTRY)]
 
     def member_addresses(self, service: str, endpoint: str) -> list[str]:
         """Returns the `host:port` of one endpoint of a service's processes in the membership."""
-        return endpoint_addresses(self._membership.members() if self._membership is not None else (), service, endpoint)
+        if self._membership is None:
+            return []
+        digest, cached = self._membership.core.digest, self._addresses.get((service, endpoint))
+        if cached is None or cached[0] != digest:
+            addresses = endpoint_addresses(self._membership.members(), service, endpoint)
+            cached = self._addresses[service, endpoint] = digest, addresses
+        return list(cached[1])
 
     def info_sections(self) -> Mapping[str, object]:
         parts: dict[str, object] = {}

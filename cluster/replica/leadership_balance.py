@@ -11,6 +11,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 from cluster.replica.interface import Replicated
 from runtime import Clock
+from runtime.timers import aligned_delay_s
 
 _log = logging.getLogger(__name__)
 
@@ -45,7 +46,7 @@ class LeadershipBalancer(Generic[ResultT]):
 
     async def run(self) -> None:
         while True:
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
             for number, replica, member in self.due_transfers(self._clock.monotonic_s()):
                 _log.info("transferring a shard to its preferred leader", extra={"shard": number})
                 replica.transfer_leadership(member)

@@ -13,6 +13,7 @@ from typing import Generic, cast
 from cluster.replica.record_disk import RecordDisk
 from cluster.replica.record_machine import RecordStateT
 from runtime import Disk
+from runtime.timers import aligned_delay_s
 from storage.lsm.engine import LsmEngine
 
 CHECK_INTERVAL_S = 5.0
@@ -51,7 +52,7 @@ class SpaceReclaimer(Generic[RecordStateT]):
         """Reclaims storage space while the disk is full or a compaction is due. Runs forever, or raises OSError."""
         threshold_bytes = inf
         while True:
-            await asyncio.sleep(CHECK_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(CHECK_INTERVAL_S))
             if not (is_full := self._is_full()) and not self._is_due():
                 threshold_bytes = inf
                 continue

@@ -48,6 +48,7 @@ from runtime.process import StopSignal
 from runtime.real import RealDisk, real_runtime
 from runtime.real.shared_ports import SharedPortsNet
 from runtime.tasks import TaskScope
+from runtime.timers import aligned_delay_s
 from runtime.wait_for_space import WaitForSpaceDisk
 
 if TYPE_CHECKING:
@@ -399,7 +400,7 @@ async def _report_health(ports: Sequence[Port], checks: Callable[[], list[Check]
             was_ready = ready
             for port in _filter_grpc_ports(ports):
                 await port.report_health(ready=ready)
-        await asyncio.sleep(READY_POLL_S if ready else UNREADY_POLL_S)
+        await asyncio.sleep(aligned_delay_s(READY_POLL_S if ready else UNREADY_POLL_S))
 
 
 def _filter_grpc_ports(ports: Iterable[Port]) -> list[GrpcPort]:

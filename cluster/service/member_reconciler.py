@@ -21,6 +21,7 @@ from cluster.replica.commands import encode
 from cluster.replica.interface import Leadership, ReplicaError
 from cluster.replica.replica import Replica
 from cluster.service.members import ClusterIdentity, Member
+from runtime.timers import aligned_delay_s
 
 POLL_INTERVAL_S = 0.1
 ENTRIES_BEHIND_MAX = 1000
@@ -155,7 +156,7 @@ class MemberReconciler:
             await asyncio.gather(
                 *map(self._exchange_member_lists, self.unresponsive_members() if is_led else self._identity.others)
             )
-            await asyncio.sleep(RESPONSE_TIMEOUT_S)
+            await asyncio.sleep(aligned_delay_s(RESPONSE_TIMEOUT_S))
 
     @staticmethod
     def _is_voter_with_leader(replica: Replica[Any]) -> bool:

@@ -42,6 +42,7 @@ from cluster.service.restore_generation import RestoreGenerationManager
 from cluster.telemetry import Check
 from net.rpc.factories import create_channel
 from runtime.tasks import TaskScope
+from runtime.timers import aligned_delay_s
 
 REPLAY_INTERVAL_S = 0.5
 RECLAIM_INTERVAL_S = 5.0
@@ -261,7 +262,7 @@ class ReplicatedService(Service[ConfigT]):
     async def _reclaim_space_loop(self) -> None:
         """Takes snapshots periodically while the disk is full, to reclaim space; normally new entries trigger them."""
         while True:
-            await asyncio.sleep(RECLAIM_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(RECLAIM_INTERVAL_S))
             if self.free_space.reject_reason:
                 self.host.raft.take_snapshots()
 

@@ -6,6 +6,7 @@ from prometheus_client import CollectorRegistry, GCCollector, Histogram, Platfor
 from prometheus_client import Info as InfoMetric
 
 from cluster.version import VERSION
+from runtime.timers import aligned_delay_s
 
 LAG_SAMPLE_S = 0.5
 """Seconds between samples of the event-loop lag. Longer stalls are always detected, and shorter ones with the same
@@ -52,7 +53,7 @@ class LoopLagMonitor:
             self._handle = None
 
     def _schedule_sample(self, loop: asyncio.AbstractEventLoop) -> None:
-        due_s = loop.time() + LAG_SAMPLE_S
+        due_s = loop.time() + aligned_delay_s(LAG_SAMPLE_S)
         self._handle = loop.call_at(due_s, self.sample, loop, due_s)
 
     def sample(self, loop: asyncio.AbstractEventLoop, due_s: float) -> None:

@@ -25,6 +25,7 @@ from net.rpc.trace_context import CURRENT_TRACE
 from net.tracing import FinishedSpan, Tracer
 from runtime import Net
 from runtime.tasks import report_task_failure
+from runtime.timers import aligned_delay_s
 
 TELEMETRY_SERVICE_NAME = "telemetry"
 EXPORT_METHOD = "/opentelemetry.proto.collector.trace.v1.TraceService/Export"
@@ -117,7 +118,7 @@ class SpanExporter:
         CURRENT_TRACE.set(None)  # The task inherits the context of a traced request.
         failed_rounds = 0
         while self._batch or self._tracer.finished:
-            await asyncio.sleep(EXPORT_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(EXPORT_INTERVAL_S))
             exported = self.exported_spans
             is_complete = await self._export_buffered()
             failed_rounds = 0 if is_complete or self.exported_spans > exported else failed_rounds + 1

@@ -19,6 +19,8 @@ CPU_INTERVAL_S = 0.05
 """Seconds of process CPU time between two calls of the busy timer's listeners."""
 WATCHDOG_S = 0.1
 """Seconds of wall-clock time between two checks by the watchdog thread."""
+IDLE_CPU_S = 0.005
+"""The CPU time between two checks below which the watchdog thread sleeps until the process has used as much again."""
 
 
 class _CpuTimer:
@@ -66,7 +68,18 @@ class _CpuTimer:
                     _thread.interrupt_main(signal.SIGPROF)
                     for listener in self.listeners:
                         listener()
-                before_s = now_s
+                was_idle, before_s = now_s - before_s < IDLE_CPU_S, now_s
+            if was_idle:
+                _sleep_for_cpu_time(IDLE_CPU_S)
+
+
+def _sleep_for_cpu_time(seconds: float) -> None:
+    """Blocks until the process has used `seconds` more CPU time. Returns at once without clock_nanosleep(2)."""
+    import ctypes  # Imported lazily: it costs a megabyte, and most processes have no watchdog.
+
+    sleep = getattr(ctypes.CDLL(None), "clock_nanosleep", None)
+    if sleep is not None:
+        sleep(time.CLOCK_PROCESS_CPUTIME_ID, 0, (ctypes.c_long * 2)(0, int(seconds * 1e9)), None)
 
 
 _pulse = _CpuTimer()

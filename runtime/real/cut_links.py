@@ -15,6 +15,7 @@ from weakref import WeakSet
 import msgspec
 
 from runtime.runtime import ClientTlsOptions, DatagramFactory, Datagrams, Net, Stream, StreamFactory
+from runtime.timers import aligned_delay_s
 
 POLL_INTERVAL_S = 0.5
 CONNECT_S_MAX = 130.0
@@ -91,7 +92,7 @@ class PartitionableNet:
             self._poll_partition_file()
 
     def _poll_partition_file(self) -> None:
-        asyncio.get_running_loop().call_later(POLL_INTERVAL_S, self._poll_partition_file)
+        asyncio.get_running_loop().call_later(aligned_delay_s(POLL_INTERVAL_S), self._poll_partition_file)
         try:
             found = os.stat(self._file)
             seen = found.st_mtime_ns, found.st_ino

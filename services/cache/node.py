@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import services.cache.commands.all_commands  # noqa: F401
 from runtime import Clock, Randomness
+from runtime.timers import aligned_delay_s
 from services.cache import cluster_mode
 from services.cache.blocking import BlockedCommands
 from services.cache.commands.table import SIMPLE_COMMANDS, Argv, BlockOnKeys, Command, lookup_command
@@ -25,6 +26,8 @@ TIME_ALL_BELOW_US = 1000
 """The slow log or latency threshold, in microseconds, below which the node times every command."""
 EXPIRY_BATCH_MAX = 200
 """The number of keys per database that active expiry deletes before yielding to clients."""
+REPLICA_POLL_INTERVAL_S = 0.25
+"""The interval at which a replica checks whether it has become the primary, and must delete expired keys."""
 EXPIRY_INTERVAL_S = 0.1
 """Seconds between active expiry cycles. An expired key is hidden but uses memory until it is deleted."""
 
@@ -222,9 +225,8 @@ class Node(NodeBase):
             self._record_latency_spike("expire-cycle", (self.clock.monotonic_s() - began_s) * 1000)
             is_more |= self._memory is not None and self._memory.evict_if_full()
             self.flush_effects()
-        self._expiry = asyncio.get_running_loop().call_later(
-            0 if is_more else EXPIRY_INTERVAL_S, self.run_active_expiry
-        )
+        delay_s = 0 if is_more else aligned_delay_s(EXPIRY_INTERVAL_S if self.is_primary else REPLICA_POLL_INTERVAL_S)
+        self._expiry = asyncio.get_running_loop().call_later(delay_s, self.run_active_expiry)
 
     def stop(self) -> None:
         """Stops the background deletion of expired keys (active expiry)."""

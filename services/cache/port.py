@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 from net.http.address import split_address
 from runtime import Net
+from runtime.timers import aligned_delay_s
 from services.cache.client_limits import evict_clients
 from services.cache.command_gate import CommandGate
 from services.cache.connection import Connection
@@ -118,5 +119,5 @@ class CachePort:
             evict_clients(self.node)
 
     def _check_periodically(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(CHECK_INTERVAL_S, self._check_periodically)
+        self._timer = asyncio.get_running_loop().call_later(aligned_delay_s(CHECK_INTERVAL_S), self._check_periodically)
         self.enforce_connection_limits()

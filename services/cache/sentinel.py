@@ -12,6 +12,7 @@ The master is the primary. Each node answers from its own state, also while ther
 
 import asyncio
 
+from runtime.timers import aligned_delay_s
 from services.cache.cluster_mode import rewrite_server_mode
 from services.cache.commands.table import Argv, BlockOnKeys, unknown_subcommand_message
 from services.cache.node import Node
@@ -44,7 +45,7 @@ class Sentinel(Node):
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(CHECK_INTERVAL_S, self.start)
+        self._timer = asyncio.get_running_loop().call_later(aligned_delay_s(CHECK_INTERVAL_S), self.start)
         self.publish_changes()
 
     def stop(self) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 
+from runtime.timers import aligned_delay_s
 from services.gateway.auth.browser_tokens import token_parameter_pattern
 from services.gateway.chain import ChainContext, RouteChain, build_route_chains
 from services.gateway.proxy.server import CompiledRoutes, Proxy
@@ -57,7 +58,7 @@ class RouteReloader:
 
     async def run(self) -> None:
         while self.file:
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
             await self.reload_if_changed()
 
     async def reload_if_changed(self) -> None:

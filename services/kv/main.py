@@ -15,6 +15,7 @@ from net.rpc.factories import RpcOptions
 from net.rpc.grpc.server.metrics import CallMetrics
 from net.rpc.in_process import InProcessServer
 from runtime.tasks import TaskScope
+from runtime.timers import aligned_delay_s
 from services.kv.api.http import APIS, HttpHandler, http_limits
 from services.kv.api.peer import GrpcLessorClient
 from services.kv.backend.engines import DIRECTORY, DurableKvState, open_engine, open_state
@@ -153,7 +154,7 @@ class KvService(ReplicatedService[KvConfig]):
             return kept
 
         while self.config.kv.engine == "auto" and isinstance(source := machine.backend, LoggedState):
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
             size, members = source.engine.size_bytes, self.identity.members
             # Stagger the limit by member, so that members relocate one at a time.
             before = sum(member.id < self.identity.member.id for member in members)

@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from runtime.timers import aligned_delay_s
 from services.kv.mvcc.store import MvccStore
 
 POLL_INTERVAL_S = 0.1
@@ -26,7 +27,7 @@ class Quota:
         """Checks the database size against the quota periodically. Returns immediately if no quota is set."""
         while self._bytes_max:
             self.update_quota_status()
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
 
     def update_quota_status(self) -> None:
         store, was_over = self._store(), bool(self.exceeded_reason)

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 
 from runtime.tasks import wait_for_event
+from runtime.timers import aligned_delay_s
 from services.kv.mvcc.store import MvccStore
 
 RECORDS_PER_STEP = 500
@@ -35,7 +36,7 @@ class HistoryReclaimer:
                 # A snapshot may have replaced and closed this engine.
                 if store is self._store():
                     raise
-            await wait_for_event(self._called, PAUSE_S if more else IDLE_S)
+            await wait_for_event(self._called, PAUSE_S if more else aligned_delay_s(IDLE_S))
             self._called.clear()
 
     async def _release_space(self, store: MvccStore) -> None:

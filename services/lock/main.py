@@ -13,6 +13,7 @@ from cluster.telemetry.samples import COUNTER, GAUGE, Sample, ScrapeTimeCollecto
 from net.rpc.factories import RpcOptions
 from net.rpc.servicers import add_servicer
 from runtime.tasks import TaskScope
+from runtime.timers import aligned_delay_s
 from services.lock.config import LockConfig
 from services.lock.holds import LockServiceContext
 from services.lock.inspection import LockAdmin
@@ -100,4 +101,4 @@ class LockService(Service[LockConfig]):
                 await self._kv.range(RangeRequest(key=b"orrery/lock/probe"), within_s=PROBE_WITHIN_S)
             except KvError as error:
                 _log.debug("kv probe failed", extra={"reason": error.message})
-            await asyncio.sleep(PROBE_S)
+            await asyncio.sleep(aligned_delay_s(PROBE_S))

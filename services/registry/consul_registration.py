@@ -3,6 +3,7 @@
 import asyncio
 import logging
 
+from runtime.timers import aligned_delay_s
 from services.registry.catalogue import MemoryCatalogue
 from services.registry.domain import Instance
 from services.registry.interface import RegistryError
@@ -34,7 +35,7 @@ class ConsulServiceRegistration:
                     await self._registrar.register(wanted, (), take_over=True)
                 except RegistryError as error:
                     _log.debug("cannot register this process in the service consul", extra={"reason": str(error)})
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
 
     async def deregister(self) -> None:
         """Deregisters the instance. If kv is unavailable, it stays registered and turns critical with its node."""

@@ -8,6 +8,7 @@ import asyncio
 import itertools
 import logging
 
+from runtime.timers import aligned_delay_s
 from services.registry.catalogue import MemoryCatalogue
 from services.registry.interface import StoreUnavailable
 from services.registry.records import Key, KeyKind, Tombstone
@@ -33,7 +34,7 @@ class TombstoneCollector:
 
     async def run(self) -> None:
         while True:
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
             processes = self._copy.processes()
             if not processes or processes[0] != self._name or self._copy.staleness.is_stale:
                 continue

@@ -119,6 +119,8 @@ def test_commands_cannot_access_non_local_keys(masters: int) -> None:
 
 def test_each_key_is_listed_once_across_masters() -> None:
     async def work(nodes: Masters) -> None:
+        # The primary would otherwise delegate again, and a node with shards counts only their keys.
+        nodes.cluster.services[nodes.names[0]].replication._delegator._lend_at = 0
         keys = sorted(key.encode() for key in nodes.keys)
         assert await nodes.call_each("DBSIZE") == [3, 0, 0]
         assert [sorted(found) for _, found in await nodes.call_each("SCAN", 0)] == [keys, [], []]

@@ -26,6 +26,7 @@ from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import KVStub, LeaseStub, Mainten
 from net.resilience import Backoff
 from net.rpc.factories import RpcOptions
 from runtime import Clock, Net, Randomness
+from runtime.timers import aligned_delay_s
 
 if TYPE_CHECKING:
     from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import (
@@ -42,6 +43,10 @@ ATTEMPT_S_MAX = 2.0
 BACKOFF = Backoff(base_delay_s=0.05, delay_s_max=0.5)
 """The backoff before the next round of attempts, after a request has failed on every member."""
 LEADER_POLL_INTERVAL_S = 1.0
+LEADER_POLLS_SKIPPED_MAX = 4
+"""The number of polls that are skipped while the client is connected to the last known leader. After a leadership
+transfer, the former leader forwards the client's requests until the next poll.
+"""
 STATUS_S_MAX = 1.0
 _FAILOVER_CODES = frozenset(
     {
@@ -290,7 +295,11 @@ class KvClient:
                     await self._query_leader_id(member, members_by_id)
             if leader in members_by_id:
                 self._roster.switch_to(members_by_id[leader])
-            await asyncio.sleep(LEADER_POLL_INTERVAL_S)
+            for _ in range(LEADER_POLLS_SKIPPED_MAX + 1):
+                await asyncio.sleep(aligned_delay_s(LEADER_POLL_INTERVAL_S))
+                current = self._roster.current
+                if current is None or current is not members_by_id.get(leader) or not _is_connected(current):
+                    break
 
     async def _query_leader_id(
         self, member: FailoverMember[KvStubs], places: dict[int, FailoverMember[KvStubs]]
@@ -305,3 +314,7 @@ class KvClient:
 
     def _fail_over(self) -> None:
         self._roster.fail_over(self._roster.current)
+
+
+def _is_connected(member: FailoverMember[KvStubs]) -> bool:
+    return member.channel.get_state() is grpc.ChannelConnectivity.READY

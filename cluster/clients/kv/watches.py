@@ -17,6 +17,7 @@ import grpc.aio
 
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from cluster.pb.etcd.mvccpb.kv_pb2 import Event
+from runtime.timers import aligned_delay_s
 
 if TYPE_CHECKING:
     from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import WatchAsyncStub
@@ -175,7 +176,7 @@ class WatchMultiplexer:
 
     async def _request_progress_loop(self) -> None:
         while True:
-            await asyncio.sleep(PROGRESS_S)
+            await asyncio.sleep(aligned_delay_s(PROGRESS_S))
             self.request_progress()
 
     def _handle_response(self, response: pb.WatchResponse) -> bool:

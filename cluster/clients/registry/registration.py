@@ -19,6 +19,7 @@ from cluster.clients.registry.calls import NoRegistryEndpoints, RegistryClient, 
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
 from net.resilience import Backoff
 from runtime import Randomness
+from runtime.timers import aligned_delay_s
 
 OUTPUT_CHARACTERS_MAX = 1024
 """Maximum length of the check output that is sent. The registry truncates it at 4 KiB."""
@@ -232,7 +233,7 @@ class Registration:
         while (left_s := due_s - loop.time()) > 0:
             # Poll less often while healthy: that state rarely changes, and each poll wakes the process.
             is_healthy = self._reported is not None and self._reported.ok
-            await asyncio.sleep(min(left_s, self._timing.look_s * (2 if is_healthy else 1)))
+            await asyncio.sleep(min(left_s, aligned_delay_s(self._timing.look_s * (2 if is_healthy else 1))))
             if self._condition() != self._reported:
                 return
 

@@ -66,6 +66,11 @@ class StateExchange:
             self._reconnect_tick = core.now + config.reconnect_ticks
             self._contact_failed_member()
 
+    @property
+    def next_work_tick(self) -> int:
+        """The first tick at which `tick` has work to do."""
+        return min(self._next_tick, self._reconnect_tick)
+
     def on_digest_offer(self, offer: DigestOffer) -> bytes:
         core = self._core
         self.contacts += 1

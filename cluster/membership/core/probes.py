@@ -65,6 +65,11 @@ class FailureDetector:
         if self._relays:
             self._tick_indirect_probes()
 
+    @property
+    def next_work_tick(self) -> int:
+        """The first tick at which `tick` may have work to do."""
+        return self._next_tick if self._probe is None and not self._relays else self._core.now + 1
+
     def on_ping(self, ping: Ping, source: MemberAddress) -> None:
         core = self._core
         if ping.target != core.own.name:

@@ -53,6 +53,7 @@ class Swim:
         self._merger = StateMerger(core, self._conflicts)
         self._detector = FailureDetector(core, self._merger)
         self._exchange = StateExchange(core, self._merger)
+        self._reap_tick = REAP_EVERY_TICKS
         core.broadcast_own_state(core.own.incarnation)
 
     # Inputs
@@ -71,8 +72,21 @@ class Swim:
         config = core.config
         if config.mechanisms.gossip and core.now % config.gossip_ticks == 0 and len(core.broadcasts):
             self._gossip()
-        if core.now % REAP_EVERY_TICKS == 0:
+        if core.now >= self._reap_tick:
+            self._reap_tick = core.now + REAP_EVERY_TICKS
             self._reap_departed_members()
+
+    @property
+    def skippable_ticks(self) -> int:
+        """The number of following ticks that have no work, unless there is other input before them."""
+        core = self._core
+        if len(core.broadcasts) or self._merger.suspicion_count or self._conflicts.is_contested:
+            return 0
+        return max(0, min(self._detector.next_work_tick, self._exchange.next_work_tick) - core.now - 1)
+
+    def skip_ticks(self, count: int) -> None:
+        """Advances time by `count` ticks, at most `skippable_ticks`."""
+        self._core.now += count
 
     def handle_datagram(self, data: bytes, source: MemberAddress) -> None:
         """Handles a received gossip datagram. Raises MalformedMessage, in which case no state has changed."""

@@ -19,6 +19,7 @@ from cluster.telemetry.samples import COUNTER, GAUGE, Sample, ScrapeTimeCollecto
 from net.http.address import split_address
 from runtime import Clock, Net, Randomness
 from runtime.tasks import report_task_failure, wait_for_event
+from runtime.timers import aligned_delay_s
 
 INSTANCE_RANDOM_BITS = 20
 """Random bits appended to the start time in an instance ID, for processes that start in the same millisecond."""
@@ -61,6 +62,9 @@ class Membership:
         self._watches: dict[MembershipWatch, None] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._due_s = 0.0
+        """The loop time of the next tick."""
+        self._ticks_before_timer = 0
+        """The number of ticks without work that precede the tick for which the timer is set."""
         self._taken: asyncio.Future[NameTaken] | None = None
         self._join_task: asyncio.Task[None] | None = None
         self._left = asyncio.Event()
@@ -120,6 +124,7 @@ class Membership:
 
     def update_metadata(self, metadata: Metadata) -> None:
         """Sets this member's metadata; other members see an UPDATED event. Raises ValueError if it is too long."""
+        self._skip_elapsed_ticks()
         self.core.update_metadata(metadata_codec.encode(metadata))
         self._dispatch_swim_output()
 
@@ -134,6 +139,7 @@ class Membership:
         """Announces that this member is leaving, so that it is not considered failed. Returns whether the broadcast
         completed in time. The member keeps responding until `stop`.
         """
+        self._skip_elapsed_ticks()
         self.core.leave()
         self._dispatch_swim_output()
         return await wait_for_event(self._left, within_s)
@@ -219,7 +225,7 @@ class Membership:
             await self._transport.close()
             raise
         self._taken = loop.create_future()
-        self._due_s = loop.time() + self._random.random() * options.tick_s
+        self._due_s = loop.time() + aligned_delay_s(options.tick_s)
         self._timer = loop.call_at(self._due_s, self._tick)
         if options.seeds:
             self._join_task = loop.create_task(self._join_loop(), name="membership/seek")
@@ -243,11 +249,13 @@ class Membership:
 
     def _tick(self) -> None:
         loop, tick_s = asyncio.get_running_loop(), self._options.tick_s
+        self._skip_ticks(self._ticks_before_timer)
         late_s = loop.time() - self._due_s
         stalled = late_s > LATE_TICKS_MAX * tick_s
         if stalled:
             self.ticks_skipped += int(late_s / tick_s)
-            self._due_s = loop.time() + tick_s
+            delay_s = aligned_delay_s(tick_s)
+            self._due_s = loop.time() + (delay_s if delay_s > tick_s / 2 else delay_s + tick_s)
         else:
             self._due_s += tick_s
         # Schedule the next tick before anything can raise: a member that stops ticking would be declared dead.
@@ -256,19 +264,41 @@ class Membership:
             self.core.tick()
             self._dispatch_swim_output()
 
+    def _skip_elapsed_ticks(self) -> None:
+        """Brings the core's time up to date before it receives input."""
+        if self._ticks_before_timer:
+            elapsed = int((asyncio.get_running_loop().time() - self._due_s) // self._options.tick_s) + 1
+            self._skip_ticks(max(0, min(elapsed, self._ticks_before_timer)))
+
+    def _skip_ticks(self, count: int) -> None:
+        self.core.skip_ticks(count)
+        self._due_s += count * self._options.tick_s
+        self._ticks_before_timer -= count
+
+    def _move_timer(self) -> None:
+        """Moves the timer to the next tick that has work."""
+        skippable = self.core.skippable_ticks
+        if skippable != self._ticks_before_timer and self._timer is not None and not self._stopped:
+            self._timer.cancel()
+            self._ticks_before_timer = skippable
+            self._timer = asyncio.get_running_loop().call_at(self._due_s + skippable * self._options.tick_s, self._tick)
+
     def _on_datagram(self, message: bytes, source: MemberAddress) -> None:
         if self._swim is not None and not self._stopped:
+            self._skip_elapsed_ticks()
             self._swim.handle_datagram(message, source)
             self._dispatch_swim_output()
 
     def _on_stream_message(self, message: bytes) -> bytes | None:
         if self._swim is None or self._stopped:
             return None
+        self._skip_elapsed_ticks()
         response = self._swim.handle_stream_message(message)
         self._dispatch_swim_output()
         return response
 
     def _dispatch_swim_output(self) -> None:
+        self._move_timer()
         output: SwimOutput = self.core.take_output()
         for target, data in output.datagrams:
             self._transport.send(target, data)
@@ -310,6 +340,7 @@ class Membership:
                 self.core.set_seeds(seeds)
                 pause_s = options.seeds_refresh_s
             else:
+                self._skip_elapsed_ticks()
                 self.core.join(seeds)
                 self._dispatch_swim_output()
             await asyncio.sleep(pause_s * (0.5 + self._random.random()))

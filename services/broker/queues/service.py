@@ -15,6 +15,7 @@ from typing import TypeVar
 from cluster.replica import ReplicaError
 from cluster.replica.commands import CommandRefused, ResultT
 from runtime.tasks import TaskScope, wait_for_event
+from runtime.timers import aligned_delay_s
 from services.broker.node import BrokerNode
 from services.broker.queues.batching import QueueBatcher
 from services.broker.queues.commands import (
@@ -397,7 +398,7 @@ class _QueueMaintainer:
             await self._shard.propose(ProcessQueueTimers(now_ms))
             return
         left_s = (
-            DEADLINE_CHECK_S_MAX
+            aligned_delay_s(DEADLINE_CHECK_S_MAX)
             if deadline_ms is None
             else min(DEADLINE_CHECK_S_MAX, max(0.0, (deadline_ms - now_ms) / 1000))
         )

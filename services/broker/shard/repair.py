@@ -5,6 +5,7 @@ import errno
 import logging
 
 from runtime import SyncFailed
+from runtime.timers import aligned_delay_s
 from services.broker.shard.checkpoint import ShardDisk
 from services.broker.shard.segment_transfer import SegmentFetcher
 from services.broker.shard.shard import DataShard
@@ -33,7 +34,7 @@ class SegmentRepairer:
     async def run(self) -> None:
         """Repairs damaged logs until cancelled. Raises SyncFailed, after which the process must stop."""
         while True:
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
             for damage in self._disk.store.corrupt_segments:
                 if self._shard.transfer_leadership():
                     _log.warning("transferring leadership of a shard with damaged records", extra=self._log_fields())

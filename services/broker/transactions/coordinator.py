@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from cluster.replica import ReplicaError
 from cluster.replica.commands import ResultT
 from runtime.tasks import TaskScope
+from runtime.timers import aligned_delay_s
 from services.broker.catalog import AllocateProducerIds
 from services.broker.errors import ErrorCode
 from services.broker.groups.offsets import BeginTxnOffsets, EndTxnOffsets
@@ -79,7 +80,7 @@ class TransactionCoordinator:
                 if self._node.clock.monotonic_s() >= next_forget_s:
                     next_forget_s += ID_EXPIRY_INTERVAL_S
                     await self._expire_unused_ids()
-                await asyncio.sleep(SWEEP_INTERVAL_S)
+                await asyncio.sleep(aligned_delay_s(SWEEP_INTERVAL_S))
 
     async def pause_decisions(self, for_s: float) -> None:
         """Defers new commits and aborts for `for_s` seconds (0 resumes), and waits for those in progress."""

@@ -8,6 +8,7 @@ from functools import partial
 from cluster.replica import Replica, ReplicaError
 from cluster.replica.commands import encode
 from runtime import Clock
+from runtime.timers import aligned_delay_s
 from services.cache.commands.table import Argv, Command
 from services.cache.isolation.admission import NO_MAJORITY_ERROR, check_allowed_without_quorum
 from services.cache.isolation.merging import MergeOffer, OfflineLogEntry, decode_entry, merge_entries, mergeable_effects
@@ -97,7 +98,7 @@ class NetworkPartitionMode:
         """Reports QUORUM_LOST and QUORUM_RESTORED, and sends offline writes to the primary. Raises SyncFailed."""
         while True:
             has_unmerged = self._log.last_timestamp and not self.is_open
-            await asyncio.sleep(UNMERGED_POLL_INTERVAL_S if has_unmerged else POLL_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(UNMERGED_POLL_INTERVAL_S if has_unmerged else POLL_INTERVAL_S))
             if self._log.failure is not None:
                 raise self._log.failure
             now_s = self._clock.monotonic_s()

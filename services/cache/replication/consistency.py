@@ -12,6 +12,7 @@ from collections.abc import Callable
 from cluster.replica import Command, Replica, ReplicaError
 from cluster.replica.commands import encode
 from runtime import Clock
+from runtime.timers import aligned_delay_s
 from services.cache.keyspace.keyspace_snapshot import KeyspaceSnapshot
 from services.cache.keyspace.slots import SHARD_BITS
 from services.cache.replication.digest import SLOTS_PER_DIGEST, KeyDigests
@@ -73,7 +74,7 @@ class ConsistencyCheck:
         """Starts checks on the primary, and repairs this node when it is first in the repair queue."""
         state = self._state
         while True:
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
             now_s, lagging = self._clock.monotonic_s(), self._replica.lagging_members
             if self._lagging - lagging:
                 self._due_s = min(self._due_s, now_s + REJOIN_DELAY_S)

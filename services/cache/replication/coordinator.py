@@ -9,6 +9,7 @@ from cluster.replica import Command, Replica, ReplicaError
 from cluster.replica.commands import encode
 from runtime import Runtime
 from runtime.tasks import TaskScope
+from runtime.timers import aligned_delay_s
 from services.cache.config import CacheSection
 from services.cache.isolation.isolation import NetworkPartitionMode
 from services.cache.isolation.merging import MergeOffer
@@ -216,7 +217,7 @@ class Coordinator:
     async def _announce_loop(self) -> None:
         while True:
             await self._announce_addresses(ANNOUNCE_S_MAX)
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
 
     async def _announce_addresses(self, timeout_s: float) -> None:
         """Publishes this node's addresses and status unless the replicated state has them."""

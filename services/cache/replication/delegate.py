@@ -7,6 +7,7 @@ from collections.abc import Collection
 from cluster.replica import Replica, ReplicaError
 from cluster.replica.commands import encode
 from runtime import Randomness
+from runtime.timers import aligned_delay_s
 from services.cache.keyspace.slots import SHARDS
 from services.cache.replication.delegations import ShardTransfer
 from services.cache.replication.journal import QUORUM_TIMEOUT_S, Journal
@@ -105,7 +106,7 @@ class DelegatedShardHolder:
         member, statistics = self._replica.member_id, self._state.node.keyspace.statistics
         commands, unused_s = 0, 0.0
         while True:
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
             self.reconcile()
             unused_s = unused_s + POLL_INTERVAL_S if statistics.cluster_commands == commands else 0.0
             commands = statistics.cluster_commands

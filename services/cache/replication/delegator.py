@@ -11,6 +11,7 @@ from collections.abc import Collection
 from cluster.replica import Command, Replica, ReplicaError
 from cluster.replica.commands import encode
 from runtime import Clock
+from runtime.timers import aligned_delay_s
 from services.cache.commands.table import lookup_command
 from services.cache.keyspace.slots import SHARDS, shard_of
 from services.cache.replication.delegations import ShardTransfer
@@ -19,7 +20,7 @@ from services.cache.replication.roles import Role
 from services.cache.replication.shards import ServedShards
 from services.cache.replication.state import CacheState, RecallShards, ReclaimShards, RevokeDelegation
 
-POLL_INTERVAL_S = 0.2
+POLL_INTERVAL_S = 0.25
 RATE_WINDOW_S = 1.0
 REDELEGATION_DELAY_S = 30.0
 """Seconds for which a recalled shard is not delegated again."""
@@ -73,7 +74,7 @@ class ShardDelegator:
         """Delegates, recalls and revokes shards while this node is the primary."""
         statistics, counted, counted_s = self._state.node.keyspace.statistics, 0, 0.0
         while True:
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
             now_s = self._clock.monotonic_s()
             is_busy = False
             if now_s - counted_s >= RATE_WINDOW_S:

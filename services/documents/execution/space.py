@@ -9,6 +9,7 @@ from cluster.replica.space_reclaimer import CHECK_INTERVAL_S, SpaceReclaimer
 from cluster.replica.split_policy import sample_sizes
 from runtime import Disk
 from runtime.tasks import TaskScope
+from runtime.timers import aligned_delay_s
 from services.documents.execution.store import Store
 from services.documents.model.keys import ID_BYTES, prefix_end
 from services.documents.state import records
@@ -67,7 +68,7 @@ class ShardSpace:
                         live_bytes, is_due = partial(self.live_bytes, shard), partial(is_mostly_garbage, shard)
                         reclaimer = SpaceReclaimer(shard.disk, live_bytes, self._disk, self._is_full, lock, is_due)
                         scope.spawn(reclaimer.run(), name=f"space reclaimer {shard.group}")
-                await asyncio.sleep(CHECK_INTERVAL_S)
+                await asyncio.sleep(aligned_delay_s(CHECK_INTERVAL_S))
 
     def live_bytes(self, shard: Shard[ItemShard], _: ItemShard) -> int:
         """Returns an estimate of a shard's undeleted data. Only the sum of all shards' counters is meaningful."""

@@ -12,6 +12,7 @@ from cluster.replica.commands import Command, CommandRefused
 from cluster.replica.interface import ReplicaError
 from cluster.spec import AWS_REGION
 from runtime.tasks import TaskScope
+from runtime.timers import aligned_delay_s
 from services.documents.execution.store import RETRY_INTERVAL_S, Store, Unavailable, routing_key
 from services.documents.model.catalog import ChangeTable, CreateTable, new_table
 from services.documents.model.descriptions import describe_table, describe_ttl, table_arn
@@ -114,7 +115,7 @@ class TableExecutor:
         tasks: dict[str, asyncio.Task[None]] = {}
         async with TaskScope("table changes") as scope:
             while True:
-                await asyncio.sleep(RECONCILE_INTERVAL_S)
+                await asyncio.sleep(aligned_delay_s(RECONCILE_INTERVAL_S))
                 tasks = {name: task for name, task in tasks.items() if not task.done()}
                 catalog = self._store.catalog
                 for name in catalog.pending if replica.leadership.is_self else ():

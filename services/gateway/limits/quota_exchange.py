@@ -18,6 +18,7 @@ from cluster.pb.etcd.etcdserverpb.rpc_pb2 import PutRequest, RangeRequest, Reque
 from net.resilience import SharedLimiter, UsageReport
 from runtime import Clock
 from runtime.decode_errors import DECODE_ERRORS
+from runtime.timers import aligned_delay_s
 from services.gateway.limits.rates import LimiterRegistry
 
 PREFIX = b"orrery/gateway/limits/"
@@ -51,7 +52,7 @@ class QuotaExchange:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._kv.run(), name="kv")
             while True:
-                await asyncio.sleep(PERIOD_S)
+                await asyncio.sleep(PERIOD_S if self._limiters.shared_limiters else aligned_delay_s(PERIOD_S))
                 await self.exchange_usage()
 
     async def close(self) -> None:

@@ -18,6 +18,7 @@ from net.rpc.grpc.server.address_limits import AddressLimiters
 from runtime import Clock, Net
 from runtime.loopback import is_loopback
 from runtime.open_files import connection_limit
+from runtime.timers import aligned_delay_s
 from services.gateway.access_log import AccessLog
 from services.gateway.chain import RouteChain
 from services.gateway.docs.apis import is_builtin_service
@@ -103,6 +104,7 @@ class Proxy:
         self.clock = clock
         self.limits = limits
         self.routing = CompiledRoutes(RouteTable(()), (), {})
+        self._sweep_delay_s = SWEEP_S
         self.now_s = clock.monotonic_s()
         """The time of the last periodic timeout check. Using it is cheaper than reading the clock per request."""
         self.is_draining = False
@@ -458,12 +460,13 @@ class Proxy:
         return DownstreamConnection(self)
 
     def _check_timeouts(self) -> None:
-        self._sweeping = asyncio.get_running_loop().call_later(SWEEP_S, self._check_timeouts)
+        waited_s, self._sweep_delay_s = self._sweep_delay_s, aligned_delay_s(SWEEP_S)
+        self._sweeping = asyncio.get_running_loop().call_later(self._sweep_delay_s, self._check_timeouts)
         now_s = self.clock.monotonic_s()
         if self.shedder is not None:
-            self.shedder.observe_delay(now_s - self.now_s - SWEEP_S)
+            self.shedder.observe_delay(now_s - self.now_s - waited_s)
         self.now_s = now_s
-        if self.tcp_memory_share is not None:
+        if self.tcp_memory_share is not None and (self._connections or self.write_s_max < self.limits.write_s_max):
             is_short = self.tcp_memory_share() > TCP_MEMORY_SHARE_MAX
             patience_s = self.write_s_max / 2 if is_short else self.write_s_max * 2
             self.write_s_max = min(max(patience_s, WRITE_S_MIN), self.limits.write_s_max)

@@ -285,8 +285,9 @@ class Upstream(UpstreamAttempts):
         """Closes expired idle connections and probes servers that may have recovered."""
         self.now_s = now_s
         for server in self._servers:
-            server.pool.sweep(now_s)
-            self._dispatch_pending(server)  # The server may be new or have recovered.
+            if server.pool or server.pool.waiting:
+                server.pool.sweep(now_s)
+                self._dispatch_pending(server)  # The server may be new or have recovered.
         for server in self._servers.run_maintenance(now_s):
             if server.pool.has_capacity:
                 server.last_connect_s = inf  # Until `reached`.

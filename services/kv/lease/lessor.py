@@ -21,6 +21,7 @@ from cluster.pb.orrery.kv.v1.lessor_pb2 import LeaseTimeLeftResponse as TimeLeft
 from cluster.replica.interface import Leadership, ReplicaError, Replicated
 from runtime import Clock
 from runtime.tasks import wait_for_event
+from runtime.timers import aligned_delay_s
 from services.kv import commands
 from services.kv.errors import NO_LEADER, TIMED_OUT, RequestRejected
 from services.kv.lease.expiry import LeaseExpiry
@@ -174,7 +175,7 @@ class Lessor(ChangeObserver):
         """Commits a new epoch when this member becomes the leader, and expires leases. Runs until cancelled."""
         last_s = self._clock.monotonic_s()
         while True:
-            await wait_for_event(self._wake, TICK_S)
+            await wait_for_event(self._wake, aligned_delay_s(TICK_S))
             self._wake.clear()
             now_s = self._clock.monotonic_s()
             if now_s - last_s > TICK_S + STALL_S:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from cluster.service.members import ClusterIdentity
 from net.rpc.bulk import BulkChannel
 from runtime import Net, Runtime
+from runtime.timers import aligned_delay_s
 from services.objects.data.drive_set import DriveSet
 from services.objects.drives.interface import DriveUnavailable, FragmentDrive
 from services.objects.drives.local import LocalDrive
@@ -90,7 +91,7 @@ class DriveDiscovery:
             except S3Error as error:
                 _log.info("the drives are not known yet", extra={"reason": str(error)})
             await self._drives.probe()
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
 
     async def refresh(self, metadata: Metadata) -> None:
         """Refreshes the drive list with a linearizable read. Raises S3Error."""

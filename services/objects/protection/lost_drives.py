@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable
 
 from runtime import Clock
+from runtime.timers import aligned_delay_s
 from services.objects.data.drive_set import TIMEOUT_S, DriveSet
 from services.objects.drives.interface import DriveAbsent
 from services.objects.errors import S3Error
@@ -40,7 +41,7 @@ class DriveMonitor:
     async def run(self) -> None:
         """Checks the drives periodically. Never returns."""
         while True:
-            await asyncio.sleep(CHECK_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(CHECK_INTERVAL_S))
             if not self._leads():
                 self._absent_since_s.clear()
                 continue

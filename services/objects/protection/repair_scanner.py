@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from runtime import Clock
+from runtime.timers import aligned_delay_s
 from services.objects.data.drive_set import DriveSet
 from services.objects.data.interface import Redundancy
 from services.objects.drives.interface import DriveUnavailable
@@ -134,7 +135,7 @@ class RepairScanner:
     async def run(self) -> None:
         """Scans while this process leads the shard. Never returns."""
         while True:
-            await asyncio.sleep(STEP_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(STEP_INTERVAL_S))
             if not self._metadata.shards[self._number].replica.leadership.is_self:
                 self._scan = None
                 await self._repairs.drop_blob_id_range(self._firsts)

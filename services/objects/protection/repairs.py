@@ -112,6 +112,8 @@ class RepairQueue:
     async def drop_blob_id_range(self, first_bytes: range) -> None:
         """Drops the queued repairs of blobs whose first ID byte is in `first_bytes`. Running repairs finish."""
         self.clear_failures(first_bytes)
+        if not self._repairs_by_blob_id:
+            return
         async with self._changed:
             for blob_id in [
                 each for each in self._repairs_by_blob_id if each[0] in first_bytes and each not in self._working

@@ -7,6 +7,7 @@ import asyncio
 from collections import deque
 from collections.abc import Sequence
 
+from runtime.timers import aligned_delay_s
 from services.registry.api.encoding import InstanceFilter, ResponseEncoder
 from services.registry.catalogue import MemoryCatalogue
 from services.registry.domain import fold_case
@@ -231,7 +232,7 @@ class WatchHub:
         """
         was_stale = self._catalogue.staleness.is_stale
         while True:
-            await asyncio.sleep(FRESHNESS_S)
+            await asyncio.sleep(aligned_delay_s(FRESHNESS_S))
             if self._catalogue.staleness.is_stale != was_stale:
                 was_stale = not was_stale
                 for group in tuple(self.groups.values()):

@@ -20,6 +20,7 @@ from cluster.membership.driver import MemberView
 from cluster.presence.identity import PEER, is_orrery_process
 from runtime import Clock, Net, Randomness
 from runtime.tasks import TaskScope, wait_for_event
+from runtime.timers import aligned_delay_s
 from services.registry import domain, interface
 from services.registry.catalogue import MemoryCatalogue
 from services.registry.checks.metrics import CheckCounters
@@ -183,7 +184,7 @@ class CheckRunner:
                     self._all_changed = False
                     self._changed.update(dict.fromkeys(self._all_check_keys()))
                 await self._reconcile_changed()
-            await wait_for_event(self._wake, self._options.tick_s)
+            await wait_for_event(self._wake, aligned_delay_s(self._options.tick_s))
             self._wake.clear()
 
     def _all_check_keys(self) -> list[str]:

@@ -12,6 +12,7 @@ from cluster.replica import Overloaded, ReplicaError
 from cluster.replica.state import LocalReplicatedState
 from runtime import Clock
 from runtime.tasks import TaskScope
+from runtime.timers import aligned_delay_s
 from services.telemetry.batching import BATCH_BYTES, Batcher
 from services.telemetry.records.batch import ROW, RecordChunk, encode_batch
 from services.telemetry.records.config import RetentionSection
@@ -135,7 +136,7 @@ class RecordStore:
 
     async def _run_retention(self) -> None:
         while True:
-            await asyncio.sleep(RETENTION_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(RETENTION_INTERVAL_S))
             try:
                 if self._replica.leadership.is_self:
                     await self.apply_retention()
