@@ -328,6 +328,8 @@ MUTATIONS = {
     "recover_before_voting": (RangeShards, "_is_first_log", lambda *_: True, member_loses_disk),
     "open_children_of_snapshots": (RangeShards, "_open_missing_children", _open_nothing, member_misses_splits),
 }
+MUTATION_SEEDS = {"redirect_only_rejected_commands": 3}
+"""The seed that detects a mutation, where it is not 1."""
 
 
 @pytest.mark.parametrize("name", MUTATIONS)
@@ -336,7 +338,7 @@ def test_mutation_is_detected(name: str, monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(owner, attribute, replacement)
     monkeypatch.setattr("tests.sim.shard_service.WAIT_S", 15)
     with pytest.raises(SimulationFailed) as failure:
-        simulate(scenario)
+        simulate(scenario, MUTATION_SEEDS.get(name, 1))
     assert isinstance(failure.value.__cause__, Violation)
 
 

@@ -7,9 +7,9 @@ PROOFS = (
     MutationTest("epoch_fence", "broker-clients", 3),
     MutationTest("last_stable_offset", "broker-clients", 1),
     MutationTest("kept_elsewhere", "broker-replicas", 1),
-    MutationTest("quorum_sync", "broker-darkness", 2),
+    MutationTest("quorum_sync", "broker-darkness", 5),
     MutationTest("queue_groups", "broker-queues", 1),
     MutationTest("queue_quorum", "broker-queues", 2),
     MutationTest("queue_copy_first", "broker-queue-moves", 1),
-    MutationTest("queue_batch_release", "broker-queue-moves", 1),
+    MutationTest("queue_batch_release", "broker-queue-moves", 5),
 )

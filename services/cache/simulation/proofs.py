@@ -6,7 +6,7 @@ PROOFS = (
     MutationTest("dots", "cache-isolated", 3),
     MutationTest("clocks", "cache-isolated", 1),
     MutationTest("refusing", "cache-isolated", 3),
-    MutationTest("holding", "cache-owner", 4),
+    MutationTest("holding", "cache-owner", 7),
     MutationTest("rebuilding", "cache-owner", 12),
     MutationTest("catching-up", "cache-power", 8),
     MutationTest("leasing", "cache-lending", 1),

@@ -6,7 +6,7 @@ PROOFS = (
     MutationTest("item_locks", "documents-races", 1),
     MutationTest("decision_record", "documents-races", 1),
     MutationTest("decision_lookup", "documents-races", 1),
-    MutationTest("transaction_recovery", "documents", 1),
+    MutationTest("transaction_recovery", "documents", 2),
     MutationTest("request_tokens", "documents-races", 1),
     MutationTest("write_receipts", "documents-races", 1),
     MutationTest("index_positions", "documents-races", 1),

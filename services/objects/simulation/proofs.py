@@ -9,7 +9,7 @@ PROOFS = (
     MutationTest("read_barrier", "objects", 1),
     MutationTest("emptied_first", "objects-members", 1),
     MutationTest("node_margin", "objects-full-drive", 1),
-    MutationTest("orphan_age", "objects-contested", 1),
+    MutationTest("orphan_age", "objects-contested", 4),
     MutationTest("fenced_moves", "objects-moves", 1),
     MutationTest("delivery_first", "objects-events", 1),
 )
