@@ -90,6 +90,9 @@ class CatalogClient(RestCatalog):
     def _load_file_io(self, properties: Properties = EMPTY_DICT, location: str | None = None) -> FileIO:
         return self.io
 
+    def close(self) -> None:
+        self._session.close()
+
     def metadata_locations(self) -> list[str]:
         """Returns the current metadata file of every table and view, all read at the same instant."""
         response = self._session.get(f"{self._connection.admin_url}/v1/tables/metadata-locations")

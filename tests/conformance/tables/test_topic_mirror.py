@@ -1,4 +1,4 @@
-"""A topic is mirrored, queried and shown in the console, in a cluster with TLS and users."""
+"""A topic is mirrored, maintained, queried and shown in the console, in a cluster with TLS and users."""
 
 import asyncio
 import json
@@ -8,6 +8,9 @@ import pytest
 
 from orrery.console.views import ViewQuery
 from orrery.state import ClusterDirectory
+from services.tables.client.catalog import CatalogClient
+from services.tables.maintenance.run import maintain
+from services.tables.operations.table_commands import local_connection
 from services.tables.operations.views import TableContentsView
 from tests.conformance.tables import mirrors
 
@@ -23,6 +26,16 @@ def test_committed_records_reach_a_query_and_the_console(tables_cluster, tables_
     tables_cluster.command("tables", "mirror", "order-events", "--schema", "id:long", "--interval", "1")
     mirrors.wait_for_mirror(tables_dir, "topics.order_events", lambda status: status["rows"] >= 3 and not status["lag"])
     tables_cluster.command("tables", "mirror", "stop", "order-events")
+
+    catalog = CatalogClient(local_connection(str(tables_dir)))
+    table = catalog.load_table("topics.order_events")
+    orphan = table.io.new_output(f"{table.location()}/data/orphan.parquet")
+    with orphan.create() as stream:
+        stream.write(b"PAR1")
+    for days in (4, 5):  # The first run marks the file, and the second deletes it.
+        maintain(table, catalog.io, catalog.metadata_locations, table.metadata.last_updated_ms + days * 86_400_000)
+        assert orphan.exists() == (days == 4)
+    catalog.close()
 
     sql = "SELECT id, _error IS NOT NULL AS bad FROM topics.order_events ORDER BY id"
     rows = json.loads(tables_cluster.command("tables", "query", "--json", sql))
