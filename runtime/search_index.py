@@ -18,6 +18,13 @@ WORD_PATTERN = (
 """An approximation of Unicode word segmentation (UAX 29) in the syntax of Rust's `regex` crate."""
 
 
+def lowercase(text: str) -> str:
+    """Lowercases each character independently, as Lucene does. `str.lower` adds a dot to İ and has a final sigma."""
+    return (
+        text.lower() if text.isascii() else text.replace("İ", "i").replace("Σ", "\N{GREEK SMALL LETTER SIGMA}").lower()
+    )
+
+
 class Entry(NamedTuple):
     """One indexed document. A string in a text field is split with `WORD_PATTERN` and lowercased."""
 

@@ -183,7 +183,7 @@ class TantivyIndex:
             slot = self._state.slots[name]
             for value in values:
                 if isinstance(value, str):
-                    document.add_text(slot, separate_words(value) if slot[0] == "t" else value)
+                    document.add_text(slot, separate_words(value.replace("İ", "i")) if slot[0] == "t" else value)
                 elif slot[0] == "i":
                     document.add_integer(slot, value)
                 elif slot[0] == "f":

@@ -1,11 +1,15 @@
-"""Requests that must not delete, overwrite or return more than the client asked for, on one simulated search node."""
+"""One simulated search node: requests that must affect only what they name, damaged indexes and full disks."""
 
+import asyncio
 import json
+import random
 from unittest.mock import patch
 
+from runtime.sim.search_index import SimulatedIndexes
+from services.search import feeder
 from services.search.api import rest, searches
 from services.search.permissions import Caller
-from tests.sim.test_search_requests import run_client
+from tests.sim.test_search_requests import run_client, run_with_disk
 
 EVERYTHING = {"query": {"match_all": {}}}
 
@@ -73,6 +77,7 @@ def test_unsupported_parameters_and_options_are_rejected_before_any_change():
             ("ruting", "POST", "/books/_mget", {"docs": [{"_id": 1, "ruting": "a"}]}),
             ("filter", "POST", "/_aliases", {"actions": [{"remove": {"index": "books", "alias": "a", "filter": {}}}]}),
             ("already exists", "PUT", "/_template/t?create=true", {"index_patterns": "u*"}),
+            ("PUT /books/_doc", "PUT", "/books/_doc/", {}),
             ("_stats", "GET", "/_stats"),
         ):
             await assert_rejected(call, reason, *request)
@@ -149,3 +154,39 @@ def test_a_scroll_requires_the_permission_for_every_page():
             assert (await call("GET", path))[0] == 403
 
     run_client(steps)
+
+
+def test_an_idle_index_is_verified_and_rebuilt_if_it_is_damaged():
+    opened, open_index = [], SimulatedIndexes.open
+
+    async def open_damaged(indexes, directory):
+        await indexes.remove(directory)
+        opened.append(directory)
+        return await open_index(indexes, directory)
+
+    async def steps(call):
+        await succeed(call, "PUT", "/books/_doc/1?refresh", {})
+        assert await count(call, "books") == 1
+        with patch.object(SimulatedIndexes, "open", open_damaged), patch.object(feeder, "SCRUB_INTERVAL_S", 5.0):
+            await asyncio.sleep(10)
+        assert opened
+        assert await count(call, "books") == 1
+
+    run_client(steps)
+
+
+def test_the_space_of_a_deleted_index_is_reclaimed_on_a_full_disk():
+    size = 1 << 19
+
+    async def steps(call, disk):
+        await succeed(call, "PUT", "/big", {"mappings": {"dynamic": False}})
+        await succeed(call, "PUT", "/big/_doc/1?refresh", {"a": random.Random(1).randbytes(size // 2).hex()})
+        disk.capacity_bytes = 10 * disk.used_bytes
+        await asyncio.sleep(30)
+        assert (await call("PUT", "/big/_doc/2", {}))[0] == 429
+        used = disk.used_bytes
+        await succeed(call, "DELETE", "/big")
+        await asyncio.sleep(30)
+        assert used - disk.used_bytes > 1.4 * size  # The index and the records each had a copy of the document.
+
+    run_with_disk(steps, {"search": {"disk.kept_free_share": 0.95}})

@@ -73,8 +73,12 @@ def mutated(value, rng):
 
 
 def run_client(steps):
+    run_with_disk(lambda call, disk: steps(call))
+
+
+def run_with_disk(steps, settings=None):
     async def main(world):
-        cluster = SimCluster(world, {"search": 1}, ("client",))
+        cluster = SimCluster(world, {"search": 1}, ("client",), settings)
         cluster.boot_all()
 
         async def call(runtime, method, path, *lines, cut=None):
@@ -91,7 +95,7 @@ def run_client(steps):
 
         async def client(runtime):
             await poll_until(partial(is_ready, runtime))
-            await steps(partial(call, runtime))
+            await steps(partial(call, runtime), cluster.members[0].disk)
 
         await world.host("client").boot(client)
         assert not cluster.broken

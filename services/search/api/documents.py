@@ -131,7 +131,8 @@ class DocumentApi:
     def __init__(self, rest: RestApi, catalog: CatalogStore, store: DocumentStore) -> None:
         self._catalog = catalog
         self._store = store
-        rest.add("PUT POST", "/{index}/_doc /{index}/_doc/{name}", self.index)
+        rest.add("POST", "/{index}/_doc", self.index)
+        rest.add("PUT POST", "/{index}/_doc/{name}", self.index)
         rest.add("PUT POST", "/{index}/_create/{name}", self.create)
         rest.add("POST", "/{index}/_update/{name}", self.update)
         rest.add("DELETE", "/{index}/_doc/{name}", self.delete)

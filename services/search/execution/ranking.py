@@ -8,6 +8,7 @@ from runtime.search_index import Address, Snapshot
 from services.search.mapping.documents import decode_stored
 from services.search.mapping.fields import MARKS, NODE
 from services.search.plan import SCORE, Page, SortKey
+from services.search.query.page import missing_sort_value
 
 ItemT = TypeVar("ItemT")
 BY_SCORE = SortKey(SCORE, "long", True)
@@ -48,7 +49,8 @@ def rank(snapshot: Snapshot, query: q.Query, page: Page, limit: int) -> tuple[in
         return _by_score(snapshot, query, limit)
     total = snapshot.count(query)
     arrays = q.Terms(MARKS, [f"many:{key.key}" for key in page.sort])
-    if page.scores or any(key.missing is not None for key in page.sort) or snapshot.count(q.filtered(query, arrays)):
+    irregular = q.any_of([arrays, *(q.Terms(key.key, [value]) for key in page.sort if (value := _sentinel(key)))])
+    if page.scores or any(key.missing is not None for key in page.sort) or snapshot.count(q.filtered(query, irregular)):
         return total, _by_scan(snapshot, query, page)[:limit]
     if page.after is not None:
         query = q.filtered(query, _following(page.sort, page.after))
@@ -148,6 +150,11 @@ def _with_values(snapshot: Snapshot, keys: list[SortKey], first: Any, address: A
     return Ranked([first, *(_value(snapshot, key, address) for key in keys[1:])], None, address)
 
 
+def _sentinel(key: SortKey) -> Any:
+    """Returns the value of an integer field that `search_after` cannot distinguish from a missing value, or None."""
+    return missing_sort_value(key) if key.type in ("long", "integer") and key.key not in (SCORE, NODE) else None
+
+
 def _value(snapshot: Snapshot, key: SortKey, address: Address) -> Any:
     if key.key[0] in "if" and key.mode == "min":
         value = snapshot.numbers(key.key, [address])[0]  # The values of an array are indexed in ascending order.
@@ -165,10 +172,12 @@ def _value(snapshot: Snapshot, key: SortKey, address: Address) -> Any:
 def _by_scan(snapshot: Snapshot, query: q.Query, page: Page) -> list[Ranked]:
     """Sorts all matches in memory. Sorts that involve scores, arrays or substitute values need this."""
     keys = [*page.sort, _BY_NODE]
-    found = [
-        Ranked([score if key.key == SCORE else _value(snapshot, key, at) for key in keys], score, at)
-        for score, at in snapshot.top(query, _ALL)[1]
-    ]
+    found, sentinels = [], [*map(_sentinel, keys)]
+    for score, at in snapshot.top(query, _ALL)[1]:
+        values = (score if key.key == SCORE else _value(snapshot, key, at) for key in keys)
+        found.append(
+            Ranked([None if own == other else own for own, other in zip(values, sentinels, strict=True)], score, at)
+        )
     marker = Ranked([*(page.after or []), float("inf")], None, None)
     if page.after is not None:
         found.append(marker)

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from runtime.search_index import lowercase
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.token_filters import LANGUAGES, TokenFilter, build_filter
 from services.search.mapping.tokenizers import Token, Tokenizer, build_tokenizer, native_standard
@@ -44,7 +45,7 @@ class Analyzer:
     def terms(self, text: str) -> list[tuple[str, int]]:
         """Returns each term with its position."""
         if self.is_standard:
-            return [(term, position) for position, term in enumerate(native_standard(True).analyze(text))]
+            return [(term, position) for position, term in enumerate(native_standard().analyze(lowercase(text)))]
         return [(token.term, token.position) for token in self.tokens(text)]
 
 
@@ -115,13 +116,13 @@ def _built_in(kind: str, options: Options) -> tuple[Any, list[Any]]:
 
     if kind in ("keyword", "whitespace"):
         return {"type": kind}, []
-    lowercase = {"type": "lowercase"}
+    lower = {"type": "lowercase"}
     if kind in ("standard", "simple", "stop"):
         tokenizer = {"type": "standard" if kind == "standard" else "letter"}
-        return tokenizer, [lowercase, *stop("_english_" if kind == "stop" else None)]
+        return tokenizer, [lower, *stop("_english_" if kind == "stop" else None)]
     language = options.text("language", "english").lower() if kind == "snowball" else kind
     if language not in LANGUAGES:
         raise unsupported(f"the analyzer [{kind}]")
     first = {"english": [{"type": "stemmer", "name": "possessive_english"}], "french": [{"type": "elision"}]}
     stemmer = {"type": "stemmer", "name": language}
-    return {"type": "standard"}, [*first.get(language, []), lowercase, *stop(f"_{language}_"), stemmer]
+    return {"type": "standard"}, [*first.get(language, []), lower, *stop(f"_{language}_"), stemmer]

@@ -13,6 +13,8 @@ UNIT_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "H": 3_600_000, "d":
 _UNIT_MONTHS = {"M": 1, "q": 3, "y": 12}
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MS = timedelta(milliseconds=1)
+_CYCLE_YEARS, _CYCLE_MS = 400, 146_097 * 86_400_000
+"""The period after which the Gregorian calendar repeats."""
 _LENGTH_MAX = 200
 _ZONE = r"(?P<zone>Z|[+-]\d\d(?::?\d\d)?)"
 _ISO = re.compile(
@@ -130,31 +132,39 @@ def _to_ms(moment: datetime) -> int:
     return (moment - _EPOCH) // _MS
 
 
+def _cycles(ms: int) -> int:
+    """Returns the cycles to subtract from a date near the limits of `datetime`, such as the placeholder 9999-12-31."""
+    return 1 if ms > 19 * _CYCLE_MS else -1 if ms < -4 * _CYCLE_MS else 0
+
+
 def add_units(ms: int, amount: int, unit: str, zone: tzinfo) -> int:
     """Adds calendar units to a date. Days and longer units follow the local time."""
-    moment = _to_datetime(ms, zone)
+    shift = _cycles(ms) * _CYCLE_MS
+    moment = _to_datetime(ms - shift, zone)
     try:
         if unit in _UNIT_MONTHS:
             year, month = divmod(moment.year * 12 + moment.month - 1 + amount * _UNIT_MONTHS[unit], 12)
-            return _to_ms(moment.replace(year, month + 1, min(moment.day, calendar.monthrange(year, month + 1)[1])))
-        return _to_ms(moment + amount * UNIT_MS[unit] * _MS) if unit in "dw" else ms + amount * UNIT_MS[unit]
+            day = min(moment.day, calendar.monthrange(year, month + 1)[1])
+            return shift + _to_ms(moment.replace(year, month + 1, day))
+        return shift + _to_ms(moment + amount * UNIT_MS[unit] * _MS) if unit in "dw" else ms + amount * UNIT_MS[unit]
     except (ValueError, OverflowError):
         raise _out_of_range() from None
 
 
 def utc_offset_ms(ms: int, zone: tzinfo) -> int:
     """Returns the offset of a time zone from UTC at the given date."""
-    return (_to_datetime(ms, zone).utcoffset() or timedelta()) // _MS
+    return (_to_datetime(ms - _cycles(ms) * _CYCLE_MS, zone).utcoffset() or timedelta()) // _MS
 
 
 def round_down(ms: int, unit: str, zone: tzinfo) -> int:
     """Returns the start of the calendar unit that contains a date."""
     if unit in "smhH":
         return ms - (ms + utc_offset_ms(ms, zone)) % UNIT_MS[unit]
-    day = _to_datetime(ms, zone).replace(hour=0, minute=0, second=0, microsecond=0, fold=0)
+    shift = _cycles(ms) * _CYCLE_MS
+    day = _to_datetime(ms - shift, zone).replace(hour=0, minute=0, second=0, microsecond=0, fold=0)
     if unit in _UNIT_MONTHS:
-        return _to_ms(day.replace(month=day.month - (day.month - 1) % _UNIT_MONTHS[unit], day=1))
-    return _to_ms(day - timedelta(days=day.weekday() if unit == "w" else 0))
+        return shift + _to_ms(day.replace(month=day.month - (day.month - 1) % _UNIT_MONTHS[unit], day=1))
+    return shift + _to_ms(day - timedelta(days=day.weekday() if unit == "w" else 0))
 
 
 def format_date(ms: int, formats: str, zone: tzinfo = UTC) -> str:
@@ -162,11 +172,12 @@ def format_date(ms: int, formats: str, zone: tzinfo = UTC) -> str:
     name = formats.partition("||")[0]
     if name in _EPOCH_SCALE:
         return str(ms // _EPOCH_SCALE[name])
-    moment = _to_datetime(ms, zone)
+    moment = _to_datetime(ms - _cycles(ms) * _CYCLE_MS, zone)
+    year = moment.year + _cycles(ms) * _CYCLE_YEARS
     iso = moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
     if _pattern(name) is _ISO:
-        return iso
-    numbers = dict(zip("yMdHms", moment.timetuple(), strict=False))
+        return (f"{year:04}" if 0 <= year <= 9999 else f"{year:+05}") + iso[4:]
+    numbers = dict(zip("yMdHms", moment.timetuple(), strict=False)) | {"y": year}
 
     def render(piece: str) -> str:
         if piece[0] in numbers:

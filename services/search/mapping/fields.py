@@ -85,7 +85,7 @@ class Field:
             if self.type == "scaled_float":
                 return math.floor(float(number) * self.scaling_factor + 0.5) / self.scaling_factor
             code = {"double": "<d", "float": "<f", "half_float": "<e"}[self.type]
-            return float(struct.unpack(code, struct.pack(code, float(number)))[0])
+            return float(struct.unpack(code, struct.pack(code, float(number)))[0]) or 0.0  # -0.0 is another term.
         except OverflowError:
             raise ValueError(f"Value [{value}] is out of range for the type [{self.type}]") from None
 

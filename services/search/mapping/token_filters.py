@@ -6,6 +6,7 @@ from typing import TypeAlias
 
 import tantivy
 
+from runtime.search_index import lowercase
 from services.search.errors import unsupported
 from services.search.mapping.tokenizers import Token, gram_lengths, gram_spans, native_standard
 from services.search.options import Options
@@ -77,7 +78,7 @@ def _synonyms(options: Options, preceding: list[TokenFilter]) -> TokenFilter:
     def phrases(text: str) -> list[tuple[str, ...]]:
         found = []
         for phrase in text.split(","):
-            tokens: Iterable[Token] = [Token(term, 0, 0, 0) for term in native_standard(False).analyze(phrase)]
+            tokens: Iterable[Token] = [Token(term, 0, 0, 0) for term in native_standard().analyze(phrase)]
             for token_filter in preceding:
                 tokens = token_filter(tokens)
             found.append(tuple(token.term for token, _ in zip(tokens, range(16), strict=False)))
@@ -118,7 +119,7 @@ def _elide(term: str) -> str:
 def build_filter(kind: str, options: Options, preceding: list[TokenFilter]) -> TokenFilter:
     """Returns the token filter of the given type. Synonym rules are analyzed with the `preceding` filters."""
     simple: dict[str, Callable[[str], str]] = {
-        "lowercase": str.lower,
+        "lowercase": lowercase,
         "uppercase": str.upper,
         "trim": str.strip,
         "reverse": lambda term: term[::-1],

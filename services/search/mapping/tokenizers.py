@@ -35,15 +35,14 @@ _CHARACTER_CLASSES: dict[str, Callable[[str], bool]] = {
 
 
 @cache
-def native_standard(lowercase: bool) -> tantivy.TextAnalyzer:
+def native_standard() -> tantivy.TextAnalyzer:
     """Returns the tokenizer that the index applies to unanalyzed text, so that queries get identical terms."""
-    builder = tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.regex(WORD_PATTERN))
-    return (builder.filter(tantivy.Filter.lowercase()) if lowercase else builder).build()
+    return tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.regex(WORD_PATTERN)).build()
 
 
 def _standard(text: str) -> Iterator[Token]:
     end = 0
-    for position, term in enumerate(native_standard(False).analyze(text)):
+    for position, term in enumerate(native_standard().analyze(text)):
         start = text.find(term, end)
         end = start + len(term)
         yield Token(term, position, start, end)

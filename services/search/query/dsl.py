@@ -111,7 +111,8 @@ class QueryCompiler:
                 name = next((key for key in options.unread if key != "boost"), "field")
                 if not isinstance(values := options.required(name), list):
                     raise unsupported("a [terms] query whose values are not an array", PARSING)
-                field = self.mapping.field(name)
+                if (field := self.mapping.field(name)) and field.type == "date":  # A day matches all its instants.
+                    return q.Boost(q.any_of([self.leaves.term(field, each) for each in values]), 1, True)
                 return self.leaves.terms(field, values) if field else q.NOTHING
             case "multi_match":
                 return self._multi_match(options)

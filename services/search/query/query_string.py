@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import TypeAlias
 
 from runtime import search_query as q
+from runtime.search_index import lowercase
 from services.search.errors import QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.fields import Field
 from services.search.options import Options
@@ -135,7 +136,7 @@ class _Parser:
         text = word[0]
 
         def normalized(field: Field) -> str:
-            return text.lower() if field.type == "text" else text
+            return lowercase(text) if field.type == "text" else text
 
         if text == "*":
             return q.All() if is_all else on_fields(lambda field: leaves.exists(field.name))

@@ -39,12 +39,12 @@ def test_separated_words_are_those_of_the_word_pattern(alphabet):
     random = Random(1)
     for _ in range(2000):
         text = "".join(random.choices(alphabet, k=random.randrange(40)))
-        assert words(text) == native_standard(False).analyze(text), text
+        assert words(text) == native_standard().analyze(text), text
 
 
 def test_a_long_run_is_split_between_words():
     text = "".join(Random(2).choices(["中", "é", "ab", "l’a", "。", "3.14"], k=3 * search_words.WINDOW_CHARACTERS))
-    assert words(text) == native_standard(False).analyze(text)
+    assert words(text) == native_standard().analyze(text)
     assert [*map(len, words("é" * (search_words.WINDOW_CHARACTERS + 1)))] == [search_words.WINDOW_CHARACTERS, 1]
 
 

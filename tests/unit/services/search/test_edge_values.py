@@ -1,0 +1,52 @@
+"""Placeholder dates, extreme numbers and letters whose lowercase form is irregular."""
+
+import pytest
+
+from runtime.real.search_index import TantivyIndexes
+from tests.unit.services.search.local_index import LocalIndex
+
+
+@pytest.fixture
+def load(tmp_path):
+    indexes = TantivyIndexes(lambda directory: str(tmp_path / directory))
+
+    async def load(field, values):
+        index = LocalIndex(indexes, "a", {"mappings": {"properties": {"v": field}}})
+        return await index.load([{"v": each} for each in values], 2)
+
+    yield load
+    indexes.close()
+
+
+async def hits(index, **body):
+    return (await index.search(body))["hits"]["hits"]
+
+
+async def test_dates_in_the_first_and_last_year(load):
+    index = await load({"type": "date"}, ["0001-01-01T00:00:00+01:00", "2024-03-31T10:00:00Z", "9999-12-31T23:59:59Z"])
+    for zone, years in (("Z", ["0000", "2024", "9999"]), ("+02:00", ["0001", "2024", "+10000"])):
+        histogram = {"field": "v", "calendar_interval": "year", "min_doc_count": 1, "time_zone": zone}
+        buckets = (await index.search({"aggs": {"a": {"date_histogram": histogram}}}))["aggregations"]["a"]["buckets"]
+        assert [each["key_as_string"] for each in buckets] == [f"{year}-01-01T00:00:00.000{zone}" for year in years]
+    assert (await hits(index, fields=["v"], sort="v"))[0]["fields"] == {"v": ["0000-12-31T23:00:00.000Z"]}
+    assert len(await hits(index, query={"range": {"v": {"lte": "9999-12-31||/d"}}})) == 3
+    assert len(await hits(index, query={"terms": {"v": ["2024-03-31", "9999-12-31"]}})) == 2
+
+
+@pytest.mark.parametrize(("kind", "limit"), [("integer", 2**31), ("long", 2**63), ("double", 1)])
+async def test_search_after_returns_every_document_once(load, kind, limit):
+    index = await load({"type": kind}, [limit - 1, -0.0, None, 0, -limit, None, limit - 1, -limit])
+    for order in ("asc", "desc"):
+        for missing in ("_first", "_last"):
+            sort, paged = [{"v": {"order": order, "missing": missing}}, "_id"], []
+            for _ in range(9):
+                paged += await hits(index, sort=sort, size=1, search_after=paged[-1]["sort"] if paged else None)
+            assert paged == await hits(index, sort=sort)
+
+
+@pytest.mark.parametrize("analyzer", ["standard", "simple"])
+async def test_turkish_and_greek_capitals_are_lowercased_as_in_lucene(load, analyzer):
+    index = await load({"type": "text", "analyzer": analyzer}, ["İzmir", "ΟΔΟΣ"])
+    for text, word in (("izmir", "İzmir"), ("İZMİR", "İzmir"), ("İzm*", "İzmir"), ("ΟΔΟΣ", "ΟΔΟΣ"), ("ΟΔΟΣ*", "ΟΔΟΣ")):
+        found = await hits(index, query={"query_string": {"query": text}}, highlight={"fields": {"v": {}}})
+        assert [each.get("highlight") for each in found] == [{"v": [f"<em>{word}</em>"]}], text
