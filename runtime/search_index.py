@@ -103,6 +103,9 @@ class SearchIndexes(Protocol):
     async def open(self, directory: str) -> SearchIndex:
         """Verifies and opens an index. A missing or damaged index is replaced by an empty one with the watermark 0."""
 
+    async def is_intact(self, directory: str) -> bool:
+        """Verifies an open index without delaying its writes. A concurrent merge can also make the result False."""
+
     async def remove(self, directory: str) -> None:
         """Deletes a closed index, if it exists."""
 

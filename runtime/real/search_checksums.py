@@ -65,6 +65,19 @@ def verify_index(path: str, expected: Summary) -> None:
     # A crash after a commit can leave the summary of the previous commit.
     if found != expected and not (found.opstamp > expected.opstamp and found.schema_crc == expected.schema_crc):
         raise OSError("meta.json does not match the last commit")
+    _verify_segments(path, metadata)
+
+
+def has_intact_segments(path: str) -> bool:
+    """Returns whether all segment files exist and match their checksums."""
+    try:
+        _verify_segments(path, read_metadata(path))
+    except (OSError, ValueError, msgspec.DecodeError):
+        return False
+    return True
+
+
+def _verify_segments(path: str, metadata: Metadata) -> None:
     for segment in metadata.segments:
         for extension in (*SEGMENT_EXTENSIONS, *([f"{segment.deletes.opstamp}.del"] if segment.deletes else ())):
             _verify_file(os.path.join(path, f"{segment.segment_id.replace('-', '')}.{extension}"))

@@ -20,7 +20,7 @@ import msgspec
 import tantivy
 
 from runtime.memory import release_free_memory
-from runtime.real.search_checksums import Summary, read_metadata, verify_index
+from runtime.real.search_checksums import Summary, has_intact_segments, read_metadata, verify_index
 from runtime.real.search_snapshot import TantivySnapshot
 from runtime.real.search_words import separate_words
 from runtime.search_index import Change, Entry, IndexBusy, QueryFailed, RebuildRequired, Snapshot
@@ -229,6 +229,9 @@ class TantivyIndexes:
         return await asyncio.wrap_future(
             self._writes.submit(_guarded, lambda: TantivyIndex(path, self._writes), OSError)
         )
+
+    async def is_intact(self, directory: str) -> bool:
+        return await asyncio.wrap_future(self._searches.submit(has_intact_segments, self._resolve(directory)))
 
     async def remove(self, directory: str) -> None:
         await asyncio.wrap_future(self._writes.submit(_remove, self._resolve(directory)))

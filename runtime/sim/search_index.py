@@ -146,6 +146,9 @@ class SimulatedIndexes:
             contents = (0, {})
         return SimulatedIndex(self._disk, directory, contents)
 
+    async def is_intact(self, directory: str) -> bool:
+        return await self._disk.exists(f"{directory}/index")
+
     async def remove(self, directory: str) -> None:
         if await self._disk.exists(directory):
             for name in await self._disk.list(directory):

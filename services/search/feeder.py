@@ -31,7 +31,6 @@ WRITERS_MAX = 4
 RETRY_PAUSE_S = 2.0
 VERIFY_INTERVAL_S = 60.0
 SCRUB_INTERVAL_S = 3600.0
-"""Seconds after which an open index is verified again, because most damage makes no search fail."""
 COLLECT_INTERVAL_S = 5.0
 TOMBSTONE_RETENTION_S = 600.0
 BATCH_CHANGES_MAX = 2000
@@ -62,7 +61,6 @@ class LocalShard:
     waiters: int = 0
     committed_s: float = -inf
     verified_s: float = -inf
-    opened_s: float = -inf
     failed_s: float = -inf
     published: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -178,6 +176,14 @@ class Feeder:
             has_waiters = any(shard.waiters for shard in self.shards.values())
             await wait_for_event(self._wake, 0 if is_busy else CATALOG_POLL_S if has_waiters else COMMIT_INTERVAL_S)
 
+    async def scrub(self) -> None:
+        """Verifies all open indexes periodically, because most damage makes no search fail. Runs until cancelled."""
+        while True:
+            await asyncio.sleep(SCRUB_INTERVAL_S)
+            for shard in list(self.shards.values()):
+                if shard.index is not None and not await self._indexes.is_intact(shard.directory):
+                    shard.must_verify = True
+
     async def close(self) -> None:
         for shard in self.shards.values():
             await self._close(shard)
@@ -201,9 +207,8 @@ class Feeder:
             del self.shards[shard.key]
 
     async def _open(self, shard: LocalShard) -> SearchIndex:
-        must_verify = shard.must_verify or self._now_s() - shard.opened_s > SCRUB_INTERVAL_S
         # Closing discards uncommitted changes, so a verification could prevent a long rebuild from ever finishing.
-        if (must_verify and not shard.is_dirty) or shard.must_rebuild:
+        if (shard.must_verify and not shard.is_dirty) or shard.must_rebuild:
             await self._close(shard)
         if shard.must_rebuild:
             await self._indexes.remove(shard.directory)
@@ -214,7 +219,6 @@ class Feeder:
                 self._publish(shard, shard.index.snapshot)
             elif not shard.must_rebuild:
                 shard.snapshot = None
-            shard.opened_s = self._now_s()
             shard.must_verify = shard.must_rebuild = False
         return shard.index
 

@@ -88,6 +88,7 @@ class SearchService(ShardedService[SearchConfig]):
         scope.spawn(self.groups.run_on_leaders(self.feeder.purge_tombstones), name="tombstones")
         scope.spawn(self.feeder.run(), name="feeder")
         scope.spawn(self._expire_scrolls(), name="scrolls")
+        scope.spawn(self.feeder.scrub(), name="scrub")
         disk, lock = self.process.runtime.disk, asyncio.Lock()
         for group in self.groups.shards:
             reclaimer = SpaceReclaimer(

@@ -157,22 +157,22 @@ def test_a_scroll_requires_the_permission_for_every_page():
 
 
 def test_an_idle_index_is_verified_and_rebuilt_if_it_is_damaged():
-    opened, open_index = [], SimulatedIndexes.open
+    results, is_intact = [], SimulatedIndexes.is_intact
 
-    async def open_damaged(indexes, directory):
-        await indexes.remove(directory)
-        opened.append(directory)
-        return await open_index(indexes, directory)
+    async def damage_once(indexes, directory):
+        if not results:
+            await indexes.remove(directory)
+        results.append(await is_intact(indexes, directory))
+        return results[-1]
 
     async def steps(call):
         await succeed(call, "PUT", "/books/_doc/1?refresh", {})
-        assert await count(call, "books") == 1
-        with patch.object(SimulatedIndexes, "open", open_damaged), patch.object(feeder, "SCRUB_INTERVAL_S", 5.0):
-            await asyncio.sleep(10)
-        assert opened
+        await asyncio.sleep(20)
+        assert results[:2] == [False, True]
         assert await count(call, "books") == 1
 
-    run_client(steps)
+    with patch.object(feeder, "SCRUB_INTERVAL_S", 5.0), patch.object(SimulatedIndexes, "is_intact", damage_once):
+        run_client(steps)
 
 
 def test_the_space_of_a_deleted_index_is_reclaimed_on_a_full_disk():

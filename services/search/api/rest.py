@@ -59,7 +59,7 @@ class Call:
         return decode_object(self.body) if self.body.strip() else {}
 
     def flag(self, name: str) -> bool:
-        return self.options.unread.get(name, "false") != "false"
+        return name in self.options.unread and str(self.options.unread[name]) != "false"
 
     def expansion(self, header: dict[str, Any] | None = None) -> Expansion:
         """Returns the rules for index expressions. The header of an `_msearch` item overrides the parameters."""

@@ -95,7 +95,7 @@ class Analysis:
         kinds, chain = [kind, *char_filters], list[TokenFilter]()
         for each in filters:
             kind, own = self._component("filter", each)
-            chain.append(build_filter(kind, own, chain))
+            chain.append(build_filter(kind, own, split, chain))
             own.finish()
             kinds.append(kind)
         return Analyzer(split, chain, bool(char_filters), kinds == ["standard", "lowercase"])

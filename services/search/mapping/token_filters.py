@@ -8,7 +8,7 @@ import tantivy
 
 from runtime.search_index import lowercase
 from services.search.errors import unsupported
-from services.search.mapping.tokenizers import Token, gram_lengths, gram_spans, native_standard
+from services.search.mapping.tokenizers import Token, Tokenizer, gram_lengths, gram_spans
 from services.search.options import Options
 
 TokenFilter: TypeAlias = Callable[[Iterable[Token]], Iterable[Token]]
@@ -72,13 +72,13 @@ def _grams(options: Options, edge: bool) -> TokenFilter:
     return apply
 
 
-def _synonyms(options: Options, preceding: list[TokenFilter]) -> TokenFilter:
+def _synonyms(options: Options, tokenizer: Tokenizer, preceding: list[TokenFilter]) -> TokenFilter:
     """Returns a filter for rules in Solr's format. The words of a replacement take consecutive positions."""
 
     def phrases(text: str) -> list[tuple[str, ...]]:
         found = []
         for phrase in text.split(","):
-            tokens: Iterable[Token] = [Token(term, 0, 0, 0) for term in native_standard().analyze(phrase)]
+            tokens = tokenizer(phrase.strip())
             for token_filter in preceding:
                 tokens = token_filter(tokens)
             found.append(tuple(token.term for token, _ in zip(tokens, range(16), strict=False)))
@@ -116,8 +116,8 @@ def _elide(term: str) -> str:
     return rest if apostrophe and article.lower() in _ARTICLES else term
 
 
-def build_filter(kind: str, options: Options, preceding: list[TokenFilter]) -> TokenFilter:
-    """Returns the token filter of the given type. Synonym rules are analyzed with the `preceding` filters."""
+def build_filter(kind: str, options: Options, tokenizer: Tokenizer, preceding: list[TokenFilter]) -> TokenFilter:
+    """Returns the token filter of the given type. Synonym rules are analyzed with `tokenizer` and `preceding`."""
     simple: dict[str, Callable[[str], str]] = {
         "lowercase": lowercase,
         "uppercase": str.upper,
@@ -137,7 +137,7 @@ def build_filter(kind: str, options: Options, preceding: list[TokenFilter]) -> T
         case "ngram" | "edge_ngram":
             return _grams(options, kind == "edge_ngram")
         case "synonym" | "synonym_graph":
-            return _synonyms(options, list(preceding))
+            return _synonyms(options, tokenizer, list(preceding))
         case "length":
             shortest, longest = options.integer("min", 0), options.integer("max", 2**31 - 1)
             return lambda tokens: (token for token in tokens if shortest <= len(token.term) <= longest)

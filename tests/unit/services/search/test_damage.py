@@ -35,6 +35,7 @@ def contents(snapshot):
 async def test_a_damaged_index_is_discarded(indexes, tmp_path):
     rng, expected = random.Random(1), contents((await indexes.open("intact")).snapshot)
     assert expected[:3] == (21, 19, 6)
+    assert await indexes.is_intact("intact")
     for number, file in enumerate(each for each in sorted((tmp_path / "intact").iterdir()) if each.stat().st_size):
         data = file.read_bytes()
         at = rng.randrange(max(1, len(data) - 100))
@@ -52,6 +53,7 @@ async def test_a_damaged_index_is_discarded(indexes, tmp_path):
             (copy / file.name).unlink()
             if damaged is not None:
                 (copy / file.name).write_bytes(damaged)
+            assert file.suffix == ".json" or not await indexes.is_intact(copy.name)
             found = contents((await indexes.open(copy.name)).snapshot)
             assert found == (0, 0, 0, []) or (found == expected and file.suffix == ".json"), (file.name, variant)
 

@@ -1,8 +1,10 @@
-"""Placeholder dates, extreme numbers and letters whose lowercase form is irregular."""
+"""Placeholder dates, extreme numbers, irregular capitals and synonyms with punctuation."""
 
 import pytest
 
 from runtime.real.search_index import TantivyIndexes
+from services.search.mapping.analyze_api import analyze
+from services.search.mapping.mapping import Mapping
 from tests.unit.services.search.local_index import LocalIndex
 
 
@@ -50,3 +52,9 @@ async def test_turkish_and_greek_capitals_are_lowercased_as_in_lucene(load, anal
     for text, word in (("izmir", "İzmir"), ("İZMİR", "İzmir"), ("İzm*", "İzmir"), ("ΟΔΟΣ", "ΟΔΟΣ"), ("ΟΔΟΣ*", "ΟΔΟΣ")):
         found = await hits(index, query={"query_string": {"query": text}}, highlight={"fields": {"v": {}}})
         assert [each.get("highlight") for each in found] == [{"v": [f"<em>{word}</em>"]}], text
+
+
+def test_synonym_rules_use_the_tokenizer_of_their_analyzer():
+    body = {"tokenizer": "whitespace", "filter": [{"type": "synonym", "synonyms": ["c++, cpp"]}], "text": "c c++"}
+    tokens = analyze(Mapping({}, {}), body)["tokens"]
+    assert [(each["token"], each["position"]) for each in tokens] == [("c", 0), ("c++", 1), ("cpp", 1)]
