@@ -6,8 +6,10 @@ A host that never becomes quiescent behaves like a member of an earlier release,
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -312,3 +314,73 @@ def test_a_removed_group_sends_no_more_heartbeats() -> None:
         await cluster.wait_for_leader(1, (2, 3))
 
     simulate(scenario)
+
+
+def test_a_busy_idle_leader_repeats_overdue_heartbeats_at_the_first_check() -> None:
+    """A process with a small share of the CPU may not reach its second check within the election timeout."""
+
+    async def scenario(cluster: IdleCluster) -> None:
+        raft = cluster.hosts[1].raft
+        raft.options = replace(OPTIONS, busy_s_max=60)
+
+        def count_repeated_messages(blocked_s: float) -> None:
+            assert raft.is_quiescent
+            now_s = asyncio.get_running_loop().time() + blocked_s
+            clock = Mock(monotonic_s=lambda: now_s)
+            with patch.object(raft, "_clock", clock), patch.object(raft._transport, "send") as send:
+                raft._resend_heartbeats_if_busy()
+            counts.append(send.call_count)
+
+        counts: list[int] = []
+        for blocked_s in (0.0, 0.5):
+            await asyncio.sleep(1)
+            await cluster.wait_until_quiescent()
+            await cluster.on(1, partial(count_repeated_messages, blocked_s))
+        assert counts == [0, 4]  # Two heartbeats of group 1, and one reply each for groups 2 and 3.
+
+    simulate(scenario)
+
+
+def test_followers_elect_a_leader_after_they_lose_the_idle_leader_one_at_a_time() -> None:
+    """TiKV issues 16429 and 8216: only the follower that was cut off last has the newest entry, and it was idle."""
+
+    async def scenario(cluster: IdleCluster) -> None:
+        cluster.world.net.cut("m1", "m2")
+        await cluster.write(1, 1, b"x")
+        await asyncio.sleep(5)
+        cluster.world.net.cut("m1", "m3")
+        start_s = cluster.world.virtual_s
+        assert await cluster.wait_for_leader(1, (2, 3)) == 3
+        assert cluster.world.virtual_s - start_s < 2.5 * ELECTION_TICKS * TICK_S
+        await cluster.until(lambda: cluster.journals[2, 1].commands == [b"x"])
+
+    simulate(scenario)
+
+
+def test_heartbeats_of_one_group_do_not_keep_the_former_leader_of_another() -> None:
+    """CockroachDB issue 315: member 1 keeps sending batches to member 3 after it has stopped leading group 2."""
+
+    async def scenario(cluster: IdleCluster) -> None:
+        await cluster.on(2, partial(cluster.replica(2, 2).transfer_leadership, 1))
+        await cluster.until(lambda: cluster.replica(3, 2).leadership.leader == 1)
+        await cluster.wait_until_quiescent()
+        cluster.world.net.cut("m2", "m3")
+        await cluster.on(1, partial(cluster.replica(1, 2).transfer_leadership, 2))
+        await cluster.until(lambda: cluster.replica(3, 2).leadership.leader != 1)
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("ticking", [(), (2,)])
+def test_idle_hosts_with_different_clock_rates_hold_no_election(ticking: Collection[int]) -> None:
+    """CockroachDB issue 9372 and TiKV issue 7747. The drift moves the deferred replies through every phase."""
+
+    async def main(world: World) -> None:
+        cluster = IdleCluster(world, ticking)
+        await cluster.start()
+        assert len({machine.initial_rate for machine in cluster.machines.values()}) == len(MEMBERS)
+        terms = cluster.terms()
+        await asyncio.sleep(60)
+        assert cluster.terms() == terms
+
+    run(1, main, options=SwarmOptions(clock_drift_max=0.15))

@@ -204,11 +204,11 @@ class HostLoop:
         """
         now_s, due_s, quiescent = self._clock.monotonic_s(), self._tick_next_s, self._quiescent
         if quiescent is not None:
-            # No tick is due, so request an iteration, which ends quiescence, and measure its delay instead.
+            # The timer may not be due yet, so request an iteration, which ends quiescence, and also measure its delay.
             if quiescent.busy_since_s is None:
                 quiescent.busy_since_s = now_s
                 self._ended.get_loop().call_soon_threadsafe(self._wake.set)
-            due_s = quiescent.busy_since_s
+            due_s = min(quiescent.busy_since_s, due_s + self._ticks_before_timer * self._tick_s)
         overdue_s = now_s - due_s
         if (self.options.tick_s or 0) / 2 < overdue_s < self.options.busy_s_max:
             for group_id, messages in self._heartbeats.items():

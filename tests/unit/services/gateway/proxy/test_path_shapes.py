@@ -10,7 +10,7 @@ from net.http import HttpLimits
 from runtime.real import EventLoopNet, SystemClock
 from services.gateway.auth.options import AuthOptions
 from services.gateway.chain import RouteChain
-from services.gateway.proxy.exchange import Exchange
+from services.gateway.proxy.exchange import Exchange, GatewayResponse
 from services.gateway.proxy.heads import RequestHead
 from services.gateway.proxy.server import DECISIONS_MAX, CompiledRoutes, Proxy
 from services.gateway.routing.route import Route, UpstreamSpec
@@ -72,3 +72,24 @@ def test_paths_that_differ_in_ids_share_a_decision_and_the_cache_is_bounded() ->
         exchange = Exchange(UNUSED, b"GET", b"/users/1/a", RequestHead(host=b"h%d" % number))
         proxy.resolve_route_by_shape(exchange, may_be_signed=False)
     assert len(proxy.routing.decisions_by_shape) <= DECISIONS_MAX
+
+
+@pytest.mark.parametrize(
+    "target",
+    [
+        b"/public/../admin",  # CVE-2019-9901
+        b"/admin%2Fx",  # CVE-2021-29492
+        b"/admin#x",  # CVE-2021-32779
+        b"/ADMIN/x",  # CVE-2026-27587
+        b"//admin/x",
+        b"/admin;x/x",
+    ],
+)
+def test_a_cached_public_route_does_not_serve_another_spelling_of_a_protected_path(target: bytes) -> None:
+    public = Route(path="/*", upstream="u")
+    protected = Route(path="/admin/*", upstream="u", auth=AuthOptions(api_keys="x-key"))
+    proxy = create_proxy(RouteTable([(route, RouteChain(route, UNUSED)) for route in (public, protected)]))
+    for harmless in (b"/x", b"/X", b"/x/x", b"/X/x", b"//x/x", b"/x/x/x", b"/x/x/admin"):
+        proxy.resolve_route_by_shape(Exchange(UNUSED, b"GET", harmless, HEADS[0]), may_be_signed=False)
+    found = proxy.resolve_route_by_shape(Exchange(UNUSED, b"GET", target, HEADS[0]), may_be_signed=False)
+    assert isinstance(found, GatewayResponse) or found[0].route is protected

@@ -11,6 +11,7 @@ from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import AuthStub, KVStub, LeaseStub, WatchStub
 from cluster.pb.etcd.v3lockpb.v3lock_pb2 import LockRequest
 from cluster.pb.etcd.v3lockpb.v3lock_pb2_grpc import LockStub
+from cluster.pb.orrery.kv.v1.command_pb2 import MemberAttributes
 from cluster.users.changes import Change
 from cluster.users.records import Grant
 from lab.sim.cluster import SimCluster
@@ -95,13 +96,19 @@ def test_requests_need_permissions_for_all_their_keys() -> None:
     run(1, scenario, options=SwarmOptions())
 
 
-@pytest.mark.parametrize(("key", "expected"), [(b"a1", "ok"), (b"ax", DENIED), (b"b", DENIED), (b"0", DENIED)])
+@pytest.mark.parametrize(
+    ("key", "has_older_member", "expected"),
+    [(b"a1", False, "ok"), (b"ax", False, DENIED), (b"b", False, DENIED), (b"0", False, DENIED), (b"b", True, "ok")],
+)
 def test_revocation_checks_a_key_that_is_attached_after_the_proposer_has_checked(
-    monkeypatch: pytest.MonkeyPatch, key: bytes, expected: str
+    monkeypatch: pytest.MonkeyPatch, key: bytes, has_older_member: bool, expected: str
 ) -> None:
+    """An older member would revoke the lease without the check, so no member may check (etcd issue 11689)."""
     propose = RequestContext.propose
 
     async def attach_key_first(calls: RequestContext, tag: bytes, *arguments: Any) -> Any:
+        if tag == commands.LEASE_GRANT and has_older_member:
+            await propose(calls, commands.MEMBER_ATTRIBUTES, MemberAttributes(id=2, knows_changes=True), object)
         if tag == commands.LEASE_REVOKE:
             await propose(calls, commands.PUT, pb.PutRequest(key=key, lease=1), object)
         return await propose(calls, tag, *arguments)
