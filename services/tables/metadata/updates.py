@@ -89,7 +89,7 @@ def add_or_reuse(items: list[Any], new: Any, id_field: str, equal: Any, first_id
     if existing := next(filter(equal, items), None):
         return int(getattr(existing, id_field))
     require(len(items) < VERSIONS_MAX, f"There are already {VERSIONS_MAX} values of {id_field.replace('_', '-')}")
-    number = max([first_id, *(getattr(item, id_field) + 1 for item in items)])
+    number: int = max([first_id, *(getattr(item, id_field) + 1 for item in items)])
     items.append(replace(new, **{id_field: number}))
     return number
 

@@ -12,7 +12,7 @@ from confluent_kafka import (
     TopicCollection,
     TopicPartition,
 )
-from confluent_kafka.admin import AdminClient, OffsetSpec  # type: ignore[attr-defined]
+from confluent_kafka.admin import AdminClient, OffsetSpec
 from msgspec import Struct
 
 from runtime import Clock
@@ -95,7 +95,7 @@ class TopicReader:
             )
             return {partition.partition: future.result().offset for partition, future in futures.items()}
 
-        earliest, latest = OffsetSpec.earliest(), OffsetSpec.latest()  # type: ignore[no-untyped-call]
+        earliest, latest = OffsetSpec.earliest(), OffsetSpec.latest()
         return TopicState(str(description.topic_id), list_offsets(earliest), list_offsets(latest))
 
     def read(self, topic: str, state: TopicState, offsets: dict[int, int]) -> Iterator[list[Message]]:
