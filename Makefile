@@ -219,7 +219,7 @@ iceberg-tests: setup iceberg-peer ## run Iceberg's REST Compatibility Kit agains
 include examples/analytics/analytics.mk
 
 analytics-tests: setup analytics-engines ## run Spark, Flink and Airflow while they and the nodes are killed (needs java, mvn)
-	@$(BIN)/python -m pytest -q -s tests/programs/analytics_suite.py
+	@$(BIN)/python -m pytest -q -rP --show-capture=stdout tests/programs/analytics_suite.py
 
 tables-operations: setup ## crash a secure catalog under load, replace a member, and restore a backup
 	@$(BIN)/python -m pytest -q tests/chaos/tables_operations_suite.py
