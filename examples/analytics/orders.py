@@ -9,7 +9,8 @@ from datetime import UTC, datetime, timedelta
 import botocore.session
 import pyarrow as pa
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka.admin import AdminClient
+from confluent_kafka.cimpl import NewTopic
 from pyiceberg.catalog import load_catalog
 
 PARTITIONS = 3
