@@ -8,6 +8,7 @@ Only that proposal has an effect, so every earlier failure is definite. If its o
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack
+from hashlib import sha256
 from typing import NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
@@ -22,7 +23,7 @@ from services.tables.metadata.documents import FILE_VALUES_MAX, check_limits
 from services.tables.metadata.table import PATH_PROPERTIES
 from services.tables.names import Identifier, Kind
 from services.tables.state import CatalogState, DropEntry, Entry, PointerSwap, ReadState, SwapPointers
-from services.tables.warehouse import DIRECTORY_BYTES_MAX, Warehouse, contains, is_assigned_directory
+from services.tables.warehouse import Warehouse, contains, find_assigned_directory, is_assigned_directory
 from structures.lru_cache import LruCache
 
 T = TypeVar("T")
@@ -33,6 +34,8 @@ QUEUE_TIMEOUT_S = 20.0
 TRANSACTION_BYTES_MAX = 64 << 20
 """Maximum total size of the metadata files that one transaction writes."""
 CACHE_BYTES = 48 << 20
+LARGE_FILE_BYTES = 1 << 20
+SHARED_DIRECTORIES_MAX = 16
 
 
 class MetadataFile(NamedTuple):
@@ -40,6 +43,7 @@ class MetadataFile(NamedTuple):
 
     location: str
     content: bytes
+    digest: str
 
 
 class Catalog:
@@ -84,15 +88,17 @@ class Catalog:
 
     async def load(self, kind: Kind, identifier: Identifier) -> MetadataFile:
         entry = (await self.read()).entry(kind, identifier)
-        return MetadataFile(entry.metadata_location, await self.read_metadata(entry))
+        return MetadataFile(entry.metadata_location, await self.read_metadata(entry), entry.digest)
 
     async def read_metadata(self, entry: Entry) -> bytes:
         """Returns the JSON of an entry's metadata file."""
-        location = entry.metadata_location
-        if (content := self._cache.get(location)) is None:
+        location, key = entry.metadata_location, entry.digest or entry.metadata_location
+        if (content := self._cache.get(key)) is None:
             content = decompress_file(await self.files.read(location))
-            parse_file(entry.kind, content, 0)  # Responses embed the content, and S3 clients can overwrite the file.
-            self._cache.put(location, content, len(content))
+            # The catalog has checked the locations in the original content, and accesses them with its own credentials.
+            changed = f"The metadata file {location} was overwritten; restore it, or register it again"
+            require(entry.digest in ("", _digest(content)), changed)
+            self._cache.put(key, content, len(content))
         return content
 
     async def stage(self, caller: Caller, identifier: Identifier, commit: TableCommit) -> bytes:
@@ -132,21 +138,22 @@ class Catalog:
             base = bases.get(identifier)
             entry, content = await self._prepare(caller, identifier, commit, base)
             swaps.append(PointerSwap(identifier, base.metadata_location if base else "", entry))
-            files.append(MetadataFile(entry.metadata_location, content))
+            files.append(MetadataFile(entry.metadata_location, content, entry.digest))
             size += len(content)
             require(size <= TRANSACTION_BYTES_MAX, f"A transaction may write at most {TRANSACTION_BYTES_MAX} bytes")
             if len(commits) > 1:
                 await asyncio.sleep(0)
         await self._write_and_swap(SwapPointers(caller.request_key, swaps), files)
-        for swap, file in zip(swaps, files, strict=True):
-            self._cache.pop(swap.expected)
-            self._cache.put(file.location, file.content, len(file.content))
+        for base in bases.values():
+            self._cache.pop(base.digest)
+        for file in files:
+            self._cache.put(file.digest, file.content, len(file.content))
         return files
 
     async def _write_and_swap(self, command: SwapPointers, files: list[MetadataFile]) -> None:
         for swap, file in zip(command.swaps, files, strict=True):
             if file.location != swap.expected:
-                await self.files.write(*file)
+                await self.files.write(file.location, file.content)
         await self.propose(command)
 
     async def _prepare(
@@ -161,6 +168,7 @@ class Catalog:
             content = await self.read_metadata(base)
             builder = parse_file(commit.kind, content, self._now_ms())
             known = {*_directories(builder), *builder.referenced_files()}
+            await _yield_if_large(content)
         apply_commit(commit, builder)
         if base is not None and not commit.updates:
             return base, content
@@ -170,14 +178,16 @@ class Catalog:
         self._check_locations(caller, identifier, builder, known)
         directory = self.warehouse.metadata_directory(identifier, builder.uuid, metadata.location, metadata.properties)
         location = f"{directory}/{_next_version(previous):05}-{self._new_uuid()}.metadata.json"
-        return Entry(commit.kind, builder.uuid, metadata.location, location), builder.build(previous)
+        shared, content = _shared_directories(builder, base), builder.build(previous)
+        await _yield_if_large(content)
+        return Entry(commit.kind, builder.uuid, metadata.location, location, _digest(content), shared), content
 
     def _check_locations(self, caller: Caller, identifier: Identifier, builder: Builder, known: set[str]) -> None:
         """Checks the locations in new metadata, except the `known` ones, which an earlier commit has checked."""
         directories = _directories(builder)
         for directory in directories:
             if directory not in known:
-                self.warehouse.validate(directory, DIRECTORY_BYTES_MAX)
+                self.warehouse.validate_directory(directory)
                 # A table that was renamed into another namespace may still use its own directory.
                 if not any(contains(each, directory) for each in directories if each in known):
                     self._authorize_location(caller, identifier, directory)
@@ -208,18 +218,22 @@ class Catalog:
         self._authorize_location(caller, identifier, location)
         content = decompress_file(await self.files.read(location))
         check_limits(content, FILE_VALUES_MAX)
+        await _yield_if_large(content)
         builder = parse_file(kind, content, 0)
+        await _yield_if_large(content)
         builder.validate_file()
+        await _yield_if_large(content)
         self._check_locations(caller, identifier, builder, set())
-        entry = Entry(kind, builder.uuid, builder.metadata.location.rstrip("/"), location)
+        await _yield_if_large(content)
+        shared = _shared_directories(builder, old if old and old.uuid == builder.uuid else None)
+        entry = Entry(kind, builder.uuid, builder.metadata.location.rstrip("/"), location, _digest(content), shared)
         swap = PointerSwap(identifier, old.metadata_location if old else "", entry)
         try:
             await self.propose(SwapPointers(caller.request_key, [swap]))
         except CatalogError as error:
             require(error.code != errors.POINTER_MOVED, error.message, errors.COMMIT_FAILED)
             raise
-        self._cache.pop(location)
-        return MetadataFile(location, content)
+        return MetadataFile(location, content, entry.digest)
 
     async def drop(self, caller: Caller, kind: Kind, identifier: Identifier, *, purge: bool = False) -> None:
         """Drops a table or view. With `purge`, its directory is deleted after the purge delay."""
@@ -229,8 +243,19 @@ class Catalog:
         # The catalog does not read manifests, so it cannot tell which files in another directory belong to the table.
         is_exclusive = self.warehouse.holds(entry.location) and is_assigned_directory(entry.location, entry.uuid)
         require(is_exclusive, f"Cannot purge {identifier}, which has a custom location; drop it and delete its files")
+        require(await self._allows_deletion(entry), f"Cannot purge {identifier}, whose property gc.enabled is false")
         due_ms = self._now_ms() + int(self._purge_delay_s * 1000)
         return await self.propose(DropEntry(caller.request_key, kind, identifier, entry.location, due_ms))
+
+    async def _allows_deletion(self, entry: Entry) -> bool:
+        """Returns whether the files of a table may be deleted. A table with lost or damaged metadata allows it."""
+        try:
+            properties = parse_file(entry.kind, await self.read_metadata(entry), 0).metadata.properties
+        except CatalogError as error:
+            if error.code == errors.UNAVAILABLE:
+                raise
+            return True
+        return properties.get("gc.enabled", "true").lower() == "true"
 
     def _now_ms(self) -> int:
         return int(self._clock.wall_s() * 1000)
@@ -240,11 +265,33 @@ class Catalog:
         return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-8{digits[17:20]}-{digits[20:]}"
 
 
+async def _yield_if_large(content: bytes) -> None:
+    """Lets Raft and other requests run between two passes over a large metadata file."""
+    if len(content) >= LARGE_FILE_BYTES:
+        await asyncio.sleep(0.001)
+
+
 def _directories(builder: Builder) -> list[str]:
     """Returns the directories in which engines write the files of a table or view."""
     properties = builder.metadata.properties
     paths = (builder.metadata.location, *(properties[name] for name in PATH_PROPERTIES if name in properties))
     return [path.rstrip("/") for path in paths]
+
+
+def _shared_directories(builder: Builder, base: Entry | None) -> tuple[str, ...]:
+    """Returns `Entry.shared_directories` for new metadata. Files stay in a directory after the table has moved."""
+    location, *paths = _directories(builder)
+    used = {*paths, *(file.rpartition("/")[0] for file in builder.referenced_files())}
+    if base is not None:
+        used.update((base.location, *base.shared_directories))
+    shared = sorted({*map(find_assigned_directory, used)} - {"", location})
+    limit = SHARED_DIRECTORIES_MAX
+    require(len(shared) <= limit, f"A table may have files in the directories of at most {limit} other tables")
+    return tuple(shared)
+
+
+def _digest(content: bytes) -> str:
+    return sha256(content).hexdigest()[:32]
 
 
 def _next_version(previous_location: str) -> int:

@@ -32,6 +32,15 @@ class Entry(Struct, frozen=True):
     uuid: str
     location: str
     metadata_location: str
+    digest: str = ""
+    """The hash of the metadata file's JSON. S3 clients can overwrite the file, so its location does not identify it."""
+    shared_directories: tuple[str, ...] = ()
+    """The assigned directories other than `location` in which the table has had files. They must not be purged."""
+
+    @property
+    def directories(self) -> tuple[str, ...]:
+        """All directories that are known to contain files of the table or view."""
+        return self.location, self.metadata_location.rpartition("/")[0], *self.shared_directories
 
 
 class Namespace(Struct):
@@ -199,17 +208,14 @@ class SwapPointers(Change[None], tag="SwapPointers"):
         for swap in self.swaps:
             swap.check(state)
             old, new = state.find(swap.identifier), swap.entry
-            if old is None or _directories(old) != _directories(new):
-                is_purged = any(each in state.purges for at in _directories(new) for each in enclosing_directories(at))
-                require(not is_purged, f"Location {new.location} belongs to a purged table")
+            if old is None or old.directories != new.directories:
+                for directory in new.directories:
+                    is_purged = any(each in state.purges for each in enclosing_directories(directory))
+                    require(not is_purged, f"Location {directory} belongs to a purged table")
         if created := sum(not swap.expected for swap in self.swaps):
             require(state.entry_count() + created <= ENTRIES_MAX, f"The limit is {ENTRIES_MAX} tables and views")
         for swap in self.swaps:
             state.namespace(swap.identifier.namespace).entries[swap.identifier.name] = swap.entry
-
-
-def _directories(entry: Entry) -> tuple[str, str]:
-    return entry.location, entry.metadata_location.rpartition("/")[0]
 
 
 class RenameEntry(Change[None], tag="RenameEntry"):
@@ -247,7 +253,7 @@ class DropEntry(Change[None], tag="DropEntry"):
             others = (
                 each for space in state.namespaces.values() for each in space.entries.values() if each is not entry
             )
-            places = (place for each in others for place in (each.location, each.metadata_location) if segment in place)
+            places = (place for each in others for place in each.directories if segment in place)
             is_shared = any(contains(location, place) for place in places)
             require(not is_shared, f"Cannot purge {self.identifier}: another table or view has files in {location}")
             state.purges[location] = self.purge_ms

@@ -1,5 +1,6 @@
 """The locations of tables and their files, and the check that a location lies in the warehouse."""
 
+import re
 from collections.abc import Iterator, Sequence
 from urllib.parse import quote
 
@@ -11,6 +12,7 @@ DIRECTORY_BYTES_MAX = 950
 """Maximum bytes of a table's location. It leaves space for the names of metadata files."""
 NAME_CHARACTERS_IN_PATH = 64
 _SCHEMES = ("s3", "s3a", "s3n")
+_UUID_SUFFIX = re.compile(r"-[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}(?=/)")
 
 
 def split_location(location: str) -> tuple[str, str]:
@@ -37,6 +39,11 @@ def enclosing_directories(location: str) -> Iterator[str]:
 def is_assigned_directory(location: str, uuid: str) -> bool:
     """Returns whether a location has the form of `Warehouse.default_location`, which is unique to one table."""
     return location.endswith(f"-{uuid.lower()}")
+
+
+def find_assigned_directory(directory: str) -> str:
+    """Returns the innermost directory at or above `directory` that a purge could delete, or an empty string."""
+    return directory[: max((each.end() for each in _UUID_SUFFIX.finditer(f"{directory}/")), default=0)]
 
 
 def _path_segment(name: str) -> str:
@@ -71,6 +78,12 @@ class Warehouse:
             raise CatalogError(BAD_REQUEST, f"Location {location!r} is outside the warehouse; use a path in {buckets}")
         is_normal = min(location) >= " " and {".", ".."}.isdisjoint(location.split("/"))
         require(is_normal, f"Location {location!r} has a control character, or a segment . or ..")
+
+    def validate_directory(self, location: str) -> None:
+        """Raises CatalogError unless engines may append file names to `location`."""
+        self.validate(location, DIRECTORY_BYTES_MAX)
+        # Clients that parse a location as a URL ignore the rest, and would write all files to the same key.
+        require({"?", "#"}.isdisjoint(location), f"Location {location!r} must not contain ? or #")
 
     def metadata_directory(self, identifier: Identifier, uuid: str, location: str, properties: dict[str, str]) -> str:
         """Returns the directory for the metadata files of a table or view. It is always in the warehouse."""

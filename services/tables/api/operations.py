@@ -83,13 +83,13 @@ def json_response(document: object, status: int = 200, headers: Iterable[tuple[s
     return Response(status, msgspec.json.encode(document), "application/json", tuple(headers))
 
 
-def _etag(metadata_location: str) -> str:
-    return f'"{sha256(metadata_location.encode()).hexdigest()[:32]}"'
+def _etag(file: MetadataFile) -> str:
+    return f'"{sha256((file.digest + file.location).encode()).hexdigest()[:32]}"'
 
 
 def _metadata_response(file: MetadataFile) -> Response:
     document = {"metadata-location": file.location, "metadata": Raw(file.content), "config": {}}
-    return json_response(document, headers=[("etag", _etag(file.location))])
+    return json_response(document, headers=[("etag", _etag(file))])
 
 
 def _page(call: Call, field: str, names: Iterable[str], item: Callable[[str], object]) -> Response:
@@ -101,6 +101,8 @@ def _page(call: Call, field: str, names: Iterable[str], item: Callable[[str], ob
         raise CatalogError(errors.BAD_REQUEST, "Invalid pageToken or pageSize") from None
     require(size > 0, "pageSize must be positive")
     rest = sorted(name for name in names if name >= start)
+    if "pageToken" not in query:  # Such a client does not request further pages.
+        size = len(rest)
     token = rest[size].encode().hex() if len(rest) > size else None
     return json_response({field: [item(name) for name in rest[:size]], "next-page-token": token})
 
@@ -215,7 +217,7 @@ class Operations:
         if call.request.query:
             require(call.query.get("snapshots", "all").lower() in ("all", "refs"), "snapshots must be all or refs")
         file = await self._catalog.load(kind, call.identifier)
-        if (known := call.request.headers.get("if-none-match")) and known == _etag(file.location):
+        if (known := call.request.headers.get("if-none-match")) and known == _etag(file):
             return Response(304, content_type="", headers=[("etag", known)])
         return _metadata_response(file)
 

@@ -1,7 +1,9 @@
 """Schemas, partition specs and sort orders, as Iceberg's table specification defines them."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from datetime import date, datetime, time
+from decimal import Decimal
 from itertools import count
 from typing import Any, Literal, TypeAlias
 
@@ -28,6 +30,15 @@ _SOURCE_TYPES = {
     "hour": _TIMESTAMPS,
     "truncate": ("int", "long", "decimal", "string", "binary"),
     "bucket": ("int", "long", "decimal", "date", "time", "string", "uuid", "fixed", "binary", *_TIMESTAMPS),
+}
+_JSON_TYPES = {"boolean": (bool,), "int": (int,), "long": (int,), "float": (int, float), "double": (int, float)}
+_TEXT_PARSERS: dict[str, Callable[[str], object]] = {
+    "date": date.fromisoformat,
+    "time": time.fromisoformat,
+    "decimal": Decimal,
+    "uuid": lambda text: bytes.fromhex(text.replace("-", "")),
+    **dict.fromkeys(_TIMESTAMPS, datetime.fromisoformat),
+    **dict.fromkeys(("fixed", "binary"), bytes.fromhex),
 }
 
 
@@ -96,9 +107,12 @@ class Schema(StructType, tag="struct", omit_defaults=False):
                 require(format_version >= 3, f"{problem} is not supported until v3")
             if field.initial_default is not None:
                 require(format_version >= 3, f"Invalid initial default for {field.name}: not supported until v3")
+            for value in (field.initial_default, field.write_default):
+                require(value is None or _is_value(value, field.type), f"Invalid default value for {field.name}")
+        required = {field.id: field for field in _required_fields(self)} if self.identifier_field_ids else {}
         for field_id in self.identifier_field_ids:
-            key = columns.get(field_id)
-            is_valid = key and key.required and isinstance(key.type, str) and key.type not in ("float", "double")
+            key = required.get(field_id)
+            is_valid = key and isinstance(key.type, str) and key.type not in ("float", "double")
             require(is_valid, f"Identifier field {field_id} must be a required primitive other than float and double")
 
     def with_fresh_ids(self) -> tuple["Schema", dict[int, int]]:
@@ -136,6 +150,32 @@ def _children(kind: Type) -> list[Field]:
             key = Field(kind.key_id, "key", required=True, type=kind.key)
             return [key, Field(kind.value_id, "value", kind.value_required, kind.value)]
     return []
+
+
+def _base_type(primitive: str) -> str:
+    return primitive.partition("(")[0].partition("[")[0]
+
+
+def _is_value(value: Any, kind: Type) -> bool:
+    """Returns whether JSON has the form of a value of a type. Clients cannot load a table with an invalid default."""
+    if not isinstance(kind, str):
+        return isinstance(value, list if isinstance(kind, ListType) else dict)
+    if type(value) not in _JSON_TYPES.get(kind, (str,)):
+        return False
+    if bits := {"int": 31, "long": 63}.get(kind):
+        return bool(-(1 << bits) <= value < 1 << bits)
+    try:
+        _TEXT_PARSERS.get(_base_type(kind), str)(value)
+    except (ValueError, ArithmeticError):
+        return False
+    return True
+
+
+def _required_fields(struct: StructType) -> Iterator[Field]:
+    """Yields the fields that have exactly one value in every row."""
+    for field in struct.fields:
+        if field.required:
+            yield from _required_fields(field.type) if isinstance(field.type, StructType) else [field]
 
 
 def _walk(kind: Type) -> Iterator[Field]:
@@ -207,5 +247,5 @@ def _validate_transform(transform: str, source_id: int, columns: dict[int, Type]
     source = columns.get(source_id)
     require(isinstance(source, str), f"Cannot find a primitive source column with the ID {source_id} for {transform}")
     allowed = _SOURCE_TYPES.get(transform.partition("[")[0])
-    base_type = str(source).partition("(")[0].partition("[")[0]
+    base_type = _base_type(str(source))
     require(allowed is None or base_type in allowed, f"Invalid source type {source} for transform: {transform}")

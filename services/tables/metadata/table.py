@@ -33,13 +33,15 @@ PATH_PROPERTIES = ("write.metadata.path", "write.data.path", "write.object-stora
 FormatVersion = Literal[1, 2, 3]
 Positive = Annotated[int, Meta(gt=0, le=2**63 - 1)]
 RowCount = Annotated[int, Meta(ge=0, lt=2**62)]
+Timestamp = Annotated[int, Meta(ge=0, le=253_402_300_799_999)]
+"""Unix milliseconds up to the year 9999. A table's time never decreases, so a value in microseconds would stop it."""
 
 
 class Snapshot(Struct, rename="kebab"):
     """The fields of a snapshot that the catalog reads."""
 
     snapshot_id: Long
-    timestamp_ms: Long
+    timestamp_ms: Timestamp
     parent_snapshot_id: Long | None = None
     sequence_number: Long = 0
     manifest_list: str | None = None
@@ -48,6 +50,10 @@ class Snapshot(Struct, rename="kebab"):
     schema_id: Int | None = None
     first_row_id: RowCount | None = None
     added_rows: RowCount | None = None
+
+    def __post_init__(self) -> None:
+        if (self.summary or {}).get("operation", "append") not in ("append", "replace", "overwrite", "delete"):
+            raise ValueError("The operation of a snapshot must be append, replace, overwrite or delete")
 
 
 class _SnapshotId(Document):

@@ -152,7 +152,7 @@ async def _report_timeout_as_conflict(catalog: Catalog, command: Any) -> object:
 async def _swap_and_write(catalog: Catalog, command: SwapPointers, files: list[MetadataFile]) -> None:
     await catalog.propose(command)
     for file in files:
-        await catalog.files.write(*file)
+        await catalog.files.write(file.location, file.content)
 
 
 async def _swap_one_by_one(catalog: Catalog, command: SwapPointers, files: list[MetadataFile]) -> None:

@@ -103,6 +103,7 @@ async def test_listings_are_paged(rest):
     last = await rest.ok("GET", f"{TABLES}?pageSize=3&pageToken={first['next-page-token']}")
     assert [[each["name"] for each in page["identifiers"]] for page in (first, last)] == [[*"abc"], ["ä"]]
     assert last["next-page-token"] is None
+    assert len((await rest.ok("GET", f"{TABLES}?pageSize=3"))["identifiers"]) == 4
     admin = TablesApi(rest.catalog)
     token = (await admin.list_tables(ListTablesRequest(limit=3))).next_page_token
     assert [each.name for each in (await admin.list_tables(ListTablesRequest(page_token=token))).tables] == ["ä"]
@@ -201,6 +202,66 @@ async def test_a_purge_never_covers_another_tables_files(rest):
     await rest.ok("DELETE", f"{TABLE}?purgeRequested=True")
     assert list((await rest.catalog.read()).purges) == [location]
     assert (await rest.call("POST", "namespaces/db/register", copy_request))[0] == 400
+
+
+@pytest.mark.parametrize("way", ["moved copy", "data path", "manifest list"])
+async def test_a_purge_never_covers_a_directory_that_another_table_has_used(rest, way):
+    location, other = (await rest.create())["location"], f"{TABLES}/u"
+    data_path = commit({"action": "set-properties", "updates": {"write.data.path": f"{location}/more"}})
+    if way == "moved copy":
+        file = (await rest.ok("GET", TABLE))["metadata-location"]
+        await rest.ok("POST", "namespaces/db/register", {"name": "u", "metadata-location": file})
+    else:
+        snapshot = append(await rest.create("u"), 1, manifest_list=f"{location}/metadata/snap.avro")
+        await rest.ok("POST", other, data_path if way == "data path" else snapshot)
+    move = {"action": "set-location", "location": "s3://warehouse/elsewhere"}
+    await rest.ok("POST", other, commit(move, {"action": "remove-properties", "removals": ["write.data.path"]}))
+    assert (await rest.call("DELETE", f"{TABLE}?purgeRequested=true"))[0] == 400
+    await rest.ok("DELETE", other)
+    await rest.ok("DELETE", f"{TABLE}?purgeRequested=true")
+    await rest.create("u")
+    assert (await rest.call("POST", other, data_path))[0] == 400
+
+
+async def test_gc_enabled_prevents_a_purge_but_lost_metadata_does_not(rest):
+    await rest.create(properties={"gc.enabled": "false"})
+    assert (await rest.call("DELETE", f"{TABLE}?purgeRequested=true"))[0] == 400
+    rest.store.files.clear()
+    rest.catalog._cache.clear()
+    await rest.ok("DELETE", f"{TABLE}?purgeRequested=true")
+
+
+async def test_an_overwritten_metadata_file_is_used_only_after_it_is_registered_again(rest):
+    metadata, peer = await rest.create(), LocalCatalog()
+    peer.catalog._state, peer.catalog.files = rest.state, rest.store
+    file = (await rest.ok("GET", TABLE))["metadata-location"]
+    rest.store.files[file] = json.dumps(metadata | {"location": "s3://warehouse/other.db/t"}).encode()
+    assert (await peer.call("POST", TABLE, commit({"action": "set-properties", "updates": {}})))[0] == 400
+    assert list(rest.store.files) == [file]
+    await peer.ok("POST", "namespaces/db/register", {"name": "t", "metadata-location": file, "overwrite": True})
+    assert (await rest.ok("GET", TABLE))["metadata"]["location"] == "s3://warehouse/other.db/t"
+
+
+async def test_metadata_that_clients_cannot_use_is_rejected(rest):
+    def add_column(kind, identifiers=(), **more):
+        field = {"id": 2, "name": "c", "type": kind, "required": False, **more}
+        schema = SCHEMA | {"fields": [*SCHEMA["fields"], field], "identifier-field-ids": identifiers}
+        return commit({"action": "add-schema", "schema": schema})
+
+    base = await rest.create()
+    defaults = {"int": (7, 2**31), "long": (7, "7"), "date": ("2020-01-31", "soon"), "decimal(9,2)": ("1.50", "x")}
+    for kind, values in defaults.items():
+        bodies = [add_column(kind, **{"write-default": value}) for value in values]
+        assert [(await rest.call("POST", TABLE, body))[0] for body in bodies] == [200, 400]
+    struct = {"type": "struct", "fields": [{"id": 3, "name": "key", "type": "int", "required": True}]}
+    await rest.ok("POST", TABLE, add_column(struct, [3], required=True))
+    bodies = [
+        add_column(struct, [3]),
+        append(base, 1, summary={"operation": "merge"}),
+        append(base, 1, timestamp_ms=base["last-updated-ms"] * 1000),
+        *(commit({"action": "set-location", "location": f"s3://warehouse/a{mark}b"}) for mark in "?#"),
+    ]
+    assert [(await rest.call("POST", TABLE, body))[0] for body in bodies] == [400] * len(bodies)
 
 
 async def test_grants_confine_a_user_to_a_namespace(rest):
