@@ -19,8 +19,9 @@ from services.tables.caller import Caller
 from services.tables.errors import CatalogError, require
 from services.tables.files import FileStore, decompress_file
 from services.tables.metadata.commits import Builder, Commit, TableCommit, apply_commit, parse_file
-from services.tables.metadata.documents import FILE_VALUES_MAX, check_limits
-from services.tables.metadata.table import PATH_PROPERTIES
+from services.tables.metadata.documents import FILE_VALUES_MAX, check_limits, decode
+from services.tables.metadata.table import PATH_PROPERTIES, Snapshot, TableBuilder
+from services.tables.metadata.updates import AddSnapshot
 from services.tables.names import Identifier, Kind
 from services.tables.state import CatalogState, DropEntry, Entry, PointerSwap, ReadState, SwapPointers
 from services.tables.warehouse import Warehouse, contains, find_assigned_directory, is_assigned_directory
@@ -86,10 +87,6 @@ class Catalog:
         reason = self._reject_reason()
         require(not reason, reason, errors.UNAVAILABLE)
 
-    async def load(self, kind: Kind, identifier: Identifier) -> MetadataFile:
-        entry = (await self.read()).entry(kind, identifier)
-        return MetadataFile(entry.metadata_location, await self.read_metadata(entry), entry.digest)
-
     async def read_metadata(self, entry: Entry) -> bytes:
         """Returns the JSON of an entry's metadata file."""
         location, key = entry.metadata_location, entry.digest or entry.metadata_location
@@ -128,11 +125,40 @@ class Catalog:
 
     async def _commit_once(self, caller: Caller, commits: Mapping[Identifier, Commit]) -> list[MetadataFile]:
         state, bases = await self.read(), dict[Identifier, Entry]()
-        for identifier, commit in commits.items():
-            if commit.creates:
-                state.require_vacant(commit.kind, identifier)
-            else:
-                bases[identifier] = state.entry(commit.kind, identifier)
+        current = {identifier: state.find(identifier) for identifier in commits}
+        try:
+            for identifier, commit in commits.items():
+                if commit.creates:
+                    state.require_vacant(commit.kind, identifier)
+                else:
+                    bases[identifier] = state.entry(commit.kind, identifier)
+            return await self._commit_on(caller, commits, bases)
+        except CatalogError as error:
+            if error.status in (400, 409) and not caller.request_key:
+                for identifier, commit in commits.items():
+                    await self._check_repetition(commit, current[identifier])
+            raise
+
+    async def _check_repetition(self, commit: Commit, entry: Entry | None) -> None:
+        """Raises status 500 if the table already has a snapshot of a failed commit.
+
+        A proxy or an HTTP library can send a commit again after losing the response. After a 4xx, the client would
+        delete the files of that snapshot, or append them a second time.
+        """
+        added = [each.snapshot for each in commit.updates if isinstance(each, AddSnapshot)]
+        if not added or entry is None or entry.kind != "table":
+            return
+        snapshot, content = decode(added[-1], Snapshot), await self.read_metadata(entry)
+        if b"%d" % snapshot.snapshot_id not in content:  # An ordinary conflict needs no further parsing.
+            return
+        stored = TableBuilder.parse(content, 0).snapshots.get(snapshot.snapshot_id)
+        is_repeated = stored is not None and decode(stored, Snapshot) == snapshot
+        message = f"The table already has snapshot {snapshot.snapshot_id}, so this commit may have been applied earlier"
+        require(not is_repeated, message, errors.STATE_UNKNOWN)
+
+    async def _commit_on(
+        self, caller: Caller, commits: Mapping[Identifier, Commit], bases: Mapping[Identifier, Entry]
+    ) -> list[MetadataFile]:
         swaps, files, size = [], [], 0
         for identifier, commit in commits.items():
             base = bases.get(identifier)
@@ -180,7 +206,8 @@ class Catalog:
         location = f"{directory}/{_next_version(previous):05}-{self._new_uuid()}.metadata.json"
         shared, content = _shared_directories(builder, base), builder.build(previous)
         await _yield_if_large(content)
-        return Entry(commit.kind, builder.uuid, metadata.location, location, _digest(content), shared), content
+        entry = Entry(commit.kind, builder.uuid, metadata.location, location, _digest(content), len(content), shared)
+        return entry, content
 
     def _check_locations(self, caller: Caller, identifier: Identifier, builder: Builder, known: set[str]) -> None:
         """Checks the locations in new metadata, except the `known` ones, which an earlier commit has checked."""
@@ -226,7 +253,8 @@ class Catalog:
         self._check_locations(caller, identifier, builder, set())
         await _yield_if_large(content)
         shared = _shared_directories(builder, old if old and old.uuid == builder.uuid else None)
-        entry = Entry(kind, builder.uuid, builder.metadata.location.rstrip("/"), location, _digest(content), shared)
+        directory = builder.metadata.location.rstrip("/")
+        entry = Entry(kind, builder.uuid, directory, location, _digest(content), len(content), shared)
         swap = PointerSwap(identifier, old.metadata_location if old else "", entry)
         try:
             await self.propose(SwapPointers(caller.request_key, [swap]))

@@ -66,7 +66,7 @@ class TablesService(ReplicatedService[TablesConfig]):
         TablesApi(self.catalog).register(self._port.server)
         self._access = process.users.access if process.users is not None else None
         MirrorsApi(self.catalog, self._access, process.runtime.random).register(self._port.server)
-        operations = Operations(self.catalog, self._client_defaults())
+        operations = Operations(self.catalog, self._client_defaults(), process.budget)
         rest = RestApi(self.catalog, operations, self._metrics, clock, process.users)
         process.ports.append(
             HttpServer(

@@ -34,6 +34,8 @@ class Entry(Struct, frozen=True):
     metadata_location: str
     digest: str = ""
     """The hash of the metadata file's JSON. S3 clients can overwrite the file, so its location does not identify it."""
+    size: int = 0
+    """The bytes of that JSON."""
     shared_directories: tuple[str, ...] = ()
     """The assigned directories other than `location` in which the table has had files. They must not be purged."""
 

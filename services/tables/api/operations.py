@@ -10,6 +10,7 @@ import msgspec
 from msgspec import Meta, Raw
 
 from net.http import Request, Response
+from net.rpc.response_budget import ResponseBudget
 from services.tables import errors
 from services.tables.caller import Caller
 from services.tables.catalog import Catalog, MetadataFile
@@ -83,13 +84,13 @@ def json_response(document: object, status: int = 200, headers: Iterable[tuple[s
     return Response(status, msgspec.json.encode(document), "application/json", tuple(headers))
 
 
-def _etag(file: MetadataFile) -> str:
-    return f'"{sha256((file.digest + file.location).encode()).hexdigest()[:32]}"'
+def _etag(location: str, digest: str) -> str:
+    return f'"{sha256((digest + location).encode()).hexdigest()[:32]}"'
 
 
 def _metadata_response(file: MetadataFile) -> Response:
     document = {"metadata-location": file.location, "metadata": Raw(file.content), "config": {}}
-    return json_response(document, headers=[("etag", _etag(file))])
+    return json_response(document, headers=[("etag", _etag(file.location, file.digest))])
 
 
 def _page(call: Call, field: str, names: Iterable[str], item: Callable[[str], object]) -> Response:
@@ -110,9 +111,9 @@ def _page(call: Call, field: str, names: Iterable[str], item: Callable[[str], ob
 class Operations:
     """The operations, and their routes."""
 
-    def __init__(self, catalog: Catalog, client_defaults: Mapping[str, str]) -> None:
+    def __init__(self, catalog: Catalog, client_defaults: Mapping[str, str], budget: ResponseBudget) -> None:
         """Creates the operations. Clients receive `client_defaults` as the defaults of their catalog properties."""
-        self._catalog, self._client_defaults = catalog, client_defaults
+        self._catalog, self._client_defaults, self._budget = catalog, client_defaults, budget
         namespace = "/namespaces/{namespace}"
         self.routes: dict[str, tuple[str, Operation]] = {
             "GET /config": ("get_config", self._get_config),
@@ -216,10 +217,19 @@ class Operations:
         call.caller.require("read", call.namespace)
         if call.request.query:
             require(call.query.get("snapshots", "all").lower() in ("all", "refs"), "snapshots must be all or refs")
-        file = await self._catalog.load(kind, call.identifier)
-        if (known := call.request.headers.get("if-none-match")) and known == _etag(file):
-            return Response(304, content_type="", headers=[("etag", known)])
-        return _metadata_response(file)
+        return await self._respond_with_entry(kind, call.identifier, call.request.headers.get("if-none-match"))
+
+    async def _respond_with_entry(self, kind: Kind, identifier: Identifier, known_etag: str | None = None) -> Response:
+        entry = (await self._catalog.read()).entry(kind, identifier)
+        if known_etag and known_etag == _etag(entry.metadata_location, entry.digest):
+            return Response(304, content_type="", headers=[("etag", known_etag)])
+        async with self._budget.reserve(entry.size):
+            content = await self._catalog.read_metadata(entry)
+            return _metadata_response(MetadataFile(entry.metadata_location, content, entry.digest))
+
+    async def _respond_with_file(self, file: MetadataFile) -> Response:
+        async with self._budget.reserve(len(file.content)):
+            return _metadata_response(file)
 
     async def _create(self, kind: Kind, call: Call) -> Response:
         call.caller.require("write", call.namespace)
@@ -243,9 +253,9 @@ class Operations:
 
     async def _commit_one(self, call: Call, identifier: Identifier, commit: Commit) -> Response:
         if call.is_replay:
-            return _metadata_response(await self._catalog.load(commit.kind, identifier))
+            return await self._respond_with_entry(commit.kind, identifier)
         (file,) = await self._catalog.commit(call.caller, {identifier: commit})
-        return _metadata_response(file)
+        return await self._respond_with_file(file)
 
     async def _commit_transaction(self, call: Call) -> Response:
         changes = call.body(_Transaction).table_changes
@@ -263,9 +273,9 @@ class Operations:
         body = call.body(_Register)
         identifier, location = Identifier(call.namespace, body.name), body.metadata_location
         if call.is_replay:
-            return _metadata_response(await self._catalog.load(kind, identifier))
+            return await self._respond_with_entry(kind, identifier)
         file = await self._catalog.register(call.caller, kind, identifier, location, overwrite=body.overwrite)
-        return _metadata_response(file)
+        return await self._respond_with_file(file)
 
     async def _rename(self, kind: Kind, call: Call) -> Response:
         body = call.body(_Rename)

@@ -8,6 +8,7 @@ from prometheus_client import CollectorRegistry
 
 from cluster.replica import local_state
 from net.http import Headers, Request
+from net.rpc.response_budget import ResponseBudget
 from runtime.sim import SeededRandomness
 from services.tables import errors
 from services.tables.api.operations import Operations
@@ -57,8 +58,9 @@ class LocalCatalog:
         self.catalog = Catalog(
             self.state, self.store, Warehouse(["warehouse"]), clock, SeededRandomness(random.Random(1))
         )
+        self.budget = ResponseBudget()
         self.api = RestApi(
-            self.catalog, Operations(self.catalog, {}), CatalogMetrics(CollectorRegistry()), clock, users
+            self.catalog, Operations(self.catalog, {}, self.budget), CatalogMetrics(CollectorRegistry()), clock, users
         )
 
     async def call(self, method: str, path: str, body: object = b"", **headers: str) -> tuple[int, Any]:

@@ -74,6 +74,15 @@ async def test_only_a_definite_failure_is_reported_as_one(rest, monkeypatch, err
     assert (await rest.call("POST", TABLE, append(base, 1)))[0] == status
 
 
+async def test_a_commit_that_is_sent_twice_does_not_get_a_4xx(rest):
+    body = append(base := await rest.create(), 1)
+    await rest.ok("POST", TABLE, body)
+    for requirements in (body["requirements"], [], [{"type": "assert-create"}]):
+        assert (await rest.call("POST", TABLE, body | {"requirements": requirements}))[0] == 500
+    assert (await rest.call("POST", TABLE, append(base, 1, manifest_list=f"{base['location']}/other")))[0] == 409
+    assert await snapshot_ids(rest) == [1]
+
+
 async def test_a_failed_write_changes_nothing(rest):
     base = await rest.create()
     rest.store.is_available = False
@@ -94,6 +103,19 @@ async def test_requests_with_one_idempotency_key_have_one_outcome(rest):
     await rest.create()
     await rest.ok("DELETE", TABLE, idempotency_key=KEY)
     assert [each["name"] for each in (await rest.ok("GET", TABLES))["identifiers"]] == ["t", "u"]
+
+
+@pytest.mark.parametrize("method", ["GET", "POST"])
+async def test_a_large_response_waits_while_clients_do_not_read_theirs(rest, method):
+    await rest.create(properties={"large": "x" * 100_000})
+    rest.budget.held = rest.budget.bytes_max
+    request = asyncio.create_task(rest.ok(method, TABLE, commit()))
+    while not (rest.budget.waiting_count or request.done()):
+        await asyncio.sleep(0)
+    assert not request.done()
+    rest.budget.release(rest.budget.bytes_max)
+    await request
+    assert rest.budget.held == 0
 
 
 async def test_listings_are_paged(rest):
