@@ -32,6 +32,11 @@ class Identifier(Struct, frozen=True, order=True):
         _validate_name(self.name)
 
 
+def split_full_name(text: str) -> list[tuple[str, str]]:
+    """Returns each namespace and name that `NAMESPACE.NAME` can mean, shortest name first. Both may contain dots."""
+    return [(text[:at], text[at + 1 :]) for at in range(len(text) - 2, 0, -1) if text[at] == "."]
+
+
 def validate_namespace(levels: Sequence[str]) -> None:
     """Raises CatalogError unless `levels` is a valid name for a new namespace."""
     require(0 < len(levels) <= LEVELS_MAX, f"A namespace must have 1 to {LEVELS_MAX} levels")

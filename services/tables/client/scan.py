@@ -14,6 +14,7 @@ from pyiceberg.manifest import DataFile, DataFileContent, ManifestContent, Manif
 from pyiceberg.schema import Schema, prune_columns
 from pyiceberg.table import FileScanTask, ManifestGroupPlanner
 from pyiceberg.table.metadata import TableMetadata
+from pyiceberg.transforms import VoidTransform
 
 ALL_ROWS = AlwaysTrue()
 
@@ -50,7 +51,7 @@ class Scan:
             for entry in self._equality_deletes
             if (entry.sequence_number or 0) > self._sequence_numbers[file.file_path]
             and (
-                specs[entry.data_file.spec_id].is_unpartitioned()
+                all(isinstance(field.transform, VoidTransform) for field in specs[entry.data_file.spec_id].fields)
                 or (entry.data_file.spec_id, entry.data_file.partition) == (file.spec_id, file.partition)
             )
         }

@@ -1,6 +1,6 @@
 """Rewrites small data files into larger ones. Rows that delete files remove are left out."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 
 import pyarrow as pa
@@ -60,6 +60,9 @@ def compact(table: Table, now_ms: int) -> tuple[int, int]:
         for task in scan.tasks
         if all(is_own_file(table, file.file_path) for file in (task.file, *scan.delete_files(task)))
     ]
+    # A commit removes all entries of a file, so one that was added twice could lose the rows of its other entry.
+    entries = Counter(task.file.file_path for task in scan.tasks)
+    own = [task for task in own if entries[task.file.file_path] == 1]
     replaced: dict[DataFile, set[DataFile]] = {}
     written = []
     for group in plan_groups([task for task in own if task.file.file_format == FileFormat.PARQUET]):
@@ -75,8 +78,8 @@ def compact(table: Table, now_ms: int) -> tuple[int, int]:
             break
         except CommitFailedException:
             scan = Scan(table.refresh().metadata, table.io)
-            current = {task.file: scan.delete_files(task) for task in scan.tasks if task.file in replaced}
-            if current != replaced or attempt == COMMIT_ATTEMPTS_MAX:
+            current = [(task.file, scan.delete_files(task)) for task in scan.tasks if task.file in replaced]
+            if len(current) != len(replaced) or dict(current) != replaced or attempt == COMMIT_ATTEMPTS_MAX:
                 raise
     return len(replaced), len(written)
 

@@ -9,11 +9,11 @@ from contextlib import suppress
 
 import pyarrow as pa
 import pyarrow.compute as pc
+from msgspec.structs import replace
 from pyiceberg.catalog import Catalog
 from pyiceberg.exceptions import CommitFailedException, NamespaceAlreadyExistsError, NoSuchTableError
 from pyiceberg.io.pyarrow import schema_to_pyarrow
 from pyiceberg.partitioning import PartitionField, PartitionSpec
-from pyiceberg.schema import Schema
 from pyiceberg.table import Table
 from pyiceberg.transforms import DayTransform
 from pyiceberg.typedef import Record
@@ -35,6 +35,8 @@ from services.tables.mirror.rows import TIMESTAMP_COLUMN, RowDecoder, table_sche
 from services.tables.mirror.topics import TopicReader, TopicState, lag
 
 TOPIC_PROPERTY, TOPIC_ID_PROPERTY = "orrery.topic", "orrery.topic-id"
+SCHEMA_PROPERTY = "orrery.schema"
+"""The columns that mirrors have filled, in the syntax of `--schema`."""
 RETENTION = {COUNT_PROPERTY: "100", AGE_PROPERTY: "600000"}
 BATCH_BYTES_MAX = 64 << 20
 BATCH_DAYS_MAX = 500
@@ -52,6 +54,7 @@ class Copier:
         self._mirror, self._catalog, self._reader, self._clock = mirror, catalog, reader, clock
         self._topic = reader.describe(mirror.topic)
         self._truncated_s: float | None = None
+        self._columns = mirror.columns
         self.table = self._open_table()
 
     def status(self) -> MirrorStatus:
@@ -89,7 +92,7 @@ class Copier:
         # A new table starts at the oldest retained record. A partition that is added later must be complete.
         first = dict.fromkeys(self._topic.latest, 0) | start if start else self._topic.earliest
         end, batches, days, size = dict(first), [], set(), 0
-        decoder = RowDecoder(self._mirror.columns, schema_to_pyarrow(table.schema()))
+        decoder = RowDecoder(self._columns, schema_to_pyarrow(table.schema()))
         deadline_s = self._clock.monotonic_s() + BATCH_S_MAX
         for records in self._reader.read(self._mirror.topic, self._topic, end):
             batches.append(decoder.decode(records))
@@ -129,15 +132,16 @@ class Copier:
 
     def _open_table(self) -> Table:
         """Loads or creates the table, and adds the columns that it lacks."""
-        schema = table_schema(self._mirror.columns)
         try:
             table = self._catalog.load_table(self._mirror.table)
         except NoSuchTableError:
-            table = self._create_table(schema)
+            table = self._create_table()
         self._check_identity(table, self._topic)
         if table.format_version > 2:
             raise MirrorFailed(f"mirrors cannot write tables of format {table.format_version}; {_NEW_TABLE}")
         existing = {field.name: field.field_type for field in table.schema().fields}
+        self._columns = self._select_columns(table)
+        schema = table_schema(self._columns)
         for field in schema.fields:
             if field.field_type.is_primitive and existing.get(field.name, field.field_type) != field.field_type:
                 raise MirrorFailed(
@@ -148,18 +152,39 @@ class Copier:
             with table.update_schema() as update:
                 for field in missing:
                     update.add_column(field.name, field.field_type)
+        if (text := _format_columns(self._columns)) != table.properties.get(SCHEMA_PROPERTY, ""):
+            table.transaction().set_properties({SCHEMA_PROPERTY: text}).commit_transaction()
         return table
 
-    def _create_table(self, schema: Schema) -> Table:
-        levels = tuple(self._mirror.table.split("."))[:-1]
+    def _select_columns(self, table: Table) -> tuple[tuple[str, str], ...]:
+        """Returns the columns to fill. A column that a mirror has filled must not silently become null."""
+        names = {field.name for field in table.schema().fields}
+        pairs = (each.partition(":")[::2] for each in table.properties.get(SCHEMA_PROPERTY, "").split(","))
+        filled = tuple(pair for pair in pairs if pair[0] in names)
+        columns = self._mirror.columns or filled
+        if omitted := sorted(dict(filled).keys() - dict(columns).keys()):
+            raise MirrorFailed(f"--schema lacks the column {omitted[0]}; add it, or drop the column from the table")
+        try:
+            replace(self._mirror, columns=columns).validate()
+        except CatalogError as error:
+            raise MirrorFailed(f"the table property {SCHEMA_PROPERTY} is invalid: {error.message}") from error
+        return columns
+
+    def _create_table(self) -> Table:
+        schema, levels = table_schema(self._mirror.columns), tuple(self._mirror.table.split("."))[:-1]
         for depth in range(1, len(levels) + 1):
             with suppress(NamespaceAlreadyExistsError):
                 self._catalog.create_namespace(levels[:depth])
         day = PartitionField(schema.find_field(TIMESTAMP_COLUMN).field_id, 1000, DayTransform(), "_day")
         properties = {TOPIC_PROPERTY: self._mirror.topic, TOPIC_ID_PROPERTY: self._topic.id, **RETENTION}
+        properties[SCHEMA_PROPERTY] = _format_columns(self._mirror.columns)
         return self._catalog.create_table_if_not_exists(
             self._mirror.table, schema, partition_spec=PartitionSpec(day), properties=properties
         )
+
+
+def _format_columns(columns: tuple[tuple[str, str], ...]) -> str:
+    return ",".join(map(":".join, columns))
 
 
 def _find_daily_spec(table: Table) -> int:

@@ -1,5 +1,7 @@
 """The subcommands of `orrery tables` that read a table's files, and therefore need the `tables` extra."""
 
+import json
+import math
 import time
 from collections.abc import Sequence
 from datetime import timedelta
@@ -23,9 +25,10 @@ from services.deployment.topology import client_certificate
 from services.tables.client.catalog import CatalogClient
 from services.tables.client.connection import Connection
 from services.tables.maintenance.run import maintain
+from services.tables.names import split_full_name
 from services.tables.query.dataset import ScanReport
 from services.tables.query.description import describe_table
-from services.tables.query.engine import QueryError, run_query, select_version
+from services.tables.query.engine import QueryError, find_table, run_query, select_version
 
 LISTED_ROWS_MAX = 20
 _encoder = msgspec.json.Encoder(enc_hook=str)
@@ -56,9 +59,9 @@ def run_table_command(action: str, data_dir: str, *, as_json: bool, **options: A
         catalog = CatalogClient(local_connection(data_dir))
         if action == "query":
             return _query(catalog, as_json=as_json, **options)
-        if "." not in options["table"]:
+        if not (names := split_full_name(options["table"])):
             raise OperatorError("name the table as NAMESPACE.NAME; `orrery tables list` shows all")
-        table = catalog.load_table(options["table"])
+        table = find_table(catalog, names)
         if action == "describe":
             description = describe_table(table, select_version(table, options["as_of"]))
             return print(_encoder.encode(description).decode()) if as_json else _print_description(description)
@@ -67,6 +70,8 @@ def run_table_command(action: str, data_dir: str, *, as_json: bool, **options: A
         raise OperatorError(f"there is no table {options['table']}; `orrery tables list` shows all") from None
     except CommitFailedException as error:
         raise OperatorError(f"another writer changed the table; run the command again ({error})") from error
+    except BrokenPipeError:
+        raise  # The reader of the output has exited, which is not an error.
     except (QueryError, RESTError, OSError, ValueError, pa.ArrowException) as error:
         raise OperatorError(str(error)) from error
     if as_json:
@@ -85,7 +90,7 @@ def _query(catalog: CatalogClient, sql: str, as_of: str, *, explain: bool, as_js
         names = [
             f"{name}_{at}" if name in result.column_names[:at] else name for at, name in enumerate(result.column_names)
         ]
-        objects = [dict(zip(names, row, strict=True)) for row in rows]
+        objects = [dict(zip(names, map(_replace_non_finite, row), strict=True)) for row in rows]
         print(_encoder.encode({"rows": objects, "scans": reports} if explain else objects).decode())
         return
     print_rows(
@@ -121,9 +126,18 @@ def _python_values(column: pa.ChunkedArray) -> list[Any]:
         return list(column.cast(pa.string()).to_pylist())
 
 
+def _replace_non_finite(value: object) -> object:
+    """Converts NaN and infinities to strings, as PostgreSQL does. JSON has no such numbers, and null would be wrong."""
+    if isinstance(value, dict):
+        return {name: _replace_non_finite(each) for name, each in value.items()}
+    if isinstance(value, list | tuple):
+        return [_replace_non_finite(each) for each in value]
+    return json.dumps(value) if isinstance(value, float) and not math.isfinite(value) else value
+
+
 def _format_value(value: object) -> str:
     if isinstance(value, list | dict):
-        return _encoder.encode(value).decode()
+        return _encoder.encode(_replace_non_finite(value)).decode()
     return (
         "NULL" if value is None else value.decode(errors="backslashreplace") if isinstance(value, bytes) else str(value)
     )

@@ -12,6 +12,7 @@ import msgspec
 from net.http import HttpError
 from orrery.console.views import PAGE, ApiView, Row, RowDetails, RowPage, View, ViewQuery
 from orrery.service_api import ServiceApiClient
+from services.tables.names import SEPARATOR, split_full_name
 from services.tables.operations.command import MIRRORS_PATH, parse_mirror, status_row
 
 DESCRIBE_TIMEOUT_S = 120.0
@@ -61,14 +62,21 @@ class TableContentsView(View):
 
     async def _describe(self, api: ServiceApiClient, name: str) -> Any:
         """Returns the description of a table, or None if it does not exist."""
-        namespace, _, short_name = name.rpartition(".")
-        start = f"{namespace.replace('.', chr(0x1F))}\x01{short_name}"
-        page = await api.request(f"/v1/tables/tables?{urlencode({'page_token': start, 'limit': 1})}")
-        location = next((each["metadata_location"] for each in page["tables"] if _full_name(each) == name), None)
+        location = await _find_metadata_location(api, name)
         async with self._describing:
             if location is not None and self._cached[0] != location:
                 self._cached = location, await _run_describe(str(api.directory.root), name)
             return location and self._cached[1]
+
+
+async def _find_metadata_location(api: ServiceApiClient, name: str) -> str | None:
+    for namespace, short_name in split_full_name(name):
+        for key in dict.fromkeys([namespace.replace(".", SEPARATOR), namespace]):
+            query = urlencode({"page_token": f"{key}\x01{short_name}", "limit": 1})
+            for table in (await api.request(f"/v1/tables/tables?{query}"))["tables"]:
+                if _full_name(table) == name:
+                    return str(table["metadata_location"])
+    return None
 
 
 async def _run_describe(data_dir: str, table: str) -> Any:

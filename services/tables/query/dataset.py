@@ -51,7 +51,7 @@ class TableDataset(ds.Dataset):
     def scanner(self, columns: list[str] | None = None, filter: pc.Expression | None = None) -> object:  # noqa: A002
         """Plans a scan. The result is not an Arrow scanner, whose threads would read ahead without a limit."""
         output = pa.schema(map(self.schema.field, columns or self.schema.names))
-        row_filter = convert_filter(filter, self._metadata.schema())
+        row_filter = convert_filter(filter, self._metadata)
         needed = [name for name in self.schema.names if name in output.names or self._is_needed(filter, name)]
         scan = Scan(self._metadata, self._io, row_filter)
         report = None if self._reports is None else self._start_report(self._reports, scan, needed, filter)

@@ -1,7 +1,8 @@
 """Runs one SELECT statement in an embedded DuckDB that has no access to files, the network or extensions."""
 
 import json
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
@@ -12,6 +13,7 @@ from pyiceberg.exceptions import NoSuchNamespaceError, NoSuchTableError
 from pyiceberg.table import Table
 from pyiceberg.table.metadata import TableMetadata
 
+from services.tables.errors import NOT_FOUND
 from services.tables.query.dataset import ScanReport, TableDataset
 
 _SETTINGS: dict[str, Any] = {
@@ -20,6 +22,7 @@ _SETTINGS: dict[str, Any] = {
     "allow_community_extensions": False,
     "python_enable_replacements": False,
 }
+_RESERVED_SCHEMAS = ("information_schema", "memory", "pg_catalog", "system", "temp")
 
 
 class QueryError(Exception):
@@ -41,18 +44,41 @@ def run_query(
                 raise QueryError(tree["error_message"])
             if tree["error"] or len(tree["statements"]) != 1:
                 raise QueryError("the query must be one SELECT statement")
-            for number, (namespace, name) in enumerate(sorted(set(_table_names(tree)))):
-                try:
-                    table = catalog.load_table((*namespace.split("."), name))
-                except (NoSuchTableError, NoSuchNamespaceError):
-                    raise QueryError(f"there is no table {namespace}.{name}; `orrery tables list` shows all") from None
+            references, is_rewritten = list(_table_references(tree)), False
+            names = [(each["schema_name"], each["table_name"]) for each in references]
+            folded = Counter((namespace.lower(), name.lower()) for namespace, name in set(names))
+            for number, (namespace, name) in enumerate(sorted(set(names))):
+                table, scan = find_table(catalog, [(namespace, name)]), f"iceberg_scan_{number}"
                 dataset = TableDataset(f"{namespace}.{name}", select_version(table, as_of), table.io, reports)
-                database.register(f"iceberg_scan_{number}", dataset)
-                database.execute(f"CREATE SCHEMA IF NOT EXISTS {_quote(namespace)}")
-                database.execute(f"CREATE VIEW {_quote(namespace)}.{_quote(name)} AS FROM iceberg_scan_{number}")
+                database.register(scan, dataset)
+                if namespace.lower() not in _RESERVED_SCHEMAS and folded[namespace.lower(), name.lower()] == 1:
+                    database.execute(f"CREATE SCHEMA IF NOT EXISTS {_quote(namespace)}")
+                    database.execute(f"CREATE VIEW {_quote(namespace)}.{_quote(name)} AS FROM {scan}")
+                    continue
+                # DuckDB cannot have a view of this name, so the statement is changed to name the scan itself.
+                for reference, full_name in zip(references, names, strict=True):
+                    if full_name == (namespace, name):
+                        reference.update(schema_name="", table_name=scan, alias=reference["alias"] or name)
+                        if "qualified_name" in reference:  # Only newer versions of DuckDB have this field.
+                            reference["qualified_name"] = {"path": [scan]}
+                is_rewritten = True
+            if is_rewritten:
+                ((sql,),) = database.execute("SELECT json_deserialize_sql(?)", [json.dumps(tree)]).fetchall()
             return database.sql(sql).to_arrow_table()
     except duckdb.Error as error:
         raise QueryError(str(error).partition("\n\nAt:")[0]) from error
+
+
+def find_table(catalog: Catalog, names: Sequence[tuple[str, str]]) -> Table:
+    """Loads the first table that exists of `names`, whose namespaces have dots between levels. Raises QueryError."""
+    for namespace, name in names:
+        for levels in dict.fromkeys([tuple(namespace.split(".")), (namespace,)]):
+            try:
+                return catalog.load_table((*levels, name))
+            except (NoSuchTableError, NoSuchNamespaceError) as error:
+                if str(error).startswith(NOT_FOUND):  # pyiceberg has one exception for every 404.
+                    raise QueryError(f"the metadata file of {namespace}.{name} is missing: {error}") from None
+    raise QueryError(f"there is no table {'.'.join(names[0])}; `orrery tables list` shows all")
 
 
 def select_version(table: Table, as_of: str) -> TableMetadata:
@@ -79,17 +105,17 @@ def select_version(table: Table, as_of: str) -> TableMetadata:
     return metadata.model_copy(update={"current_snapshot_id": snapshot.snapshot_id, "current_schema_id": schema_id})
 
 
-def _table_names(node: object) -> Iterator[tuple[str, str]]:
-    """Yields the namespace and the name of each qualified table in DuckDB's syntax tree."""
+def _table_references(node: object) -> Iterator[dict[str, Any]]:
+    """Yields the node of each qualified table in DuckDB's syntax tree."""
     if isinstance(node, dict) and node.get("type") == "BASE_TABLE" and node["schema_name"]:
         if node["catalog_name"]:
             raise QueryError(f'quote a nested namespace: "{node["catalog_name"]}.{node["schema_name"]}".TABLE')
         if node.get("at_clause"):
             raise QueryError("the AT clause is not supported; use --as-of")
-        yield node["schema_name"], node["table_name"]
+        yield node
     elif isinstance(node, dict | list):
         for child in node.values() if isinstance(node, dict) else node:
-            yield from _table_names(child)
+            yield from _table_references(child)
 
 
 def _quote(identifier: str) -> str:

@@ -5,6 +5,7 @@ filter afterwards, so an unknown function can cost time but cannot change a resu
 """
 
 import re
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
@@ -13,6 +14,8 @@ import pyarrow.compute as pc
 from pyiceberg import expressions as iceberg
 from pyiceberg.expressions.visitors import bind
 from pyiceberg.schema import Schema
+from pyiceberg.table.metadata import TableMetadata
+from pyiceberg.types import DecimalType
 
 from services.tables.client.scan import ALL_ROWS
 
@@ -30,9 +33,9 @@ _COMPARISONS: dict[str, Any] = {
 }
 
 
-def convert_filter(expression: pc.Expression | None, schema: Schema) -> iceberg.BooleanExpression:
+def convert_filter(expression: pc.Expression | None, metadata: TableMetadata) -> iceberg.BooleanExpression:
     """Returns an Iceberg expression that matches at least the rows that `expression` matches."""
-    if expression is None or not all(name.isprintable() for name in schema.column_names):
+    if expression is None or not all(name.isprintable() for name in metadata.schema().column_names):
         return ALL_ROWS
     # pyarrow has no API for the nodes of an expression. Its serialized form is a record batch of the constants, whose
     # metadata lists the nodes in prefix order. The keys repeat, so only the printed schema shows all of them.
@@ -40,9 +43,26 @@ def convert_filter(expression: pc.Expression | None, schema: Schema) -> iceberg.
         reader = pa.ipc.open_file(expression.__reduce__()[1][0])
         text = reader.schema.to_string(truncate_metadata=False).partition("-- schema metadata --")[2]
         nodes = iter(_NODE.findall(text))
-        return _convert(_parse(next(nodes), nodes, reader.get_batch(0)), schema)
+        return _convert(_parse(next(nodes), nodes, reader.get_batch(0)), _filterable_columns(metadata))
     except (pa.ArrowException, StopIteration):
         return ALL_ROWS
+
+
+def _filterable_columns(metadata: TableMetadata) -> Schema:
+    """Returns the columns that pyiceberg can filter.
+
+    It takes a dot in a name for a nested column, and fails on a decimal constant that is wider than a file's column.
+    """
+    types = {(field.field_id, str(field.field_type)) for schema in metadata.schemas for field in schema.fields}
+    type_counts = Counter(field_id for field_id, _ in types)
+    return Schema(
+        *(
+            field
+            for field in metadata.schema().fields
+            if "." not in field.name
+            and not (isinstance(field.field_type, DecimalType) and type_counts[field.field_id] > 1)
+        )
+    )
 
 
 def _parse(node: tuple[str, str], rest: Iterator[tuple[str, str]], constants: pa.RecordBatch) -> Any:

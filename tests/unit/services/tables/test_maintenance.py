@@ -99,6 +99,16 @@ def test_compaction_fails_if_its_input_changes(catalog, table, monkeypatch, conf
     assert table.refresh().metadata_location == other.metadata_location
 
 
+def test_compaction_keeps_both_entries_of_a_file_that_is_added_twice(catalog, table):
+    files = fill(table)
+    catalog.before_commit.append(lambda: commit_snapshot(catalog.load_table("db.t"), now_ms(), files[:1]))
+    with pytest.raises(CommitFailedException):
+        compact(table, now_ms())
+    append(table, 99)
+    assert compact(table, now_ms()) == (5, 1)
+    assert read_ids(table) == [0, *range(5), 10, *range(10, 15), 99]
+
+
 def test_compaction_does_not_copy_files_of_another_directory(catalog, table):
     commit_snapshot(table, now_ms(), fill(catalog.create_table("db.other")))
     assert compact(table, now_ms()) == (0, 0)

@@ -131,6 +131,19 @@ def test_columns_can_be_added_but_not_changed(catalog, topic):
         copy(catalog, topic, Mirror(MIRROR.table, "orders", (("id", "string"),)))
 
 
+def test_a_restarted_mirror_never_stops_filling_a_column(catalog, topic):
+    copy(catalog, topic, Mirror(MIRROR.table, "orders"))
+    copy(catalog, topic)
+    topic.produce(2)
+    table = copy(catalog, topic, Mirror(MIRROR.table, "orders")).table
+    assert read_ids(table, row_filter="_offset = 2") == [2]
+    other = Mirror(MIRROR.table, "orders", (("name", "string"),))
+    with pytest.raises(MirrorFailed, match="lacks the column id"):
+        copy(catalog, topic, other)
+    table.update_schema().delete_column("id").commit()
+    assert copy(catalog, topic, other).table.properties["orrery.schema"] == "name:string"
+
+
 def test_an_unrelated_table_is_not_changed(catalog, topic):
     location = catalog.create_table(MIRROR.table).metadata_location
     with pytest.raises(MirrorFailed, match="not a mirror of orders"):

@@ -1,9 +1,17 @@
 """SQL queries: pruning, time travel, delete files, and DuckDB's isolation."""
 
-import duckdb
-import pytest
-from pyiceberg.types import StringType
+import json
+from decimal import Decimal
 
+import duckdb
+import pyarrow as pa
+import pytest
+from pyiceberg.exceptions import NoSuchTableError
+from pyiceberg.io.pyarrow import schema_to_pyarrow
+from pyiceberg.schema import Schema
+from pyiceberg.types import DecimalType, LongType, NestedField, StringType
+
+from services.tables.operations import table_commands
 from services.tables.query.description import describe_table
 from services.tables.query.engine import QueryError, run_query
 from tests.unit.services.tables.client_fakes import LocalCatalog, append, delete_rows
@@ -49,13 +57,58 @@ def test_filters_prune_files_and_row_groups(filled, condition, files, row_groups
         "SELECT name, id FROM db.t WHERE id IN (1, 6, 99) OR name IS NULL",
         "SELECT id FROM db.t WHERE id NOT IN (1, 6) AND NOT name < 'n3' AND id <> 7",
         "SELECT id FROM db.t WHERE id > 4.5 AND name LIKE 'n1%'",
+        "SELECT a.id, b.id AS other FROM db.t a FULL JOIN (FROM db.t WHERE id < 3) b ON b.id = a.id - 10",
         "WITH t AS (FROM db.t WHERE id < 3) SELECT t.id, b.name FROM t JOIN db.t b ON b.id = t.id + 7",
     ],
 )
 def test_results_equal_those_on_a_native_table(filled, sql):
     with duckdb.connect(config={"autoinstall_known_extensions": False}) as native:
         native.execute("CREATE SCHEMA db; CREATE TABLE db.t AS SELECT range AS id, 'n' || range AS name FROM range(12)")
-        assert sorted(query(filled, sql)) == sorted(native.sql(sql).fetchall())
+        assert sorted(query(filled, sql), key=repr) == sorted(native.sql(sql).fetchall(), key=repr)
+
+
+def test_filters_on_dotted_and_widened_columns(catalog):
+    table = catalog.create_table(
+        "db.t", Schema(NestedField(1, "a.b", LongType()), NestedField(2, "m", DecimalType(5, 2)))
+    )
+    table.append(pa.table({"a.b": [1], "m": [Decimal("1.00")]}, schema_to_pyarrow(table.schema())))
+    table.update_schema().update_column("m", DecimalType(20, 2)).commit()
+    assert query(catalog, 'SELECT count(*) FROM db.t WHERE "a.b" = 1 AND m < 123456789.5') == [(1,)]
+
+
+def test_tables_whose_names_duckdb_reserves_or_equates(catalog):
+    for number, name in enumerate(["temp.t", "system.t", "db.t", "db.T"]):
+        append(catalog.create_table(name, location=f"s3://warehouse/{number}"), number)
+    sql = "SELECT t.id AS a, s.id AS b, x.id AS c, y.id AS d FROM temp.t, system.t s, db.t x, db.T y WHERE t.id < 0.5"
+    assert query(catalog, sql) == [(0, 1, 2, 3)]
+
+
+def test_a_missing_metadata_file_is_not_reported_as_a_missing_table(catalog, monkeypatch):
+    def load_table(identifier):
+        raise NoSuchTableError("NotFoundException: Failed to open input stream")
+
+    monkeypatch.setattr(catalog, "load_table", load_table)
+    with pytest.raises(QueryError, match="metadata file"):
+        query(catalog, "FROM db.t")
+
+
+def test_the_command_handles_dotted_names_non_finite_numbers_and_a_closed_pipe(catalog, monkeypatch, capsys):
+    def run(action, **options):
+        table_commands.run_table_command(action, "", as_json=True, as_of="", **options)
+        return json.loads(capsys.readouterr().out)
+
+    def close_pipe(*_, **__):
+        raise BrokenPipeError
+
+    monkeypatch.setattr(table_commands, "local_connection", str)
+    monkeypatch.setattr(table_commands, "CatalogClient", lambda _: catalog)
+    catalog.create_table(("a.b", "c.d"))
+    assert run("describe", table="a.b.c.d")["table"] == "a.b.c.d"
+    sql = "SELECT 'nan'::double AS a, ['-inf'::double] AS b"
+    assert run("query", sql=sql, explain=False) == [{"a": "NaN", "b": ["-Infinity"]}]
+    monkeypatch.setattr(table_commands, "_query", close_pipe)
+    with pytest.raises(BrokenPipeError):
+        run("query")
 
 
 def test_time_travel_uses_the_schema_of_the_snapshot(catalog):
