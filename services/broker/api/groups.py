@@ -140,6 +140,8 @@ class GroupsApi:
         return answer
 
     async def list_groups(self, request: ListGroupsRequest, call: RequestContext) -> ListGroupsResponse:
+        if self._coordinator.is_loading:
+            return ListGroupsResponse(error_code=ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
         states = {each.lower() for each in request.states_filter}
         types = {each.lower() for each in request.types_filter}
         groups = self._coordinator.list_group_states() if not types or CLASSIC_GROUP_TYPE.lower() in types else {}

@@ -118,6 +118,11 @@ class GroupCoordinator:
         """
         return self._get_or_load_group(self._require_shard(name), name).group
 
+    @property
+    def is_loading(self) -> bool:
+        """Whether this broker leads a shard whose groups it does not coordinate yet."""
+        return any(owner.shard.leadership.is_self and not self._is_coordinator_for(owner) for owner in self._shards)
+
     def list_group_states(self) -> dict[str, tuple[str, GroupState]]:
         """Returns the protocol type and state of each group that this broker coordinates."""
         groups: dict[str, tuple[str, GroupState]] = {}

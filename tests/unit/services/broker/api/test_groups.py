@@ -298,6 +298,18 @@ def test_group_view_shows_rebalance_reasons_and_stalled_partitions() -> None:
     run_simulated(main)
 
 
+def test_new_leader_does_not_return_an_incomplete_list_of_groups() -> None:
+    async def main() -> None:
+        async with running_coordinator() as served:
+            replica = served.node.shard_for_key("g").replica
+            replica.set_leader(replica.leadership.leader)
+            assert (await served.send(ListGroupsRequest())).error_code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+            await until_loaded(served)
+            assert (await served.send(ListGroupsRequest())).error_code == ErrorCode.NONE
+
+    run_simulated(main)
+
+
 def test_old_offsets_of_empty_groups_expire() -> None:
     async def main() -> None:
         async with running_coordinator() as served:
