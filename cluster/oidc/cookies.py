@@ -30,6 +30,12 @@ def find_cookies(header: str, prefix: str) -> list[tuple[str, str]]:
     return [(name, value) for name, _, value in pairs if name.startswith(prefix)][:COOKIES_MAX]
 
 
+def find_cookie_values(header: str, name: str) -> list[str]:
+    """Returns the values of the cookies with this name. Cookies with other names do not count toward the limit."""
+    pairs = (pair.strip().partition("=") for pair in header.split(";"))
+    return [value for each, _, value in pairs if each == name][:COOKIES_MAX]
+
+
 class CookieCipher:
     """Encrypts cookie values with AES-256-GCM. A value is a version byte, a random salt and the ciphertext.
 

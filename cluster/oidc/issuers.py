@@ -23,6 +23,8 @@ KEY_TTL_S_MAX = 3600.0
 """The maximum seconds for which a revoked key is still accepted, provided that the issuer is reachable."""
 FILE_POLL_INTERVAL_S = 1.0
 DISCOVERY = "/.well-known/openid-configuration"
+ERROR_CODE = re.compile(r"[a-z_]{1,64}")
+"""Matches the OAuth error codes that are safe to show and to log."""
 _MAX_AGE = re.compile(r'(?:^|[,\s])max-age="?(\d{1,9})', re.IGNORECASE)
 
 
@@ -76,10 +78,22 @@ async def http_request(url: str, net: Net, headers: Sequence[tuple[str, str]] = 
         tls=_default_tls_context() if target.scheme == "https" else None,
     )
     if reply.status != 200:
-        raise FetchFailed(f"{url} responded with {reply.status}")
+        raise FetchFailed(f"{url} responded with {reply.status}{_describe_error(reply.body)}")
     if reply.is_cut:
         raise FetchFailed(f"{url} responded with more than {BYTES_MAX} bytes")
     return reply
+
+
+def _describe_error(body: bytes) -> str:
+    """Returns the code of an OAuth error response (RFC 6749, 5.2) in parentheses, or an empty string.
+
+    The error's description is omitted because providers quote authorization codes and client secrets in it.
+    """
+    try:
+        code = decode_object(body).get("error")
+    except ValueError:
+        return ""
+    return f" ({code})" if isinstance(code, str) and ERROR_CODE.fullmatch(code) else ""
 
 
 @cache

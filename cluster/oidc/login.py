@@ -15,7 +15,8 @@ from urllib.parse import parse_qsl, urlencode
 import msgspec
 
 from cluster.oidc.claims import claim_strings, get_claim
-from cluster.oidc.cookies import COOKIE_BYTES_MAX, CookieCipher, encode_base64url, find_cookies
+from cluster.oidc.cookies import COOKIE_BYTES_MAX, CookieCipher, encode_base64url, find_cookie_values, find_cookies
+from cluster.oidc.issuers import ERROR_CODE
 from cluster.oidc.options import COOKIE_PREFIX, LoginOptions
 from cluster.oidc.provider import ProviderClient
 from cluster.users.audit import LOGIN_FAILED
@@ -32,7 +33,6 @@ CALLBACKS_MAX = 64
 RETURN_PATH_BYTES_MAX = 2048
 _LOCAL_PATH = re.compile(r"/(?!/)[\x21-\x5b\x5d-\x7e]*")
 """Matches a path on this host. Browsers ignore tabs and read backslashes as slashes, and `//` starts a host name."""
-_ERROR_CODE = re.compile(r"[a-z_]{1,64}")
 _ATTEMPT_ID = re.compile(r"-[0-9a-f]{12}")
 _NO_STORE = (("cache-control", "no-store"), ("referrer-policy", "no-referrer"))
 _log = logging.getLogger(__name__)
@@ -97,8 +97,8 @@ class RelyingParty:
 
     def find_session(self, cookies: str) -> Session | None:
         """Returns the request's session, or None if it has no valid one."""
-        for name, value in find_cookies(cookies, self._cookie_name):
-            if name == self._cookie_name and (data := self._cipher.open(name, value)) is not None:
+        for value in find_cookie_values(cookies, self._cookie_name):
+            if (data := self._cipher.open(self._cookie_name, value)) is not None:
                 session = msgspec.json.decode(data, type=Session)
                 if self._clock.wall_s() < session.expires_s:
                     return session
@@ -191,7 +191,7 @@ class RelyingParty:
             return self._failure(400, "the response comes from another identity provider")  # RFC 9207
         if "code" not in parameters:
             error = parameters.get("error", "")
-            reason = error if _ERROR_CODE.fullmatch(error) else "no authorization code"
+            reason = error if ERROR_CODE.fullmatch(error) else "no authorization code"
             return self._failure(403, f"the identity provider rejected the login: {reason}")
         claims = await self._provider.redeem_code(parameters["code"], attempt.verifier, attempt.nonce)
         if claims.get("email_verified") in (False, "false"):

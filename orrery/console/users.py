@@ -9,7 +9,7 @@ from pathlib import Path
 from cluster.clients.kv import KvClient
 from cluster.membership.config import MembershipSection, membership_keys
 from cluster.membership.internal_net import wrap_with_cluster_auth
-from cluster.oidc.cookies import find_cookies
+from cluster.oidc.cookies import find_cookie_values
 from cluster.oidc.options import COOKIE_PREFIX
 from cluster.users.access import AccessControl, LoginFailed, Principal
 from cluster.users.audit import DENIED
@@ -119,8 +119,7 @@ class ConsoleUsers:
         return Response(200, b"{}", "application/json", (("set-cookie", cookie),))
 
     def _session_token(self, request: Request) -> str:
-        cookies = find_cookies(";".join(request.headers.get_all("cookie")), self._cookie)
-        return next((value for name, value in cookies if name == self._cookie), "")
+        return next(iter(find_cookie_values(";".join(request.headers.get_all("cookie")), self._cookie)), "")
 
 
 def _key_lines(keys_file: str) -> list[str]:

@@ -22,6 +22,7 @@ OPTIONS = LoginOptions(
     redirect_url="https://shop.test/oidc/callback",
     roles={"admin": {"groups": "operators"}, "read": {}},
 )
+INVALID_GRANT = {"error": "invalid_grant", "error_description": "code-123 has expired"}
 
 
 class ManualClock(SystemClock):
@@ -98,7 +99,7 @@ class FakeProvider:
                 form = dict(parse_qsl(request.body.decode()))
                 grant = self._codes.pop(form["code"], {})
                 if grant.get("code_challenge") != encode(sha256(form["code_verifier"].encode()).digest()).decode():
-                    return FetchResponse(400, Headers(), b"{}", is_cut=False)
+                    return FetchResponse(400, Headers(), json.dumps(INVALID_GRANT).encode(), is_cut=False)
                 id_token = token("ES256", "a", self.signing_key, **{"nonce": grant["nonce"], **self.claims})
                 document = {"id_token": id_token.decode(), "access_token": "opaque"}
             case _:

@@ -9,6 +9,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from cluster.oidc.cookies import COOKIES_MAX
 from cluster.oidc.login import ATTEMPT_S_MAX, ATTEMPTS_MAX
 from cluster.oidc.options import LoginOptions
 from cluster.oidc.refreshed_document import RETRY_S
@@ -84,6 +85,25 @@ async def test_tabs_log_in_independently_with_bounded_cookies(provider: FakeProv
         response = await provider.finish(provider.relying_party(), jar, queries[tab])
         assert dict(response.headers)["location"] == f"https://shop.test/{tab}"
     assert dict((await provider.finish(party, jar, queries[28])).headers)["location"] == "/"  # The back button.
+
+
+async def test_session_is_found_after_many_tabs_start_logins_at_once(provider: FakeProvider) -> None:
+    party, jar = provider.relying_party(), CookieJar()
+    # A browser that restores its tabs sends all requests before it has received any cookie.
+    responses = [await party.start_login(party.authority, "/", "") for _ in range(COOKIES_MAX + 8)]
+    for response in responses:
+        jar.store(response.headers)
+    await provider.finish(party, jar, provider.authorize(dict(responses[-1].headers)["location"]))
+    assert party.find_session(str(jar)) is not None
+
+
+async def test_log_names_the_error_of_the_token_endpoint(
+    provider: FakeProvider, caplog: pytest.LogCaptureFixture
+) -> None:
+    party, jar = provider.relying_party(), CookieJar()
+    query = await provider.start(party, jar)
+    assert (await provider.finish(party, jar, query.replace("code=", "code=other"))).status == 502
+    assert vars(caplog.records[-1])["reason"].endswith("/token responded with 400 (invalid_grant)")
 
 
 @pytest.mark.parametrize(
