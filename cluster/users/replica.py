@@ -18,11 +18,12 @@ from cluster.users.directory import Directory
 from cluster.users.records import FORMAT
 from cluster.users.store import PREFIX, UserStore
 from runtime import Clock, Disk
-from runtime.tasks import TaskScope
+from runtime.tasks import TaskScope, wait_for_event
 from storage.atomic_file import replace_file
 
 FILE = "users.copy"
 RETRY_S = 0.25
+SAVE_RETRY_S = 5.0
 STALE_POLL_S = 1.0
 
 _log = logging.getLogger(__name__)
@@ -45,6 +46,8 @@ class UserReplica:
         self._contact_s = clock.monotonic_s()
         self._gap = asyncio.Event()
         self._unsaved = asyncio.Event()
+        self._is_copy_missing = False
+        """Whether the last save failed, for example because the disk was full."""
 
     async def run(self) -> None:
         """Follows kv until it is cancelled."""
@@ -110,13 +113,15 @@ class UserReplica:
                 _log.info("kv does not respond; using the saved users", extra={"version": self._directory.version})
 
     async def _save_and_report(self) -> None:
-        while await self._unsaved.wait():
+        while True:
+            has_changed = await wait_for_event(self._unsaved, SAVE_RETRY_S if self._is_copy_missing else None)
             self._unsaved.clear()
             directory = self._directory
             assert directory is not None
             try:
                 await self._save(directory)
-                await self._store.report_applied(self._node, directory.version)
+                if has_changed:
+                    await self._store.report_applied(self._node, directory.version)
             except (OSError, KvError) as error:
                 _log.debug("cannot confirm a change to users", extra={"reason": str(error)})
                 self._unsaved.set()
@@ -125,11 +130,15 @@ class UserReplica:
     async def _save(self, directory: Directory) -> None:
         if self._disk is None:
             return
+        data = FORMAT + msgspec.msgpack.encode(dict(sorted(directory.values.items())))
         try:
-            await replace_file(self._disk, FILE, FORMAT + msgspec.msgpack.encode(directory.values), private=True)
+            await replace_file(self._disk, FILE, data, private=True)
+            self._is_copy_missing = False
         except OSError as error:
-            _log.warning("cannot save the users; removing the outdated copy", extra={"reason": str(error)})
-            if await self._disk.exists(FILE):
+            if not self._is_copy_missing:
+                _log.warning("cannot save the users; an outdated copy is removed", extra={"reason": str(error)})
+            self._is_copy_missing = not await _has_contents(self._disk, FILE, data)
+            if self._is_copy_missing and await self._disk.exists(FILE):
                 await self._disk.remove(FILE)
             await self._disk.sync_directory(".")
 
@@ -139,3 +148,10 @@ class UserReplica:
             if self._clock.monotonic_s() - self._contact_s > self._stale_s_max and self._access.directory is not None:
                 _log.warning("rejecting all stored users until kv responds")
                 self._access.install(None)
+
+
+async def _has_contents(disk: Disk, path: str, data: bytes) -> bool:
+    try:
+        return await disk.read(path) == data
+    except OSError:
+        return False
