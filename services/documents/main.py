@@ -108,7 +108,7 @@ class DocumentsService(ShardedService[DocumentsConfig]):
         batcher, coordinator = WriteBatcher(store, scope), Coordinator(store, scope)
         authenticator = AwsAuthenticator(self.process, self.config.aws)
         self._items = ItemExecutor(store, batcher, coordinator)
-        self._api = DynamoDbApi(store, self._items, authenticator)
+        self._api = DynamoDbApi(store, self._items, authenticator, self.process.budget)
         self._has_started.set()
         leader_tasks = LeaderTasks(store, batcher, coordinator, self.config.documents)
         scope.spawn(store.shards.run(), name="shards")

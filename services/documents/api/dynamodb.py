@@ -8,11 +8,12 @@ from zlib import crc32
 
 import msgspec
 
-from cluster.aws.authentication import AwsAuthenticator, AwsCaller
+from cluster.aws.authentication import ROOT, AwsAuthenticator, AwsCaller
 from cluster.aws.protocols import JSON_1_0, AwsError
 from cluster.aws.sts import is_sts_request
 from cluster.replica.interface import ReplicaError
 from net.http import HttpLimits, Request, Response
+from net.rpc.response_budget import ResponseBudget
 from services.documents.execution.items import ItemExecutor
 from services.documents.execution.store import StaleCatalog, Store
 from services.documents.execution.streams import Iterator, StreamExecutor
@@ -28,6 +29,8 @@ from services.documents.requests.tables import ListTables, ServiceRequest, Strea
 
 REQUEST_BYTES_MAX = 16 << 20
 LIMITS = HttpLimits(body_bytes_max=REQUEST_BYTES_MAX)
+INLINE_PARSE_BYTES_MAX = 512 << 10
+"""The size above which a request is validated in a thread, so that it cannot delay Raft's heartbeats."""
 CAPACITY_UNITS_MAX = 40_000
 """The capacity that DescribeLimits reports. Capacity is never enforced."""
 _CATALOG_OPERATIONS = (ChangeTable, TableRequest, ListTables, StreamRequest, StatementBatch)
@@ -60,6 +63,11 @@ def required_grants(operation: Operation | RequestError) -> Iterable[tuple[str, 
             yield "read", operation.table_name
 
 
+def _is_read(operation: Operation) -> bool:
+    """Returns whether an operation has no effect, so that it can be repeated."""
+    return all(action == "read" for action, _ in required_grants(operation)) and not isinstance(operation, WriteItems)
+
+
 def _may_describe(caller: AwsCaller, name: str) -> bool:
     return any(caller.allows(action, name) for action in ("read", "write", "admin"))
 
@@ -80,11 +88,31 @@ class _TableLookup:
         table = self.used[name] = self._tables.get(name)
         return table
 
+    def parse(self, target: str, body: bytes) -> Operation | RequestError:
+        """Returns the operation of a request, or the error that rejects it. Raises AwsError."""
+        try:
+            return parse_request(target, body, self.find)
+        except RequestError as error:
+            return error
+
+    async def parse_in_thread(self, target: str, body: bytes) -> Operation | RequestError:
+        """Returns the result of `parse`. The thread uses a copy of the catalog, and grants are checked afterwards."""
+        self._tables = dict(self._tables)
+        unchecked = _TableLookup(self._tables, ROOT)
+        parsed = await asyncio.get_running_loop().run_in_executor(None, unchecked.parse, target, body)
+        for name in unchecked.used:
+            self.find(name)
+        return parsed
+
 
 class DynamoDbApi:
     """Serves the requests of AWS SDKs."""
 
-    def __init__(self, store: Store, items: ItemExecutor, authenticator: AwsAuthenticator) -> None:
+    def __init__(
+        self, store: Store, items: ItemExecutor, authenticator: AwsAuthenticator, budget: ResponseBudget
+    ) -> None:
+        self._budget = budget
+        self._parser_thread = asyncio.Lock()
         self._store = store
         self._items = items
         self._tables = TableExecutor(store)
@@ -104,14 +132,11 @@ class DynamoDbApi:
         try:
             caller = self._authenticator.authenticate(request)
             lookup = _TableLookup(self._store.catalog.tables, caller)
-            try:
-                parsed: Operation | RequestError = parse_request(target, request.body, lookup.find)
-            except RequestError as error:
-                parsed = error
+            parsed = lookup.parse(target, request.body) if len(request.body) <= INLINE_PARSE_BYTES_MAX else None
             if type(parsed) is GetItem:
                 caller.require("read", parsed.table.name)
                 if (document := self._items.try_read(parsed)) is not None:
-                    return self._respond(200, document, target, began_s)
+                    return self._respond(200, msgspec.json.encode(document), target, began_s)
         except AwsError as error:
             return self._respond_with_error(error, target, began_s)
         return self._serve(parsed, request, lookup, target, began_s)
@@ -119,10 +144,9 @@ class DynamoDbApi:
     def _new_request_id(self) -> str:
         return f"{self._request_prefix}{next(self._request_numbers):012x}"
 
-    def _respond(self, status: int, document: operations.Response, target: str, began_s: float) -> Response:
+    def _respond(self, status: int, body: bytes, target: str, began_s: float) -> Response:
         if (durations := self._durations.get(target)) is not None:
             durations.observe(self._store.clock.monotonic_s() - began_s)
-        body = msgspec.json.encode(document)
         headers = ("x-amzn-RequestId", self._new_request_id()), ("x-amz-crc32", str(crc32(body)))
         return Response(status, body, JSON_1_0, headers)
 
@@ -137,14 +161,21 @@ class DynamoDbApi:
             status, code = (503, "ServiceUnavailable") if error.definite else (500, "InternalServerError")
             document = RequestError(code, str(error)).body()
         self._store.metrics.errors.labels(document["__type"].partition("#")[2]).inc()
-        return self._respond(status, document, target, began_s)
+        return self._respond(status, msgspec.json.encode(document), target, began_s)
 
     async def _serve(
-        self, parsed: Operation | RequestError, request: Request, lookup: _TableLookup, target: str, began_s: float
+        self,
+        parsed: Operation | RequestError | None,
+        request: Request,
+        lookup: _TableLookup,
+        target: str,
+        began_s: float,
     ) -> Response:
-        """Serves a request that was parsed with the local catalog, and parses it again if that may be stale."""
+        """Serves a request with the local catalog, and parses it again if that may be stale. None: not yet parsed."""
         store, caller = self._store, lookup.caller
         try:
+            if parsed is None:
+                parsed = await self._parse(lookup, target, request.body)
             if isinstance(parsed, RequestError):
                 if lookup.used:
                     await store.refresh_catalog()
@@ -154,16 +185,32 @@ class DynamoDbApi:
                 await store.refresh_catalog()
             else:
                 try:
-                    document = await self._authorize_and_execute(parsed, request, caller)
-                    return self._respond(200, document, target, began_s)
+                    return self._respond(200, await self._build_body(parsed, request, caller), target, began_s)
                 except StaleCatalog:
                     await store.refresh_catalog()
-            operation = parse_request(target, request.body, _TableLookup(store.catalog.tables, caller).find)
-            return self._respond(200, await self._authorize_and_execute(operation, request, caller), target, began_s)
+            parsed = await self._parse(_TableLookup(store.catalog.tables, caller), target, request.body)
+            if isinstance(parsed, RequestError):
+                return self._respond_with_error(parsed, target, began_s)
+            return self._respond(200, await self._build_body(parsed, request, caller), target, began_s)
         except StaleCatalog:
             return self._respond_with_error(not_found(), target, began_s)
         except (RequestError, AwsError, ReplicaError) as error:
             return self._respond_with_error(error, target, began_s)
+
+    async def _parse(self, lookup: _TableLookup, target: str, body: bytes) -> Operation | RequestError:
+        if len(body) <= INLINE_PARSE_BYTES_MAX:
+            return lookup.parse(target, body)
+        async with self._parser_thread:
+            return await lookup.parse_in_thread(target, body)
+
+    async def _build_body(self, operation: Operation, request: Request, caller: AwsCaller) -> bytes:
+        """Executes an operation. A read whose response exceeds the memory budget waits, and is then repeated."""
+        body = msgspec.json.encode(await self._authorize_and_execute(operation, request, caller))
+        if self._budget.has_capacity(size := len(body)) or not _is_read(operation):
+            return body
+        del body
+        async with self._budget.reserve(size):
+            return msgspec.json.encode(await self._authorize_and_execute(operation, request, caller))
 
     async def _authorize_and_execute(
         self, operation: Operation, request: Request, caller: AwsCaller

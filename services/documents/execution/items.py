@@ -9,6 +9,7 @@ from cluster.replica.interface import ReplicaError
 from services.documents.execution.batching import WriteBatcher
 from services.documents.execution.store import StaleCatalog, Store, gather_all
 from services.documents.execution.transactions import Coordinator, conflict
+from services.documents.model import operations
 from services.documents.model.errors import RequestError, transaction_canceled
 from services.documents.model.items import decode_item
 from services.documents.model.keys import ID_BYTES, ROUTING_BYTES
@@ -42,7 +43,9 @@ class ItemExecutor:
 
     async def read(self, key: bytes, *, consistent: bool) -> Observation:
         """Returns an item, including the write of a committed transaction that still holds its lock."""
-        state = await self._store.state_for(key, fresh=consistent)
+        return await self._read_from(await self._store.state_for(key, fresh=consistent), key, consistent=consistent)
+
+    async def _read_from(self, state: ItemShard, key: bytes, *, consistent: bool) -> Observation:
         if state.is_dropped(key[:ID_BYTES]):
             raise StaleCatalog
         seen = Observation(state.get(records.ITEM + key), state.version(key))
@@ -60,8 +63,18 @@ class ItemExecutor:
         return get.response(state.get(records.ITEM + key))
 
     async def read_many(self, gets: Sequence[GetItem]) -> list[bytes | None]:
-        found = await gather_all([self.read(get.key, consistent=get.consistent) for get in gets])
-        return [each.stored for each in found]
+        """Returns the items of as many leading keys as fit in a response. The other items are not loaded."""
+        store, size = self._store, 0
+        await gather_all([store.state_for(get.key, fresh=True) for get in gets if get.consistent])
+        items: list[bytes | None] = []
+        for get in gets:
+            state = await store.state_for(get.key, fresh=False)
+            stored = (await self._read_from(state, get.key, consistent=get.consistent)).stored
+            size += operations.response_bytes(stored)
+            if size > operations.BATCH_RESPONSE_BYTES_MAX:
+                break
+            items.append(stored)
+        return items
 
     async def read_snapshot(self, gets: Sequence[GetItem]) -> list[bytes | None]:
         """Returns the items as they were at one instant. It reads them until two consecutive passes agree."""

@@ -111,6 +111,7 @@ class Bindings:
             except RequestError as error:
                 message = f"ExpressionAttributeValues contains invalid value: {error.message} for key {key}"
                 raise RequestError(error.code, message) from None
+        self._sizes: dict[str, int] = {}
         self._used: set[str] = set()
         self._substituted_bytes = 0
 
@@ -137,7 +138,9 @@ class Bindings:
             raise ExpressionError(
                 f"An expression attribute value used in expression is not defined; attribute value: {placeholder}"
             )
-        self._use(placeholder, value_size(value))
+        if placeholder not in self._sizes:
+            self._sizes[placeholder] = value_size(value)
+        self._use(placeholder, self._sizes[placeholder])
         return value
 
     def _program(self, template: Program) -> Program:

@@ -2,7 +2,10 @@
 
 import operator
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any
+
+import msgspec
 
 from services.documents.expressions.program import Action, Path, Program
 from services.documents.model.errors import invalid
@@ -23,6 +26,9 @@ from services.documents.model.values import (
 )
 
 UPDATE_TOO_LARGE = "Item size to update has exceeded the maximum allowed size"
+SHORT_CONDITION_STEPS_MAX = 32
+"""The length up to which a condition compares lists, maps and sets directly, without a `_ComparisonCache`."""
+_encode = msgspec.json.Encoder(order="deterministic").encode
 _WRONG_TYPE = "An operand in the update expression has an incorrect data type"
 _MISSING = "The provided expression refers to an attribute that does not exist in the item"
 _INVALID_PATH = "The document path provided in the update expression is invalid for update"
@@ -111,11 +117,44 @@ _OPERATORS: dict[str, Callable[..., Any]] = {
 }
 
 
-def _run(program: Program, item: Item) -> Any:
+class _ComparisonCache:
+    """The equality operators for one evaluation of a long condition. They traverse each list, map or set only once.
+
+    A condition can otherwise search a list of 100,000 elements hundreds of times. The keys are object IDs, which are
+    stable because every container belongs to the item or to the condition.
+    """
+
+    def __init__(self) -> None:
+        self._encoded: dict[int, bytes] = {}
+        self._members: dict[int, set[bytes]] = {}
+
+    def operators(self) -> dict[str, Callable[..., Any]]:
+        equality = {name: partial(self._compare, _OPERATORS[name]) for name in ("=", "<>", "IN")}
+        return {**_OPERATORS, **equality, "contains": self._contains}
+
+    def _compare(self, test: Callable[..., Any], *operands: Value | None) -> Any:
+        return test(*map(self._comparable, operands))
+
+    def _comparable(self, value: Value | None) -> object:
+        if value is None or type(value[type_of(value)]) not in (list, dict):
+            return value
+        if id(value) not in self._encoded:
+            self._encoded[id(value)] = _encode(value)
+        return self._encoded[id(value)]
+
+    def _contains(self, whole: Value | None, part: Value | None) -> bool:
+        if whole is None or part is None or (kind := type_of(whole)) not in ("L", type_of(part) + "S"):
+            return _contains(whole, part)
+        if id(whole) not in self._members:
+            self._members[id(whole)] = set(map(_encode, whole[kind]))
+        return _encode(part if kind == "L" else part[kind[0]]) in self._members[id(whole)]
+
+
+def _run(program: Program, item: Item, operators: dict[str, Callable[..., Any]] = _OPERATORS) -> Any:
     stack: list[Any] = []
     for step in program:
         if step.arity:
-            stack[-step.arity :] = (_OPERATORS[step.op](*stack[-step.arity :]),)
+            stack[-step.arity :] = (operators[step.op](*stack[-step.arity :]),)
         else:
             stack.append(step.value or resolve(item, step.path))
     return stack[0]
@@ -123,6 +162,8 @@ def _run(program: Program, item: Item) -> Any:
 
 def matches(condition: Program, item: Item) -> bool:
     """Returns whether the item satisfies the condition. Pass an empty dictionary for a missing item."""
+    if len(condition) > SHORT_CONDITION_STEPS_MAX:
+        return bool(_run(condition, item, _ComparisonCache().operators()))
     return not condition or bool(_run(condition, item))
 
 

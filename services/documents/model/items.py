@@ -26,6 +26,11 @@ def raw_item(stored: bytes) -> msgspec.Raw:
     return msgspec.Raw(stored[_HEADER_BYTES:])
 
 
+def count_values(stored: bytes | None) -> int:
+    """Returns the approximate number of attribute values and set members in an item, without decoding it."""
+    return 0 if stored is None else stored.count(b'{"') + stored.count(b'","')
+
+
 def is_oversized(stored: bytes) -> bool:
     """Returns whether the item exceeds DynamoDB's size limit or the limit on its stored form."""
     return stored_size(stored) > ITEM_BYTES_MAX or len(stored) > STORED_BYTES_MAX

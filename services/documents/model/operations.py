@@ -77,6 +77,12 @@ class WriteItem(Struct, frozen=True):
         return response
 
 
+def response_bytes(stored: bytes | None) -> int:
+    """Returns the bytes that an item counts toward BATCH_RESPONSE_BYTES_MAX."""
+    # The stored form counts too, because it can be many times larger than the item's size.
+    return max(stored_size(stored), len(stored or b"") // 2)
+
+
 class BatchGet(Struct, frozen=True):
     """A BatchGetItem request. `parameters` holds each table's request, for the keys that stay unprocessed."""
 
@@ -85,19 +91,17 @@ class BatchGet(Struct, frozen=True):
     capacity: str = "NONE"
 
     def response(self, items: Sequence[bytes | None]) -> Response:
+        """Returns the response for the items of the first keys. The other keys are unprocessed."""
         found: dict[str, list[Any]] = {get.table.name: [] for get in self.gets}
         unprocessed: Response = {}
-        usages, size = [], 0
-        for get, stored in zip(self.gets, items, strict=True):
-            name = get.table.name
-            # The stored form counts too, because it can be many times larger than the item's size.
-            size += max(stored_size(stored), len(stored or b"") // 2)
-            if size > BATCH_RESPONSE_BYTES_MAX:
-                unprocessed.setdefault(name, {**self.parameters[name], "Keys": []})["Keys"].append(get.key_attributes)
-                continue
+        usages = []
+        for get, stored in zip(self.gets, items, strict=False):
             usages.append(get.usage(stored))
             if stored is not None:
-                found[name].append(get.item(stored))
+                found[get.table.name].append(get.item(stored))
+        for get in self.gets[len(items) :]:
+            name = get.table.name
+            unprocessed.setdefault(name, {**self.parameters[name], "Keys": []})["Keys"].append(get.key_attributes)
         response: Response = {"Responses": found, "UnprocessedKeys": unprocessed}
         if self.capacity != "NONE":
             response["ConsumedCapacity"] = consumed_capacity(self.capacity, usages)

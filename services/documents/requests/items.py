@@ -268,7 +268,10 @@ def transact_get_items(fields: Fields, tables: Tables) -> TransactGet:
 
 def _write_size(write: Write) -> int:
     steps = [*write.condition, *(step for action in write.actions for step in action.operand)]
-    return stored_size(write.item) + sum(value_size(step.value) for step in steps if step.value)
+    values = [step.value for step in steps if step.value]
+    # All uses of a placeholder share one object, which is measured once.
+    sizes = {key: value_size(value) for key, value in {id(value): value for value in values}.items()}
+    return stored_size(write.item) + sum(sizes[id(value)] for value in values)
 
 
 def plan_transaction(fields: Fields, writes: list[WriteItem]) -> WriteItems:

@@ -6,6 +6,7 @@ from msgspec import Struct
 
 from cluster.replica.commands import Command
 from services.documents.model.errors import RequestError
+from services.documents.model.items import count_values
 from services.documents.model.keys import ID_BYTES, ROUTING_BYTES
 from services.documents.model.tables import Table
 from services.documents.model.writes import Write, evaluate
@@ -17,6 +18,10 @@ SUCCESS = Outcome()
 IMAGE_BYTES_MAX = 2 << 20
 """The bytes of old and new items after which a batch defers its remaining writes. A small update can read and write a
 large item, so only this limit bounds the time to apply a batch, and the size of its receipt and its stream records.
+"""
+TRANSACTION_VALUES_MAX = 1_000_000
+"""The limit on the values in the old and new items of a transaction in one shard. A small request can update 100 large
+items, and all replicas evaluate them without yielding.
 """
 
 
@@ -114,9 +119,15 @@ class Prepare(Command[ItemShard, dict[int, Outcome]], tag="PrepareTransaction"):
         for table in self.definitions:
             state.install(table)
         state.request_keys += [each.write.key[:ROUTING_BYTES] for each in self.writes]
-        outcomes = {
-            each.number: _evaluate(state, each.write, state.get(records.ITEM + each.write.key)) for each in self.writes
-        }
+        outcomes, values = {each.number: SUCCESS for each in self.writes}, 0
+        for each in self.writes:
+            old = state.get(records.ITEM + each.write.key)
+            outcome = outcomes[each.number] = _evaluate(state, each.write, old)
+            values += count_values(old) + count_values(outcome.new)
+            if values > TRANSACTION_VALUES_MAX:
+                message = f"The items of the transaction contain more than {TRANSACTION_VALUES_MAX} values"
+                outcomes[each.number] = Outcome(rejection=("ValidationException", message, None))
+                break
         if all(map(is_success, outcomes.values())):
             for each in self.writes:
                 state.lock(each.write.key, Lock(self.transaction, outcomes[each.number].new))

@@ -19,6 +19,7 @@ from cluster.replica.shards import Shard
 from cluster.replica.split_policy import SplitPolicy
 from cluster.replica.state import LocalReplicatedState, StateReplica
 from net.http import Headers, Request, Response
+from net.rpc.response_budget import ResponseBudget
 from runtime.real import SystemClock
 from services.documents.api.dynamodb import DynamoDbApi
 from services.documents.execution.batching import WriteBatcher
@@ -69,7 +70,8 @@ class LocalStore:
         randomness = SimpleNamespace(bytes=random.Random(1).randbytes)
         self._store = store = Store(group, shards, SystemClock(), SystemClock(), randomness, METRICS, str)
         items = ItemExecutor(store, WriteBatcher(store, self), Coordinator(store, self))
-        self._api = DynamoDbApi(store, items, SimpleNamespace(authenticate=lambda _: ROOT))
+        self.caller = ROOT
+        self._api = DynamoDbApi(store, items, SimpleNamespace(authenticate=lambda _: self.caller), ResponseBudget())
         self.spawn(deliver_index_changes(store, self._shard), name="indexes")
 
     def spawn(self, work, *, name):

@@ -3,16 +3,23 @@
 import json
 import random
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from itertools import count
+from itertools import count, product
+from threading import get_ident
+from types import SimpleNamespace
 
 import pytest
 
+from cluster.aws.authentication import AwsCaller
+from services.documents.api import dynamodb
 from services.documents.execution.streams import Iterator
+from services.documents.expressions import evaluation
+from services.documents.expressions.program import Step, join, path_step, value_step
 from services.documents.model import operations, values
 from services.documents.model.errors import RequestError
 from services.documents.model.numbers import normalize_number
 from services.documents.requests import fields, plain
 from services.documents.requests.dispatch import TARGETS
+from services.documents.state import writes
 from tests.unit.services.documents.local_store import store_loop  # noqa: F401
 from tests.unit.services.documents.test_document_model import KEY, filled_store, number
 
@@ -155,3 +162,65 @@ def test_the_typed_decoders_agree_with_the_general_validator(action, member):
             accepted += 1
         assert operation == expected
     assert 200 < accepted < 1800
+
+
+def test_a_transaction_stops_evaluating_at_the_limit_on_values(monkeypatch):
+    store, keys, calls = filled_store(), [{**KEY, "s": number(each)} for each in range(20)], count()
+    for key in keys:
+        store.call("PutItem", TableName="things", Item={**key, "x": {"L": [number(1)] * 100}, "t": {"S": '{"' * 900}})
+    updates = [{"Update": {"TableName": "things", "Key": key, "UpdateExpression": "SET y = x"}} for key in keys]
+    before, evaluate = store.entries, writes.evaluate
+    monkeypatch.setattr(writes, "TRANSACTION_VALUES_MAX", 1000)
+    monkeypatch.setattr(writes, "evaluate", lambda *arguments: (next(calls), evaluate(*arguments))[1])
+    with pytest.raises(RequestError, match="None, None, None, ValidationError, None") as caught:
+        store.call("TransactWriteItems", TransactItems=updates)
+    assert (caught.value.code, next(calls), store.entries) == ("TransactionCanceledException", 4, before)
+    store.call("TransactWriteItems", TransactItems=updates[:3])
+
+
+def test_long_conditions_compare_like_short_ones(monkeypatch):
+    scalars = [{"S": "1"}, {"S": ""}, number(1), {"B": "MQ=="}, {"BOOL": True}, {"NULL": True}]
+    maps = [{"M": {"a": number(1), "b": number(2)}}, {"M": {"b": number(2), "a": number(1)}}, {"M": {}}]
+    sets = [{"SS": ["1", "2"]}, {"NS": ["1", "2"]}, {"BS": ["MQ=="]}]
+    item = dict(
+        zip("abcdefghijklmn", [*scalars, *maps, *sets, {"L": []}, {"L": [*scalars[::2], maps[0]]}], strict=True)
+    )
+    conditions = [
+        (path_step(left), path_step(right), Step(op, 2))
+        for left, right, op in product([*item, "z"], [*item, "z"], ("=", "<>", "IN", "contains"))
+    ]
+    expected = [evaluation.matches(condition, item) for condition in conditions]
+    monkeypatch.setattr(evaluation, "SHORT_CONDITION_STEPS_MAX", 0)
+    assert [evaluation.matches(condition, item) for condition in conditions] == expected
+
+
+def test_a_long_condition_traverses_a_list_once():
+    traversals = count()
+
+    class CountingList(list):
+        def __iter__(self):
+            next(traversals)
+            return super().__iter__()
+
+        def __contains__(self, value):
+            return value in list(self)
+
+    condition = join("OR", [(path_step("x"), value_step(number(each)), Step("contains", 2)) for each in range(50)])
+    assert evaluation.matches(condition, {"x": {"L": CountingList([number(49)])}})
+    assert next(traversals) == 1
+
+
+def test_a_large_request_is_validated_in_a_thread_and_authorized(monkeypatch):
+    store, threads, parse = filled_store(), [], dynamodb.parse_request
+    monkeypatch.setattr(dynamodb, "INLINE_PARSE_BYTES_MAX", 0)
+    monkeypatch.setattr(dynamodb, "parse_request", lambda *each: (threads.append(get_ident()), parse(*each))[1])
+    store.call("PutItem", TableName="things", Item=KEY)
+    assert store.call("GetItem", TableName="things", Key=KEY) == {"Item": KEY}
+    with pytest.raises(RequestError, match="not found"):
+        store.call("GetItem", TableName="absent", Key=KEY)
+    store.caller = AwsCaller("ann", SimpleNamespace(allows=lambda *_: False, authorize=lambda *_: False))
+    for action, name in product(("DescribeTable", "PutItem"), ("things", "absent")):
+        with pytest.raises(RequestError, match="not authorized"):
+            store.call(action, TableName=name, Item=KEY)
+    assert threads
+    assert get_ident() not in threads
