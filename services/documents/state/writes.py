@@ -126,7 +126,7 @@ class Prepare(Command[ItemShard, dict[int, Outcome]], tag="PrepareTransaction"):
             values += count_values(old) + count_values(outcome.new)
             if values > TRANSACTION_VALUES_MAX:
                 message = f"The items of the transaction contain more than {TRANSACTION_VALUES_MAX} values"
-                outcomes[each.number] = Outcome(rejection=("ValidationException", message, None))
+                outcomes[each.number] = Outcome(rejection=("ValidationException", message, {}))
                 break
         if all(map(is_success, outcomes.values())):
             for each in self.writes:
