@@ -22,6 +22,8 @@ from runtime.platform import sync_file
 from runtime.toml_writer import Value
 
 FORMAT = 1
+FORMAT_WITH_USERS = 2
+"""The format of a cluster with users. Older releases must reject it: they would start nodes without authentication."""
 LOCK_WAIT_S_MAX = 90.0
 """Maximum seconds to wait for another command that is changing the cluster. It exceeds the start timeout."""
 
@@ -145,7 +147,7 @@ class ClusterDirectory:
         """Returns the state, or None if the directory has no cluster. Raises OperatorError if the file is invalid."""
         try:
             document = json.loads(self.state_file.read_text(encoding="utf-8"))
-            if document.pop("format") != FORMAT:
+            if document.pop("format") not in (FORMAT, FORMAT_WITH_USERS):
                 raise ValueError("it was written by another version of Orrery")
             nodes = {name: NodeState(**node) for name, node in document.pop("nodes").items()}
             cuts = [(source, target) for source, target in document.pop("cuts", [])]
@@ -173,7 +175,8 @@ class ClusterDirectory:
         return state
 
     def save(self, state: ClusterState) -> None:
-        document = {"format": FORMAT, **cast("dict[str, object]", asdict(state))}
+        version = FORMAT_WITH_USERS if state.users_keys_file else FORMAT
+        document = {"format": version, **cast("dict[str, object]", asdict(state))}
         del document["unknown"]
         for name in ("member_ids", "left", "users_keys_file"):
             if not document[name]:

@@ -82,7 +82,15 @@ async def _change(options: Namespace, store: UserStore, state: ClusterState | No
             raise OperatorError(f"there is no service {options.service!r}; there are: {', '.join(SERVICES)}", code=2)
         if state is not None and not state.users_keys_file:
             raise OperatorError("the processes do not read the users; run `orrery down` and `orrery up --users`")
-    fields, version = await store.commit(partial(edit, options), actor=ROOT)
+    try:
+        fields, version = await store.commit(partial(edit, options), actor=ROOT)
+    except KvError as error:
+        if error.definite:
+            raise
+        raise OperatorError(
+            f"kv, which stores the users, is unavailable: {error.message}. The change may still take effect; "
+            "check `orrery users audit` when kv responds again"
+        ) from error
     lines = [json.dumps(fields)] if options.json else [f"{name}: {value}" for name, value in fields.items()]
     print(*lines or ["Done."], sep="\n", flush=True)
     if state is None:
