@@ -136,16 +136,18 @@ class Catalog:
         except CatalogError as error:
             if error.status in (400, 409) and not caller.request_key:
                 for identifier, commit in commits.items():
-                    await self._check_repetition(commit, current[identifier])
+                    await self._check_repetition(identifier, commit, current[identifier])
             raise
 
-    async def _check_repetition(self, commit: Commit, entry: Entry | None) -> None:
+    async def _check_repetition(self, identifier: Identifier, commit: Commit, entry: Entry | None) -> None:
         """Raises status 500 if the table already has a snapshot of a failed commit.
 
         A proxy or an HTTP library can send a commit again after losing the response. After a 4xx, the client would
         delete the files of that snapshot, or append them a second time.
         """
         added = [each.snapshot for each in commit.updates if isinstance(each, AddSnapshot)]
+        if added and entry is None:  # The first copy may have created the table while this one was running.
+            entry = (await self.read()).find(identifier)
         if not added or entry is None or entry.kind != "table":
             return
         snapshot, content = decode(added[-1], Snapshot), await self.read_metadata(entry)

@@ -132,7 +132,7 @@ def delete_rows(table: Table, monkeypatch, *, ids=(), file: DataFile | None = No
         content=DataFileContent.EQUALITY_DELETES if file is None else DataFileContent.POSITION_DELETES,
         file_path=location,
         file_format=FileFormat.PARQUET,
-        partition=Record(),
+        partition=Record(*[None] * len(table.specs()[0].fields)),
         record_count=len(rows),
         file_size_in_bytes=len(table.io.new_input(location)),
         equality_ids=[1] if file is None else None,

@@ -2,18 +2,27 @@
 
 import json
 from decimal import Decimal
+from types import SimpleNamespace
+from urllib.parse import parse_qsl
 
 import duckdb
 import pyarrow as pa
 import pytest
+from google.protobuf.json_format import MessageToDict
 from pyiceberg.exceptions import NoSuchTableError
 from pyiceberg.io.pyarrow import schema_to_pyarrow
+from pyiceberg.partitioning import PartitionField, PartitionSpec
 from pyiceberg.schema import Schema
+from pyiceberg.transforms import VoidTransform
 from pyiceberg.types import DecimalType, LongType, NestedField, StringType
 
+from cluster.pb.orrery.tables.v1.tables_pb2 import ListTablesRequest
+from services.tables.api.admin import TablesApi
 from services.tables.operations import table_commands
+from services.tables.operations.views import _find_metadata_location
 from services.tables.query.description import describe_table
 from services.tables.query.engine import QueryError, run_query
+from tests.unit.services.tables import local_catalog
 from tests.unit.services.tables.client_fakes import LocalCatalog, append, delete_rows
 
 
@@ -133,6 +142,28 @@ def test_position_and_equality_deletes_are_applied(catalog, monkeypatch):
     append(table, 3)
     assert query(catalog, "SELECT name FROM db.t ORDER BY name") == [("n3",), ("n4",)]
     assert query(catalog, "SELECT count(*) FROM db.t WHERE id < 4") == [(1,)]
+
+
+def test_an_equality_delete_whose_partition_fields_are_void_applies_to_all_specs(catalog, monkeypatch):
+    table = catalog.create_table("db.t", partition_spec=PartitionSpec(PartitionField(2, 1000, VoidTransform(), "gone")))
+    table.update_spec().remove_field("gone").commit()
+    table.append(pa.table({"id": [1, 2], "name": ["a", "b"]}))
+    delete_rows(table, monkeypatch, ids=[1])
+    assert query(catalog, "SELECT id FROM db.t") == [(2,)]
+
+
+async def test_the_console_finds_a_table_with_dots_in_its_names():
+    rest = local_catalog.LocalCatalog()
+    await rest.ok("POST", "namespaces", {"namespace": ["a.b"]})
+    created = await rest.ok("POST", "namespaces/a.b/tables", {"name": "c.d", "schema": local_catalog.SCHEMA})
+
+    async def request(target):
+        token = dict(parse_qsl(target.partition("?")[2]))["page_token"]
+        page = await TablesApi(rest.catalog).list_tables(ListTablesRequest(page_token=token, limit=1))
+        return {"tables": [MessageToDict(each, preserving_proto_field_name=True) for each in page.tables]}
+
+    found = [await _find_metadata_location(SimpleNamespace(request=request), name) for name in ("a.b.c.d", "a.b.c")]
+    assert found == [created["metadata-location"], None]
 
 
 @pytest.mark.parametrize(

@@ -83,6 +83,25 @@ async def test_a_commit_that_is_sent_twice_does_not_get_a_4xx(rest):
     assert await snapshot_ids(rest) == [1]
 
 
+async def test_a_creation_that_loses_to_its_own_copy_does_not_get_a_4xx(rest, monkeypatch):
+    snapshot = append(await rest.create(), 1)["updates"]
+    definition = [
+        {"action": "add-schema", "schema": SCHEMA},
+        {"action": "add-spec", "spec": {}},
+        {"action": "add-sort-order", "sort-order": {}},
+    ]
+    body, peer = {"requirements": [{"type": "assert-create"}], "updates": definition + snapshot}, LocalCatalog()
+    peer.catalog._state, peer.catalog.files = rest.state, rest.store
+
+    async def commit_copy(*_):
+        monkeypatch.undo()
+        await peer.ok("POST", f"{TABLES}/u", body)
+
+    monkeypatch.setattr(rest.store, "write", commit_copy)
+    status, document = await rest.call("POST", f"{TABLES}/u", body)
+    assert (status, document["error"]["type"]) == (500, "CommitStateUnknownException")
+
+
 async def test_a_failed_write_changes_nothing(rest):
     base = await rest.create()
     rest.store.is_available = False
