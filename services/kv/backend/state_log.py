@@ -378,12 +378,12 @@ async def state_log_exists(disk: Disk, directory: str) -> bool:
 
 async def remove_state_log(disk: Disk, directory: str) -> None:
     """Removes a state log."""
-    names = await list_files(disk, directory)
-    if not names:
+    if not await list_files(disk, directory):
         return
     # Mark the removal first, because a partial log could be mistaken for an older state.
     await replace_file(disk, f"{directory}/{REMOVAL_MARKER_FILE}", b"")
-    for name in names:
+    # An earlier listing could contain the marker's temporary file, left by a crash and replaced just now.
+    for name in await list_files(disk, directory):
         if name != REMOVAL_MARKER_FILE:
             await disk.remove(f"{directory}/{name}")
     await disk.sync_directory(directory)

@@ -242,3 +242,12 @@ async def test_data_directory_from_earlier_release_is_readable() -> None:
         await after.drive(after.replica(1).read_barrier(timeout_s=600))
         assert b"".join(after.machines[1, 1].snapshot()) == expected
         await after.stop()
+
+
+async def test_removal_succeeds_after_a_crash_left_the_temporary_file_of_its_marker() -> None:
+    disk = SimDisk(random.Random(1))
+    await Member.boot(disk)
+    file = await disk.open(f"state/memory/{state_log.REMOVAL_MARKER_FILE}.new", create=True)
+    await file.close()
+    await state_log.remove_state_log(disk, "state/memory")
+    assert not await state_log.state_log_exists(disk, "state/memory")
