@@ -11,7 +11,7 @@ PROTOS := $(shell find proto -name '*.proto' 2>/dev/null)
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup up down test example sim sim-determinism lint types format proto lock clients programs cache-programs conformance chaos upgrade installed bench bench-page bench-smoke bench-kv bench-kv-latency bench-replica bench-rpc bench-lock bench-registry bench-registry-dns bench-storage bench-broker bench-objects bench-telemetry bench-scheduler bench-cache bench-fixture bench-idle bench-gateway bench-gateway-faults gateway-restarts s3-tests dynamodb-tests sqs-tests sqs-celery scheduler-operations iceberg-peer iceberg-tests analytics-tests tables-operations tables-mirror-chaos bench-tables-mirror bench-tables aws-sdk-tests pynamodb-tests bench-documents dynalite-peer bench-sqs bench-search opensearch-peer elasticmq-peer search-peer search-tests kafka-peer seaweedfs-peer jaeger-peer peers soak-storage base-image wheels compose-file kubernetes-files dashboards settings-page image compose-test deployments-test ci clean
+.PHONY: help setup up down test example sim sim-determinism lint types format proto lock clients programs cache-programs conformance chaos upgrade installed bench bench-peers bench-page bench-smoke bench-kv bench-kv-latency bench-replica bench-rpc bench-lock bench-registry bench-registry-dns bench-storage bench-broker bench-objects bench-telemetry bench-scheduler bench-cache bench-fixture bench-idle bench-gateway bench-gateway-faults gateway-restarts s3-tests dynamodb-tests sqs-tests sqs-celery scheduler-operations iceberg-peer iceberg-tests analytics-tests tables-operations tables-mirror-chaos bench-tables-mirror bench-tables aws-sdk-tests pynamodb-tests bench-documents dynalite-peer bench-sqs bench-search opensearch-peer elasticmq-peer search-peer search-tests kafka-peer seaweedfs-peer jaeger-peer peers soak-storage base-image wheels compose-file kubernetes-files dashboards settings-page image compose-test deployments-test ci clean
 
 # The base image. Without an image registry: make base-image wheels image BASE=orrery-base:local
 BASE ?= python:3.11-slim
@@ -267,14 +267,16 @@ deployments-test: setup ## run the containers of compose and Kubernetes with use
 	@$(BIN)/python -m pytest -q tests/deployments
 
 # A peer that fails to install does not stop the run: bench.figures skips its benchmark and names the install command.
-bench: setup ## run the benchmarks on an idle machine, in at most 30 minutes, and write docs/figures.md (ONLY=kv)
-	-@$(if $(ONLY),true,$(MAKE) --no-print-directory --silent --keep-going clients peers kafka-peer elasticmq-peer iceberg-peer dynalite-peer seaweedfs-peer jaeger-peer opensearch-peer)
+bench-peers: setup ## install the peers of the benchmarks, except for system packages (ONLY=search)
+	-@$(MAKE) --no-print-directory --silent --keep-going setup $$($(BIN)/python -m bench.figures --peer-targets $(ONLY))
+
+bench: bench-peers ## run the benchmarks on an idle machine, in at most 40 minutes, and write docs/figures.md (ONLY=kv)
 	@$(BIN)/python -m bench.figures $(ONLY)
 
 bench-page: setup ## regenerate docs/figures.md and the README's table from bench/figures.json, without measuring
 	@$(BIN)/python -m bench.figures --page
 
-bench-smoke: setup ## run every benchmark briefly to check that it works, and record nothing (ONLY=kv)
+bench-smoke: bench-peers ## run every benchmark briefly to check that it works, and record nothing (ONLY=kv)
 	@$(BIN)/python -m bench.figures --smoke $(ONLY)
 
 bench-kv: setup ## measure the write throughput of three kv nodes (needs etcd-client, etcd-server)

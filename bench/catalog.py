@@ -19,8 +19,8 @@ class Benchmark:
     smoke_arguments: str = ""
     """The arguments for the shortest run that still exercises every system."""
     prerequisites: tuple[Prerequisite, ...] = ()
-    timeout_s: float = 90.0
-    """About twice the normal duration, or more."""
+    timeout_s: float = 240.0
+    """At least three times the normal duration, so that a slow machine completes the benchmark."""
     readme_rows: int = 0
     """The number of leading summary rows that the README repeats."""
 
@@ -39,7 +39,7 @@ BENCHMARKS = {
         "--systems orrery etcd",
         "--systems orrery etcd --load s",
         (needs.ETCD, needs.ETCDCTL),
-        timeout_s=240,
+        timeout_s=420,
         readme_rows=1,
     ),
     "kv-latency": Benchmark(
@@ -60,7 +60,7 @@ BENCHMARKS = {
         "--requests 30000 --rounds 3",
         "--requests 500 --rounds 1 --memory-keys 20000",
         (needs.REDIS, needs.REDIS_TOOLS),
-        timeout_s=270,
+        timeout_s=540,
         readme_rows=2,
     ),
     "cache-masters": Benchmark(
@@ -83,7 +83,7 @@ BENCHMARKS = {
         "--quick --seconds 4",
         "--quick --seconds 0.5 --warm-up-seconds 1",
         (needs.KAFKA, needs.JAVA, needs.CLIENTS),
-        timeout_s=330,
+        timeout_s=600,
         readme_rows=1,
     ),
     "sqs": Benchmark(
@@ -96,7 +96,7 @@ BENCHMARKS = {
         "",
         "--requests 256 --rounds 1 --warm-up-seconds 0",
         (needs.ELASTICMQ, needs.JAVA),
-        timeout_s=150,
+        timeout_s=300,
     ),
     "objects": Benchmark(
         "Object store",
@@ -107,18 +107,18 @@ BENCHMARKS = {
         "--quick",
         "--quick --seconds 1 --load 1200",
         (needs.SEAWEEDFS, needs.NGINX, needs.WRK),
-        timeout_s=240,
+        timeout_s=420,
         readme_rows=2,
     ),
     "gateway": Benchmark(
         "Gateway",
         "bench.gateway",
         "`wrk` uses 64 HTTP/1.1 connections to one single-threaded proxy at a time, in front of an nginx that responds "
-        "from memory. Values are medians of five rounds. `h2load` measures latency at 2,000 requests per second.",
+        "from memory. Values are medians of five rounds. `h2load` measures latency at 2,000 requests per second. "
+        "All ratios refer to nginx as a plain proxy with identical requests, also for the gateway's variants.",
         "--rounds 5",
         "--rounds 1 --latency-seconds 1",
         (needs.NGINX, needs.HAPROXY, needs.WRK, needs.H2LOAD, needs.CLIENTS),
-        timeout_s=120,
         readme_rows=1,
     ),
     "gateway-http2": Benchmark(
@@ -148,7 +148,6 @@ BENCHMARKS = {
         "--seconds 2",
         "--seconds 0.2",
         (needs.ETCD,),
-        timeout_s=120,
     ),
     "registry": Benchmark(
         "Registry",
@@ -158,7 +157,6 @@ BENCHMARKS = {
         "--instances 5000 --queries 2000",
         "--instances 100 --queries 50",
         (needs.ETCD,),
-        timeout_s=180,
     ),
     "registry-dns": Benchmark(
         "Registry DNS",
@@ -183,7 +181,7 @@ BENCHMARKS = {
         "",
         "--series 2000 --scrapes 24 --queries 1 --span-requests 12 --idle-seconds 1",
         (needs.PROMETHEUS, needs.JAEGER),
-        timeout_s=200,
+        timeout_s=360,
         readme_rows=1,
     ),
     "documents": Benchmark(
@@ -197,7 +195,8 @@ BENCHMARKS = {
         "",
         "--requests 200 --rounds 1",
         (needs.DYNALITE, needs.NODE),
-        timeout_s=180,
+        timeout_s=300,
+        readme_rows=1,
     ),
     "search": Benchmark(
         "Search",
@@ -207,11 +206,13 @@ BENCHMARKS = {
         "runs three nodes, syncs every write on a majority, and passes two read barriers per search, which concurrent "
         "searches share. Its indexing rate counts the CPU time of the busiest node, and its query rates and memory "
         "count all three. OpenSearch is one node with its default heap of 1 GiB and without its request cache. Its JVM "
-        "is warmed up with the same workloads for 70 seconds, and the JIT compiler's CPU time is not counted.",
+        "is warmed up with the same workloads for 70 seconds, and the JIT compiler's CPU time is not counted. Each "
+        "rate comes from one round, and memory is the resident size.",
         "",
         "--documents 2000 --queries 200 --warm-up-seconds 0 --idle-seconds 0",
         (needs.OPENSEARCH,),
-        timeout_s=330,
+        timeout_s=600,
+        readme_rows=2,
     ),
     "scheduler": Benchmark(
         "Scheduler",
@@ -231,12 +232,14 @@ BENCHMARKS = {
         "Eight clients each commit 50 snapshots to their own table of 20 columns, and then load it 50 times. Both "
         "catalogs store metadata files in the same three object nodes. Orrery runs three catalog nodes, syncs each "
         "pointer on a majority, and caches the immutable metadata files. Iceberg's reference servlet is one process "
-        "with a JDBC catalog in SQLite, and reads the metadata file for every request. Rates are medians of three "
-        "alternating rounds, and CPU time is the sum over the catalog's processes, without the object store.",
+        "with a JDBC catalog in SQLite, and reads the metadata file for every request. Its JVM is warmed up with the "
+        "same load for 45 seconds. Rates are medians of three alternating rounds. CPU time is the sum over the "
+        "catalog's processes, with the JIT compiler and without the object store.",
         "",
         "--requests 3 --rounds 1 --warm-up-seconds 0",
         (needs.ICEBERG, needs.JAVA),
-        timeout_s=180,
+        timeout_s=420,
+        readme_rows=1,
     ),
     "tables-mirror": Benchmark(
         "Topic mirror",
@@ -246,7 +249,7 @@ BENCHMARKS = {
         "its start. A query then verifies that the table has each record once.",
         "",
         "--records 1000",
-        timeout_s=120,
+        timeout_s=300,
     ),
     "users": Benchmark(
         "Authorization overhead",
@@ -258,7 +261,7 @@ BENCHMARKS = {
         "between identical processes. S3 verifies signatures in all clusters.",
         "--starts 1 --rounds 250",
         "--starts 1 --rounds 1",
-        timeout_s=180,
+        timeout_s=420,
     ),
     "tracing": Benchmark(
         "Tracing overhead",
@@ -281,7 +284,6 @@ BENCHMARKS = {
         "--seconds 1",
         "--seconds 0.1",
         (needs.H2LOAD, needs.TASKSET),
-        timeout_s=150,
     ),
     "replica": Benchmark(
         "Raft replication",
@@ -298,7 +300,6 @@ BENCHMARKS = {
         "--keys 100000",
         "--keys 5000",
         (needs.STORAGE_PEERS,),
-        timeout_s=180,
     ),
     "discovery": Benchmark(
         "Load balancing",
@@ -322,7 +323,7 @@ BENCHMARKS = {
         "occupies. RSS counts a shared page once per process. A wakeup is a voluntary context switch.",
         "",
         "--settle-seconds 0 --seconds 0.5",
-        timeout_s=150,
+        timeout_s=300,
     ),
     "fixture": Benchmark(
         "Test fixture",

@@ -13,7 +13,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -26,8 +26,8 @@ from bench.prerequisites import describe_missing
 from bench.procfs import all_processes
 from bench.report import HEADLINES_VARIABLE, Headline
 
-TOTAL_S_MAX = 1790.0
-"""The time limit for all benchmarks together: 30 minutes, less ten seconds for cleanup."""
+TOTAL_S_MAX = 2390.0
+"""The time limit for all benchmarks together: 40 minutes, less ten seconds for cleanup."""
 ERROR_LINES = 15
 
 
@@ -142,6 +142,12 @@ def run_all(benchmarks: Mapping[str, Benchmark], names: list[str], *, smoke: boo
     return failed
 
 
+def peer_targets(benchmarks: Iterable[Benchmark]) -> list[str]:
+    """Returns the make targets that install the benchmarks' prerequisites. System packages have no target."""
+    commands = {each.install_command for benchmark in benchmarks for each in benchmark.prerequisites}
+    return sorted(command.removeprefix("make ") for command in commands if command.startswith("make "))
+
+
 def main(arguments: list[str] | None = None, benchmarks: Mapping[str, Benchmark] = BENCHMARKS) -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.figures", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"benchmarks to run: {', '.join(benchmarks)}")
@@ -150,10 +156,14 @@ def main(arguments: list[str] | None = None, benchmarks: Mapping[str, Benchmark]
         "--page", action="store_true", help="generate the page from the stored results, without measuring"
     )
     mode.add_argument("--smoke", action="store_true", help="run each benchmark briefly, and record nothing")
+    mode.add_argument("--peer-targets", action="store_true", help="print the make targets that install the peers")
     options = parser.parse_args(arguments)
     names = options.names or list(benchmarks)
     if unknown := set(names) - set(benchmarks):
         parser.error(f"unknown benchmark: {', '.join(sorted(unknown))}; choose from {', '.join(benchmarks)}")
+    if options.peer_targets:
+        print(*peer_targets(benchmarks[name] for name in names))
+        return 0
     if options.page:
         save_results(benchmarks, load_results())
         return 0

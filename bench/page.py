@@ -25,12 +25,12 @@ INTRODUCTION = """\
 # Benchmarks
 
 Orrery, its peers and the load generator share one machine and communicate over loopback. Each system starts with empty
-storage. A ratio above 1 means that Orrery is faster. The systems do not always give the same guarantees, so read a
-benchmark's section before you compare them."""
+storage. A ratio above 1 means that Orrery is faster or smaller. The systems do not always give the same guarantees, so
+read a benchmark's section before you compare them."""
 INSTRUCTIONS = f"""\
 ## Running the benchmarks
 
-    make bench                    # runs all benchmarks, in at most 30 minutes, and generates this page
+    make bench                    # runs all benchmarks, in at most 40 minutes, and generates this page
     make bench ONLY="kv cache"    # runs these benchmarks and keeps the other results
     make bench-page               # generates this page from bench/figures.json, without measuring
     make bench-smoke              # checks that every benchmark runs, and records nothing

@@ -3,8 +3,9 @@
 import argparse
 import json
 import random
+import sys
 import tempfile
-from contextlib import closing
+from contextlib import closing, redirect_stdout
 from pathlib import Path
 
 from confluent_kafka import Producer
@@ -38,6 +39,7 @@ def main() -> None:
     parser.add_argument("--records", type=int, default=1_000_000)
     records = parser.parse_args().records
     with (
+        redirect_stdout(sys.stderr),  # Messages about retried requests are not part of the result.
         tempfile.TemporaryDirectory() as folder,
         closing(OrreryCluster(Path(folder), services="tables,broker", options=["--profile", "small"])) as cluster,
     ):

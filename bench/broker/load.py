@@ -105,10 +105,13 @@ def wait_for_delivery(producer: Producer, consumer: Consumer, options: argparse.
     """Sends a message through each partition, so that both clients are connected before the measurement starts."""
     for partition in range(options.partitions):
         producer.produce(options.topic, b"", partition=partition)
-    for _ in range(options.partitions):
-        message = consumer.poll(READY_S_MAX)
-        if message is None or message.error() is not None:
+    received, deadline_s = 0, time.monotonic() + READY_S_MAX
+    while received < options.partitions:
+        if time.monotonic() > deadline_s:
             raise SystemExit(f"the consumer did not receive the first messages of {options.topic}")
+        # A broker that does not know the new topic yet causes an error event, and the consumer then retries.
+        message = consumer.poll(1.0)
+        received += message is not None and message.error() is None
 
 
 def latency(options: argparse.Namespace) -> dict[str, float]:

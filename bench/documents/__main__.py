@@ -74,7 +74,7 @@ async def compare_rates(ours: Server, peer: Server, requests: int, rounds: int) 
         rates = [median(each[operation].requests_per_s for each in results) for results in samples]
         costs = [median(each[operation].cpu_us_per_request for each in results) for results in samples]
         rows.append((operation, *rates, *costs))
-        record_headline(Headline(f"DynamoDB {operation}", rates[0], "dynalite", rates[1]))
+        record_headline(Headline(f"documents: {operation}", rates[0], "dynalite, in memory", rates[1]))
     print_table(("request", "Orrery (/s)", "dynalite (/s)", "Orrery CPU (µs each)", "dynalite CPU (µs each)"), rows)
 
 

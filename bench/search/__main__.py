@@ -62,12 +62,13 @@ def report(ours: dict[str, float], peer: dict[str, float]) -> None:
         verdict = _verdict(f"at least {target}", ratio >= target) if target else None
         rows.append((f"{name} (per CPU second)", ours[name], peer[name], format_ratio(ratio), verdict))
         if target:
-            record_headline(Headline(f"Search, {name}", ours[name], "OpenSearch", peer[name], "/CPU s"))
+            workload = f"search: {name}{', busiest node' if name == INDEXING else ''}"
+            record_headline(Headline(workload, ours[name], "OpenSearch", peer[name], "/CPU s"))
     for name in (IDLE_MEMORY, LOADED_MEMORY):
         ratio = ours[name] / peer[name]
         verdict = _verdict(f"below {IDLE_MEMORY_RATIO_MAX}", ratio < IDLE_MEMORY_RATIO_MAX)
         rows.append((name, ours[name], peer[name], format_ratio(ratio), verdict if name == IDLE_MEMORY else None))
-    record_headline(Headline("Search, idle memory", ours[IDLE_MEMORY], "OpenSearch", peer[IDLE_MEMORY], " MiB", True))
+    record_headline(Headline("search: idle memory", ours[IDLE_MEMORY], "OpenSearch", peer[IDLE_MEMORY], " MiB", True))
     if NDCG in ours:
         verdict = _verdict(f"within {NDCG_DIFFERENCE_MAX}", abs(ours[NDCG] - peer[NDCG]) <= NDCG_DIFFERENCE_MAX)
         rows.append((f"{NDCG} on Cranfield", f"{ours[NDCG]:.4f}", f"{peer[NDCG]:.4f}", None, verdict))

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from bench import prerequisites as needs
-from bench.procfs import cpu_seconds, process_stat
+from bench.procfs import precise_cpu_seconds, process_stat
 from tests.conformance.clusters import OrreryCluster, accepts_connections, wait_for
 from tests.unit.free_ports import free_port
 
@@ -51,7 +51,7 @@ class Server:
 
     def cpu_s(self) -> list[float]:
         """Returns the CPU time of each process, without the JVM's compiler threads."""
-        return [cpu_seconds(pid) - _compiler_s(pid) for pid in self._pids]
+        return [precise_cpu_seconds(pid) - _compiler_s(pid) for pid in self._pids]
 
     def compiler_s(self) -> float:
         """Returns the CPU time of the JVM's compiler threads."""
@@ -128,7 +128,7 @@ def opensearch() -> Iterator[Server]:
                 if process.returncode is not None:
                     raise SystemExit(f"OpenSearch exited with code {process.returncode}")
                 server = Server(address, [process.pid])
-                server.request("GET", "/_cluster/health?wait_for_status=green")
+                server.request("GET", f"/_cluster/health?wait_for_status=green&timeout={START_S_MAX:.0f}s")
                 yield server
             finally:
                 process.kill()

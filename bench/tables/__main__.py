@@ -5,6 +5,7 @@ import asyncio
 import json
 import os
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -18,7 +19,7 @@ import msgspec
 import uvloop
 
 from bench import prerequisites as needs
-from bench.procfs import cpu_seconds
+from bench.procfs import precise_cpu_seconds
 from bench.report import Headline, print_table, record_headline
 from net.http import HttpClient, parse_url
 from runtime.real import EventLoopNet
@@ -41,6 +42,10 @@ class Server(NamedTuple):
     url: str
     pids: Sequence[int]
 
+    def cpu_s(self) -> float:
+        """Returns the CPU time of all its processes."""
+        return sum(map(precise_cpu_seconds, self.pids))
+
 
 @contextmanager
 def reference_server(folder: Path, variables: Mapping[str, str]) -> Iterator[Server]:
@@ -58,10 +63,15 @@ def reference_server(folder: Path, variables: Mapping[str, str]) -> Iterator[Ser
     }
     source = str(Path(__file__).with_name("ReferenceServer.java"))
     command = ["java", "-Xmx1G", "-cp", "build/iceberg/lib/*", source, str(port), *map("=".join, properties.items())]
-    with subprocess.Popen(command, env={**os.environ, **variables, "AWS_EC2_METADATA_DISABLED": "true"}) as process:
+    address, environment = f"127.0.0.1:{port}", {**os.environ, **variables, "AWS_EC2_METADATA_DISABLED": "true"}
+    with subprocess.Popen(command, env=environment, stdout=sys.stderr) as process:
         try:
-            wait_for("the servlet listens", lambda: accepts_connections(f"127.0.0.1:{port}"), START_S_MAX)
-            yield Server(f"http://127.0.0.1:{port}", [process.pid])
+            wait_for(
+                "the servlet listens", lambda: process.poll() is not None or accepts_connections(address), START_S_MAX
+            )
+            if process.returncode is not None:
+                raise SystemExit(f"the servlet exited with code {process.returncode}")
+            yield Server(f"http://{address}", [process.pid])
         finally:
             process.kill()
 
@@ -114,9 +124,9 @@ async def measure_round(http: HttpClient, server: Server, requests: int) -> dict
 
     samples, total = {}, CLIENTS * requests
     for operation in ("commit", "load"):
-        cpu_before_s, started_s = sum(map(cpu_seconds, server.pids)), time.perf_counter()
+        cpu_before_s, started_s = server.cpu_s(), time.perf_counter()
         bodies = await asyncio.gather(*(run_client(url, operation) for url in tables))
-        elapsed_s, cpu_s = time.perf_counter() - started_s, sum(map(cpu_seconds, server.pids)) - cpu_before_s
+        elapsed_s, cpu_s = time.perf_counter() - started_s, server.cpu_s() - cpu_before_s
         samples[operation] = total / elapsed_s, cpu_s * 1000 / total
         if any(len(json.loads(body)["metadata"]["snapshots"]) != requests for body in bodies):
             raise SystemExit(f"{server.url} lost a snapshot")
@@ -134,10 +144,10 @@ async def compare(ours: Server, peer: Server, requests: int, rounds: int, warm_u
             await measure_round(http, peer, requests)
         samples = [[await measure_round(http, server, requests) for server in (ours, peer)] for _ in range(rounds)]
     rows = []
-    for operation in ("load", "commit"):
+    for operation in ("commit", "load"):
         rates, costs = ([median(each[side][operation][at] for each in samples) for side in (0, 1)] for at in (0, 1))
         rows.append((operation, *rates, *costs))
-        record_headline(Headline(f"Iceberg table {operation}s", rates[0], PEER, rates[1]))
+        record_headline(Headline(f"tables: {operation}s", rates[0], PEER, rates[1]))
     print_table(("request", "Orrery (/s)", "servlet (/s)", "Orrery CPU (ms each)", "servlet CPU (ms each)"), rows)
 
 
@@ -146,7 +156,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--requests", type=int, default=50, help="commits and loads per client and round")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--warm-up-seconds", type=float, default=15.0, help="duration of the servlet's warm-up")
+    parser.add_argument("--warm-up-seconds", type=float, default=45.0, help="duration of the servlet's warm-up")
     arguments = parser.parse_args()
     needs.require(needs.JAVA, needs.ICEBERG)
     with tempfile.TemporaryDirectory() as name, closing(OrreryCluster(Path(name, "o"), services="tables")) as cluster:

@@ -131,3 +131,8 @@ def test_a_failure_keeps_the_previous_result_and_does_not_affect_other_benchmark
 def test_a_smoke_run_records_nothing() -> None:
     assert main(["--smoke"], {"reads": benchmark()}) == 0
     assert not page.DATA.exists()
+
+
+def test_peer_targets_cover_the_selected_benchmarks_without_system_packages(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--peer-targets", "search", "tables", "kv"]) == 0
+    assert capsys.readouterr().out == "iceberg-peer opensearch-peer\n"
