@@ -15,6 +15,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from runtime import timers
 from runtime.real import SystemClock
 
 STEP_S_MAX = 0.01
@@ -54,6 +55,8 @@ def pause_free_time() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(time, "monotonic", clock.monotonic_s)
         patch.setattr(SystemClock, "monotonic_s", staticmethod(clock.monotonic_s))
+        # Aligned timers count from the start of the block. Otherwise they would interrupt a short test at random.
+        patch.setattr(timers, "_phase_s", loop.time())
         timer = loop.call_later(READ_INTERVAL_S, read_periodically)
         try:
             yield

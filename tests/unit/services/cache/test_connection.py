@@ -61,6 +61,7 @@ class Server:
 async def server(request):
     server = Server(request.param == "relayed")
     await server.port.start()
+    server.port._timer.cancel()  # Only `tick` enforces the limits, so no client is evicted during its upload.
     await server.replica.start()
     yield server
     for writer in server.writers:

@@ -16,6 +16,6 @@ async def test_open_circuit_rejects_requests_until_probe() -> None:
 
         assert [await status() for _ in range(5)] == [500, 500, 500, 503, 503]
         assert len(seen) == 3
-        clock.now_s += 5
+        run.advance_clock(5)
         assert [await status() for _ in range(2)] == [500, 503]
         assert len(seen) == 4

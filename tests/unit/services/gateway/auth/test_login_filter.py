@@ -105,7 +105,7 @@ async def test_roles_origins_expiry_and_logout(gateway: Gateway) -> None:
         assert (await gateway.send(line, user, "origin: https://other.test", *more))[0] == 403
     assert (await gateway.send("POST /oidc/logout", user, "origin: https://shop.test"))[0] == 200
     assert (await gateway.send("GET /", user))[0] == 401
-    gateway.provider.clock.now_s += OPTIONS.session_s
+    gateway.proxy.advance_clock(OPTIONS.session_s)
     assert (await gateway.send("GET /admin", admin))[0] == 401
 
 

@@ -48,11 +48,10 @@ class ScriptedUpstream:
 @contextlib.asynccontextmanager
 async def running_cache(
     server: ScriptedUpstream, options: CacheOptions = DEFAULTS, cache_bytes: int = 1 << 20
-) -> AsyncIterator[tuple[LocalProxy, StoppedClock]]:
-    clock = StoppedClock()
+) -> AsyncIterator[LocalProxy]:
     route = Route(path="/*", upstream="u", cache=options, timeout_ms=2000)
-    async with running_proxy(server, route, clock=clock, cache_bytes=cache_bytes) as run:
-        yield run, clock
+    async with running_proxy(server, route, clock=StoppedClock(), cache_bytes=cache_bytes) as run:
+        yield run
         server.may_answer.set()
 
 
@@ -63,11 +62,11 @@ def request(*fields: bytes, method: bytes = b"GET", target: bytes = b"/a") -> by
 
 async def test_fresh_response_is_served_from_cache_with_age() -> None:
     server = ScriptedUpstream(reply(b"one", FRESH, b"set-cookie: a=b"), reply(b"two", FRESH))
-    async with running_cache(server) as (run, clock):
+    async with running_cache(server) as run:
         first = await run.request(request())
         assert b"cache-status: orrery; fwd=miss; stored\r\n" in first
         assert b"set-cookie: a=b\r\n" in first
-        clock.now_s += 3
+        run.advance_clock(3)
         again = await run.request(request())
         assert again.endswith(b"\r\n\r\none")
         assert b"age: 3\r\ncache-status: orrery; hit; ttl=7\r\n" in again
@@ -81,16 +80,16 @@ async def test_fresh_response_is_served_from_cache_with_age() -> None:
         assert part.endswith(b"\r\n\r\nne")
         assert (await run.request(request(b"range: bytes=3-"))).startswith(b"HTTP/1.1 416 ")
         assert len(server.seen) == 1
-        clock.now_s += 8
+        run.advance_clock(8)
         assert (await run.request(request())).endswith(b"\r\n\r\ntwo")
 
 
 async def test_stale_response_is_revalidated() -> None:
     one = reply(b"one", FRESH, b'etag: "1"', b"last-modified: Sun, 06 Nov 1994 08:49:37 GMT", b"x: old")
     server = ScriptedUpstream(one, reply(b"", b"x: new", b"set-cookie: a=b", FRESH, status=304))
-    async with running_cache(server) as (run, clock):
+    async with running_cache(server) as run:
         await run.request(request())
-        clock.now_s += 11
+        run.advance_clock(11)
         confirmed = await run.request(request(b'if-none-match: "0"'))
         assert b'if-none-match: "1"\r\n' in server.seen[1]
         assert b"if-modified-since: Sun, 06 Nov 1994 08:49:37 GMT\r\n" in server.seen[1]
@@ -107,9 +106,9 @@ async def test_stale_response_is_revalidated() -> None:
 async def test_revalidated_response_is_not_shared_across_variants() -> None:
     confirmation = reply(b"", b"vary: accept-language", FRESH, status=304)
     server = ScriptedUpstream(reply(b"one", FRESH, b'etag: "1"'), confirmation, reply(b"eins", FRESH))
-    async with running_cache(server) as (run, clock):
+    async with running_cache(server) as run:
         await run.request(request())
-        clock.now_s += 11
+        run.advance_clock(11)
         server.may_answer.clear()
         english = asyncio.create_task(run.request(request(b"accept-language: en")))
         await until(lambda: len(server.seen) == 2)
@@ -123,7 +122,7 @@ async def test_revalidated_response_is_not_shared_across_variants() -> None:
 async def test_concurrent_misses_collapse_into_one_request() -> None:
     server = ScriptedUpstream(reply(b"one", FRESH))
     server.may_answer.clear()
-    async with running_cache(server) as (run, _):
+    async with running_cache(server) as run:
         clients = [asyncio.create_task(run.request(request())) for _ in range(20)]
         counts = run.store.counts
         await until(lambda: counts["collapsed"] == 19)
@@ -152,7 +151,7 @@ async def test_unshareable_response_is_not_given_to_collapsed_requests(says: lis
     """Each collapsed request gets its own response."""
     server = ScriptedUpstream(*(reply(b"%d" % number, *says) for number in range(9)))
     server.may_answer.clear()
-    async with running_cache(server) as (run, _):
+    async with running_cache(server) as run:
         clients = [asyncio.create_task(run.request(request(b"x: %d" % number))) for number in range(5)]
         await until(lambda: run.store.counts["collapsed"] == 4)
         server.may_answer.set()
@@ -165,14 +164,14 @@ async def test_unshareable_response_is_not_given_to_collapsed_requests(says: lis
 async def test_response_without_cache_control_is_not_shared_across_cookies(says: bytes) -> None:
     """Covers later requests, a 304 for another user's ETag, and upstream failures."""
     server = ScriptedUpstream(reply(b"ann's", says))
-    async with running_cache(server) as (run, clock):
+    async with running_cache(server) as run:
         assert (await run.request(request(b"cookie: ann"))).endswith(b"ann's")
         server.replies = [reply(b"eve's", says)]
         assert (await run.request(request(b"cookie: eve"))).endswith(b"eve's")
         assert b"if-" not in server.seen[1]
         await run.request(request())
         asked = len(server.seen)
-        clock.now_s += 2
+        run.advance_clock(2)
         server.replies = [reply(b"no", status=503)]
         assert (await run.request(request(b"cookie: bob"))).endswith(b"no")
         assert len(server.seen) > asked
@@ -183,7 +182,7 @@ async def test_public_no_cache_response_is_revalidated_per_request() -> None:
     server = ScriptedUpstream(
         reply(b"one", headers, b'etag: "1"'), reply(b"", headers, status=304), reply(b"two", headers)
     )
-    async with running_cache(server) as (run, _):
+    async with running_cache(server) as run:
         await run.request(request())
         server.may_answer.clear()
         clients = [asyncio.create_task(run.request(request())) for _ in range(2)]
@@ -233,14 +232,14 @@ async def test_response_streams_to_all_collapsed_clients() -> None:
 @pytest.mark.parametrize("failing", [reply(b"no", status=503), b"", b"garbage\r\n\r\n"])
 async def test_stale_response_is_served_on_upstream_error(failing: bytes) -> None:
     server = ScriptedUpstream(reply(b"one", FRESH), failing)
-    async with running_cache(server, CacheOptions(stale_s=60)) as (run, clock):
+    async with running_cache(server, CacheOptions(stale_s=60)) as run:
         await run.request(request())
-        clock.now_s += 11
+        run.advance_clock(11)
         assert (await run.request(request())).endswith(b"\r\n\r\none")
         asked = len(server.seen)
         assert (await run.request(request())).endswith(b"\r\n\r\none")
         assert len(server.seen) == asked  # The failing upstream is not retried for a second.
-        clock.now_s += 60
+        run.advance_clock(60)
         assert not (await run.request(request())).endswith(b"\r\n\r\none")
 
 
@@ -248,9 +247,9 @@ async def test_stale_while_revalidate() -> None:
     server = ScriptedUpstream(
         reply(b"one", b"cache-control: max-age=10, stale-while-revalidate=5"), reply(b"two", FRESH)
     )
-    async with running_cache(server) as (run, clock):
+    async with running_cache(server) as run:
         await run.request(request())
-        clock.now_s += 12
+        run.advance_clock(12)
         server.may_answer.clear()
         for _ in range(3):
             assert (await run.request(request())).endswith(b"\r\n\r\none")
@@ -263,7 +262,7 @@ async def test_stale_while_revalidate() -> None:
 async def test_successful_unsafe_method_invalidates_cached_responses() -> None:
     changed = reply(b"", b"location: /b", b"content-location: http://localhost/c", status=201)
     server = ScriptedUpstream(reply(b"old", FRESH))
-    async with running_cache(server) as (run, _):
+    async with running_cache(server) as run:
         for target in (b"/a", b"/b", b"/c", b"/d"):
             await run.request(request(target=target))
         server.replies = [reply(status=500)]
@@ -279,7 +278,7 @@ async def test_successful_unsafe_method_invalidates_cached_responses() -> None:
 async def test_response_requested_before_invalidation_is_not_stored() -> None:
     server = ScriptedUpstream(reply(b"old", FRESH))
     server.may_answer.clear()
-    async with running_cache(server) as (run, _):
+    async with running_cache(server) as run:
         asking = asyncio.create_task(run.request(request()))
         await until(lambda: len(server.seen) == 1)
         (fetches,) = run.store.fetches.values()
@@ -293,7 +292,7 @@ async def test_response_requested_before_invalidation_is_not_stored() -> None:
 
 async def test_purging() -> None:
     server = ScriptedUpstream(reply(b"old", FRESH))
-    async with running_cache(server, CacheOptions(purges=True)) as (run, _):
+    async with running_cache(server, CacheOptions(purges=True)) as run:
         for target in (b"/a", b"/a/1", b"/a/2", b"/b"):
             await run.request(request(target=target))
         assert b"1 URLs" in await run.request(request(method=b"PURGE", target=b"/a"))
@@ -304,7 +303,7 @@ async def test_purging() -> None:
 
 async def test_only_if_cached() -> None:
     server = ScriptedUpstream(reply(b"one", FRESH))
-    async with running_cache(server) as (run, _):
+    async with running_cache(server) as run:
         only = request(b"cache-control: only-if-cached")
         assert (await run.request(only)).startswith(b"HTTP/1.1 504 ")
         await run.request(request())
@@ -315,7 +314,7 @@ async def test_oversized_response_bypasses_cache() -> None:
     chunks = b"".join(b"%x\r\n%b\r\n" % (1000, bytes([65 + each]) * 1000) for each in range(20))
     head = b"HTTP/1.1 200 x\r\n" + FRESH + b"\r\ntransfer-encoding: chunked\r\n\r\n"
     server = ScriptedUpstream(head + chunks + b"0\r\n\r\n", reply(bytes(20_000), FRESH))
-    async with running_cache(server, CacheOptions(object_bytes_max=9999)) as (run, _):
+    async with running_cache(server, CacheOptions(object_bytes_max=9999)) as run:
         found = await run.request(request())
         assert all(bytes([65 + each]) * 1000 in found for each in range(20))
         assert (await run.request(request())).endswith(bytes(20_000))
@@ -328,7 +327,7 @@ async def test_oversized_response_bypasses_cache() -> None:
 async def test_large_response_respects_slow_client_backpressure(is_stored: bool) -> None:
     body = bytes(range(256)) * 32_768
     server = ScriptedUpstream(reply(body, FRESH))
-    async with running_cache(server, CacheOptions(object_bytes_max=16 << 20), cache_bytes=64 << 20) as (run, _):
+    async with running_cache(server, CacheOptions(object_bytes_max=16 << 20), cache_bytes=64 << 20) as run:
         if is_stored:
             await run.request(request())
         slow = [await run.connect() for _ in range(3)]
@@ -346,7 +345,7 @@ async def test_large_response_respects_slow_client_backpressure(is_stored: bool)
 async def test_fetch_is_cancelled_when_last_client_disconnects() -> None:
     server = ScriptedUpstream(reply(b"one", FRESH))
     server.may_answer.clear()
-    async with running_cache(server) as (run, _):
+    async with running_cache(server) as run:
         clients = [await run.connect() for _ in range(2)]
         for _, writer in clients:
             writer.write(request())
@@ -361,10 +360,10 @@ async def test_fetch_is_cancelled_when_last_client_disconnects() -> None:
 async def test_unresponsive_upstream_times_out_all_clients() -> None:
     server = ScriptedUpstream(reply(b"one", FRESH))
     server.may_answer.clear()
-    async with running_cache(server) as (run, clock):
+    async with running_cache(server) as run:
         clients = [asyncio.create_task(run.request(request())) for _ in range(3)]
         await until(lambda: run.store.counts["collapsed"] == 2)
-        clock.now_s += 3
+        run.advance_clock(3)
         assert {(await client)[:13] for client in clients} == {b"HTTP/1.1 504 "}
 
 
@@ -375,7 +374,7 @@ async def test_stale_response_is_served_while_circuit_is_open() -> None:
     route = Route(path="/*", upstream="u", cache=CacheOptions(), retries=RetryOptions(attempts=1))
     async with running_proxy(server, route, clock=clock, breaker=breaker) as run:
         await run.request(request())
-        clock.now_s += 11
+        run.advance_clock(11)
         for number in range(5):
             assert (await run.request(request(target=b"/%d" % number)))[9:12] in (b"500", b"503")
         asked = len(server.seen)
@@ -403,7 +402,7 @@ async def test_trusted_forwarded_headers_are_part_of_cache_key(first: bytes, sec
 
 async def test_absolute_form_target_shares_cache_entry() -> None:
     server = ScriptedUpstream(reply(b"one", FRESH))
-    async with running_cache(server) as (run, _):
+    async with running_cache(server) as run:
         await run.request(request())
         await run.request(request(target=b"http://localhost/a"))
         assert len(server.seen) == 1
@@ -411,7 +410,7 @@ async def test_absolute_form_target_shares_cache_entry() -> None:
 
 async def test_requests_for_private_response_collapse_only_once() -> None:
     server = ScriptedUpstream(reply(b"one", b"cache-control: private"))
-    async with running_cache(server) as (run, _):
+    async with running_cache(server) as run:
         counts = run.store.counts
         for number in range(30):
             await run.request(request(target=b"/%d" % number))
@@ -428,7 +427,7 @@ async def test_requests_for_private_response_collapse_only_once() -> None:
 
 async def test_hop_by_hop_header_does_not_select_variant() -> None:
     server = ScriptedUpstream(reply(b"default", FRESH, b"vary: x-lang"), reply(b"english", FRESH, b"vary: x-lang"))
-    async with running_cache(server) as (run, _):
+    async with running_cache(server) as run:
         hidden = b"GET /a HTTP/1.1\r\nhost: localhost\r\nconnection: close, x-lang\r\nx-lang: en\r\n\r\n"
         assert (await run.request(hidden)).endswith(b"default")
         assert (await run.request(request(b"x-lang: en"))).endswith(b"english")

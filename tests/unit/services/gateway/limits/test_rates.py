@@ -41,7 +41,7 @@ async def test_responses_include_ratelimit_and_retry_after_headers() -> None:
         assert b'\r\nratelimit-policy: "address-1s";q=2;w=1\r\n' in refused
         assert b'\r\nratelimit: "address-1s";r=0;t=2\r\n' in refused
         assert b"ratelimit" not in await get(run, b"/many")
-        clock.now_s += 0.5
+        run.advance_clock(0.5)
         assert (await get(run, b"/few")).startswith(b"http/1.1 200")
 
 

@@ -39,6 +39,15 @@ class LocalProxy:
         self.store = store
         self.upstream = upstream
 
+    def advance_clock(self, seconds: float) -> None:
+        """Advances the proxy's manual clock, and checks the timeouts immediately.
+
+        The proxy reads its clock only in that check. A later check would charge the jump to a request in flight.
+        """
+        self.proxy.clock.now_s += seconds
+        self.proxy._sweeping.cancel()
+        self.proxy._check_timeouts()
+
     async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         host, port = self.proxy.address.rsplit(":", 1)
         return await asyncio.open_connection(host, int(port))
