@@ -110,7 +110,12 @@ class MirrorSupervisor:
     async def _read_reports(self, stream: asyncio.StreamReader) -> str:
         """Collects reports until the worker fails, and returns how it failed."""
         try:
-            while line := await asyncio.wait_for(stream.readline(), SILENCE_S_MAX):
+            while True:
+                # Python 3.11's wait_for ignores a cancellation that coincides with the arrival of a line.
+                async with asyncio.timeout(SILENCE_S_MAX):
+                    line = await stream.readline()
+                if not line:
+                    break
                 report = msgspec.json.decode(line, type=Report)
                 self._reports[report.table] = report
         except TimeoutError:

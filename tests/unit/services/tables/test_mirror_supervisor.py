@@ -76,11 +76,18 @@ def service(monkeypatch):
     return Service()
 
 
-async def wait_for_exit(pid):
-    with suppress(ProcessLookupError):
-        while True:
-            os.kill(pid, 0)
-            await asyncio.sleep(0.01)
+@pytest.fixture
+def workers(monkeypatch):
+    """The started processes by ID. Awaiting them lets asyncio close their transports before the loop closes."""
+    processes, create = {}, asyncio.create_subprocess_exec
+
+    async def create_and_record(*arguments, **options):
+        process = await create(*arguments, **options)
+        processes[process.pid] = process
+        return process
+
+    monkeypatch.setattr(asyncio, "create_subprocess_exec", create_and_record)
+    return processes
 
 
 @pytest.mark.parametrize(
@@ -117,19 +124,19 @@ async def test_a_table_has_one_mirror_and_ignores_reports_of_an_earlier_one(serv
     assert [(each.table, each.state) for each in listed.mirrors] == [("topics.orders", "starting")]
 
 
-async def test_a_worker_is_replaced_and_runs_only_on_the_leader_for_an_authorized_owner(service):
+async def test_a_worker_is_replaced_and_runs_only_on_the_leader_for_an_authorized_owner(service, workers):
     await service.api.start_mirror(pb.Mirror(topic="orders"), service.login(WRITE_TABLES, READ_ORDERS))
     async with service.supervising():
         first = (await service.wait_for_status(lambda status: status.rows)).rows
         os.kill(first, 9)
         second = (await service.wait_for_status(lambda status: status.rows != first)).rows
         service.is_leader = False
-        await wait_for_exit(second)
+        await workers[second].wait()
         service.is_leader = True
         third = (await service.wait_for_status(lambda status: status.rows != second)).rows
         service.login(WRITE_TABLES)
         assert "read grant on topic orders" in (await service.wait_for_status(lambda s: s.state == "failed")).error
-        await wait_for_exit(third)
+        await workers[third].wait()
 
 
 @pytest.mark.parametrize(
