@@ -7,7 +7,7 @@ import sys
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic, RecordsToDelete
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
-from aiokafka.errors import MessageSizeTooLargeError, for_code
+from aiokafka.errors import GroupLoadInProgressError, MessageSizeTooLargeError, for_code
 
 from tests.conformance.kafka.scenarios import (
     BAD_NAMES,
@@ -163,7 +163,11 @@ class Session:
         consumer = await self.consumer(topic, group_id=group)
         assert (await asyncio.wait_for(consumer.getone(), TIMEOUT_S)).offset == 3
         await consumer.commit()
-        assert group in [name for name, *_ in await admin.list_consumer_groups()]
+        listed = []
+        async with asyncio.timeout(TIMEOUT_S):
+            while group not in listed:
+                with contextlib.suppress(GroupLoadInProgressError):
+                    listed = [name for name, *_ in await admin.list_consumer_groups()]
         (answer,) = await admin.describe_consumer_groups([group])
         ((code, name, state, *_, members),) = answer.groups
         assert (code, name, state, len(members)) == (0, group, "Stable", 1), answer

@@ -170,9 +170,12 @@ class Session:
         (record,) = consume_records(consumer, 1)
         assert record.offset() == 3
         consumer.commit(record, asynchronous=False)
-        listed = admin.list_consumer_groups(request_timeout=TIMEOUT_S).result(TIMEOUT_S)
-        assert not listed.errors
-        assert group in [each.group_id for each in listed.valid]
+
+        def is_listed():
+            listed = admin.list_consumer_groups(request_timeout=TIMEOUT_S).result(TIMEOUT_S)
+            return not listed.errors and group in [each.group_id for each in listed.valid]
+
+        wait_for("the group is listed", is_listed)
         described = single_result(admin.describe_consumer_groups([group]))
         assert (described.state.name, len(described.members)) == ("STABLE", 1)
         offsets = single_result(

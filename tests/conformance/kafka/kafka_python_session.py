@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource
-from kafka.errors import InvalidTopicError, MessageSizeTooLargeError
+from kafka.errors import CoordinatorLoadInProgressError, InvalidTopicError, MessageSizeTooLargeError
 
 from tests.conformance.kafka.scenarios import (
     BAD_NAMES,
@@ -166,7 +166,12 @@ class Session:
         consumer = self.consumer(topic, group_id=group)
         assert consume_records(consumer, 1)[0].offset == 3
         consumer.commit()
-        assert group in [each["group_id"] for each in admin.list_groups()]
+
+        def is_listed():
+            with contextlib.suppress(CoordinatorLoadInProgressError):
+                return group in [each["group_id"] for each in admin.list_groups()]
+
+        wait_for("the group is listed", is_listed)
         described = admin.describe_groups([group])[group]
         assert (described["group_state"], len(described["members"])) == ("Stable", 1), described
         assert admin.list_group_offsets(group)[group][partition].offset == 4

@@ -8,6 +8,7 @@ const CLIENT = 'kafkajs'
 const TIMEOUT_MS = 20_000
 const LARGE_BYTES = 900_000
 const TOO_LARGE_BYTES = 2_000_000
+const COORDINATOR_LOAD_IN_PROGRESS = 14
 const FOR_EVER = [{ name: 'retention.ms', value: '-1' }]
 
 const kafka = new Kafka({ brokers: process.argv[2].split(','), clientId: CLIENT, logLevel: logLevel.NOTHING })
@@ -161,8 +162,14 @@ const scenarios = {
     await waitFor('what is left is read', () => member.found.length === 2)
     assert.equal(member.found[0].offset, '3')
     await member.consumer.commitOffsets([{ topic, partition: 0, offset: '4' }])
-    const { groups } = await admin.listGroups()
-    assert(groups.some((each) => each.groupId === group))
+    await waitFor('the group is listed', async () => {
+      try {
+        return (await admin.listGroups()).groups.some((each) => each.groupId === group)
+      } catch (error) {
+        if (error.code !== COORDINATOR_LOAD_IN_PROGRESS) throw error
+        return false
+      }
+    })
     const described = await admin.describeGroups([group])
     assert.deepEqual([described.groups[0].state, described.groups[0].members.length], ['Stable', 1])
     await member.consumer.disconnect()
