@@ -23,9 +23,9 @@ from storage.lsm.table_reader import BlockCache
 MakeMachine: TypeAlias = Callable[[RecordStateMachine[RecordStateT]], RecordStateMachine[RecordStateT]]
 """A function that receives a shard's default state machine, and returns the one that the shard uses."""
 
-LOG_BYTES_MAX = 48 << 20
+LOG_BYTES_MAX = 32 << 20
 """The memory for applied log entries since the latest snapshots, for all range shards of a state together."""
-TRAILING_BYTES_MAX = 64 << 20
+TRAILING_BYTES_MAX = 32 << 20
 """The memory for the entries that are kept behind snapshots for lagging members, for all range shards together."""
 LOG_ENTRY_OVERHEAD_BYTES = 150
 
