@@ -8,7 +8,7 @@ from lab.sim.scenario_config import Patch
 from services.documents.execution import indexes
 from services.documents.execution.items import ItemExecutor
 from services.documents.execution.leader import LeaderTasks
-from services.documents.execution.store import Store
+from services.documents.execution.store import Store, gather_all
 from services.documents.execution.transactions import Coordinator
 from services.documents.model.operations import GetItem
 from services.documents.state import maintenance, records, writes
@@ -22,7 +22,7 @@ async def _local_state(store: Store, key: bytes, *, fresh: bool) -> ItemShard:
 
 
 async def _read_once(executor: ItemExecutor, gets: Sequence[GetItem]) -> list[bytes | None]:
-    return await executor.read_many(gets)
+    return [each.stored for each in await gather_all([executor.read(get.key, consistent=True) for get in gets])]
 
 
 def _decide_without_record(command: writes.Decide, state: ItemShard) -> writes.Verdict:
