@@ -183,7 +183,8 @@ def test_retention_frees_a_full_disk(monkeypatch):
         random = scenario.cluster.world.random
         samples = await scenario.write_each_kind(["sample"])
         for host in members:
-            host.disk.capacity_bytes = host.disk.used_bytes + (6 << 20)
+            # 1.8 MiB are usable. The reserve must hold a flush of all data and the WAL's rewrites of up to 1 MiB each.
+            host.disk.capacity_bytes = host.disk.used_bytes + (9 << 20)
         await asyncio.sleep(POLL_INTERVAL_S_MAX)  # Each member learns the new size of its disk.
         number, status = 0, 200
         while status == 200:
@@ -204,7 +205,7 @@ def test_retention_frees_a_full_disk(monkeypatch):
             assert await scenario.read(host) == stored
 
     retention = {"traces.retention_s": 30, "logs.retention_s": 30}
-    simulate({"disk.kept_free_share": 0.7, "telemetry.snapshot_trailing_entries": 0, **retention}, test)
+    simulate({"disk.kept_free_share": 0.8, "telemetry.snapshot_trailing_entries": 0, **retention}, test)
 
 
 def test_span_and_log_retention_continues_across_restarts():
