@@ -183,7 +183,7 @@ def test_retention_frees_a_full_disk(monkeypatch):
         random = scenario.cluster.world.random
         samples = await scenario.write_each_kind(["sample"])
         for host in members:
-            # 1.8 MiB are usable. The reserve must hold a flush of all data and the WAL's rewrites of up to 1 MiB each.
+            # 1.8 MiB are usable. The reserve must hold a flush of all data and a rewrite of the WAL's live entries.
             host.disk.capacity_bytes = host.disk.used_bytes + (9 << 20)
         await asyncio.sleep(POLL_INTERVAL_S_MAX)  # Each member learns the new size of its disk.
         number, status = 0, 200
