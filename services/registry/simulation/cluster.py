@@ -257,10 +257,10 @@ class RegistryClient:
 
 
 async def _response_or_none(call: Awaitable[T], allowed: AbstractSet[grpc.StatusCode] = _NO_ANSWER) -> T | None:
-    """Returns the response, or None for a gRPC status in `allowed`. Other errors raise GuaranteeViolation."""
+    """Returns the response, or None for a status in `allowed` or a full disk. Otherwise raises GuaranteeViolation."""
     try:
         return await call
     except grpc.aio.AioRpcError as error:
-        if error.code() in allowed:
+        if error.code() in allowed or "database space exceeded" in (error.details() or ""):
             return None
         raise GuaranteeViolation(f"refused: {error.code().name}: {error.details()}") from error
