@@ -1,7 +1,7 @@
 """etcdserverpb.Auth for a cluster without the user store. `auth/servicer.py` serves the other clusters.
 
 The responses are exactly those of a new etcd, so clients that are configured with a user name continue. The only
-difference is that creating a user or role and enabling authentication fail with an error that names the command to run.
+difference is that users and roles cannot be created.
 """
 
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
@@ -16,7 +16,7 @@ class AuthServicer:
     """Serves the Auth service of etcd."""
 
     authenticate = errors.AUTH_NOT_ENABLED
-    auth_enable = errors.AUTH_NOT_SUPPORTED
+    auth_enable = errors.ROOT_NOT_FOUND
     user_get = user_delete = user_change_password = user_grant_role = user_revoke_role = errors.USER_NOT_FOUND
     role_get = role_delete = role_grant_permission = role_revoke_permission = errors.ROLE_NOT_FOUND
 

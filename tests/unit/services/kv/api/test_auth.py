@@ -21,6 +21,7 @@ async def test_authenticate_reports_auth_not_enabled(node: LocalNode) -> None:
 @pytest.mark.parametrize(
     ("method", "request_", "code", "message"),
     [
+        ("AuthEnable", pb.AuthEnableRequest(), StatusCode.FAILED_PRECONDITION, "etcdserver: root user does not exist"),
         ("UserAdd", pb.AuthUserAddRequest(), StatusCode.INVALID_ARGUMENT, "etcdserver: user name is empty"),
         ("RoleAdd", pb.AuthRoleAddRequest(), StatusCode.INVALID_ARGUMENT, "etcdserver: role name is empty"),
         ("UserGet", pb.AuthUserGetRequest(name="a"), StatusCode.FAILED_PRECONDITION, NO_USER),
@@ -42,12 +43,11 @@ async def test_errors_match_fresh_etcd(
     assert (refused.value.code(), refused.value.details()) == (code, message)
 
 
-async def test_enabling_authentication_names_the_command_to_run(node: LocalNode) -> None:
+async def test_creating_a_user_or_role_names_the_command_to_run(node: LocalNode) -> None:
     auth = AuthStub(node.channel)
     for call in (
         auth.UserAdd(pb.AuthUserAddRequest(name="root", password="x")),
         auth.RoleAdd(pb.AuthRoleAddRequest(name="root")),
-        auth.AuthEnable(pb.AuthEnableRequest()),
     ):
         with pytest.raises(aio.AioRpcError, match="run `orrery down` and `orrery up --users`") as refused:
             await call
