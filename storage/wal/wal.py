@@ -30,6 +30,10 @@ LARGE_SEGMENT_FACTOR = 8
 """A segment of large records may be this many times the normal size. Starting a segment takes several syncs, a third of
 the time at full speed with 8 MiB segments, and recovery time depends more on record count than on size.
 """
+PADDING_BYTES = 64 << 10
+"""The number of zeros that follow a small synced frame that extends the file. The next frames overwrite them, so their
+syncs need not update the file's size and blocks, which saves one of three disk operations.
+"""
 MARK_DELAY_S = 0.1
 """Idle time after which an empty marker frame is written, so that corruption of the last synced frame is detectable."""
 SYNC_DELAY_S = 0.9
@@ -101,6 +105,8 @@ class Wal:
         self._offset = segments[-1].size
         self._synced_offset = 0
         self._marked_offset = 0
+        self._padded_offset = 0
+        """The end of the zeros after the last frame of the active segment, if it is above `_offset`."""
         self._next_lsn = 0
         self._pending: list[_PendingAppend] = []
         self._pending_bytes = 0
@@ -243,6 +249,9 @@ class Wal:
         header = self._segments[-1].header
         try:
             frame = encode_frame(header, self._offset, self._next_lsn, self._synced_offset, records)
+            frame_bytes = sum(map(len, frame))
+            if sync and self._offset + frame_bytes > self._padded_offset and frame_bytes < LARGE_RECORD_BYTES:
+                frame.append(self._extend_padding(self._offset + frame_bytes))
             failpoint(BEFORE_WRITE)
             took_s = file.pwrite_blocking(frame, self._offset, sync=sync and self._sync_enabled)
             failpoint(AFTER_WRITE)
@@ -260,13 +269,29 @@ class Wal:
         self._next_lsn += len(records)
         self.statistics.appends += 1
         self.statistics.records += len(records)
-        self._record_write(sum(map(len, frame)), took_s, sync=sync and self._sync_enabled)
+        self._record_write(frame_bytes, took_s, sync=sync and self._sync_enabled)
         if sync:
             self.sync_policy.record_inline_sync(took_s, self._clock.monotonic_s())
             self._set_timer(MARK_DELAY_S, self._start_marker_write)
         else:
             self._schedule_sync()
         return True
+
+    def _extend_padding(self, frame_end: int) -> bytes:
+        """Returns the zeros to write after a frame. They end within the segment's normal size."""
+        self._padded_offset = min(frame_end + PADDING_BYTES, max(frame_end, self._segment_bytes_max))
+        return bytes(self._padded_offset - frame_end)
+
+    async def _remove_padding(self) -> None:
+        """Removes the padding or the partial write after the active segment's last frame, and syncs the segment."""
+        assert self._file is not None
+        if self._padded_offset > self._offset or self._is_torn:
+            await self._file.truncate(self._offset)
+            if self._sync_enabled:
+                await self._file.sync()
+                self._synced_offset = self._offset
+                self.statistics.syncs += 1
+        self._is_torn, self._padded_offset = False, 0
 
     async def drop_before(self, lsn: int) -> None:
         """Removes the segments whose records are all below `lsn`, except for the active segment."""
@@ -301,6 +326,8 @@ class Wal:
                 await asyncio.wait(running)
             if self._failure is None and self._marked_offset != self._offset:
                 await self._run_or_poison(partial(self._write_sync_marker, sync=True))
+            if self._failure is None:
+                await self._run_or_poison(self._remove_padding)
             await self._file.close()
         if self._failure is not None:
             raise self._failure
@@ -463,7 +490,7 @@ class Wal:
         if self._is_torn:
             # The partial write must not reappear after a shorter frame.
             await self._file.truncate(self._offset)
-            self._is_torn = False
+            self._is_torn, self._padded_offset = False, 0
         begin_s = self._clock.monotonic_s()
         await self._file.pwrite(parts, self._offset, sync=sync)
         failpoint(AFTER_WRITE)
@@ -484,9 +511,10 @@ class Wal:
                 self._observe_sync(took_s)
 
     async def _rotate_segment(self, first_lsn: int) -> None:
-        """Starts a new segment. The old one is fully synced first, which recovery relies on."""
+        """Starts a new segment. Recovery requires that the old one is synced and ends with its last frame."""
         assert self._file is not None
         failpoint(BEFORE_SEGMENT)
+        await self._remove_padding()
         if self._synced_offset != self._offset and self._sync_enabled:
             await self._file.sync()
             self.statistics.syncs += 1

@@ -22,7 +22,7 @@ from runtime.wait_for_space import WaitForSpaceDisk
 from storage.wal import Wal, WalCorrupted, WalFull
 from storage.wal.segment import LOG_ID_BYTES, SegmentHeader, encode_frame
 from storage.wal.sync_policy import INLINE_BYTES_MAX, STALL_S, TRIAL_SYNCS
-from storage.wal.wal import AFTER_WRITE
+from storage.wal.wal import AFTER_WRITE, PADDING_BYTES
 
 
 class FrozenClock:
@@ -456,3 +456,37 @@ async def test_cancelled_flusher_fails_all_waiters() -> None:
         await waiting
     with pytest.raises(SyncFailed):
         await wal.close()
+
+
+FIRST_SEGMENT = "raft/wal/00000000000000000001.wal"
+
+
+async def test_small_inline_appends_rarely_extend_the_file() -> None:
+    disk = SimDisk(random.Random(1))
+    wal, _ = await open_wal(disk, segment_bytes_max=1 << 20)
+    sizes = set()
+    for _ in range(100):
+        wal.sync_policy.is_inline = True
+        assert wal.try_append_inline([b"x" * 1000])
+        sizes.add(len(disk.content(FIRST_SEGMENT)))
+    assert len(sizes) == 2
+    assert wal.bytes_total < max(sizes) <= wal.bytes_total + PADDING_BYTES
+    await wal.close()
+    assert len(disk.content(FIRST_SEGMENT)) == wal.bytes_total
+
+
+@pytest.mark.parametrize("is_disk_full", [False, True])
+async def test_closed_segment_ends_with_its_last_frame(is_disk_full) -> None:
+    disk = SimDisk(random.Random(1))
+    wal, _ = await open_wal(disk)
+    await wal.append([b"first"])
+    wal.sync_policy.is_inline = True
+    if is_disk_full:
+        disk.capacity_bytes = disk.used_bytes + 100
+    assert wal.try_append_inline([b"x" * 200]) != is_disk_full
+    disk.capacity_bytes = 1 << 20
+    await wal.append([b"y" * 4000])
+    await wal.close()
+    wal, found = await open_wal(disk)
+    assert list(found.values()) == [b"first", *([] if is_disk_full else [b"x" * 200]), b"y" * 4000]
+    await wal.close()
