@@ -10,8 +10,8 @@ from typing import Any, TypeAlias
 
 from net.http.connection import HttpConnection
 from net.http.fields import REQUEST_CONTROL_HEADERS, is_host
-from net.http.layouts import LayoutCache
-from net.http.message import Headers, HttpError, HttpLimits, Request, Response
+from net.http.layouts import LayoutCache, decode_headers
+from net.http.message import HttpError, HttpLimits, Request, Response
 from net.http.reader import COMPLETE, IDLE
 from net.http.writer import encode_short_response
 
@@ -47,8 +47,7 @@ class SimplePostParser:
         found, body = self._layouts.split(data[:end]), data[end + 4 :]
         if found is None or len(found[0]) > limits.headers_max or not 0 < len(body) <= limits.body_bytes_max:
             return None
-        values = b"\n".join(found[1]).decode("latin-1").split("\n")
-        headers = Headers(list(zip(found[0], values)))  # noqa: B905 - the lengths are equal, and `strict` is slow
+        headers = decode_headers(*found)
         by_name = headers.first_values
         if (
             by_name["content-length"] != str(len(body))

@@ -24,6 +24,13 @@ _FIELD_BYTES = bytes([0x09, *range(0x20, 0x7F), *range(0x80, 0x100)])
 """The bytes that `FIELD` allows in a value."""
 
 
+def decode_headers(names: Sequence[str], values: Sequence[bytes]) -> Headers:
+    """Returns the headers with the `values` that `LayoutCache.split` returned for `names`."""
+    # Strip before decoding: `str.rstrip` would also remove the bytes 0x85 and 0xA0, which belong to the value.
+    texts = b"\n".join(map(bytes.rstrip, values)).decode("latin-1").split("\n")
+    return Headers(list(zip(names, texts)))  # noqa: B905 - the lengths are equal, and `strict` is slow
+
+
 class LayoutCache(Generic[LayoutT]):
     """A header block splitter that caches the caller's analysis of each layout."""
 
@@ -97,8 +104,7 @@ class LayoutHeaderParser(CachingHeaderParser[Headers]):
         if status:
             fields.status = status
         fields.is_new = not self._layouts.is_repeated(block)
-        texts = b"\n".join(values).decode("latin-1").split("\n")
-        fields.view = Headers(list(zip(names, texts)))  # noqa: B905 - the lengths are equal, and `strict` is slow
+        fields.view = decode_headers(names, values)
         return fields
 
     def _analyze(self, names: Sequence[bytes], _: Sequence[bytes]) -> tuple[list[str], list[tuple[int, bytes]]]:

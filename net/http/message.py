@@ -54,7 +54,9 @@ class HttpError(Exception):
 
 
 class Headers:
-    """The header fields of a message in their order. Names are lower case, and values Latin-1 (RFC 9110, 5.5)."""
+    """The header fields of a message in their order. Names are lower case. Values are Latin-1, without leading or
+    trailing whitespace (RFC 9110, 5.5).
+    """
 
     __slots__ = ("fields", "first_values", "get", "may_be_sampled")
 
@@ -69,7 +71,8 @@ class Headers:
 
     @classmethod
     def from_lines(cls, lines: Iterable[bytes]) -> Self:
-        return cls([(name.lower(), value) for name, value in _PAIRS(b"\n".join(lines).decode("latin-1"))])
+        pairs = _PAIRS(b"\n".join(lines).decode("latin-1"))
+        return cls([(name.lower(), value.rstrip("\t ")) for name, value in pairs])
 
     def get_all(self, name: str) -> list[str]:
         """Returns all values for a lower-case name, in the order received."""

@@ -308,7 +308,9 @@ class MessageReader(ABC, Generic[ViewT]):
             return END
         found = [FIELD(line) for line in trailers.split(b"\r\n")]
         fields = [
-            (field[1], field[2]) for field in found if field is not None and field[1].lower() not in _FORBIDDEN_TRAILERS
+            (field[1], field[2].rstrip(b"\t "))
+            for field in found
+            if field is not None and field[1].lower() not in _FORBIDDEN_TRAILERS
         ]
         if len(fields) < len(found):
             raise HttpError(400, f"malformed {self.subject}: a trailer is malformed")

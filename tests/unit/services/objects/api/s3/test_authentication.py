@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from cluster.aws.sigv4 import SignatureError, parse_amz_date, parse_authorization
 from cluster.replica.commands import Command, Query, ResultT
+from net.http.message import Headers
 from net.s3.signature import CredentialScope, canonical_request, sign, signing_key, string_to_sign
 from services.objects.api.s3 import signature_v2
 from services.objects.api.s3.address import parse_target
@@ -133,6 +134,13 @@ async def test_v2_authorization_header_is_verified() -> None:
     with pytest.raises(S3Error) as caught:
         await sender_of("PUT", "/a?acl", {**headers, "x-amz-acl": "public-read"})
     assert caught.value.code == ErrorCode.SIGNATURE_DOES_NOT_MATCH
+
+
+async def test_v2_signature_excludes_trailing_whitespace() -> None:
+    sent = Headers.from_lines([b"Date: Fri, 24 May 2013 00:00:00 GMT ", b"Content-Type: text/plain\t"])
+    signature = signature_v2.sign(KEY.secret, "PUT\n\ntext/plain\nFri, 24 May 2013 00:00:00 GMT\n/examplebucket/a")
+    headers = {**sent.first_values, "authorization": f"AWS {KEY.id}:{signature}"}
+    assert await sender_of("PUT", "/a", headers) == AuthenticatedUser(USER, None)
 
 
 async def test_v2_signature_distinguishes_trailing_slash_in_key() -> None:
