@@ -31,6 +31,13 @@ def decode_headers(names: Sequence[str], values: Sequence[bytes]) -> Headers:
     return Headers(list(zip(names, texts)))  # noqa: B905 - the lengths are equal, and `strict` is slow
 
 
+def layout_pattern(prefixes: Sequence[bytes]) -> bytes:
+    """Returns a regular expression for the header blocks of one layout, including their empty line. Its groups are the
+    values that `LayoutCache.split` returns.
+    """
+    return b"".join(re.escape(prefix) + rb"(?![\t ])([\t -~\x80-\xff]*+)\r\n" for prefix in prefixes) + rb"\r\n"
+
+
 class LayoutCache(Generic[LayoutT]):
     """A header block splitter that caches the caller's analysis of each layout."""
 

@@ -15,7 +15,6 @@
 Lifetimes vary by up to `LIFETIME_JITTER`, so that connections opened together do not expire together.
 """
 
-import asyncio
 from typing import Annotated, Generic, Protocol, TypeVar
 
 import msgspec
@@ -43,13 +42,20 @@ class PoolOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     """Maximum requests waiting for a connection. Further requests are rejected."""
 
 
+class PooledTransport(Protocol):
+    """The transport methods that a pool uses."""
+
+    def is_closing(self) -> bool: ...
+    def close(self) -> None: ...
+
+
 class PooledConnection(Protocol):
     """The interface of a pooled connection."""
 
     touched_s: float
 
     @property
-    def transport(self) -> asyncio.BaseTransport: ...
+    def transport(self) -> PooledTransport: ...
 
 
 ConnectionT = TypeVar("ConnectionT", bound=PooledConnection)

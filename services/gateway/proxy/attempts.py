@@ -15,6 +15,7 @@ from runtime import Net, Randomness
 from services.gateway.proxy.exchange import Exchange, GatewayResponse
 from services.gateway.proxy.fast_path import FastHeadParser
 from services.gateway.proxy.heads import response_head_cache
+from services.gateway.proxy.write_batch import WriteBatch
 from services.gateway.routing.route import UpstreamSpec
 from services.gateway.upstreams.servers import Server, ServerConnection, UpstreamServers
 
@@ -41,6 +42,7 @@ class UpstreamAttempts:
         self.spec = spec
         self.known_heads = response_head_cache()
         self.plain_heads = FastHeadParser()
+        self.writes = WriteBatch()
         self.now_s = 0.0
         """The cached current time in seconds, which the periodic timeout check updates."""
         self._net = net

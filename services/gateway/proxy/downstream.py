@@ -11,10 +11,18 @@ from net.http.reader import COMPLETE, HEAD, IDLE, LINGER_S, LINGER_S_MAX, Incomi
 from net.rpc.grpc.transport import FULL_READ_BYTES
 from services.gateway.http2.downstream import TUNNEL_IDLE_S_MAX, Http2DownstreamConnection
 from services.gateway.proxy.exchange import Exchange, GatewayResponse, ProxyInterface
-from services.gateway.proxy.heads import REQUEST_ID, Fields, RequestHead, ResponseHead, encode_trailers, status_line
+from services.gateway.proxy.fast_path import REQUEST_LINE
+from services.gateway.proxy.heads import (
+    REQUEST_ID,
+    Fields,
+    HeadLayout,
+    RequestHead,
+    ResponseHead,
+    encode_trailers,
+    status_line,
+)
+from services.gateway.proxy.write_batch import BatchedTransport
 
-_REQUEST_LINE = re.compile(rb"(GET|HEAD|POST|PUT|DELETE|OPTIONS|PATCH) (/[!\x22$-~]*) HTTP/1\.1\r\n")
-"""The pattern of request lines that are eligible for the fast-path parser."""
 _HOP_ONLY_UPGRADES = re.compile(rb"h2|http/|tls/", re.IGNORECASE).match
 """Upgrade offers that apply only to this hop. Java's and curl's clients send them with ordinary requests."""
 _HTTP2 = b"PRI * HTTP/2.0\r\n"
@@ -24,14 +32,7 @@ _HTTP2 = b"PRI * HTTP/2.0\r\n"
 class DownstreamConnection(asyncio.Protocol):
     """An HTTP/1.1 client connection, which serves one request at a time."""
 
-    _transport: asyncio.Transport
-    has_received_data = False
-
-    # Rarely used attributes are class defaults: access is slower with more than 30 instance attributes.
-    _is_tunnel = False
-    _lingers_until_s = 0.0
-    _begun_s = 0.0
-    """The time in seconds at which the current, incomplete request head started to arrive."""
+    _transport: BatchedTransport
 
     def __init__(self, proxy: ProxyInterface) -> None:
         self.proxy = proxy
@@ -42,11 +43,18 @@ class DownstreamConnection(asyncio.Protocol):
         self._limits = proxy.limits
         self._reader: RequestReader[RequestHead] = RequestReader(proxy.limits, proxy.known_heads)
         self._current: Exchange | None = None
+        self._layout: HeadLayout | None = None
+        """The layout of the last uncached request head, which the next head is likely to have too."""
         self._encodes_chunks = False
         self._is_reading = True
         self._touched_s = proxy.now_s
         self._congested_s = 0.0
         """The time at which the client stopped reading. Sending data does not reset it."""
+        self.has_received_data = False
+        self._is_tunnel = False
+        self._lingers_until_s = 0.0
+        self._begun_s = 0.0
+        """The time in seconds at which the current, incomplete request head started to arrive."""
 
     @property
     def is_busy(self) -> bool:
@@ -56,7 +64,7 @@ class DownstreamConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # No isinstance check: uvloop's transports do not inherit from asyncio's.
-        self._transport = cast("asyncio.Transport", transport)
+        self._transport = BatchedTransport(cast("asyncio.Transport", transport), self.proxy.writes)
         self.proxy.on_connected(self)
         peer = transport.get_extra_info("peername")
         if isinstance(peer, tuple) and len(peer) >= 2:
@@ -71,8 +79,9 @@ class DownstreamConnection(asyncio.Protocol):
         successor = Http2DownstreamConnection(self.proxy)
         self.proxy.on_connected(successor)
         self.proxy.on_disconnected(self)
-        self._transport.set_protocol(successor)
-        successor.connection_made(self._transport)
+        self._transport.flush()
+        self._transport.wrapped.set_protocol(successor)
+        successor.connection_made(self._transport.wrapped)
         if data:
             successor.data_received(data)
 
@@ -102,6 +111,9 @@ class DownstreamConnection(asyncio.Protocol):
     def _resume_reading(self) -> None:
         if self._is_reading and not self._transport.is_closing():
             self._transport.resume_reading()
+
+    def eof_received(self) -> None:
+        self._transport.flush()
 
     def connection_lost(self, error: Exception | None) -> None:
         self._reader.discard_input()
@@ -137,24 +149,30 @@ class DownstreamConnection(asyncio.Protocol):
             self._reader.state = COMPLETE
             self.proxy.dispatch(exchange)
             return True
-        line = _REQUEST_LINE.match(data)
-        if line is None:
-            return False
-        limits, fields_at, end = self._limits, line.end(), data.find(b"\r\n\r\n") + 4
-        if fields_at > limits.target_bytes_max or not fields_at < end <= limits.header_bytes_max:
-            return False
-        block = data[fields_at:end]
-        head = heads.requests.get(block)
-        comes_again = head is not None
-        if head is None:
-            head = heads.parse_request(block, limits.headers_max)
-            if head is None:
+        limits, layout = self._limits, self._layout
+        comes_again = False
+        if layout is not None and layout.pattern is not None and (found := layout.pattern.match(data)):
+            parts, end = found.groups(), found.end()
+            method, target = parts[0], parts[1]
+            head = heads.build_request(layout, parts[2:])
+        elif found := REQUEST_LINE.match(data):
+            fields_at, end = found.end(), data.find(b"\r\n\r\n") + 4
+            if not fields_at < end <= limits.header_bytes_max:
                 return False
+            method, target = found.groups()
+            block = data[fields_at:end]
+            head = heads.requests.get(block)
+            comes_again = head is not None
+            if head is None and (head := heads.parse_request(block, limits.headers_max)) is not None:
+                self._layout = head.layout
+        else:
+            return False
+        if head is None or end > limits.header_bytes_max or len(target) > limits.target_bytes_max:
+            return False
         length = head.length or 0
         left = length - len(data) + end
         if left < 0 or length > limits.body_bytes_max:
             return False
-        method, target = line.groups()
         exchange = self._current = Exchange(self, method, target, head)
         exchange.touched_s, exchange.keep_alive = self._touched_s, True
         if length:
@@ -269,7 +287,7 @@ class DownstreamConnection(asyncio.Protocol):
             exchange.keep_alive = False
         added = exchange.reply_lines
         if exchange.reply_id:
-            added = b"".join((added, b"x-request-id: ", exchange.reply_id, b"\r\n"))
+            added = added + b"x-request-id: " + exchange.reply_id + b"\r\n"
             if head.may_have_request_id:
                 head = head.with_changes(remove=(REQUEST_ID,))
         if exchange.keep_alive and head.length is not None and not exchange.is_http_1_0:
@@ -381,8 +399,7 @@ class DownstreamConnection(asyncio.Protocol):
         if not is_sending or self._transport.is_closing():
             self._transport.close()
             return
-        if self._transport.can_write_eof():  # Not over TLS.
-            self._transport.write_eof()
+        self._transport.write_eof()
         self._lingers_until_s = self.proxy.now_s + LINGER_S_MAX
         if not self._is_reading:
             self._is_reading = True

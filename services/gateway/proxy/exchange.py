@@ -25,9 +25,11 @@ from services.gateway.http2 import grpc
 from services.gateway.proxy.client_address import OriginalClient, client_from_peer_address, resolve_original_client
 from services.gateway.proxy.fast_path import FastHeadParser
 from services.gateway.proxy.heads import Fields, RequestHead, ResponseHead, build_gateway_response
+from services.gateway.proxy.write_batch import WriteBatch
 from services.gateway.upstreams.retries import RetryOptions
 
 _CONTINUE = ResponseHead(100, b"", 0)
+_NO_HEADERS = frozenset[bytes]()
 
 
 class GatewayResponse(msgspec.Struct, frozen=True):
@@ -49,6 +51,7 @@ class ProxyInterface(Protocol):
     scheme: str
     known_heads: CachingHeaderParser[RequestHead]
     plain_heads: FastHeadParser
+    writes: WriteBatch
     addresses: AddressLimiters
     now_s: float
     write_s_max: float
@@ -185,72 +188,18 @@ class ExchangeSpans(Protocol):
 class Exchange:
     """The state of one HTTP request and its response, shared by all processing stages."""
 
-    # Most requests change few of these, so the defaults are class attributes.
+    # Class attributes as defaults would be slower: CPython 3.11 does not specialize reading them from an instance.
+    __slots__ = (
+        "admitted", "attempts", "begun_s", "body_bytes", "cached_original_client", "chain", "chunks", "client",
+        "counted_bytes", "counted_s", "credential_expiry_s", "deadline_s", "error_reason", "has_body", "has_ended",
+        "has_session", "head", "host", "is_best_effort", "is_disconnected", "is_http_1_0", "is_upgrade", "keep_alive",
+        "lines", "method", "paused_s", "principal", "protocol", "reply", "reply_bytes", "reply_id", "reply_lines",
+        "request_id", "responder", "server", "spans", "status", "stripped_headers", "target", "timeout_s", "touched_s",
+        "trailers", "tried", "upstream_target", "version",
+    )  # fmt: skip
+
     chain: MatchedRoute
     """The route that matched the request. The attribute does not exist until `upstream_target` is set."""
-    version = b"1.1"
-    is_http_1_0 = False
-    """Whether the client uses HTTP/1.0, which has no chunked encoding."""
-    keep_alive = False
-    is_upgrade = False
-    """Whether this is an upgrade request, usually WebSocket. After a 101 response, raw bytes flow in both
-    directions.
-    """
-    protocol = b"websocket"
-    """The protocol that the client requested in its Upgrade header."""
-    has_body = False
-    has_ended = False
-    """Whether the entire request has arrived."""
-    body_bytes = 0
-    counted_bytes = 0
-    counted_s = 0.0
-    """The time in seconds when the request body's progress was last checked, or 0.0 if never."""
-    trailers: Fields = ()
-    stripped_headers: frozenset[bytes] = frozenset()
-    """Headers and trailers that are stripped from the request, in lower case with hyphens."""
-    status = 0
-    """The status sent to the client; 0 until the response starts."""
-    is_disconnected = False
-    principal = ""
-    has_session = False
-    """Whether a single sign-on cookie or a stored user's credentials, which upstreams do not see, were accepted."""
-    credential_expiry_s = 0.0
-    """Wall-clock expiration time of the request's credential; 0 if it does not expire."""
-    upstream_target = b""
-    lines = b""
-    """Header lines to send upstream (`name: value` with CRLF), without Host and framing headers."""
-    timeout_s = 0.0
-    """The idle timeout of the upstream request, in seconds."""
-    begun_s = 0.0
-    """Monotonic time at which the request was routed."""
-    deadline_s = 0.0
-    """The request's deadline in monotonic seconds, if its route sets one."""
-    touched_s = 0.0
-    """The monotonic time of the request's last activity, accurate to the proxy's timeout check interval."""
-    responder: Responder | None = None
-    tried: tuple[PooledEndpoint, ...] = ()
-    """Servers on which the request has failed."""
-    is_best_effort = False
-    """Whether the request is best-effort and therefore never retried."""
-    attempts = 0
-    paused_s = 0.0
-    """The backoff in seconds before the last retry."""
-    admitted = 0
-    """Number of filters that have admitted the request."""
-    server = ""
-    """The address of the server of the last attempt."""
-    reply_lines = b""
-    """Header lines (`name: value` with CRLF) that filters add to any response."""
-    request_id = b""
-    """The ID in the access log; empty if request IDs are disabled."""
-    reply_id = b""
-    """The ID that replaces the response's X-Request-Id; empty if the response is left unchanged."""
-    reply_bytes = 0
-    error_reason = ""
-    spans: ExchangeSpans | None = None
-    """The trace spans of the request, or None if it is not traced."""
-
-    cached_original_client: OriginalClient | None = None
 
     def __init__(self, client: Downstream, method: bytes, target: bytes, head: RequestHead) -> None:
         """Creates the exchange for one request. `target` is the path and query as the client sent them."""
@@ -263,6 +212,68 @@ class Exchange:
         """The response sink, which filters and handlers may wrap."""
         self.chunks: list[bytes] = []
         """Body chunks that were received but not yet consumed."""
+        self.version = b"1.1"
+        self.is_http_1_0 = False
+        """Whether the client uses HTTP/1.0, which has no chunked encoding."""
+        self.keep_alive = False
+        self.is_upgrade = False
+        """Whether this is an upgrade request, usually WebSocket. After a 101 response, raw bytes flow in both
+        directions.
+        """
+        self.protocol = b"websocket"
+        """The protocol that the client requested in its Upgrade header."""
+        self.has_body = False
+        self.has_ended = False
+        """Whether the entire request has arrived."""
+        self.body_bytes = 0
+        self.counted_bytes = 0
+        self.counted_s = 0.0
+        """The time in seconds when the request body's progress was last checked, or 0.0 if never."""
+        self.trailers: Fields = ()
+        self.stripped_headers = _NO_HEADERS
+        """Headers and trailers that are stripped from the request, in lower case with hyphens."""
+        self.status = 0
+        """The status sent to the client; 0 until the response starts."""
+        self.is_disconnected = False
+        self.principal = ""
+        self.has_session = False
+        """Whether a single sign-on cookie or a stored user's credentials, which upstreams do not see, were accepted."""
+        self.credential_expiry_s = 0.0
+        """Wall-clock expiration time of the request's credential; 0 if it does not expire."""
+        self.upstream_target = b""
+        self.lines = b""
+        """Header lines to send upstream (`name: value` with CRLF), without Host and framing headers."""
+        self.timeout_s = 0.0
+        """The idle timeout of the upstream request, in seconds."""
+        self.begun_s = 0.0
+        """Monotonic time at which the request was routed."""
+        self.deadline_s = 0.0
+        """The request's deadline in monotonic seconds, if its route sets one."""
+        self.touched_s = 0.0
+        """The monotonic time of the request's last activity, accurate to the proxy's timeout check interval."""
+        self.responder: Responder | None = None
+        self.tried: tuple[PooledEndpoint, ...] = ()
+        """Servers on which the request has failed."""
+        self.is_best_effort = False
+        """Whether the request is best-effort and therefore never retried."""
+        self.attempts = 0
+        self.paused_s = 0.0
+        """The backoff in seconds before the last retry."""
+        self.admitted = 0
+        """Number of filters that have admitted the request."""
+        self.server = ""
+        """The address of the server of the last attempt."""
+        self.reply_lines = b""
+        """Header lines (`name: value` with CRLF) that filters add to any response."""
+        self.request_id = b""
+        """The ID in the access log; empty if request IDs are disabled."""
+        self.reply_id = b""
+        """The ID that replaces the response's X-Request-Id; empty if the response is left unchanged."""
+        self.reply_bytes = 0
+        self.error_reason = ""
+        self.spans: ExchangeSpans | None = None
+        """The trace spans of the request, or None if it is not traced."""
+        self.cached_original_client: OriginalClient | None = None
 
     @property
     def original_client(self) -> OriginalClient:

@@ -2,7 +2,8 @@
 
 `net.http.layouts` validates a head with a few C-level operations. The cached layout then gives the position of each
 header that the gateway interprets, and a template for the header lines to forward. Heads and entire requests that
-repeat are also cached by their bytes.
+repeat are also cached by their bytes. Heads that carry an ID never repeat, so a frequent layout of that kind is
+compiled into a pattern instead, which splits the connection's next head in one step.
 
 A head is plain if its only hop-by-hop header is `Connection: keep-alive` and its only framing is one Content-Length.
 Anything unusual or invalid yields None.
@@ -12,9 +13,15 @@ import re
 from collections.abc import Collection, Sequence
 
 from net.http.fields import add_to_cache, is_host
-from net.http.layouts import LayoutCache
+from net.http.layouts import LayoutCache, layout_pattern
 from services.gateway.proxy.heads import FORWARDED, SPECIAL_REQUEST_HEADERS, HeadLayout, RequestHead, ResponseHead
 
+REQUEST_LINE = re.compile(rb"(GET|HEAD|POST|PUT|DELETE|OPTIONS|PATCH) (/[!\x22$-~]*+) HTTP/1\.1\r\n")
+"""The pattern of request lines that are eligible for the fast path."""
+USES_BEFORE_COMPILING = 4096
+"""Heads with a layout that are parsed before it is compiled. Compiling takes milliseconds, so a client must not be able
+to cause it with a few requests.
+"""
 _STATUS = re.compile(rb"HTTP/1\.1 ([2-4][0-9][0-9]) [^\r]*+\r\n").match
 """Matches the status lines of the fast path. 5xx responses take the slow path."""
 _WITHOUT_BODY = (b"204", b"304")
@@ -48,6 +55,19 @@ class FastHeadParser:
         layout, values = found
         if len(values) > lines_max:
             return None
+        head = self.build_request(layout, values)
+        if head is None:
+            return None
+        if layout.is_unique:
+            layout.uses += 1
+            if layout.uses == USES_BEFORE_COMPILING:
+                layout.pattern = re.compile(REQUEST_LINE.pattern + layout_pattern(layout.prefixes))
+        elif self._request_layouts.is_repeated(block):
+            add_to_cache(self.requests, block, head)
+        return head
+
+    def build_request(self, layout: HeadLayout, values: Sequence[bytes]) -> RequestHead | None:
+        """Returns the head with these well-formed header `values`, or None if it needs the full parser."""
         host = values[layout.host_at]
         if host not in self._valid_hosts:
             if not is_host(host):
@@ -61,17 +81,17 @@ class FastHeadParser:
             if not digits.isdigit() or len(digits) > _LENGTH_DIGITS_MAX:
                 return None
             length = int(digits)
-        head = RequestHead.from_layout(layout, values, length)
-        if not layout.is_unique and self._request_layouts.is_repeated(block):
-            add_to_cache(self.requests, block, head)
-        return head
+        return RequestHead.from_layout(layout, values, length)
 
     def parse_response(self, block: bytes) -> ResponseHead | None:
-        """Parses the uncached head of a 2xx to 4xx response with a Content-Length. Returns None for any other head."""
+        """Parses the uncached head of a 2xx to 4xx response with a Content-Length. Returns None for any other head.
+
+        `block` ends with the last header value, without a CRLF.
+        """
         status = _STATUS(block)
         if status is None or status[1] in _WITHOUT_BODY:
             return None
-        found = self._response_layouts.split(block[:-4])  # This also rejects control characters in the status line.
+        found = self._response_layouts.split(block)  # This also rejects control characters in the status line.
         if found is None:
             return None
         layout, values = found

@@ -68,6 +68,7 @@ FORBIDDEN_TRAILERS = SPECIAL_REQUEST_HEADERS | {
 """Fields that are not allowed in trailers (RFC 9110, 6.5.1)."""
 _FOR_CONNECTIONS = SPECIAL_REQUEST_HEADERS | {b"", b"close"}
 """The Connection header tokens that the gateway ignores when it removes hop-by-hop headers."""
+_new_object = object.__new__
 _LOGIN_COOKIE = COOKIE_PREFIX.encode()
 _find_sampled_traceparent = re.compile(rb"traceparent:[\t ]*+.{54}[13579bdf]").search
 
@@ -78,6 +79,7 @@ class HeadLayout:
     def __init__(self, names: Sequence[bytes], prefixes: Sequence[bytes], dropped: Collection[bytes]) -> None:
         """Analyzes the fields with these lower-case `names` and raw `prefixes`. `dropped` fields are not forwarded."""
         self.names = names
+        self.prefixes = prefixes
         self.hyphenated_names = _hyphenate(names)
         positions = {name: at for at, name in enumerate(names)}
         self.positions = positions if len(positions) == len(names) else None
@@ -93,6 +95,9 @@ class HeadLayout:
         self.has_traceparent = b"traceparent" in positions
         self.is_unique = self.has_request_id or self.has_traceparent
         """Whether the heads carry an ID of their request, so that they are not worth caching."""
+        self.uses = 0
+        self.pattern: re.Pattern[bytes] | None = None
+        """Matches a request head with this layout. Its groups are the method, the target and the header values."""
         self.template = b"".join(
             b"%.0b" if name in dropped else prefix.replace(b"%", b"%%") + b"%b\r\n"
             for name, prefix in zip(names, prefixes, strict=True)
@@ -104,21 +109,21 @@ class RequestHead:
     """A parsed request head and the headers to forward. One instance may be shared by many requests."""
 
     __slots__ = (
-        "_fields", "_hyphenated_names", "_layout", "_source", "_values",
-        "forwarded", "host", "length", "lines", "may_be_sampled", "may_be_signed", "may_have_request_id",
+        "_fields", "_hyphenated_names", "_source", "_values",
+        "forwarded", "host", "layout", "length", "lines", "may_be_sampled", "may_be_signed", "may_have_request_id",
     )  # fmt: skip
 
     _source: bytes
     """The bytes from which `fields` is parsed on demand, if the head has no layout."""
     _values: Sequence[bytes]
-    """The header values in the order of `_layout.names`, if the head has a layout."""
+    """The header values in the order of `layout.names`, if the head has a layout."""
 
     def __init__(self, fields: Fields = (), *, host: bytes = b"") -> None:
         """Builds a request head from header fields whose framing is already validated. `host` is HTTP/2's `:authority`.
         Raises HttpError for a request that cannot be forwarded.
         """
         self._fields: Fields | None = [(name.lower(), value) for name, value in fields]
-        self._layout: HeadLayout | None = None
+        self.layout: HeadLayout | None = None
         self._hyphenated_names: frozenset[bytes] | None = None
         self.length: int | None = None
         self.forwarded: list[tuple[bytes, bytes]] = []
@@ -151,7 +156,7 @@ class RequestHead:
     def from_fields(cls, fields: MessageFields[Self]) -> Self:
         head = cls.__new__(cls)
         head._fields, head.length, head.host, head.forwarded = None, fields.length, fields.host or b"", []
-        head._layout = head._hyphenated_names = None
+        head.layout = head._hyphenated_names = None
         lines, cookies = fields.lines.copy(), []
         named = fields.connection - _FOR_CONNECTIONS
         if named:
@@ -171,12 +176,12 @@ class RequestHead:
         head.may_be_signed = head.lines.find(HEADER_MARK) >= 0
         return head
 
-    @classmethod
-    def from_layout(cls, layout: HeadLayout, values: Sequence[bytes], length: int | None) -> Self:
+    @staticmethod
+    def from_layout(layout: HeadLayout, values: Sequence[bytes], length: int | None) -> "RequestHead":
         """Builds a plain head (see `fast_path`) from its validated header values."""
-        head = cls.__new__(cls)
+        head = _new_object(RequestHead)
         head._fields = None
-        head._layout = layout
+        head.layout = layout
         head._values = values
         head._hyphenated_names = layout.hyphenated_names
         head.length = length
@@ -200,22 +205,22 @@ class RequestHead:
     def with_fields(self, fields: Fields) -> "RequestHead":
         """Returns a copy with the given parsed header `fields`. The header lines sent upstream are unchanged."""
         head = copy(self)
-        head._fields, head._layout, head._hyphenated_names = list(fields), None, None
+        head._fields, head.layout, head._hyphenated_names = list(fields), None, None
         return head
 
     @property
     def fields(self) -> Fields:
         """The lower-case name and the value of each header."""
         if self._fields is None:
-            if self._layout is None:
+            if self.layout is None:
                 self._fields = parse_header_lines(self._source)
             else:
-                self._fields = list(zip(self._layout.names, map(bytes.rstrip, self._values), strict=True))
+                self._fields = list(zip(self.layout.names, map(bytes.rstrip, self._values), strict=True))
         return self._fields
 
     def get(self, name: bytes) -> bytes | None:
         """Returns the first header with this lower-case name."""
-        layout = self._layout
+        layout = self.layout
         if layout is not None and layout.positions is not None:
             at = layout.positions.get(name)
             return None if at is None else self._values[at].rstrip()
@@ -226,7 +231,7 @@ class RequestHead:
 
     def get_all(self, name: bytes) -> list[bytes]:
         """Returns the values of all headers with this lower-case name."""
-        layout = self._layout
+        layout = self.layout
         if layout is not None and layout.positions is not None:
             at = layout.positions.get(name)
             return [] if at is None else [self._values[at].rstrip()]

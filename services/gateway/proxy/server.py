@@ -34,6 +34,7 @@ from services.gateway.proxy.long_lived_responses import WebSocketSink, end_long_
 from services.gateway.proxy.request_ids import RequestIds
 from services.gateway.proxy.request_spans import RequestSampler
 from services.gateway.proxy.upstream import Upstream
+from services.gateway.proxy.write_batch import WriteBatch
 from services.gateway.routing.aws import TARGET_MARK, signed_service
 from services.gateway.routing.paths import (
     has_dot_segments,
@@ -78,7 +79,9 @@ class CompiledRoutes:
     secrets: re.Pattern[bytes] | None = None
     """Matches secrets in a request target, which are never logged or cached. Group 1 is the text before one."""
     decisions: dict[tuple[bytes, bytes, bytes], RoutingDecision] = field(default_factory=dict)
-    """The cache of routing decisions by method, host and target."""
+    """The cache of routing decisions by method, host and target. A full cache is cleared by the next timeout check, not
+    at once, so that targets that never repeat cause few insertions.
+    """
     decisions_by_shape: dict[tuple[bytes, bytes, PathShape, str], RoutingDecision] = field(default_factory=dict)
     """The cache of routing decisions by method, host, path shape and AWS service. It serves targets that never repeat.
     The upstream path and the prefix of an entry belong to the first request, and must be computed again.
@@ -87,6 +90,15 @@ class CompiledRoutes:
 
 class Proxy:
     """An HTTP/1.1 and HTTP/2 reverse proxy listener."""
+
+    # Without slots, CPython accesses attributes more slowly if there are more than 30.
+    __slots__ = (
+        "_connections", "_connections_max", "_host", "_is_for_this_machine", "_long_lived", "_net", "_new",
+        "_none_left", "_port", "_server", "_shares_port", "_sweep_delay_s", "_sweeping", "_tls", "_trusted",
+        "access_log", "addresses", "clock", "held_bytes", "is_draining", "known_heads", "limits", "now_s",
+        "other_ports", "plain_heads", "request_ids", "routing", "sampler", "scheme", "shedder", "starts_traces",
+        "statuses", "tcp_memory_share", "write_s_max", "writes",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -114,6 +126,7 @@ class Proxy:
         """Total bytes of request bodies that the proxy is buffering until they have arrived in full."""
         self.known_heads = request_head_cache()
         self.plain_heads = FastHeadParser()
+        self.writes = WriteBatch()
         self.statuses = defaultdict[int, int](int)
         """Response counts by status; 0 counts clients that disconnected first."""
         self.access_log: AccessLog | None = None
@@ -298,19 +311,18 @@ class Proxy:
             found = (
                 self.resolve_route(exchange) if reads_headers else self.resolve_route_by_shape(exchange, may_be_signed)
             )
-            if isinstance(found, GatewayResponse):
+            if not isinstance(found, tuple):
                 return found
             decision = found
             # Do not cache decisions that depend on other headers or on an absolute-form target.
-            is_general = (
-                not reads_headers
+            if (
+                len(routing.decisions) < DECISIONS_MAX
+                and not reads_headers
                 and not may_be_signed
                 and exchange.host is key[1]
                 and (routing.secrets is None or routing.secrets.search(key[2]) is None)
-            )
-            if is_general and len(key[1]) + len(key[2]) <= DECISION_BYTES_MAX:
-                if len(routing.decisions) >= DECISIONS_MAX:
-                    routing.decisions.clear()
+                and len(key[1]) + len(key[2]) <= DECISION_BYTES_MAX
+            ):
                 routing.decisions[key] = decision
         chain, onward, prefix, is_for_proxies, is_refused = decision
         if is_for_proxies and not exchange.client.is_trusted:
@@ -386,7 +398,8 @@ class Proxy:
         shape = routing.table.path_shape(target)
         if shape is None:
             return self.resolve_route(exchange)
-        service = _signed_service(exchange) if may_be_signed or TARGET_MARK in target else ""
+        is_signed = may_be_signed or (routing.table.reads_signatures and target.find(TARGET_MARK) >= 0)
+        service = _signed_service(exchange) if is_signed else ""
         key = exchange.method, exchange.host, shape, service
         known = routing.decisions_by_shape.get(key)
         if known is None:
@@ -472,6 +485,8 @@ class Proxy:
             self.write_s_max = min(max(patience_s, WRITE_S_MIN), self.limits.write_s_max)
         for connection in tuple(self._connections):
             connection.check_timeouts(now_s)
+        if len(self.routing.decisions) >= DECISIONS_MAX:
+            self.routing.decisions.clear()
         for upstream in self.routing.upstreams.values():
             upstream.run_maintenance(now_s)
         if self._long_lived:

@@ -119,11 +119,9 @@ class Upstream(UpstreamAttempts):
             self.fail_request(exchange, 503, "no servers", "no server is known")
             return
         pool = server.pool
-        while (
-            pool.idle
-        ):  # Inlines `pool.take` (as `release_connection` inlines `pool.put`), which saves 0.2 us per request.
+        while pool.idle:  # Inlines `pool.take_idle`, as `release_connection` inlines `pool.release`.
             connection = pool.idle.pop()
-            if not connection.transport.is_closing():
+            if not connection.transport.wrapped.is_closing():
                 server.in_flight += 1
                 connection.send_request(exchange)
                 return

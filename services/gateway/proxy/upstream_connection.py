@@ -10,6 +10,7 @@ from net.http.reader import COMPLETE, UNTIL_CLOSE, IncomingResponse, MessageEnd,
 from services.gateway.proxy.attempts import UpstreamAttempts
 from services.gateway.proxy.exchange import Exchange
 from services.gateway.proxy.heads import Fields, ResponseHead, encode_trailers
+from services.gateway.proxy.write_batch import BatchedTransport
 from services.gateway.upstreams.servers import Server
 
 LIMITS = HttpLimits(header_bytes_max=64 * 1024, headers_max=sys.maxsize, body_bytes_max=sys.maxsize)
@@ -19,9 +20,7 @@ _CLOSED = "the server has closed the connection before its reply's end"
 class UpstreamConnection(asyncio.Protocol):
     """An HTTP/1.1 connection to an upstream server, which carries one request at a time."""
 
-    transport: asyncio.Transport
-    _good_below = 500
-    """The lowest HTTP status code that does not count as a success of the upstream server."""
+    transport: BatchedTransport
 
     def __init__(self, upstream: UpstreamAttempts, server: Server) -> None:
         self.server = server
@@ -37,6 +36,8 @@ class UpstreamConnection(asyncio.Protocol):
         self._keep_alive = False
         self._is_tunnel = False
         self._has_sent = False
+        self._good_below = 500
+        """The lowest HTTP status code that does not count as a success of the upstream server."""
 
     # Called by the client side.
 
@@ -46,26 +47,17 @@ class UpstreamConnection(asyncio.Protocol):
         self._reader.is_for_head = exchange.method == b"HEAD"
         exchange.responder = self
         exchange.server = self.server.address
-        head = b"".join(
-            (
-                exchange.method,
-                b" ",
-                exchange.upstream_target,
-                b" HTTP/1.1\r\nhost: ",
-                exchange.host,
-                b"\r\n",
-                exchange.lines,
-            )
-        )
+        lines = exchange.lines
         if exchange.is_upgrade:
-            head += b"connection: upgrade\r\nupgrade: %b\r\n" % exchange.protocol
+            lines += b"connection: upgrade\r\nupgrade: %b\r\n" % exchange.protocol
             if exchange.version == b"2":  # WebSocket over HTTP/2 has no key.
-                head += b"sec-websocket-key: %b\r\n" % self._upstream.new_websocket_key()
+                lines += b"sec-websocket-key: %b\r\n" % self._upstream.new_websocket_key()
         if exchange.head.length is not None:
-            head += b"content-length: %d\r\n" % exchange.head.length
+            lines += b"content-length: %d\r\n" % exchange.head.length
         elif exchange.has_body:
-            head += b"transfer-encoding: chunked\r\n"
-        head += b"\r\n"
+            lines += b"transfer-encoding: chunked\r\n"
+        method, target, host = exchange.method, exchange.upstream_target, exchange.host
+        head = b"".join((method, b" ", target, b" HTTP/1.1\r\nhost: ", host, b"\r\n", lines, b"\r\n"))
         if exchange.has_body:
             self._has_sent = False
             self._send_body(exchange, head)
@@ -116,7 +108,7 @@ class UpstreamConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # No isinstance check: uvloop's transports do not inherit from asyncio's.
-        self.transport = cast("asyncio.Transport", transport)
+        self.transport = BatchedTransport(cast("asyncio.Transport", transport), self._upstream.writes)
 
     def data_received(self, data: bytes) -> None:
         exchange = self._exchange
@@ -135,19 +127,19 @@ class UpstreamConnection(asyncio.Protocol):
 
     def _try_fast_path(self, exchange: Exchange, data: bytes) -> bool:
         """Forwards a response without the full parser if `data` holds a whole, simple head. Returns True if so."""
-        end = data.find(b"\r\n\r\n") + 4
-        if not 4 <= end <= LIMITS.header_bytes_max:
+        block, empty_line, body = data.partition(b"\r\n\r\n")
+        if not empty_line or len(block) + 4 > LIMITS.header_bytes_max:
             return False
-        heads, block = self._upstream.plain_heads, data[:end]
+        heads = self._upstream.plain_heads
         head = heads.responses.get(block) or heads.parse_response(block)
         if head is None or head.length is None:
             return False
         if head.status >= 400 and head.status in exchange.chain.retries.statuses:
             return False
-        left = head.length - len(data) + end
+        left = head.length - len(body)
         if left < 0:
             return False
-        exchange.reply.begin_response(head, data[end:])
+        exchange.reply.begin_response(head, body)
         self._status = head.status
         if left:
             self._keep_alive = True
@@ -200,6 +192,7 @@ class UpstreamConnection(asyncio.Protocol):
             self._finish_response(exchange, trailers, is_usable=is_usable)
 
     def eof_received(self) -> None:
+        self.transport.flush()
         if self._reader.state is UNTIL_CLOSE and self._exchange is not None:
             self._finish_response(self._exchange, is_usable=False)
 

@@ -16,6 +16,7 @@ from net.resilience import (
     PooledEndpoint,
 )
 from services.gateway.proxy.exchange import Exchange, Responder
+from services.gateway.proxy.write_batch import BatchedTransport
 
 ServerPool: TypeAlias = "ConnectionPool[ServerConnection, PendingRequest]"
 PROBE_INTERVAL_S = 0.5
@@ -47,7 +48,7 @@ class ServerConnection(Protocol):
 
     server: Server
     touched_s: float
-    transport: asyncio.Transport
+    transport: BatchedTransport
 
     def send_request(self, exchange: Exchange) -> None: ...
 

@@ -1,5 +1,7 @@
 """Tests that parsing by cached layout gives the same results as parsing line by line."""
 
+import re
+
 import pytest
 
 from net.http.fields import (
@@ -10,7 +12,7 @@ from net.http.fields import (
     RESPONSE_CONTROL_HEADERS,
     CachingHeaderParser,
 )
-from net.http.layouts import LAYOUT_FIELDS_MAX, LAYOUTS_MAX, LayoutCache, LayoutHeaderParser
+from net.http.layouts import LAYOUT_FIELDS_MAX, LAYOUTS_MAX, LayoutCache, LayoutHeaderParser, layout_pattern
 from net.http.message import Headers, HttpError
 from tests.unit.net.http.header_blocks import header_blocks
 
@@ -40,6 +42,17 @@ def test_split_accepts_exactly_the_valid_fields() -> None:
             field = FIELD(line)
             expected = field and ([b"x", field[1].lower()], [b"y", field[2]])
             assert cache.split(b"\r\nX: y\r\n" + line) == expected, line
+
+
+def test_layout_pattern_accepts_exactly_the_blocks_with_its_layout() -> None:
+    cache, prefixes = LayoutCache(lambda _, prefixes: prefixes), [b"X.: ", b"A+b:"]
+    pattern, valid = re.compile(layout_pattern(prefixes)), b"X.: y\r\nA+b:cd"
+    for byte in range(256):
+        for at in range(len(valid) + 1):
+            for replaced in (0, 1):
+                lines = b"%b%c%b" % (valid[:at], byte, valid[at + replaced :])
+                split, found = cache.split(b"\r\n" + lines), pattern.fullmatch(lines + b"\r\n\r\n")
+                assert (found and list(found.groups())) == (split[1] if split and split[0] == prefixes else None), lines
 
 
 def test_only_repeated_blocks_are_worth_caching() -> None:

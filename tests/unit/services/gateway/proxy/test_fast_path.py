@@ -2,6 +2,7 @@
 
 from itertools import cycle
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -9,10 +10,12 @@ from cluster.oidc.options import COOKIE_PREFIX
 from net.http import HttpLimits
 from net.http.fields import CACHE_ENTRIES_MAX
 from net.http.reader import IncomingRequest, IncomingResponse, RequestReader, ResponseReader
-from services.gateway.proxy.fast_path import FastHeadParser
+from services.gateway.proxy import fast_path
+from services.gateway.proxy.fast_path import USES_BEFORE_COMPILING, FastHeadParser
 from services.gateway.proxy.heads import RequestHead, parse_header_lines, request_head_cache, response_head_cache
 from services.gateway.routing.aws import HEADER_MARK
 from tests.unit.net.http.header_blocks import FIELDS, header_blocks
+from tests.unit.services.gateway.proxy.local_proxy import read_head, respond_with, running_proxy
 
 SPECIAL = b"Content-Length content-length Connection TE Host Transfer-Encoding Upgrade Forwarded".split()
 NAMES = st.sampled_from([*SPECIAL, b"Accept", b"X-A", b"Expect", b"Via ", b"", b"x\x00"])
@@ -41,7 +44,7 @@ def test_fast_path_requests_match_full_parser(fields: list[tuple[bytes, bytes, b
 @given(LINES, st.sampled_from([b"HTTP/1.1 200 OK", b"HTTP/1.1 404 ", b"HTTP/1.1 304 X", b"HTTP/1.0 200 OK"]))
 def test_fast_path_responses_match_full_parser(lines: list[tuple[bytes, bytes, bytes]], first: bytes) -> None:
     block = b"".join((first, b"\r\n", *(part for line in lines for part in (*line, b"\r\n")), b"\r\n"))
-    found = HEADS.parse_response(block)
+    found = HEADS.parse_response(block[:-4])
     if found is not None:
         (reply, *_) = ResponseReader(HttpLimits(), REPLIES).receive(block)
         assert isinstance(reply, IncomingResponse)
@@ -88,13 +91,69 @@ def test_seeded_requests_match_full_parser() -> None:
     assert accepted > 1000
 
 
+def test_compiled_layouts_match_full_parser(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fast_path, "USES_BEFORE_COMPILING", 1)
+    heads, limits, layout, accepted = FastHeadParser(), HttpLimits(body_bytes_max=1 << 64), None, 0
+    for block in header_blocks(seed=3, count=4000, required=[b"Host", b"X-Request-Id"], fields=GATEWAY_FIELDS):
+        data = b"POST /a?b HTTP/1.1\r\n" + block
+        found = layout.pattern.match(data + b"X: body\r\n\r\n") if layout and layout.pattern else None
+        if found and (head := heads.build_request(layout, found.groups()[2:])):
+            accepted += 1
+            (request,) = RequestReader(limits, REQUESTS).receive(data)
+            assert isinstance(request, IncomingRequest), block
+            assert (found[1], found[2], found.end()) == (request.method, request.target, len(data)), block
+            assert (request.lives_on, request.fields.is_chunked, request.fields.upgrade) == (True, False, b""), block
+            assert observe(head) == observe(request.fields.view), block
+        elif head := heads.parse_request(block, limits.headers_max):
+            layout = head.layout
+    assert accepted > 300
+
+
+def test_only_a_frequent_layout_is_compiled() -> None:
+    heads = FastHeadParser()
+    for number in range(1, USES_BEFORE_COMPILING + 1):
+        head = heads.parse_request(b"Host: a\r\nX-Request-Id: %d\r\n\r\n" % number, 100)
+        assert (head.layout.pattern is not None) == (number == USES_BEFORE_COMPILING)
+
+
+@pytest.mark.parametrize(
+    ("target", "host", "value", "status"),
+    [
+        (b"/b", b"b", b"2 ", 200),
+        (b"/" + b"b" * 100, b"a", b"2", 414),
+        (b"/b", b"a", b"2" * 300, 431),
+        (b"/b", b"a/b", b"2", 400),
+        (b"/b", b"a", b"2\nContent-Length: 1", 400),
+        (b"/b#c", b"a", b"2", 400),
+    ],
+)
+async def test_compiled_layouts_keep_all_checks(
+    monkeypatch: pytest.MonkeyPatch, target: bytes, host: bytes, value: bytes, status: int
+) -> None:
+    monkeypatch.setattr(fast_path, "USES_BEFORE_COMPILING", 1)
+    request, seen = b"GET %b HTTP/1.1\r\nHost: %b\r\nX-Request-Id: %b\r\n\r\n", []
+    serve = respond_with(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", seen)
+    async with running_proxy(serve, limits=HttpLimits(target_bytes_max=100, header_bytes_max=300)) as run:
+        reader, writer = await run.connect()
+        writer.write(request % (b"/a", b"a", b"1"))
+        await read_head(reader)
+        monkeypatch.setattr(run.proxy.plain_heads, "parse_request", lambda *_: None)
+        if status == 200:
+            monkeypatch.setattr(RequestReader, "receive", None)  # Only the pattern can parse the request.
+        writer.write(request % (target, host, value))
+        assert (await read_head(reader)).startswith(b"HTTP/1.1 %d " % status)
+        writer.close()
+    assert len(seen) == 1 + (status == 200)
+    assert status != 200 or seen[1].startswith(b"GET /b HTTP/1.1\r\nhost: b\r\nX-Request-Id: 2 \r\n")
+
+
 def test_seeded_responses_match_full_parser() -> None:
     heads, accepted = FastHeadParser(), 0
     starts = [b"HTTP/1.1 200 OK", b"HTTP/1.1 404 ", b"HTTP/1.1 200 a\nb", b"HTTP/1.1 200 \x00", b"HTTP/1.1 204 X"]
     blocks = header_blocks(seed=2, count=8000, required=[b"Content-Length"], fields=GATEWAY_FIELDS)
     for start, block in zip(cycle(starts), blocks):
         data = b"%b\r\n%b" % (start, block)
-        found = heads.parse_response(data)
+        found = heads.parse_response(data[:-4])
         if found is not None:
             accepted += 1
             (reply,) = ResponseReader(HttpLimits(), REPLIES).receive(data)

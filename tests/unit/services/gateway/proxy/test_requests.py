@@ -538,4 +538,7 @@ async def test_routing_decision_cache_is_bounded() -> None:
         assert not decisions
         decisions.update({(b"GET", b"a", b"/%d" % number): decisions for number in range(DECISIONS_MAX)})  # type: ignore[misc]
         await run.request(b"GET /b HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+        assert len(decisions) <= DECISIONS_MAX
+        await until(lambda: len(decisions) < DECISIONS_MAX)
+        await run.request(b"GET /b HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
         assert list(decisions) == [(b"GET", b"a", b"/b")]
