@@ -28,6 +28,8 @@ LOG_BYTES_MAX = 32 << 20
 TRAILING_BYTES_MAX = 32 << 20
 """The memory for the entries that are kept behind snapshots for lagging members, for all range shards together."""
 LOG_ENTRY_OVERHEAD_BYTES = 150
+IDLE_LOG_BYTES_MAX = 2 << 20
+"""The size of an idle shard's log from which freeing it is worth a flush of the memtable."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -168,6 +170,12 @@ class ShardSet(Generic[RecordStateT]):
                         started.add(shard.group)
                         scope.spawn(_run_while_leader(shard, work), name=str(shard.group))
                 await self._changed.wait()
+
+    async def release_idle_memory(self) -> None:
+        """Frees the memtables and the log entries that a burst of writes has left. Call it when the node is idle."""
+        for group in [shard.replica.group for shard in self.shards]:
+            if group.log.size_bytes > IDLE_LOG_BYTES_MAX:
+                await self._store.host.raft.snapshots.compact_idle_log(group)
 
     def _limit_log_memory(self) -> None:
         """Compacts the largest logs while the total is over budget. Raft's own limits apply to each group alone."""

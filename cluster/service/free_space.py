@@ -80,9 +80,9 @@ class FreeSpaceMonitor(Collector):
         """Whether even internal writes, such as replicated log entries, are blocked on a full disk."""
         return self._disk.waiting > 0
 
-    def has_space_for(self, size: int) -> bool:
-        """Returns whether `size` bytes fit in the unreserved free disk space, as of the last check."""
-        return self._free_bytes - self._reserved_bytes >= size
+    def has_space_for(self, size: int, *, reserve_share: float = 0.0) -> bool:
+        """Returns whether `size` bytes fit in the unreserved space plus a share of the reserve, at the last check."""
+        return self._free_bytes - self._reserved_bytes * (1 - reserve_share) >= size
 
     async def run(self) -> None:
         """Polls the free disk space. Never returns."""

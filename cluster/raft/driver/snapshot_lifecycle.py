@@ -17,7 +17,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from cluster.raft.core.types import EntryKind, RaftMessage, SnapshotMeta
+from cluster.raft.core.types import EntryKind, RaftMessage, Role, SnapshotMeta
 from cluster.raft.driver.group import RaftGroup
 from cluster.raft.driver.log_queue import WalWriteQueue
 from cluster.raft.driver.options import HostOptions
@@ -100,6 +100,22 @@ class SnapshotLifecycle:
         meta = SnapshotMeta(core.applied_index, group.applied_term, core.configuration)
         make = partial(self._persist, group) if group.is_on_disk else self._freeze_state(group, meta)
         self._taking[group.group_id] = self._host.spawn(self._write_and_compact(group, meta, make), "raft-snapshot")
+
+    async def compact_idle_log(self, group: RaftGroup) -> None:
+        """Frees the memory of an idle group's applied entries, including those that are kept for lagging members.
+
+        A leader does nothing while a member still needs entries. Any step is skipped if the group is busy.
+        """
+        core, log = group.core, group.log
+        if core.role is Role.LEADER and any(each.match < core.applied_index for each in core.progress.values()):
+            return
+        applied_index = core.applied_index
+        self.take_snapshot(group)
+        if (taking := self._taking.get(group.group_id)) is not None:
+            await asyncio.wait([taking])
+        is_idle = not (group.is_restoring or group.taking_snapshot or group.writes_in_flight)
+        if is_idle and log.first_index() <= log.snapshot().index == group.snapshot.index == applied_index:
+            await self._drop_trailing_entries(group).wait()
 
     def cancel_snapshot(self, group: RaftGroup) -> None:
         """Cancels the snapshot in progress, because the state is being replaced."""
@@ -185,14 +201,17 @@ class SnapshotLifecycle:
             # Drop the trailing entries. Lagging members will receive the snapshot instead.
             self._drop_trailing_entries(slowest)
 
-    def _drop_trailing_entries(self, group: RaftGroup) -> None:
-        meta = group.snapshot
+    def _drop_trailing_entries(self, group: RaftGroup) -> asyncio.Event:
+        """Starts to drop the entries that the snapshot covers. Returns an event that is set afterwards."""
+        meta, done = group.snapshot, asyncio.Event()
 
         def compact() -> None:
             if group.snapshot == meta:
                 group.log.compact(meta.index)
+            done.set()
 
         self._host.log.add_checkpoint(group, meta.index, meta.term, reset=False, then=compact)
+        return done
 
     # Installing
 
