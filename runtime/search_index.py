@@ -1,7 +1,9 @@
 """The interface of a full-text index. The real implementation uses tantivy; the simulated one scans a dict."""
 
-from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
+from collections.abc import Callable, Iterable
+from typing import Any, Protocol, TypeAlias, TypeVar
+
+import msgspec
 
 from runtime.search_query import Query, Value
 
@@ -25,15 +27,18 @@ def lowercase(text: str) -> str:
     )
 
 
-class Entry(NamedTuple):
+class Entry(msgspec.Struct, array_like=True, gc=False):
     """One indexed document. A string in a text field is split with `WORD_PATTERN` and lowercased."""
 
     fields: dict[str, list[Any]]
     stored: bytes
 
 
-Change: TypeAlias = tuple[str, Sequence[Entry]]
-"""A document ID and the entries that replace all its earlier entries. An empty sequence deletes the document."""
+Change: TypeAlias = tuple[str, Iterable[Entry]]
+"""A document ID and the entries that replace all its earlier entries. No entries delete the document.
+
+The entries are iterated once, outside the event loop, so a generator can produce each one just before it is indexed.
+"""
 
 
 class RebuildRequired(Exception):
@@ -86,15 +91,23 @@ class SearchIndex(Protocol):
 
     snapshot: Snapshot
     """The view of the last commit. It remains readable during a rebuild and after the index is closed."""
+    commit_bytes: int
+    """An estimate of the most disk space that the next commit and its merges can take."""
 
-    async def write(self, changes: Callable[[], Sequence[Change]]) -> None:
-        """Calls `changes` outside the event loop and buffers its result. Raises RebuildRequired if fields run out."""
+    async def write(self, changes: Callable[[], Iterable[Change]]) -> None:
+        """Iterates `changes()` outside the event loop and buffers them. Raises RebuildRequired if fields run out."""
 
     async def commit(self, watermark: int) -> None:
         """Makes the buffered changes durable, stores `watermark` and replaces `snapshot`."""
 
     async def close(self) -> None:
         """Discards uncommitted changes and releases the writer's thread and memory. A later write reopens it."""
+
+    def suspend(self) -> None:
+        """Releases `snapshot`, and with it the mapped files and the polling thread. The index must be closed."""
+
+    async def resume(self) -> None:
+        """Reopens a suspended index without verifying its segments. Raises OSError."""
 
 
 class SearchIndexes(Protocol):
@@ -117,6 +130,9 @@ class SearchIndexes(Protocol):
 
         Returns None without calling it if such functions have used up their time in this iteration of the loop.
         """
+
+    async def release_memory(self) -> None:
+        """Returns the free memory of the process to the operating system."""
 
     def close(self) -> None:
         """Stops the threads after the calls in progress have finished."""

@@ -30,6 +30,10 @@ class _Segment(msgspec.Struct):
     max_doc: int
     deletes: _Deletes | None
 
+    @property
+    def documents(self) -> int:
+        return self.max_doc - (self.deletes.num_deleted_docs if self.deletes else 0)
+
 
 class Summary(msgspec.Struct, frozen=True):
     """The properties of a commit that no merge changes. They substitute for a checksum of `meta.json`."""
@@ -48,7 +52,7 @@ class Metadata(msgspec.Struct):
     opstamp: int
 
     def summary(self) -> Summary:
-        documents = sum(each.max_doc - (each.deletes.num_deleted_docs if each.deletes else 0) for each in self.segments)
+        documents = sum(each.documents for each in self.segments)
         return Summary(self.opstamp, documents, zlib.crc32(bytes(self.index_settings) + bytes(self.schema)))
 
 
@@ -60,12 +64,17 @@ def read_metadata(path: str) -> Metadata:
 
 def verify_index(path: str, expected: Summary) -> None:
     """Raises OSError or ValueError unless the index is intact and contains the expected commit or a later one."""
+    _verify_segments(path, verify_metadata(path, expected))
+
+
+def verify_metadata(path: str, expected: Summary) -> Metadata:
+    """Returns the metadata. Raises OSError or ValueError unless it describes the expected commit or a later one."""
     metadata = read_metadata(path)
     found = metadata.summary()
     # A crash after a commit can leave the summary of the previous commit.
     if found != expected and not (found.opstamp > expected.opstamp and found.schema_crc == expected.schema_crc):
         raise OSError("meta.json does not match the last commit")
-    _verify_segments(path, metadata)
+    return metadata
 
 
 def has_intact_segments(path: str) -> bool:

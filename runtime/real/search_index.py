@@ -12,24 +12,29 @@ import shutil
 import time
 import zlib
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
+from itertools import islice
 from typing import TypeVar
 
 import msgspec
 import tantivy
 
 from runtime.memory import release_free_memory
-from runtime.real.search_checksums import Summary, has_intact_segments, read_metadata, verify_index
+from runtime.real.search_checksums import Summary, has_intact_segments, read_metadata, verify_index, verify_metadata
+from runtime.real.search_merges import merge_bytes_max
 from runtime.real.search_snapshot import TantivySnapshot
 from runtime.real.search_words import separate_words
 from runtime.search_index import Change, Entry, IndexBusy, QueryFailed, RebuildRequired, Snapshot
 
 ResultT = TypeVar("ResultT")
 
-FORMAT_VERSION = 2
+FORMAT_VERSION = 3
 SLOTS_INITIAL = 16
 WRITER_HEAP_BYTES = 32_000_000
+BURST_DOCUMENTS = 50
+"""The documents that the writer receives together: few enough for the CPU's cache, and enough to wake it rarely."""
+INDEX_BYTES_PER_STORED_BYTE = 2
 SEARCH_THREADS = 2
 QUEUED_SEARCHES_MAX = 1000
 INLINE_S_MAX = 0.025
@@ -64,9 +69,12 @@ class TantivyIndex:
 
     snapshot: Snapshot
 
-    def __init__(self, path: str, pool: ThreadPoolExecutor) -> None:
+    def __init__(self, path: str, pool: ThreadPoolExecutor, read_pool: ThreadPoolExecutor) -> None:
+        self.commit_bytes = 0
         self._path = path
         self._pool = pool
+        self._read_pool = read_pool
+        self._uncommitted_documents = self._uncommitted_bytes = 0
         self._writer: tantivy.IndexWriter | None = None
         self._slots_changed = False
         try:
@@ -77,7 +85,7 @@ class TantivyIndex:
             self._create(dict.fromkeys("tkif", SLOTS_INITIAL), {"k:_id": "key"})
             self._publish()
 
-    async def write(self, changes: Callable[[], Sequence[Change]]) -> None:
+    async def write(self, changes: Callable[[], Iterable[Change]]) -> None:
         await self._run(lambda: self._write(changes()))
 
     async def commit(self, watermark: int) -> None:
@@ -85,6 +93,21 @@ class TantivyIndex:
 
     async def close(self) -> None:
         await self._run(self._close_writer)
+
+    def suspend(self) -> None:
+        assert self._writer is None
+        # tantivy polls meta.json on a thread until the index and all its searchers are freed.
+        del self._index, self.snapshot
+
+    async def resume(self) -> None:
+        # A search is waiting, so this must not queue behind the writes of other indexes.
+        opened = await asyncio.wrap_future(self._read_pool.submit(_guarded, self._reopen, OSError))
+        self._index, self.snapshot = opened
+
+    def _reopen(self) -> tuple[tantivy.Index, Snapshot]:
+        verify_metadata(self._path, self._state.summary)
+        index = _configured(tantivy.Index.open(self._path))
+        return index, self._snapshot(index)
 
     async def _run(self, call: Callable[[], None]) -> None:
         await asyncio.get_running_loop().run_in_executor(self._pool, _guarded, call, OSError)
@@ -100,7 +123,7 @@ class TantivyIndex:
         if not self._state.watermark:  # A crash can leave committed documents that the watermark does not cover.
             raise OSError("the index has no complete commit")
         verify_index(self._path, self._state.summary)
-        self._attach(tantivy.Index.open(self._path))
+        self._index = _configured(tantivy.Index.open(self._path))
         self._publish()
 
     def _create(self, capacity: dict[str, int], slots: dict[str, str]) -> None:
@@ -117,22 +140,24 @@ class TantivyIndex:
             schema.add_integer_field(f"i{number}", indexed=True, fast=True)
         for number in range(capacity["f"]):
             schema.add_float_field(f"f{number}", indexed=True, fast=True)
-        self._attach(tantivy.Index(schema.build(), self._path))
+        self._index = _configured(tantivy.Index(schema.build(), self._path))
         self._state = _State(FORMAT_VERSION, capacity, slots, 0)
         self._save_state()
 
-    def _attach(self, index: tantivy.Index) -> None:
-        builder = tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.whitespace())
-        index.register_tokenizer("standard", builder.filter(tantivy.Filter.lowercase()).build())
-        index.config_reader("manual")
-        self._index = index
-
     def _publish(self) -> None:
+        self.snapshot = self._snapshot(self._index)
+        self._estimate_commit()
+
+    def _snapshot(self, index: tantivy.Index) -> Snapshot:
         # A merge between this read and the reload can only remove deleted documents.
         has_deletions = any(each.deletes for each in read_metadata(self._path).segments)
-        self._index.reload()
-        slots, watermark = dict(self._state.slots), self._state.watermark
-        self.snapshot = TantivySnapshot(self._index, slots, watermark, has_deletions=has_deletions)
+        index.reload()
+        return TantivySnapshot(index, dict(self._state.slots), self._state.watermark, has_deletions=has_deletions)
+
+    def _estimate_commit(self) -> None:
+        # The commit writes the buffered documents, and a merge can copy them.
+        buffered = min(INDEX_BYTES_PER_STORED_BYTE * self._uncommitted_bytes, WRITER_HEAP_BYTES)
+        self.commit_bytes = 2 * buffered + merge_bytes_max(self._path, self._uncommitted_documents)
 
     def _save_state(self) -> None:
         path = os.path.join(self._path, "state.json")
@@ -149,11 +174,9 @@ class TantivyIndex:
             os.close(directory)
         self._slots_changed = False
 
-    def _assign_slots(self, changes: Sequence[Change]) -> None:
+    def _assign_slots(self, entry: Entry) -> None:
         slots, capacity = self._state.slots, self._state.capacity
-        names = {name for _, entries in changes for entry in entries for name in entry.fields} - slots.keys()
-        if not names:
-            return
+        names = entry.fields.keys() - slots.keys()
         used = Counter(name[0] for name in slots if name != "k:_id")
         for name in sorted(names):
             slots[name] = f"{name[0]}{used[name[0]]}"
@@ -164,30 +187,37 @@ class TantivyIndex:
             self._create({kind: max(count, 2 * used[kind]) for kind, count in capacity.items()}, slots)
             raise RebuildRequired
 
-    def _write(self, changes: Sequence[Change]) -> None:
-        self._assign_slots(changes)
+    def _write(self, changes: Iterable[Change]) -> None:
         if self._writer is None:
             self._writer = self._index.writer(WRITER_HEAP_BYTES, 1)
         latest = dict(changes)
-        documents = [self._document(key, entry) for key, entries in latest.items() for entry in entries]
         if latest:
             self._writer.delete_documents_by_query(tantivy.Query.term_set_query(self._index.schema, "key", [*latest]))
-        for document in documents:
-            self._writer.add_document(document)
+        documents = (self._document(key, entry) for key, entries in latest.items() for entry in entries)
+        while burst := list(islice(documents, BURST_DOCUMENTS)):
+            self._uncommitted_documents += len(burst)
+            for document in burst:
+                self._writer.add_document(document)
+        self._estimate_commit()
 
     def _document(self, document_id: str, entry: Entry) -> tantivy.Document:
-        document = tantivy.Document()
+        document, slots = tantivy.Document(), self._state.slots
         document.add_text("key", document_id)
         document.add_bytes("stored", entry.stored)
+        self._uncommitted_bytes += len(entry.stored)
         for name, values in entry.fields.items():
-            slot = self._state.slots[name]
+            if name not in slots:
+                self._assign_slots(entry)
+            slot, kind = slots[name], name[0]
             for value in values:
-                if isinstance(value, str):
-                    document.add_text(slot, separate_words(value.replace("İ", "i")) if slot[0] == "t" else value)
-                elif slot[0] == "i":
+                if kind == "k":
+                    document.add_text(slot, value)
+                elif kind == "i":
                     document.add_integer(slot, value)
-                elif slot[0] == "f":
+                elif kind == "f":
                     document.add_float(slot, value)
+                elif isinstance(value, str):
+                    document.add_text(slot, separate_words(value))
                 else:
                     tokens = [tantivy.Token(term, position, 0, 0) for term, position in value]
                     document.add_pre_tokenized_text(slot, tantivy.PreTokenizedString("", tokens))
@@ -198,6 +228,7 @@ class TantivyIndex:
             self._save_state()
         if self._writer is not None:
             self._writer.commit()
+        self._uncommitted_documents = self._uncommitted_bytes = 0
         self._state.watermark, self._state.summary = watermark, read_metadata(self._path).summary()
         self._save_state()
         self._publish()
@@ -205,8 +236,16 @@ class TantivyIndex:
     def _close_writer(self) -> None:
         writer, self._writer = self._writer, None
         if writer is not None:
+            self._uncommitted_documents = self._uncommitted_bytes = 0
             writer.wait_merging_threads()
             release_free_memory()
+            self._estimate_commit()
+
+
+def _configured(index: tantivy.Index) -> tantivy.Index:
+    index.register_tokenizer("standard", tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.whitespace()).build())
+    index.config_reader("manual")
+    return index
 
 
 def _remove(path: str) -> None:
@@ -227,7 +266,7 @@ class TantivyIndexes:
     async def open(self, directory: str) -> TantivyIndex:
         path = self._resolve(directory)
         return await asyncio.wrap_future(
-            self._writes.submit(_guarded, lambda: TantivyIndex(path, self._writes), OSError)
+            self._writes.submit(_guarded, lambda: TantivyIndex(path, self._writes, self._searches), OSError)
         )
 
     async def is_intact(self, directory: str) -> bool:
@@ -252,6 +291,9 @@ class TantivyIndexes:
         elif time.monotonic() - self._inline_since_s > INLINE_S_MAX:
             return None
         return _guarded(search, QueryFailed)
+
+    async def release_memory(self) -> None:
+        await asyncio.wrap_future(self._writes.submit(release_free_memory))
 
     def _end_iteration(self) -> None:
         self._inline_since_s = None

@@ -1,7 +1,8 @@
 """Finds the words of `WORD_PATTERN` without running that pattern on all text.
 
 tantivy's regex tokenizer interprets the pattern, which costs more than all other indexing work together. The index
-therefore uses the whitespace tokenizer, and `separate_words` leaves whitespace only between the words.
+therefore uses the whitespace tokenizer, and `separate_words` lowercases the words and leaves only
+whitespace between them.
 """
 
 import re
@@ -10,27 +11,39 @@ from functools import lru_cache
 
 import tantivy
 
-from runtime.search_index import WORD_PATTERN
+from runtime.search_index import WORD_PATTERN, lowercase
 
 WINDOW_CHARACTERS = 16_384
 """The most text that one call of the tokenizer receives, because it holds the GIL. A longer word is split."""
 CACHED_RUNS_MAX = 16_384
 CACHED_RUN_CHARACTERS_MAX = 24
 
-_JOINERS = b".:',;"
-"""The ASCII characters that belong to a word only between two letters or between two digits."""
+_SEPARATING_JOINERS = {
+    ord("."): re.compile(rb"\.(?<![a-z]\.(?=[a-z]))(?<![0-9]\.(?=[0-9]))"),
+    ord("'"): re.compile(rb"'(?<![a-z]'(?=[a-z]))(?<![0-9]'(?=[0-9]))"),
+    ord(":"): re.compile(rb":(?<![a-z]:(?=[a-z]))"),
+    ord(","): re.compile(rb",(?<![0-9],(?=[0-9]))"),
+    ord(";"): re.compile(rb";(?<![0-9];(?=[0-9]))"),
+}
+"""The ASCII characters that belong to a word only between two letters or two digits, and a pattern for their other
+occurrences. Five patterns that start with a literal are several times faster than one that starts with a set.
+"""
 _SEPARATORS_TO_SPACES = bytes(
-    code if code > 127 or chr(code).isalnum() or code in b"_" + _JOINERS else ord(" ") for code in range(256)
-)
-_SEPARATING_JOINER = re.compile(rb"[.:',;](?<![A-Za-z][.:'](?=[A-Za-z]))(?<![0-9][.,;'](?=[0-9]))")
+    code if code > 127 or chr(code).isalnum() or code == ord("_") or code in _SEPARATING_JOINERS else ord(" ")
+    for code in range(256)
+).lower()
+"""A translation table that also lowercases ASCII letters."""
 _TOKENIZER = tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.regex(WORD_PATTERN)).build()
 
 
 def separate_words(text: str) -> str:
-    """Returns the words of `text`, separated by one or more spaces."""
+    """Returns the lowercased words of `text`, separated by one or more spaces."""
     runs = text.encode().translate(_SEPARATORS_TO_SPACES)
     if text.isascii():
-        return _SEPARATING_JOINER.sub(b" ", runs).decode()
+        for joiner, pattern in _SEPARATING_JOINERS.items():
+            if joiner in runs:
+                runs = pattern.sub(b" ", runs)
+        return runs.decode()
     return " ".join(
         [
             run
@@ -44,7 +57,7 @@ def separate_words(text: str) -> str:
 
 
 def _tokenized(run: str) -> str:
-    return " ".join(_words(run))
+    return " ".join(_words(lowercase(run)))
 
 
 _cached = lru_cache(CACHED_RUNS_MAX)(_tokenized)

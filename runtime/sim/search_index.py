@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable
 from itertools import pairwise
 from typing import Any, TypeVar
 
@@ -103,18 +103,22 @@ class SimulatedSnapshot:
 class SimulatedIndex:
     """A `SearchIndex` that replaces its file on each commit."""
 
+    commit_bytes = 0
+
     def __init__(self, disk: Disk, directory: str, contents: _Contents) -> None:
         self._disk = disk
         self._directory = directory
         self._documents = contents[1]
-        self._pending: list[Change] = []
+        self._pending: list[tuple[str, list[Entry]]] = []
+        self._watermark = contents[0]
         self.snapshot: Snapshot = SimulatedSnapshot(*contents)
 
-    async def write(self, changes: Callable[[], Sequence[Change]]) -> None:
-        self._pending += changes()
+    async def write(self, changes: Callable[[], Iterable[Change]]) -> None:
+        self._pending += [(key, list(entries)) for key, entries in changes()]
+        self.commit_bytes = sum(len(entry.stored) for _, entries in self._pending for entry in entries)
 
     async def commit(self, watermark: int) -> None:
-        merged = self._documents | {key: list(entries) for key, entries in self._pending}
+        merged = self._documents | dict(self._pending)
         documents = {key: entries for key, entries in merged.items() if entries}
         file = await self._disk.open(f"{self._directory}/index.new", create=True)
         try:
@@ -124,11 +128,20 @@ class SimulatedIndex:
             await file.close()
         await self._disk.rename(f"{self._directory}/index.new", f"{self._directory}/index")
         await self._disk.sync_directory(self._directory)
-        self._documents, self._pending = documents, []
+        self._documents, self._pending, self._watermark = documents, [], watermark
+        self.commit_bytes = 0
         self.snapshot = SimulatedSnapshot(watermark, documents)
 
     async def close(self) -> None:
-        self._pending = []
+        self._pending, self.commit_bytes = [], 0
+
+    def suspend(self) -> None:
+        del self.snapshot
+
+    async def resume(self) -> None:
+        if not await self._disk.exists(f"{self._directory}/index"):
+            raise FileNotFoundError(self._directory)
+        self.snapshot = SimulatedSnapshot(self._watermark, self._documents)
 
 
 class SimulatedIndexes:
@@ -160,6 +173,9 @@ class SimulatedIndexes:
 
     def run_inline(self, search: Callable[[], ResultT]) -> ResultT | None:
         return search()
+
+    async def release_memory(self) -> None:
+        """Does nothing, because all simulated nodes share one process."""
 
     def close(self) -> None:
         """Does nothing, because the simulated indexes have no threads."""

@@ -37,7 +37,12 @@ class Index(Struct, frozen=True):
 
     def route(self, routing: str) -> bytes:
         """Returns the key of the shard for a routing value or document ID."""
-        return shard_key(self.id, zlib.crc32(routing.encode()) % int(self.settings["number_of_shards"]))
+        return choose_shard(self.shard_keys, routing)
+
+
+def choose_shard(keys: list[bytes], routing: str) -> bytes:
+    """Returns the one of an index's `shard_keys` that holds a routing value or document ID."""
+    return keys[zlib.crc32(routing.encode()) % len(keys)]
 
 
 class Target(NamedTuple):

@@ -5,6 +5,8 @@ from base64 import urlsafe_b64encode
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
+from itertools import groupby
+from operator import attrgetter
 from typing import Any
 
 import msgspec
@@ -15,7 +17,7 @@ from cluster.replica.shards import FixedShards
 from cluster.replica.state import QUERY_TIMEOUT_S
 from runtime import Randomness
 from runtime.search_index import IndexBusy, QueryFailed, SearchIndexes
-from services.search.catalog import Catalog, Index, index_not_found
+from services.search.catalog import Catalog, Index, choose_shard, index_not_found
 from services.search.catalog_store import ATTEMPTS_MAX, CatalogStore
 from services.search.errors import QUERY_SHARD, SearchError
 from services.search.feeder import Feeder
@@ -55,8 +57,7 @@ class Update:
     """The `_source` option, which selects the part of the updated document that the response contains."""
 
 
-@dataclass(slots=True)
-class Operation:
+class Operation(msgspec.Struct):
     """One write of a request and its result. `index` becomes the name of the index that an alias resolves to."""
 
     action: str
@@ -80,6 +81,9 @@ def _merged(old: Any, new: Any) -> Any:
 
 def _independent_runs(operations: list[Operation]) -> Iterator[list[Operation]]:
     """Splits the operations so that an update is the only operation on its ID within a run."""
+    if not any(each.update for each in operations):
+        yield operations
+        return
     run: list[Operation] = []
     seen: dict[str, bool] = {}
     for each in operations:
@@ -116,6 +120,10 @@ def _fail(operations: Iterable[Operation], error: Exception) -> None:
     for each in operations:
         if each.outcome is None and each.error is None:
             each.error = converted
+
+
+def _routing_missing(index: Index, document_id: str) -> SearchError:
+    return SearchError("routing_missing_exception", f"routing is required for [{index.name}]/[{document_id}]")
 
 
 def _conditional_write(operation: Operation) -> Write:
@@ -164,7 +172,7 @@ class DocumentStore:
     def route(self, index: Index, document_id: str, routing: str | None) -> bytes:
         """Returns the key of a document's shard. Raises SearchError if the mapping requires a routing value."""
         if routing is None and self._catalog.mapping(index).routing_required:
-            raise SearchError("routing_missing_exception", f"routing is required for [{index.name}]/[{document_id}]")
+            raise _routing_missing(index, document_id)
         return index.route(routing or document_id)
 
     def local_document(self, key: bytes, document_id: str) -> Change | None:
@@ -209,19 +217,21 @@ class DocumentStore:
             return _fail(run, error)
         creating = {each.index for each in run if each.action != "delete"}
         resolved: dict[str, Index | Exception] = {}
-        for each in run:
-            if each.index not in resolved:
+        for name, consecutive in groupby(run, attrgetter("index")):
+            if name not in resolved:
                 try:
-                    if catalog.single(each.index, caller, "write") is None and each.index in creating:
-                        catalog = await self._catalog.create(each.index, {}, caller, if_missing=True)
-                    resolved[each.index] = catalog.single(each.index, caller, "write") or index_not_found(each.index)
+                    if catalog.single(name, caller, "write") is None and name in creating:
+                        catalog = await self._catalog.create(name, {}, caller, if_missing=True)
+                    resolved[name] = catalog.single(name, caller, "write") or index_not_found(name)
                 except FAILURES as error:
-                    resolved[each.index] = error
-            if isinstance(index := resolved[each.index], Exception):
-                _fail([each], index)
-            else:
+                    resolved[name] = error
+            if isinstance(index := resolved[name], Exception):
+                _fail(consecutive, index)
+                continue
+            own = by_index.setdefault(index.id, (index, []))[1]
+            for each in consecutive:
                 each.index = index.name
-                by_index.setdefault(index.id, (index, []))[1].append(each)
+                own.append(each)
         await asyncio.gather(*(self._write_index(index, own, refresh) for index, own in by_index.values()))
         return None
 
@@ -230,11 +240,12 @@ class DocumentStore:
             self._catalog.require_free_space()
         except SearchError as error:
             _fail((each for each in operations if each.action != "delete"), error)
+        keys, requires_routing = index.shard_keys, self._catalog.mapping(index).routing_required
         for each in operations:
-            try:
-                each.key, each.source = self.route(index, each.write.id, each.write.routing), each.write.source
-            except SearchError as error:
-                _fail([each], error)
+            write = each.write
+            each.key, each.source = choose_shard(keys, write.routing or write.id), write.source
+            if requires_routing and write.routing is None:
+                _fail([each], _routing_missing(index, write.id))
         try:
             if updates := [each for each in operations if each.update and each.error is None]:
                 await self.read_barrier(each.key for each in updates)

@@ -2,31 +2,43 @@
 
 An index is committed only when it has reached the end of its shard's changes. At any earlier point it could lack a
 document whose only remaining change is later. A missing or damaged index opens with the watermark 0 and is rebuilt.
+
+The feeder's pass over all shards, once a second, also suspends unused indexes and detects that the node is idle.
 """
 
 import asyncio
 import logging
+from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field
-from math import inf
 
 from cluster.replica import ReplicaError
 from cluster.replica.shards import FixedShards, Shard
+from cluster.service.free_space import FreeSpaceMonitor
 from runtime import Runtime
 from runtime.failpoints import failpoint, register
 from runtime.search_index import Entry, RebuildRequired, SearchIndex, SearchIndexes, Snapshot
 from runtime.tasks import wait_for_event
 from services.search.catalog import Index
 from services.search.catalog_store import CatalogStore
+from services.search.local_shard import DIRECTORY, LocalShard
 from services.search.mapping.documents import Document, index_entries
 from services.search.mapping.mapping import Mapping
 from services.search.metrics import SearchMetrics
 from services.search.records import Change, DropShard, Header, PurgeTombstones, Records, group_of
 
-DIRECTORY = "indexes"
 COMMIT_INTERVAL_S = 1.0
 CATALOG_POLL_S = 0.05
-WRITER_IDLE_S = 5.0
+SEARCH_IDLE_S = 30.0
+"""The time without a search after which a bulk load commits only every `DEFERRED_COMMIT_S`."""
+DEFERRED_COMMIT_S = 10.0
+IDLE_S = 2.5
+"""The time after which an unused writer is closed, and a small unused index or an idle node releases its memory."""
+SUSPEND_S_PER_DOCUMENT, SUSPEND_S_MAX = 1 / 20_000, 300.0
+"""A larger index stays open for longer, because its caches cost more to fill again."""
+RESERVE_SHARE = 0.5
+"""The share of the disk reserve that indexes may use, so that the last writes before a full disk become searchable."""
+SMALL_COMMIT_BYTES = 1 << 20
+"""A commit of up to this size may use all of the reserve, so that deletions on a full disk become searchable."""
 WRITERS_MAX = 4
 RETRY_PAUSE_S = 2.0
 VERIFY_INTERVAL_S = 60.0
@@ -42,46 +54,11 @@ BEFORE_COMMIT = register("search.before_commit")
 _log = logging.getLogger(__name__)
 
 
-@dataclass(eq=False)
-class LocalShard:
-    """The progress of one shard's index on this replica."""
-
-    key: bytes
-    index: SearchIndex | None = None
-    snapshot: Snapshot | None = None
-    """The latest complete commit. It keeps serving during a rebuild."""
-    position: int = 0
-    """The sequence number of the last change that was written, possibly without a commit."""
-    deletions_applied: int = 0
-    """The index contains no document that was deleted at or below this sequence number."""
-    has_writer: bool = False
-    is_dirty: bool = False
-    must_verify: bool = False
-    must_rebuild: bool = False
-    waiters: int = 0
-    committed_s: float = -inf
-    verified_s: float = -inf
-    failed_s: float = -inf
-    published: asyncio.Event = field(default_factory=asyncio.Event)
-
-    @property
-    def directory(self) -> str:
-        return f"{DIRECTORY}/{self.key.hex()}"
-
-    def covers(self, sequence: int) -> bool:
-        return self.snapshot is not None and self.snapshot.watermark >= sequence
-
-
-def _entries(mapping: Mapping, changes: list[Change]) -> list[tuple[str, list[Entry]]]:
-    return [
-        (
-            each.id,
-            index_entries(mapping, Document(each.id, each.source, each.sequence - 1, each.version, each.routing))
-            if each.source
-            else [],
-        )
-        for each in changes
-    ]
+def _entries(mapping: Mapping, change: Change) -> Iterator[Entry]:
+    """Converts a change when the index asks for it. Converting a whole batch first would overflow the CPU's cache."""
+    if change.source:
+        document = Document(change.id, change.source, change.sequence - 1, change.version, change.routing)
+        yield from index_entries(mapping, document)
 
 
 class Feeder:
@@ -93,6 +70,7 @@ class Feeder:
         indexes: SearchIndexes,
         catalog: CatalogStore,
         groups: FixedShards[Records],
+        free_space: FreeSpaceMonitor,
         metrics: SearchMetrics,
     ) -> None:
         self.shards: dict[bytes, LocalShard] = {}
@@ -102,7 +80,11 @@ class Feeder:
         self._catalog = catalog
         self._groups = groups
         self._metrics = metrics
+        self._free_space = free_space
         self._wake = asyncio.Event()
+        self._idle = asyncio.Event()
+        self._activity: list[tuple[int, int]] = []
+        self._active_s = self._released_s = self._now_s()
 
     def records(self, key: bytes) -> Records:
         return self._groups.shards[group_of(key)].state
@@ -117,29 +99,38 @@ class Feeder:
 
     def lag(self, key: bytes) -> int:
         """Returns the number of a shard's changes that are not yet searchable on this replica."""
-        snapshot = self.shards[key].snapshot if key in self.shards else None
-        return max(0, self.records(key).header(key).sequence - (snapshot.watermark if snapshot else 0))
+        watermark = self.shards[key].watermark if key in self.shards else 0
+        return max(0, self.records(key).header(key).sequence - watermark)
 
     async def throttle(self, key: bytes) -> None:
         """Delays a writer while the index is far behind, so that the feeder can reach the end and commit."""
-        if self.lag(key) > THROTTLE_LAG:
+        position = self.shards[key].position if key in self.shards else 0
+        if self.records(key).header(key).sequence - position > THROTTLE_LAG:
             await asyncio.sleep(THROTTLE_S)
 
     async def wait_for(self, key: bytes, sequence: int, timeout_s: float) -> Snapshot | None:
         """Returns a snapshot that covers a sequence number, or None after the timeout."""
         shard = self.local(key)
+        shard.searched_s = self._active_s = self._now_s()
+        if shard.is_deferred:
+            await self._wait(shard, shard.position, min(timeout_s, COMMIT_INTERVAL_S))
+            shard.is_deferred = False
         if not shard.covers(sequence):
-            shard.waiters += 1
-            self._wake.set()
-            try:
+            await self._wait(shard, sequence, timeout_s)
+        return shard.snapshot if shard.covers(sequence) else None
+
+    async def _wait(self, shard: LocalShard, sequence: int, timeout_s: float) -> None:
+        shard.waiters += 1
+        try:
+            with suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
+                    await shard.resume()
+                    if not shard.covers(sequence):
+                        self._wake.set()
                     while not shard.covers(sequence):
                         await shard.published.wait()
-            except TimeoutError:
-                return None
-            finally:
-                shard.waiters -= 1
-        return shard.snapshot
+        finally:
+            shard.waiters -= 1
 
     def verify(self, key: bytes) -> None:
         """Schedules a verification of an index's checksums, at most once per `VERIFY_INTERVAL_S`."""
@@ -171,10 +162,28 @@ class Feeder:
                     _log.warning("failed to update an index", extra={"index": shard.directory, "error": str(error)})
                     self._metrics.index_errors.inc()
                     shard.failed_s = self._now_s()
-                    await self._close(shard)
+                    await shard.close()
+            self._detect_idleness()
             self._metrics.lag.set(sum(self.lag(key) for key in headers if key in owners))
             has_waiters = any(shard.waiters for shard in self.shards.values())
             await wait_for_event(self._wake, 0 if is_busy else CATALOG_POLL_S if has_waiters else COMMIT_INTERVAL_S)
+
+    def _detect_idleness(self) -> None:
+        """Sets `_idle` once after each period of writes, indexing, searches or compactions."""
+        activity = [(group.state.index, group.engine.size_bytes) for group in self._groups.shards]
+        if activity != self._activity or any(shard.is_dirty for shard in self.shards.values()):
+            self._activity, self._active_s = activity, self._now_s()
+        if self._released_s < self._active_s < self._now_s() - IDLE_S:
+            self._released_s = self._now_s()
+            self._idle.set()
+
+    async def release_memory(self) -> None:
+        """Releases the memory that a period of work has left whenever the node becomes idle. Runs until cancelled."""
+        while True:
+            await self._idle.wait()
+            self._idle.clear()
+            await self._groups.release_idle_memory()
+            await self._indexes.release_memory()
 
     async def scrub(self) -> None:
         """Verifies all open indexes periodically, because most damage makes no search fail. Runs until cancelled."""
@@ -186,21 +195,15 @@ class Feeder:
 
     async def close(self) -> None:
         for shard in self.shards.values():
-            await self._close(shard)
+            await shard.close()
 
     def _is_settled(self) -> bool:
         """Returns whether the logs are replayed. Until then, the records may lack a shard that has an index."""
         replicas = [group.replica for group in self._groups.shards]
         return all(each.leadership.leader and each.status.applied_index == each.status.last_index for each in replicas)
 
-    async def _close(self, shard: LocalShard) -> None:
-        index, shard.index, shard.has_writer, shard.is_dirty = shard.index, None, False, False
-        if index is not None:
-            with suppress(OSError):
-                await index.close()
-
     async def _discard(self, shard: LocalShard) -> None:
-        await self._close(shard)
+        await shard.close()
         shard.snapshot = None
         await self._indexes.remove(shard.directory)
         if not shard.waiters:
@@ -209,14 +212,15 @@ class Feeder:
     async def _open(self, shard: LocalShard) -> SearchIndex:
         # Closing discards uncommitted changes, so a verification could prevent a long rebuild from ever finishing.
         if (shard.must_verify and not shard.is_dirty) or shard.must_rebuild:
-            await self._close(shard)
+            await shard.resume()  # The old snapshot serves meanwhile.
+            await shard.close()
         if shard.must_rebuild:
             await self._indexes.remove(shard.directory)
         if shard.index is None:
             shard.index = await self._indexes.open(shard.directory)
             shard.position = shard.deletions_applied = shard.index.snapshot.watermark
             if shard.position:
-                self._publish(shard, shard.index.snapshot)
+                shard.publish(shard.index.snapshot)
             elif not shard.must_rebuild:
                 shard.snapshot = None
             shard.must_verify = shard.must_rebuild = False
@@ -227,13 +231,13 @@ class Feeder:
         if self._now_s() - shard.failed_s < RETRY_PAUSE_S:
             return False
         index = await self._open(shard)
-        records, idle_s = self.records(shard.key), self._now_s() - shard.committed_s
-        header = records.header(shard.key)
+        header = self.records(shard.key).header(shard.key)
         if header.sequence <= shard.position:
-            if shard.has_writer and not shard.is_dirty and idle_s > WRITER_IDLE_S:
-                shard.has_writer = False
-                await index.close()
+            await (self._commit(shard, index) if shard.is_dirty else self._release_if_unused(shard, index, header))
             return False
+        if shard.is_suspended:
+            await shard.resume()
+            return True
         if not self.has_mapping(entry, header):
             return False
         if not shard.position:
@@ -245,13 +249,18 @@ class Feeder:
         if not shard.is_dirty:
             if is_long and sum(each.is_dirty for each in self.shards.values()) >= WRITERS_MAX:
                 return False
-            if idle_s < COMMIT_INTERVAL_S and not shard.waiters and not is_long:
+            if self._now_s() - shard.committed_s < COMMIT_INTERVAL_S and not shard.waiters and not is_long:
                 return False
-        changes = records.changes(shard.key, shard.position, BATCH_CHANGES_MAX, BATCH_BYTES_MAX)
+            shard.dirtied_s = self._now_s()
+        if not self._has_space(shard):
+            if not shard.is_dirty:
+                await self._close_writer(shard, index)  # This updates the estimate after the last merges.
+            return False
+        changes = self.records(shard.key).changes(shard.key, shard.position, BATCH_CHANGES_MAX, BATCH_BYTES_MAX)
         mapping = self._catalog.mapping(entry)
         shard.has_writer = shard.is_dirty = True
         try:
-            await index.write(lambda: _entries(mapping, changes))
+            await index.write(lambda: [(each.id, _entries(mapping, each)) for each in changes])
         except RebuildRequired:
             shard.position = 0
             return True
@@ -259,14 +268,58 @@ class Feeder:
         shard.position = changes[-1].sequence
         if not self.is_complete(shard, header):
             return True
+        shard.is_deferred = self._may_defer_commit(shard, header)
+        if not shard.is_deferred:
+            await self._commit(shard, index)
+        return False
+
+    def _may_defer_commit(self, shard: LocalShard, header: Header) -> bool:
+        """Returns whether a bulk load is running that nobody searches. Each commit adds a segment to merge later."""
+        now_s = self._now_s()
+        return (
+            shard.position - shard.watermark > BATCH_CHANGES_MAX
+            and shard.watermark >= header.refreshed
+            and not shard.waiters
+            and now_s - shard.searched_s > SEARCH_IDLE_S
+            and now_s - shard.dirtied_s < DEFERRED_COMMIT_S
+            and sum(each.is_dirty for each in self.shards.values()) < WRITERS_MAX
+        )
+
+    async def _commit(self, shard: LocalShard, index: SearchIndex) -> None:
+        if not self._has_space(shard):
+            return
         failpoint(BEFORE_COMMIT)
         await index.commit(shard.position)
-        shard.is_dirty, shard.committed_s, shard.deletions_applied = False, self._now_s(), shard.position
-        self._publish(shard, index.snapshot)
+        shard.is_dirty = shard.is_deferred = False
+        shard.committed_s, shard.deletions_applied = self._now_s(), shard.position
+        shard.publish(index.snapshot)
         if sum(each.has_writer for each in self.shards.values()) > WRITERS_MAX:
+            await self._close_writer(shard, index)
+
+    def _has_space(self, shard: LocalShard) -> bool:
+        """Returns whether the commits and merges of this shard and of all open writers leave room for the Raft log."""
+        writing = [each for each in self.shards.values() if each is shard or (each.has_writer and not each.lacks_space)]
+        size = sum(each.index.commit_bytes for each in writing if each.index is not None)
+        has_space = size <= SMALL_COMMIT_BYTES or self._free_space.has_space_for(size, reserve_share=RESERVE_SHARE)
+        if not has_space and not shard.lacks_space:
+            _log.warning("pausing an index until the disk has space", extra={"index": shard.directory, "bytes": size})
+            self._metrics.index_errors.inc()
+        shard.lacks_space = not has_space
+        return has_space
+
+    async def _close_writer(self, shard: LocalShard, index: SearchIndex) -> None:
+        if shard.has_writer:
             shard.has_writer = False
             await index.close()
-        return False
+
+    async def _release_if_unused(self, shard: LocalShard, index: SearchIndex, header: Header) -> None:
+        if self._now_s() - shard.committed_s <= IDLE_S:
+            return
+        await self._close_writer(shard, index)
+        suspend_s = min(max(IDLE_S, header.documents * SUSPEND_S_PER_DOCUMENT), SUSPEND_S_MAX)
+        is_unused = self._now_s() - max(shard.committed_s, shard.searched_s) > suspend_s and not shard.waiters
+        if is_unused and not shard.is_suspended:
+            shard.suspend()
 
     def has_mapping(self, entry: Index, header: Header) -> bool:
         """Returns whether the local catalog has every field of the shard's documents. Unmapped fields are skipped."""
@@ -279,11 +332,6 @@ class Feeder:
     def is_complete(self, shard: LocalShard, header: Header) -> bool:
         """Returns whether the written changes are a state of the shard, so that they may be committed."""
         return shard.position >= header.sequence
-
-    def _publish(self, shard: LocalShard, snapshot: Snapshot) -> None:
-        shard.snapshot = snapshot
-        shard.published.set()
-        shard.published = asyncio.Event()
 
     async def collect_deleted(self, group: Shard[Records]) -> None:
         """Deletes the records of deleted indexes. It runs on the leader of a group until it is cancelled."""

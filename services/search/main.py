@@ -35,6 +35,8 @@ ENGINE_BUDGET = LsmOptions(
     row_cache_bytes=0,
     level1_bytes=64 << 20,
     table_bytes_max=16 << 20,
+    block_bytes=16 << 10,  # A block of the default size holds only a few documents.
+    quiet_s=60.0,  # The default would take the seconds between two flushes of a bulk load for idle time.
 )
 
 
@@ -61,7 +63,7 @@ class SearchService(ShardedService[SearchConfig]):
             await self.replicate(CATALOG_GROUP, Catalog()), runtime, lambda: self.full_disks.reject_reason
         )
         self.groups = await self.replicate_shards(FIRST_DOCUMENT_GROUP, "documents", Records, GROUPS)
-        self.feeder = feeder = Feeder(runtime, indexes, catalog, self.groups, self._metrics)
+        self.feeder = feeder = Feeder(runtime, indexes, catalog, self.groups, self.free_space, self._metrics)
         documents = DocumentStore(catalog, self.groups, feeder, indexes, runtime.random)
         self.searches = Searches(
             runtime,
@@ -88,6 +90,7 @@ class SearchService(ShardedService[SearchConfig]):
         scope.spawn(self.groups.run_on_leaders(self.feeder.purge_tombstones), name="tombstones")
         scope.spawn(self.feeder.run(), name="feeder")
         scope.spawn(self._expire_scrolls(), name="scrolls")
+        scope.spawn(self.feeder.release_memory(), name="idle memory")
         scope.spawn(self.feeder.scrub(), name="scrub")
         disk, lock = self.process.runtime.disk, asyncio.Lock()
         for group in self.groups.shards:

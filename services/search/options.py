@@ -16,7 +16,8 @@ def decode_json(data: bytes, error_type: str = PARSING) -> Any:
         value = msgspec.json.decode(data)
     except (ValueError, msgspec.DecodeError, RecursionError) as error:
         raise SearchError(error_type, f"failed to parse JSON: {error}") from None
-    if data.count(b"{") + data.count(b"[") > JSON_DEPTH_MAX:
+    is_flat = data.find(b"[") < 0 and data.find(b"{", 1) < 0  # Searching is much faster than counting.
+    if not is_flat and data.count(b"{") + data.count(b"[") > JSON_DEPTH_MAX:
         level = [value]
         for _ in range(JSON_DEPTH_MAX):
             children = (each.values() if isinstance(each, dict) else as_list(each) for each in level)

@@ -11,6 +11,7 @@ The `s` records above a watermark bring an index up to date, also after a Raft s
 watermark has been purged.
 """
 
+import struct
 from itertools import islice
 
 import msgspec
@@ -80,6 +81,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode_header = msgspec.msgpack.Decoder(Header).decode
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 _decode_change = msgspec.msgpack.Decoder(Change).decode
+_pack_sequence = struct.Struct(">Q").pack
 _ABSENT = Version(FORMAT, 0, 0, 0)
 
 
@@ -152,32 +154,43 @@ class WriteDocuments(Command[Records, list[Outcome]], tag="WriteDocuments"):
         return group_of(self.key)
 
     def apply(self, state: Records) -> list[Outcome]:
-        header, versions, changes = state.header(self.key), b"d" + self.key, b"s" + self.key
+        header, versions, changes, tombstones = (
+            state.header(self.key),
+            b"d" + self.key,
+            b"s" + self.key,
+            b"t" + self.key,
+        )
         written: dict[str, Version] = {}
         outcomes: list[Outcome] = []
+        sequence, get, put = header.sequence, state.get, state.put
         for write in self.writes:
-            key = versions + write.id.encode()
+            key, size = versions + write.id.encode(), len(write.source)
             if (old := written.get(write.id)) is None:
-                old = _ABSENT if (stored := state.get(key)) is None else _decode_version(stored)
+                old = _ABSENT if (stored := get(key)) is None else _decode_version(stored)
             if has_conflict(write, old):
                 outcomes.append(("conflict", old.version, old.sequence))
                 continue
-            header.sequence = sequence = header.sequence + 1
-            version = min(old.version + 1, VERSION_MAX) if write.external_version is None else write.external_version
-            written[write.id] = new = Version(FORMAT, version, sequence, len(write.source))
+            sequence += 1
+            if (version := write.external_version) is None:
+                version = old.version + 1 if old.version < VERSION_MAX else VERSION_MAX
+            written[write.id] = new = Version(FORMAT, version, sequence, size)
             if old.sequence:
-                state.delete(changes + old.sequence.to_bytes(8, "big"))
-                if not old.size_bytes:
-                    state.delete(b"t" + self.key + old.sequence.to_bytes(8, "big"))
-            if not write.source:
-                state.put(b"t" + self.key + sequence.to_bytes(8, "big"), write.id.encode())
-            state.put(key, _encode(new))
+                state.delete(changes + _pack_sequence(old.sequence))
+                if old.size_bytes:
+                    header.documents -= 1
+                else:
+                    state.delete(tombstones + _pack_sequence(old.sequence))
+            if size:
+                header.documents += 1
+                outcomes.append(("updated" if old.size_bytes else "created", version, sequence))
+            else:
+                put(tombstones + _pack_sequence(sequence), write.id.encode())
+                outcomes.append(("deleted" if old.size_bytes else "not_found", version, sequence))
+            put(key, _encode(new))
             change = Change(FORMAT, write.id, version, sequence, write.routing, write.source)
-            state.put(changes + sequence.to_bytes(8, "big"), _encode(change))
-            header.documents += bool(new.size_bytes) - bool(old.size_bytes)
-            header.size_bytes += new.size_bytes - old.size_bytes
-            results = ("created", "updated") if write.source else ("not_found", "deleted")
-            outcomes.append((results[old.size_bytes > 0], version, sequence))
+            put(changes + _pack_sequence(sequence), _encode(change))
+            header.size_bytes += size - old.size_bytes
+        header.sequence = sequence
         if self.writes:
             header.mapping_version = max(header.mapping_version, self.mapping_version)
         if self.refresh:

@@ -8,22 +8,28 @@ import msgspec
 from runtime.search_index import Entry
 from services.search.errors import ILLEGAL_ARGUMENT, MAPPER_PARSING, SearchError
 from services.search.mapping.dates import parse_date
-from services.search.mapping.fields import INTEGER_BITS, MARKS, NODE, PARENT, ROOT, Field, parse_number
+from services.search.mapping.fields import (
+    MARKS,
+    NESTED_MARK,
+    NODE,
+    PARENT,
+    ROOT,
+    TERM_BYTES_MAX,
+    UNCHECKED_TEXT_LENGTH_MAX,
+    Field,
+    parse_number,
+)
 from services.search.mapping.mapping import DEPTH_MAX, FIELDS_MAX, Mapping
 from services.search.options import as_list, decode_json
 
 DOCUMENT_BYTES_MAX = 8 << 20
-TERM_BYTES_MAX = 32_766
 NESTED_DOCUMENTS_MAX = 10_000
-UNCHECKED_TEXT_LENGTH_MAX = 32_768
-"""Validation analyzes a longer text, because the index omits a value that exceeds the analyzer's limit on tokens."""
-_CHARACTER_BYTES_MAX = 4
 _NODE_BITS = 14
 _SLASHED_DATE = "yyyy/MM/dd HH:mm:ss||yyyy/MM/dd||epoch_millis"
 _DYNAMIC_TYPES = {"string": "text", "double": "float"}
 
 
-class Document(msgspec.Struct, frozen=True, array_like=True):
+class Document(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One version of a document. `seq_no` is unique in the shard and below 2**49."""
 
     id: str
@@ -33,7 +39,7 @@ class Document(msgspec.Struct, frozen=True, array_like=True):
     routing: str | None = None
 
 
-class Stored(msgspec.Struct, frozen=True, array_like=True):
+class Stored(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The stored part of an entry. A nested entry has its own object as its source, and its path and offset."""
 
     document: Document
@@ -42,51 +48,47 @@ class Stored(msgspec.Struct, frozen=True, array_like=True):
 
 
 decode_stored = msgspec.msgpack.Decoder(Stored).decode
+_encode_stored = msgspec.msgpack.Encoder().encode
+_decode_source = msgspec.json.Decoder().decode
 
 
-class _Node:
+class _Node(msgspec.Struct, gc=False):
     """The values of the root document or of one nested document."""
 
-    def __init__(self, scope: str, parent: "_Node | None", source: Any, number: int, offset: int) -> None:
-        self.scope = scope
-        self.parent = parent
-        self.source = source
-        self.number = number
-        self.location: list[tuple[str, int]] = [*parent.location, (scope, offset)] if parent else []
-        self.values: dict[str, list[Any]] = {}
-        self.children: dict[str, int] = {}
+    source: Any
+    scope: str = ""
+    parent: "_Node | None" = None
+    number: int = 0
+    location: list[tuple[str, int]] = []
+    values: dict[str, list[Any]] = {}
+    children: dict[str, int] = {}
 
 
-def _is_indexed_unchanged(field: Field, value: Any) -> bool:
-    """Returns whether a value is valid, needs no conversion and belongs to no other field, as most values do."""
-    if field.multi_fields or field.copy_to:
-        return False
-    if type(value) is str and len(value) <= field.ignore_above:
-        is_short = len(value) <= TERM_BYTES_MAX // _CHARACTER_BYTES_MAX
-        return (field.type == "text" and len(value) <= UNCHECKED_TEXT_LENGTH_MAX) or (
-            field.type == "keyword" and is_short and field.analyzer is None
-        )
-    return type(value) is int and value.bit_length() < INTEGER_BITS.get(field.type, 0)
-
-
-class _Parser:
+class _Parser(msgspec.Struct, gc=False):
     """Collects the values of a document and the definitions of its unmapped fields."""
 
-    def __init__(self, mapping: Mapping, source: Any, lenient: bool) -> None:
-        self._mapping = mapping
-        self._lenient = lenient
-        self.nodes = [_Node("", None, source, 0, 0)]
-        self.new: dict[str, Any] = {}
+    _mapping: Mapping
+    _lenient: bool
+    nodes: list[_Node] = []
+    new: dict[str, Any] = {}
+
+    def parse(self, source: Any) -> "_Parser":
         if not isinstance(source, dict):
             raise SearchError(MAPPER_PARSING, "failed to parse: the document must be a JSON object")
-        if mapping.objects[""].enabled:
-            root, fields = self.nodes[0], mapping.fields
+        self.nodes.append(root := _Node(source))
+        if self._mapping.objects[""].enabled:
+            fields, values = self._mapping.fields, root.values
             for key, value in source.items():
-                field = None if "." in key else fields.get(key)
-                if field is not None and _is_indexed_unchanged(field, value):
-                    root.values.setdefault(key, []).append(value)
+                field = None if "." in key or key in values else fields.get(key)
+                if field is not None and (
+                    len(value) <= field.plain_length_max
+                    if type(value) is str
+                    else type(value) is int and value.bit_length() < field.plain_bits
+                ):
+                    values[key] = [value]
                 else:
                     self._visit("", key, value, root)
+        return self
 
     def _visit(self, parent: str, key: str, value: Any, node: _Node, is_copy: bool = False) -> None:
         if "." in key:
@@ -105,7 +107,7 @@ class _Parser:
                 if len(self.nodes) > NESTED_DOCUMENTS_MAX:
                     return self._reject(f"the document has more than {NESTED_DOCUMENTS_MAX} nested documents")
                 node.children[path] = offset = node.children.get(path, -1) + 1
-                self.nodes.append(node := _Node(path, node, value, len(self.nodes), offset))
+                self.nodes.append(node := _Node(value, path, node, len(self.nodes), [*node.location, (path, offset)]))
             for name, each in value.items():
                 self._visit(path, name, each, node, is_copy)
         elif own.enabled and value is not None:
@@ -202,7 +204,7 @@ def validate_document(mapping: Mapping, source: bytes) -> Mapping:
     value = decode_json(source, MAPPER_PARSING)
     # Each pass maps one more level of objects, or the targets of `copy_to`.
     for _ in range(2 * DEPTH_MAX):
-        if not (new := _Parser(mapping, value, lenient=False).new):
+        if not (new := _Parser(mapping, False).parse(value).new):
             return mapping
         mapping = mapping.merged({"properties": new})
     raise SearchError(MAPPER_PARSING, "the dynamic fields of the document cannot be mapped")
@@ -210,19 +212,20 @@ def validate_document(mapping: Mapping, source: bytes) -> Mapping:
 
 def index_entries(mapping: Mapping, document: Document) -> list[Entry]:
     """Converts a validated document. Values that a later mapping rejects are skipped, so a rebuild never fails."""
-    nodes = _Parser(mapping, msgspec.json.decode(document.source), lenient=True).nodes
+    nodes = _Parser(mapping, True).parse(_decode_source(document.source)).nodes
     root = document.seq_no << _NODE_BITS
     entries = []
     for node in nodes:
         fields: dict[str, list[Any]] = {NODE: [root + node.number]}
-        marks, sortable = [f"path:{node.scope}"], {}
+        marks, sortable = [NESTED_MARK, f"path:{node.scope}"] if node.parent else [], {}
         for name, values in node.values.items():
             field = mapping.fields[name]
             if field.type != "text":
-                own = values if len(values) == 1 else sorted(set(values) if field.key[0] == "k" else values)
-                fields[field.key] = sortable[field.key] = own
-                if len(own) > 1:
-                    marks.append(f"many:{field.key}")
+                if len(values) > 1:
+                    values[:] = sorted(set(values) if field.key[0] == "k" else values)
+                    if len(values) > 1:
+                        marks.append(f"many:{field.key}")
+                fields[field.key] = sortable[field.key] = values
                 continue
             marks.append(f"has:{field.key}")
             if field.analyzer is None or field.analyzer.is_standard:
@@ -235,7 +238,7 @@ def index_entries(mapping: Mapping, document: Document) -> list[Entry]:
         if node.parent is not None:
             fields[ROOT], fields[PARENT] = [root], [root + node.parent.number]
             own_document = msgspec.structs.replace(document, source=msgspec.json.encode(node.source))
-        entries.append(Entry(fields, msgspec.msgpack.encode(Stored(own_document, sortable, node.location))))
+        entries.append(Entry(fields, _encode_stored(Stored(own_document, sortable, node.location))))
     return entries
 
 

@@ -3,7 +3,7 @@
 import ipaddress
 import math
 import struct
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from decimal import Decimal, InvalidOperation
 from typing import Any
 
@@ -13,6 +13,10 @@ from services.search.mapping.analysis import Analysis, Analyzer
 from services.search.mapping.dates import DEFAULT_FORMAT, check_format, format_date, parse_date
 from services.search.options import Options, as_text
 
+TERM_BYTES_MAX = 32_766
+UNCHECKED_TEXT_LENGTH_MAX = 32_768
+"""Validation analyzes a longer text, because the index omits a value that exceeds the analyzer's limit on tokens."""
+_CHARACTER_BYTES_MAX = 4
 INTEGER_BITS = {"long": 64, "integer": 32, "short": 16, "byte": 8}
 _KINDS = {
     "text": "t",
@@ -33,6 +37,8 @@ ROOT = "i:_root"
 PARENT = "i:_parent"
 MARKS = "k:_marks"
 """Keywords that describe a document: `path:P` (its nested path), `has:F` (a text field) and `many:F` (an array)."""
+NESTED_MARK = "nested"
+"""The mark of every nested document. Root documents have no path, which saves them one term."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +61,10 @@ class Field:
     searchable: bool = True
     fielddata: bool = False
     scaling_factor: float = 1.0
+    plain_length_max: int = -1
+    """The length up to which a string is valid, needs no conversion and belongs to no other field."""
+    plain_bits: int = 0
+    """The same limit for the bit length of an integer, exclusive."""
 
     def convert(self, value: Any) -> Value:
         """Returns the indexed form of a JSON value. Raises ValueError if the value does not fit the type."""
@@ -150,4 +160,14 @@ def build_field(name: str, definition: Any, scope: str, analysis: Analysis, is_m
         options.number("scaling_factor", 1.0, 1e-9),
     )
     options.finish(*_HINTS)
-    return field
+    return _with_plain_limits(field)
+
+
+def _with_plain_limits(field: Field) -> Field:
+    if field.multi_fields or field.copy_to:
+        return field
+    if field.type == "text":
+        return replace(field, plain_length_max=min(field.ignore_above, UNCHECKED_TEXT_LENGTH_MAX))
+    if field.type == "keyword" and field.analyzer is None:
+        return replace(field, plain_length_max=min(field.ignore_above, TERM_BYTES_MAX // _CHARACTER_BYTES_MAX))
+    return replace(field, plain_bits=INTEGER_BITS.get(field.type, 0))

@@ -5,7 +5,7 @@ from typing import Any
 
 from runtime import search_query as q
 from services.search.errors import PARSING, QUERY_SHARD, SearchError, unsupported
-from services.search.mapping.fields import MARKS, NODE, PARENT, ROOT, Field
+from services.search.mapping.fields import MARKS, NESTED_MARK, NODE, PARENT, ROOT, Field
 from services.search.mapping.mapping import Mapping
 from services.search.options import Options, as_list
 from services.search.query import leaves as build
@@ -23,7 +23,7 @@ _MULTI_MATCH_TYPES = ("best_fields", "most_fields", "cross_fields", "phrase", "p
 
 def in_scope(path: str) -> q.Query:
     """Returns the query for the nested documents at `path`, or for the root documents if `path` is empty."""
-    return q.Terms(MARKS, [f"path:{path}"])
+    return q.Terms(MARKS, [f"path:{path}"]) if path else q.negated(q.Terms(MARKS, [NESTED_MARK]))
 
 
 class QueryCompiler:

@@ -28,6 +28,7 @@ from runtime.sim import SimLimits, World
 from runtime.sim.search_index import SimulatedIndexes
 from services.search import feeder
 from services.search.catalog import Catalog
+from services.search.local_shard import LocalShard
 from services.search.main import FIRST_DOCUMENT_GROUP
 from services.search.records import group_of, shard_key
 from services.search.simulation.safeguards import SAFEGUARDS
@@ -119,7 +120,7 @@ async def run_replica_recovery(world: World, histories: HistoryCollection) -> No
         # The refreshed versions no longer exist, so the first batch of the rebuild already passes the last refresh.
         await client.write_all(DOCUMENTS, refresh=False)
         victim.kill()
-        await SimulatedIndexes(victim.disk).remove(feeder.LocalShard(key).directory)
+        await SimulatedIndexes(victim.disk).remove(LocalShard(key).directory)
         cluster.boot(victim)
         await asyncio.gather(*(search_after(client, number * 0.02) for number in range(10)))
         await client.audit()
@@ -165,7 +166,7 @@ async def _search_unavailable_shard(cluster: SimCluster, client: SearchClient) -
     """Puts a file in the place of one shard's index directory on every node, and removes it later."""
     await client.create(shards=2)
     _, body = await client.call_until_answered("GET", "/_settings")
-    path = feeder.LocalShard(shard_key(int(body[client.index]["settings"]["index"]["uuid"], 16), 1)).directory
+    path = LocalShard(shard_key(int(body[client.index]["settings"]["index"]["uuid"], 16), 1)).directory
     for host in cluster.members:
         host.disk.put_file(path, b"")
     await client.write_all(DOCUMENTS)

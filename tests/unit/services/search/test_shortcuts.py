@@ -10,10 +10,10 @@ from msgspec.json import encode
 from runtime import search_query as q
 from runtime.real import search_index, search_words
 from runtime.real.search_index import TantivyIndexes
-from runtime.search_index import Entry
+from runtime.search_index import Entry, lowercase
 from services.search.errors import SearchError
 from services.search.execution.search import ShardSearch
-from services.search.mapping import documents
+from services.search.mapping import fields
 from services.search.mapping.documents import Document, index_entries, validate_document
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.tokenizers import native_standard
@@ -34,12 +34,14 @@ def words(text):
     return [word for word in search_words.separate_words(text).split(" ") if word]
 
 
-@pytest.mark.parametrize("alphabet", ["aZ09_.:',; -", [*map(chr, range(128))], "aZ0_.:',; \né’\u0301中あア٣²\xa0。"])
+@pytest.mark.parametrize(
+    "alphabet", ["aZ09_.:',; -", [*map(chr, range(128))], "aZ0_.:',; \néÉİΣẞ’\u0301中あア٣²\xa0。"]
+)
 def test_separated_words_are_those_of_the_word_pattern(alphabet):
     random = Random(1)
     for _ in range(2000):
         text = "".join(random.choices(alphabet, k=random.randrange(40)))
-        assert words(text) == native_standard().analyze(text), text
+        assert words(text) == native_standard().analyze(lowercase(text)), text
 
 
 def test_a_long_run_is_split_between_words():
@@ -61,7 +63,7 @@ def test_values_that_skip_conversion_are_indexed_as_converted_values(monkeypatch
             return error.reason
 
     optimized = [outcome(definition, value) for definition in definitions for value in values]
-    monkeypatch.setattr(documents, "_is_indexed_unchanged", lambda *_: False)
+    monkeypatch.setattr(fields, "_with_plain_limits", lambda field: field)
     assert optimized == [outcome(definition, value) for definition in definitions for value in values]
 
 

@@ -1,0 +1,86 @@
+"""The state of one shard's full-text index on this replica."""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import dataclass, field
+from math import inf
+
+from runtime.search_index import SearchIndex, Snapshot
+
+DIRECTORY = "indexes"
+
+
+@dataclass(eq=False)
+class LocalShard:
+    """The progress of one shard's index. Only the feeder writes to it, but a search may resume it."""
+
+    key: bytes
+    index: SearchIndex | None = None
+    snapshot: Snapshot | None = None
+    """The latest complete commit. It keeps serving during a rebuild, and is None while the index is suspended."""
+    position: int = 0
+    """The sequence number of the last change that was written, possibly without a commit."""
+    deletions_applied: int = 0
+    """The index contains no document that was deleted at or below this sequence number."""
+    has_writer: bool = False
+    is_dirty: bool = False
+    is_deferred: bool = False
+    """Whether a commit was postponed because a bulk load is running and nobody searches the shard."""
+    is_suspended: bool = False
+    lacks_space: bool = False
+    must_verify: bool = False
+    must_rebuild: bool = False
+    waiters: int = 0
+    dirtied_s: float = -inf
+    committed_s: float = -inf
+    searched_s: float = -inf
+    verified_s: float = -inf
+    failed_s: float = -inf
+    published: asyncio.Event = field(default_factory=asyncio.Event)
+    _resuming: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    @property
+    def directory(self) -> str:
+        return f"{DIRECTORY}/{self.key.hex()}"
+
+    @property
+    def watermark(self) -> int:
+        """The sequence number of the last searchable change."""
+        return self.position if self.is_suspended else self.snapshot.watermark if self.snapshot else 0
+
+    def covers(self, sequence: int) -> bool:
+        return self.snapshot is not None and self.snapshot.watermark >= sequence
+
+    def publish(self, snapshot: Snapshot) -> None:
+        self.snapshot = snapshot
+        self.published.set()
+        self.published = asyncio.Event()
+
+    def suspend(self) -> None:
+        """Releases the files, caches and thread of an index that has no writer and no uncommitted changes."""
+        assert self.index is not None
+        self.index.suspend()
+        self.snapshot, self.is_suspended = None, True
+
+    async def resume(self) -> None:
+        """Reopens a suspended index. If that fails, the feeder verifies or rebuilds the index."""
+        async with self._resuming:
+            if not self.is_suspended:
+                return
+            assert self.index is not None
+            try:
+                await self.index.resume()
+            except OSError:
+                self.index = None
+            else:
+                self.publish(self.index.snapshot)
+            self.is_suspended = False
+
+    async def close(self) -> None:
+        """Closes the index and discards its uncommitted changes. The published snapshot keeps serving."""
+        async with self._resuming:
+            index, self.index = self.index, None
+            self.has_writer = self.is_dirty = self.is_deferred = self.is_suspended = False
+        if index is not None:
+            with suppress(OSError):
+                await index.close()

@@ -1,0 +1,177 @@
+"""Deferred commits, the disk reserve, and the release of memory on idle simulated search nodes."""
+
+import asyncio
+import json
+from functools import partial
+from unittest.mock import AsyncMock, patch
+
+import pytest
+
+from cluster.replica import shards
+from lab.sim.cluster import SimCluster
+from lab.sim.scenario_config import poll_until
+from net.http import parse_url
+from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
+from runtime.sim import SwarmOptions, run
+from runtime.sim.search_index import SimulatedIndex, SimulatedIndexes
+from services.search import feeder
+from services.search.records import group_of
+
+
+class Books:
+    """A client of the index `books`, with access to the state of the nodes."""
+
+    def __init__(self, cluster, runtime):
+        self.cluster, self.runtime = cluster, runtime
+
+    async def call(self, method, path, *lines, node="search-1"):
+        body = "".join(json.dumps(line) + "\n" for line in lines).encode()
+        request = prepare_request(parse_url(f"http://{self.cluster.address(node)}/books{path}"), method, body=body)
+        try:
+            return json.loads((await fetch(self.runtime.net, request, within_s=120, limits=FetchLimits())).body)
+        except FetchFailed:
+            return None
+
+    async def add(self, count, query="", text="", node="search-1"):
+        assert not (await self.call("POST", "/_bulk" + query, *[{"index": {}}, {"a": text}] * count, node=node))[
+            "errors"
+        ]
+
+    async def count(self, node="search-1"):
+        return (await self.call("GET", "/_count", node=node)).get("count")
+
+    def shard(self, node="search-1"):
+        (shard,) = self.cluster.services[node].feeder.shards.values()
+        return shard
+
+    def replica(self, node):
+        return self.cluster.services[node].groups.shards[group_of(self.shard(node).key)].replica
+
+
+def run_books(steps, nodes=1, settings=None):
+    async def main(world):
+        cluster = SimCluster(world, {"search": nodes}, ("client",), {"search": settings or {}})
+        cluster.boot_all()
+
+        async def client(runtime):
+            books = Books(cluster, runtime)
+            await poll_until(partial(books.call, "PUT", "", {"mappings": {"dynamic": False}}))
+            await steps(books)
+
+        await world.host("client").boot(client)
+        assert not cluster.broken
+
+    run(1, main, options=SwarmOptions())
+
+
+async def load(books, seconds):
+    """Writes 20 documents a second. Returns the watermarks that the index published meanwhile."""
+    watermarks = set()
+    for _ in range(4 * seconds):
+        await books.add(5)
+        await asyncio.sleep(0.25)
+        watermarks.update(each.watermark for each in books.cluster.services["search-1"].feeder.shards.values())
+    return watermarks - {0}
+
+
+@patch.object(feeder, "BATCH_CHANGES_MAX", 4)
+def test_a_bulk_load_commits_rarely_until_it_is_searched():
+    async def steps(books):
+        assert len(await load(books, 15)) == 1
+        written = books.shard().position
+        assert books.shard().watermark < written <= await books.count()
+        assert len(await load(books, 5)) >= 4
+
+    run_books(steps)
+
+
+@patch.object(feeder, "BATCH_CHANGES_MAX", 4)
+@pytest.mark.parametrize("end", ["pause", "crash"])
+def test_deferred_changes_are_committed_after_the_load(end):
+    async def steps(books):
+        assert not await load(books, 3)
+        if end == "crash":
+            books.cluster.members[0].crash()
+            books.cluster.boot(books.cluster.members[0])
+        await asyncio.sleep(3 if end == "pause" else 10)
+        assert books.shard().watermark == 60
+
+    run_books(steps)
+
+
+@pytest.mark.parametrize("event", ["search", "write", "loss"])
+def test_an_unused_index_is_suspended_until_it_is_needed(event):
+    async def steps(books):
+        await books.add(2, "?refresh")
+        for _ in range(6):
+            assert await books.count() == 2
+            await asyncio.sleep(1)
+            assert not books.shard().is_suspended
+        await asyncio.sleep(4)
+        assert (books.shard().snapshot, books.shard().watermark) == (None, 2)
+        if event == "write":
+            await books.add(1)
+            await asyncio.sleep(2)
+        elif event == "loss":
+            await SimulatedIndexes(books.cluster.members[0].disk).remove(books.shard().directory)
+        assert await asyncio.gather(books.count(), books.count()) == [2 + (event == "write")] * 2
+
+    run_books(steps)
+
+
+def test_an_index_pauses_while_its_commit_could_use_up_the_disk_reserve():
+    async def steps(books):
+        await books.add(1, "?refresh")
+        disk = books.cluster.members[0].disk
+        disk.capacity_bytes = disk.used_bytes + (100 << 20)
+        await asyncio.sleep(11)
+        commit_bytes = property(lambda index: 96 << 20, lambda index, value: None)
+        with patch.object(SimulatedIndex, "commit_bytes", commit_bytes):
+            await books.add(1)
+            await asyncio.sleep(10)
+            assert await books.count() == 1
+            disk.capacity_bytes += 3 << 20  # The commit now fits, with less than half of the reserve.
+            await asyncio.sleep(10)
+            assert await books.count() == 2
+
+    run_books(steps)
+
+
+def test_a_deletion_becomes_searchable_when_little_of_the_reserve_is_left():
+    async def steps(books):
+        await books.call("PUT", "/_doc/1?refresh", {})
+        disk = books.cluster.members[0].disk
+        disk.capacity_bytes = disk.used_bytes + disk.used_bytes // 2
+        await asyncio.sleep(11)
+        assert (await books.call("PUT", "/_doc/2", {}))["status"] == 429
+        assert (await books.call("DELETE", "/_doc/1?refresh"))["result"] == "deleted"
+        assert await books.count() == 0
+
+    run_books(steps, settings={"disk.kept_free_share": 0.95})
+
+
+@patch.object(shards, "IDLE_LOG_BYTES_MAX", 10_000)
+def test_an_idle_node_releases_its_log_once_unless_a_member_needs_it():
+    async def steps(books):
+        cluster, nodes = books.cluster, [*books.cluster.nodes]
+        await books.add(20, "?refresh", "x" * 1000)
+        await asyncio.sleep(20)
+        assert [books.replica(node).group.log.size_bytes < 1000 for node in nodes] == [True] * 3
+        releases = release.await_count
+        await asyncio.sleep(20)
+        assert release.await_count == releases >= 3
+
+        (leader,) = (node for node in nodes if books.replica(node).leadership.is_self)
+        victim = next(host for host in cluster.members if host.name != leader)
+        victim.crash()
+        await books.add(20, "?refresh", "x" * 1000, node=leader)
+        await asyncio.sleep(20)
+        assert books.replica(leader).group.log.size_bytes > 20_000
+        for host in cluster.members:
+            host.crash()
+            cluster.boot(host)
+        await asyncio.sleep(20)
+        assert [await books.count(node) for node in nodes] == [40] * 3
+
+    with patch.object(SimulatedIndexes, "release_memory", release := AsyncMock()):
+        run_books(steps, nodes=3)

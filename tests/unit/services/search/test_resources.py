@@ -1,0 +1,94 @@
+"""The threads, mapped files and disk space of tantivy indexes."""
+
+import random
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from runtime.real.search_index import TantivyIndexes
+from runtime.real.search_merges import mergeable_bytes
+from runtime.search_index import Entry
+from runtime.search_query import Term
+from tests.waiting import until
+
+
+@pytest.fixture
+def indexes(tmp_path):
+    indexes = TantivyIndexes(lambda directory: str(tmp_path / directory))
+    yield indexes
+    indexes.close()
+
+
+async def committed(indexes, name):
+    index = await indexes.open(name)
+    await index.write(lambda: [("a", [Entry({"t:text": ["red"]}, b"")])])
+    await index.commit(1)
+    await index.close()
+    return index
+
+
+def watcher_threads():
+    found = set()
+    for task in Path("/proc/self/task").iterdir():
+        with suppress(OSError):
+            if (task / "comm").read_text().startswith("thread-tantivy-"):
+                found.add(task.name)
+    return found
+
+
+@pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="requires Linux")
+async def test_a_suspended_index_has_no_thread_and_no_mapped_file(indexes, tmp_path):
+    before, opened = watcher_threads(), [await committed(indexes, name) for name in "abc"]
+    for _ in range(2):
+        await until(lambda: len(watcher_threads() - before) == 3)
+        assert [index.snapshot.count(Term("t:text", "red")) for index in opened] == [1, 1, 1]
+        for index in opened:
+            index.suspend()
+        await until(lambda: watcher_threads() <= before)
+        assert str(tmp_path) not in Path("/proc/self/maps").read_text()
+        for index in opened:
+            await index.resume()
+
+
+async def test_a_resumed_index_accepts_writes_and_older_snapshots_remain_readable(indexes):
+    index = await committed(indexes, "x")
+    old = index.snapshot
+    index.suspend()
+    await index.resume()
+    await index.write(lambda: [("b", [Entry({"t:text": ["Red fox"]}, b"")])])
+    await index.commit(2)
+    await index.close()
+    assert [(each.watermark, each.count(Term("t:text", "red"))) for each in (old, index.snapshot)] == [(1, 1), (2, 2)]
+
+
+@pytest.mark.parametrize("pattern", ["meta.json", "*.term"])
+async def test_an_index_that_lost_a_file_does_not_resume(indexes, tmp_path, pattern):
+    index = await committed(indexes, "x")
+    index.suspend()
+    next((tmp_path / "x").glob(pattern)).unlink()
+    with pytest.raises(OSError, match=r"(?i)file"):
+        await index.resume()
+
+
+async def test_the_estimate_of_a_commit_covers_its_new_files_and_its_merge(indexes, tmp_path):
+    def files():
+        return {file.name: file.stat().st_size for file in (tmp_path / "x").iterdir()}
+
+    index, rng, written = await indexes.open("x"), random.Random(1), []
+    for number in range(8):
+        before = files()
+        await index.write([(str(number), [Entry({}, rng.randbytes(100_000))])].copy)
+        estimate = index.commit_bytes
+        await index.commit(number + 1)
+        await index.close()
+        written.append(sum(size for name, size in files().items() if name not in before))
+        assert written[-1] <= estimate < 5 * written[-1]
+    assert written[-1] > 7 * written[0], "the eighth segment starts a merge"
+
+
+def test_only_segments_that_a_merge_can_reach_need_space():
+    large, small = (1_000_000, 1000), (5000, 1)
+    assert mergeable_bytes([large] * 2 + [small] * 7, 100) == 7
+    assert mergeable_bytes([large] * 7 + [small], 100) == 7001
+    assert mergeable_bytes([large], 7_000_000) == 1000
