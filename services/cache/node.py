@@ -28,6 +28,8 @@ EXPIRY_BATCH_MAX = 200
 """The number of keys per database that active expiry deletes before yielding to clients."""
 REPLICA_POLL_INTERVAL_S = 0.25
 """The interval at which a replica checks whether it has become the primary, and must delete expired keys."""
+IDLE_EXPIRY_INTERVAL_S = 10.0
+"""Seconds between active expiry cycles while no key has an expiration time."""
 EXPIRY_INTERVAL_S = 0.1
 """Seconds between active expiry cycles. An expired key is hidden but uses memory until it is deleted."""
 
@@ -56,6 +58,7 @@ class Node(NodeBase):
         """The duration in microseconds at or above which a command is recorded in the slow log or latency monitor."""
         self._blocked = BlockedCommands(self.keyspace.blocked_keys)
         self._expiry: asyncio.TimerHandle | None = None
+        self._is_expiry_idle = False
         self.journal: Callable[[list[Effect]], None] | None = None
         self.on_partial_failure: Callable[[], None] = lambda: None
         """Called when a command fails midway, leaving changes that will not be replicated."""
@@ -99,6 +102,7 @@ class Node(NodeBase):
         if memory is not None:
             memory.maximum, memory.samples = maximum, samples
         keyspace.on_access = memory.on_access if memory is not None else None
+        self._resume_active_expiry()
 
     # ---- running
 
@@ -213,10 +217,26 @@ class Node(NodeBase):
     def start(self) -> None:
         """Starts active expiry: the periodic background removal of expired keys."""
         if self._expiry is None:
+            self.keyspace.on_first_deadline = self._resume_active_expiry
             self.run_active_expiry()
 
+    def _resume_active_expiry(self) -> None:
+        if self._is_expiry_idle and self._expiry is not None:
+            self._is_expiry_idle = False
+            self._expiry.cancel()
+            self._expiry = asyncio.get_running_loop().call_later(EXPIRY_INTERVAL_S, self.run_active_expiry)
+
     def run_active_expiry(self) -> None:
-        """Deletes a batch of expired keys, and reschedules itself: immediately if more have expired."""
+        """Deletes a batch of expired keys, and reschedules itself: immediately if more have expired.
+
+        Without expiration times and a memory limit, it pauses until `_resume_active_expiry`.
+        """
+        self._is_expiry_idle = self._memory is None and not self.keyspace.has_deadlines
+        if self._is_expiry_idle:
+            self._expiry = asyncio.get_running_loop().call_later(
+                aligned_delay_s(IDLE_EXPIRY_INTERVAL_S), self.run_active_expiry
+            )
+            return
         is_more = False
         if self.is_primary and not self.keyspace.is_expiry_paused and self.busy_script is None:
             self.keyspace.update_time()

@@ -24,7 +24,7 @@ from services.cache.topology import NodeEndpoint, Topology
 _COMMON = frozenset(b"auth client command hello ping psubscribe punsubscribe quit reset subscribe unsubscribe".split())
 _SECTIONS = (b"server", b"clients", b"stats", b"cpu")
 CHECK_INTERVAL_S = 0.25
-"""The interval in seconds at which the sentinel checks whether to publish `+sdown` or `-sdown`."""
+"""The interval in seconds at which a sentinel with subscribers checks whether to publish `+sdown` or `-sdown`."""
 
 
 class Sentinel(Node):
@@ -42,15 +42,28 @@ class Sentinel(Node):
         self._master = self._master_endpoint()
         """The master that was last announced to subscribers."""
         self._is_down = False
+        self._is_running = False
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(aligned_delay_s(CHECK_INTERVAL_S), self.start)
-        self.publish_changes()
+        self._is_running = True
 
     def stop(self) -> None:
+        self._is_running = False
         if self._timer is not None:
             self._timer.cancel()
+
+    def _check_periodically(self) -> None:
+        """Continues the checks while there are subscribers."""
+        self._timer = None
+        if self.channels.plain.subscribers or self.channels.patterns.subscribers:
+            self._schedule_check()
+
+    def _schedule_check(self) -> None:
+        """Publishes any changes now, and schedules the next check."""
+        delay_s = aligned_delay_s(CHECK_INTERVAL_S)
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self._check_periodically)
+        self.publish_changes()
 
     def publish_changes(self) -> None:
         """Publishes the events for a new master, or for a master that has gone down or come back."""
@@ -77,6 +90,9 @@ class Sentinel(Node):
     def run_locally(self, session: Session, argv: Argv) -> "Reply | BlockOnKeys":
         """Runs a Sentinel command. Raises CommandError."""
         name = argv[0].lower()
+        if name in (b"subscribe", b"psubscribe") and self._is_running and self._timer is None:
+            # The check precedes the subscription, so the first subscriber receives no events from the past.
+            self._schedule_check()
         if name in _COMMON:
             return super().run_locally(session, argv)
         if session.user is None:

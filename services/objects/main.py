@@ -38,6 +38,7 @@ from services.objects.drives.remote import drive_handlers
 from services.objects.errors import S3Error
 from services.objects.expirer import LifecycleExpirer
 from services.objects.features import is_feature_supported, register_features_rpc
+from services.objects.metadata.cluster import ListDrives
 from services.objects.metadata.interface import Metadata, ShardState
 from services.objects.metadata.replicated import NAME, RemoteMetadata, ReplicatedMetadata
 from services.objects.metrics import RepairMetrics, RequestCounters, ShardMetrics
@@ -119,7 +120,7 @@ class ObjectsService(ShardedService[ObjectsConfig]):
         super().start_tasks(scope)
         assert self._metadata is not None
         scope.spawn(self._bulk.run(), name="fragment server")
-        scope.spawn(self._roster.run(self._metadata), name="drives")
+        scope.spawn(self._roster.run(self._metadata, self._drive_list_version), name="drives")
         scope.spawn(self._reports.run(self._metadata), name="reports of missing shards")
         section, runtime = self.config.objects, self.process.runtime
         scrubbers: list[Scrubber] = []
@@ -165,6 +166,13 @@ class ObjectsService(ShardedService[ObjectsConfig]):
     def _peer_channels(self) -> list[grpc.aio.Channel]:
         others = [self.channel(member.id) for member in self.identity.members if member.id != self.identity.member.id]
         return [channel for channel in others if channel is not None]
+
+    def _drive_list_version(self) -> int | None:
+        """Returns the applied index of the local replica that stores the drives, or None if there is none."""
+        if self._replicas is None:
+            return None
+        shards = self._replicas.shards
+        return shards[ListDrives().shard(len(shards)) or 0].replica.status.applied_index
 
     def _start_repair_tasks(self, scrubbers: Sequence[Scrubber], scope: TaskScope) -> None:
         section, clock, replicas = self.config.objects, self.process.runtime.clock, self._replicas

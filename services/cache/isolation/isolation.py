@@ -23,6 +23,7 @@ from services.cache.reply import CommandError
 from services.cache.session import Session
 
 POLL_INTERVAL_S = 0.5
+DISABLED_POLL_INTERVAL_S = 5.0
 UNMERGED_POLL_INTERVAL_S = 0.05
 MERGE_WAIT_S = 5.0
 """The maximum seconds that new clients wait after a partition for the merge of offline writes."""
@@ -98,7 +99,8 @@ class NetworkPartitionMode:
         """Reports QUORUM_LOST and QUORUM_RESTORED, and sends offline writes to the primary. Raises SyncFailed."""
         while True:
             has_unmerged = self._log.last_timestamp and not self.is_open
-            await asyncio.sleep(aligned_delay_s(UNMERGED_POLL_INTERVAL_S if has_unmerged else POLL_INTERVAL_S))
+            interval_s = DISABLED_POLL_INTERVAL_S if self._after_s is None else POLL_INTERVAL_S
+            await asyncio.sleep(aligned_delay_s(UNMERGED_POLL_INTERVAL_S if has_unmerged else interval_s))
             if self._log.failure is not None:
                 raise self._log.failure
             now_s = self._clock.monotonic_s()

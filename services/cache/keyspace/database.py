@@ -42,8 +42,8 @@ class Database:
         self.used_ms = [0] * SLOTS
         """The last access time of each hash slot, in milliseconds."""
         self.count = 0
-        self.deadlines = ExpiryIndex()
-        self.field_deadlines = ExpiryIndex()
+        self.deadlines = self._new_expiry_index()
+        self.field_deadlines = self._new_expiry_index()
         """The earliest field expiration time of each ExpiringHash. It can be stale after SET overwrites the key."""
 
     def __len__(self) -> int:
@@ -211,7 +211,10 @@ class Database:
         while old:  # Freeing everything in one step would block signal handlers, and with them the heartbeats.
             old.pop()
         self.count = 0
-        self.deadlines, self.field_deadlines = ExpiryIndex(), ExpiryIndex()
+        self.deadlines, self.field_deadlines = self._new_expiry_index(), self._new_expiry_index()
+
+    def _new_expiry_index(self) -> ExpiryIndex:
+        return ExpiryIndex(lambda: self.keyspace.on_first_deadline())  # noqa: PLW0108 - the callback is set later
 
     def buckets_and_deadlines(self) -> "tuple[list[dict[bytes, Value]], ExpiryIndex]":
         """Returns the bucket directory and the expiry index. `clear` and `swap` detach both from the database."""
@@ -288,6 +291,8 @@ class Keyspace:
 
     def __init__(self, clock: Clock, databases: int) -> None:
         self._clock = clock
+        self.on_first_deadline: Callable[[], None] = lambda: None
+        """The callback for a database without expiration times that gets one."""
         self.databases = [Database(self, number) for number in range(databases)]
         self.now_ms = 0
         """The cached current time, which is constant during a command, transaction or script."""
@@ -434,6 +439,11 @@ class Keyspace:
             self.effects.append((database.number, (b"PEXPIREAT", key, b"0")))
         if self.has_observers:
             self.notify_observers(database, key, kind, event)
+
+    @property
+    def has_deadlines(self) -> bool:
+        """Whether any key or hash field has an expiration time."""
+        return any(database.deadlines or database.field_deadlines for database in self.databases)
 
     def expire_due(self, limit: int) -> bool:
         """Deletes up to `limit` expired keys per database. Returns whether more may be due."""

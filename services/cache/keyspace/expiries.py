@@ -6,7 +6,7 @@ promptly. Times are stored in arrays, because an int object would use four times
 """
 
 from array import array
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from heapq import heapify, heappop, heappush
 
 from services.cache.keyspace import buckets
@@ -43,9 +43,11 @@ class _Bucket:
 class ExpiryIndex:
     """Maps keys to expiration times. Operations take amortized O(1) time, and finding the earliest O(log buckets)."""
 
-    __slots__ = ("_count", "_order", "_skipped_slots", "buckets")
+    __slots__ = ("_count", "_on_first_key", "_order", "_skipped_slots", "buckets")
 
-    def __init__(self) -> None:
+    def __init__(self, on_first_key: Callable[[], None] = lambda: None) -> None:
+        """Creates an empty index, which calls `on_first_key` whenever it stops being empty."""
+        self._on_first_key = on_first_key
         self.buckets: list[_Bucket] = []
         """The bucket of each hash slot; empty until the first key. Callers may keep the list but not modify it."""
         self._count = 0
@@ -83,6 +85,8 @@ class ExpiryIndex:
             bucket.positions[key] = len(bucket.times)
             bucket.times.append(time_ms)
             self._count += 1
+            if self._count == 1:
+                self._on_first_key()
         if time_ms < bucket.first_ms:
             bucket.first_ms = time_ms
             self._push_heap(slot, time_ms)

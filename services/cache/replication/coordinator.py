@@ -35,6 +35,7 @@ from services.cache.replication.state import (
 from services.cache.topology import Topology
 
 POLL_INTERVAL_S = 0.5
+ANNOUNCED_POLL_INTERVAL_S = 1.0
 ANNOUNCE_S_MAX = 5.0
 
 FEATURES = "features"
@@ -217,16 +218,20 @@ class Coordinator:
     async def _announce_loop(self) -> None:
         while True:
             await self._announce_addresses(ANNOUNCE_S_MAX)
-            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
+            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S if self._unannounced() else ANNOUNCED_POLL_INTERVAL_S))
+
+    def _unannounced(self) -> AnnounceAddresses | None:
+        """Returns the command that publishes this node's addresses and status, unless the replicated state has them."""
+        state, member = self._state, self._replica.member_id
+        own = self._addresses, self.delegate.incarnation, self.consistency.needs_repair
+        known = state.addresses.get(member), state.incarnations.get(member), member in state.repair_queue
+        return None if known == own else AnnounceAddresses(member, *own)
 
     async def _announce_addresses(self, timeout_s: float) -> None:
         """Publishes this node's addresses and status unless the replicated state has them."""
-        replica, state, member = self._replica, self._state, self._replica.member_id
-        own = self._addresses, self.delegate.incarnation, self.consistency.needs_repair
-        known = state.addresses.get(member), state.incarnations.get(member), member in state.repair_queue
-        if replica.leadership.leader and known != own:
+        if (command := self._unannounced()) and self._replica.leadership.leader:
             try:
-                await replica.propose(encode(AnnounceAddresses(member, *own)), timeout_s=timeout_s)
+                await self._replica.propose(encode(command), timeout_s=timeout_s)
             except ReplicaError as error:
                 _log.info("cannot announce this node's addresses yet", extra={"reason": str(error)})
 

@@ -16,6 +16,7 @@ from services.cache.replication.shards import ServedShards
 from services.cache.replication.state import CacheState, ReclaimShards
 
 POLL_INTERVAL_S = 0.5
+UNDELEGATED_POLL_INTERVAL_S = 1.0
 IDLE_RETURN_S = 60.0
 """The idle time in seconds after which delegated shards are returned to the primary."""
 INCARNATION_BITS = 48
@@ -106,9 +107,10 @@ class DelegatedShardHolder:
         member, statistics = self._replica.member_id, self._state.node.keyspace.statistics
         commands, unused_s = 0, 0.0
         while True:
-            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
+            interval_s = POLL_INTERVAL_S if self._state.delegations.by_id else UNDELEGATED_POLL_INTERVAL_S
+            await asyncio.sleep(aligned_delay_s(interval_s))
             self.reconcile()
-            unused_s = unused_s + POLL_INTERVAL_S if statistics.cluster_commands == commands else 0.0
+            unused_s = unused_s + interval_s if statistics.cluster_commands == commands else 0.0
             commands = statistics.cluster_commands
             if unused_s >= IDLE_RETURN_S:
                 self.return_shards(range(SHARDS))

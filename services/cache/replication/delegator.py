@@ -73,11 +73,13 @@ class ShardDelegator:
     async def run(self) -> None:
         """Delegates, recalls and revokes shards while this node is the primary."""
         statistics, counted, counted_s = self._state.node.keyspace.statistics, 0, 0.0
+        is_busy = False
         while True:
-            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
+            is_idle = not self._state.delegations.by_id and statistics.cluster_commands == counted and not is_busy
+            await asyncio.sleep(aligned_delay_s(RATE_WINDOW_S if is_idle else POLL_INTERVAL_S))
             now_s = self._clock.monotonic_s()
             is_busy = False
-            if now_s - counted_s >= RATE_WINDOW_S:
+            if now_s - counted_s >= RATE_WINDOW_S - POLL_INTERVAL_S / 2:
                 rate = (statistics.cluster_commands - counted) / (now_s - counted_s)
                 counted, counted_s = statistics.cluster_commands, now_s
                 is_busy = bool(self._lend_at) and rate >= self._lend_at

@@ -14,6 +14,7 @@ import msgspec
 from cluster.replica import Command, Replica, ReplicaError
 from cluster.replica.commands import encode
 from runtime import Randomness
+from runtime.timers import aligned_delay_s
 from services.cache.commands.table import Argv, BlockOnKeys
 from services.cache.protocol.writer import encode_reply
 from services.cache.replication.journal import QUORUM_TIMEOUT_S, Journal
@@ -191,7 +192,7 @@ class CommandForwarder:
         """Keeps the replicated record of whether this node has subscribers up to date."""
         state, channels, member = self._state, self._state.node.channels, self._replica.member_id
         while True:
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
             is_wanted = bool(channels.plain.subscribers or channels.patterns.subscribers)
             if state.roles.role is not Role.PRIMARY and is_wanted != (member in state.subscribed_members):
                 self._has_announced, self._is_withdrawing = is_wanted, not is_wanted

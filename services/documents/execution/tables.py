@@ -25,6 +25,7 @@ from services.documents.state.catalog import PAUSED, AddTable, AlterTable, Catal
 from services.documents.state.maintenance import Backfill, DropEntries, InstallTable
 from services.documents.state.records import counter_prefix
 
+LEADERSHIP_POLL_INTERVAL_S = 1.0
 RECONCILE_INTERVAL_S = 0.25
 DELIVERY_POLL_S = 0.02
 BACKUP_WAITS_MAX = 100
@@ -115,7 +116,8 @@ class TableExecutor:
         tasks: dict[str, asyncio.Task[None]] = {}
         async with TaskScope("table changes") as scope:
             while True:
-                await asyncio.sleep(aligned_delay_s(RECONCILE_INTERVAL_S))
+                is_leader = replica.leadership.is_self
+                await asyncio.sleep(aligned_delay_s(RECONCILE_INTERVAL_S if is_leader else LEADERSHIP_POLL_INTERVAL_S))
                 tasks = {name: task for name, task in tasks.items() if not task.done()}
                 catalog = self._store.catalog
                 for name in catalog.pending if replica.leadership.is_self else ():

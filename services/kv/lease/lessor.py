@@ -175,10 +175,12 @@ class Lessor(ChangeObserver):
         """Commits a new epoch when this member becomes the leader, and expires leases. Runs until cancelled."""
         last_s = self._clock.monotonic_s()
         while True:
-            await wait_for_event(self._wake, aligned_delay_s(TICK_S))
+            # Only a leader has work, and a change of leadership sets the event.
+            is_leader = self._replica.leadership.is_self
+            await wait_for_event(self._wake, aligned_delay_s(TICK_S) if is_leader else None)
             self._wake.clear()
             now_s = self._clock.monotonic_s()
-            if now_s - last_s > TICK_S + STALL_S:
+            if is_leader and now_s - last_s > TICK_S + STALL_S:
                 stalled_s = now_s - last_s - TICK_S
                 _log.warning("the process stalled; leases are extended by that time", extra={"stalled_s": stalled_s})
                 self._expiry.extend_all(stalled_s)

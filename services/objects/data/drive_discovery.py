@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from cluster.service.members import ClusterIdentity
 from net.rpc.bulk import BulkChannel
@@ -76,22 +76,32 @@ class DriveDiscovery:
     def open_drives(self) -> list[LocalDrive]:
         return [drive for _, drive in self._opened]
 
-    async def run(self, metadata: Metadata) -> None:
-        """Registers this process's drives and tracks changes to all drives."""
+    async def run(self, metadata: Metadata, version: Callable[[], int | None] = lambda: None) -> None:
+        """Registers this process's drives and tracks changes to all drives.
+
+        `version` returns a number that changes with the local replica of the metadata, or None if there is none.
+        """
+        seen = None
         while True:
-            try:
-                # At startup, the local replica may be far out of date.
-                drives = await metadata.query(ListDrives(), fresh=not self.numbered.is_set())
-                if unknown := self._unregistered_drives(drives):
-                    for record in unknown:
-                        await metadata.propose(RegisterDrive(drive=record))
-                    drives = await metadata.query(ListDrives())
-                self._update_drive_set(drives)
-                self.numbered.set()
-            except S3Error as error:
-                _log.info("the drives are not known yet", extra={"reason": str(error)})
+            current = version(), tuple(self._identity.members)
+            if current[0] is None or current != seen:
+                try:
+                    await self._register_and_update(metadata)
+                    seen = current
+                except S3Error as error:
+                    _log.info("the drives are not known yet", extra={"reason": str(error)})
             await self._drives.probe()
             await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
+
+    async def _register_and_update(self, metadata: Metadata) -> None:
+        # At startup, the local replica may be far out of date.
+        drives = await metadata.query(ListDrives(), fresh=not self.numbered.is_set())
+        if unknown := self._unregistered_drives(drives):
+            for record in unknown:
+                await metadata.propose(RegisterDrive(drive=record))
+            drives = await metadata.query(ListDrives())
+        self._update_drive_set(drives)
+        self.numbered.set()
 
     async def refresh(self, metadata: Metadata) -> None:
         """Refreshes the drive list with a linearizable read. Raises S3Error."""

@@ -141,9 +141,9 @@ class DriveSet:
     async def probe(self) -> None:
         """Probes unreachable drives whose backoff has expired. Call it periodically."""
         now_s = asyncio.get_running_loop().time()
-        expected = [known for number, known in self._known.items() if not self.is_unknown_or_removed(number)]
-        away = [known for known in expected if known.is_away and known.probe_s <= now_s]
-        await asyncio.gather(*map(_probe, away))
+        due = [number for number, known in self._known.items() if known.is_away and known.probe_s <= now_s]
+        if due:
+            await asyncio.gather(*(_probe(self._known[each]) for each in due if not self.is_unknown_or_removed(each)))
 
     def record_slow_read(self, number: int) -> None:
         """Marks the drive as slow for SLOW_DRIVE_BACKOFF_S, after a reader gave up waiting for it."""

@@ -5,6 +5,7 @@ import logging
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager
 
+from runtime.timers import coalesced_delay_s
 from services.objects.drives.interface import (
     DriveAbsent,
     DriveFull,
@@ -103,7 +104,7 @@ class LocalDrive:
             except OSError as error:
                 _log.warning("a drive operation failed", extra={"drive": self.directory, "reason": str(error)})
             if not more:
-                await asyncio.sleep(POLL_INTERVAL_S)
+                await asyncio.sleep(coalesced_delay_s(POLL_INTERVAL_S))
 
     async def close(self) -> None:
         """Closes the drive. `run` must have ended."""

@@ -134,11 +134,15 @@ class RepairScanner:
 
     async def run(self) -> None:
         """Scans while this process leads the shard. Never returns."""
+        replica, leadership_changed = self._metadata.shards[self._number].replica, asyncio.Event()
+        replica.on_leadership(lambda _: leadership_changed.set())
         while True:
             await asyncio.sleep(aligned_delay_s(STEP_INTERVAL_S))
-            if not self._metadata.shards[self._number].replica.leadership.is_self:
+            if not replica.leadership.is_self:
+                leadership_changed.clear()
                 self._scan = None
                 await self._repairs.drop_blob_id_range(self._firsts)
+                await leadership_changed.wait()
                 continue
             try:
                 await self.step()

@@ -1,9 +1,12 @@
 """Tests generic key commands: patterns, databases and expiration."""
 
+import asyncio
+
 import pytest
 
 from services.cache.glob import matcher
 from services.cache.reply import CommandError
+from tests.unit.net.rpc.virtual_loop import run_virtually
 from tests.unit.services.cache.client import Client
 
 
@@ -56,6 +59,7 @@ def test_ttl_follows_copy_rename_move_and_swapdb(client: Client) -> None:
 
 async def test_slow_expire_cycle_is_recorded_as_latency_event(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     client("CONFIG", "SET", "latency-monitor-threshold", 20)
+    client("SET", "a", 1, "EX", 100)
 
     def expire(_: int) -> bool:
         client.clock.now_s += 0.03
@@ -65,6 +69,30 @@ async def test_slow_expire_cycle_is_recorded_as_latency_event(client: Client, mo
     client.node.run_active_expiry()
     client.node.stop()
     assert [spike[0] for spike in client("LATENCY", "LATEST")] == [b"expire-cycle"]
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        [("SET", "a", 1, "PX", 50)],
+        [("FLUSHALL",), ("SELECT", 1), ("SET", "a", 1), ("PEXPIRE", "a", 50)],
+        [("HSET", "a", "field", 1), ("HPEXPIRE", "a", 50, "FIELDS", 1, "field")],
+    ],
+)
+def test_first_expiration_time_resumes_active_expiry(client: Client, commands: list[tuple[str | int, ...]]) -> None:
+    async def main() -> None:
+        client.node.start()
+        for _ in range(2):
+            await asyncio.sleep(1)
+            assert client.node._is_expiry_idle
+            for command in commands:
+                client(*command)
+            client.clock.now_s += 0.06
+            await asyncio.sleep(0.11)
+            assert not any(database.count for database in client.node.keyspace.databases)
+        client.node.stop()
+
+    run_virtually(main())
 
 
 def test_flushall_aborts_watch_only_on_existing_keys(client: Client) -> None:

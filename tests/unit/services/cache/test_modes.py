@@ -1,5 +1,6 @@
 """Tests the responses to Redis Cluster and Redis Sentinel clients, without a running cluster."""
 
+import asyncio
 from collections.abc import Iterable
 from typing import Any
 
@@ -17,6 +18,7 @@ from services.cache.reply import CommandError
 from services.cache.sentinel import Sentinel
 from services.cache.session import Session
 from services.cache.topology import ClusterView, ReplicaProgress, Topology
+from tests.unit.net.rpc.virtual_loop import run_virtually
 from tests.unit.services.cache.client import Client, ManualClock, SeededRandomness
 
 NAMES = ("cache-1", "cache-2", "cache-3")
@@ -240,6 +242,25 @@ def test_sentinel_flags_a_disconnected_master_before_the_election_and_publishes_
         [b"+slave", b"slave cache-3:6381 cache-3 6381 @ mymaster cache-2 6380"],
         [b"+switch-master", b"mymaster cache-1 6379 cache-2 6380"],
     ]
+
+
+def test_sentinel_checks_the_master_only_while_it_has_subscribers() -> None:
+    async def main() -> None:
+        nodes = FakeCluster()
+        nodes.topology.own_id = IDS[1]
+        nodes.sentinel.start()
+        nodes.dead.add(IDS[0])
+        subscriber = Client(nodes.sentinel, nodes.clock)
+        subscriber("SUBSCRIBE", "+sdown", "-sdown")
+        await asyncio.sleep(1)
+        nodes.dead.clear()
+        await asyncio.sleep(0.26)
+        assert [message[1] for message in subscriber.pushed if message[0] == b"message"] == [b"-sdown"]
+        subscriber("UNSUBSCRIBE")
+        await asyncio.sleep(0.26)
+        assert nodes.sentinel._timer is None
+
+    run_virtually(main())
 
 
 def test_info_and_role_report_the_replicas() -> None:
