@@ -12,7 +12,6 @@ from contextlib import contextmanager
 import uvloop
 
 from runtime.platform import raise_open_file_limit
-from runtime.timers import set_timer_phase
 
 EXIT_CLEAN = 0
 """The exit code of a process that stopped on request or finished its work."""
@@ -83,7 +82,6 @@ def run_process(main: Callable[[StopSignal], Awaitable[None]], stop_timeout_s: f
     gc.set_threshold(*_GC_THRESHOLDS)
     # Login shells default to 1,024 descriptors, so that many idle clients would lock out all others.
     raise_open_file_limit()
-    set_timer_phase(os.getpid())
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         code = runner.run(_run_with_signal_handling(main, stop_timeout_s))
         closing = threading.Timer(CLOSE_S_MAX, os._exit, (code,))

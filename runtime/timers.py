@@ -1,23 +1,19 @@
-"""Aligns the periodic timers of a process, so that they share wakeups.
+"""Aligns periodic timers, so that they share wakeups.
 
 An idle process spends more CPU time on waking up than on a typical periodic check. Timers whose intervals are multiples
-of each other expire together if each one waits for the next multiple of its interval.
+of each other expire together if each one waits for the next multiple of its interval. The processes of a machine have
+the same monotonic clock, so they also wake up together: all but the first find the CPU awake and their shared code in
+its caches. Different machines have different phases.
 """
 
 import asyncio
 
 EARLY_S_MAX = 0.002
 """The time by which a timer may expire early. Event loops round timers to a millisecond."""
-_PHASE_STEP_MS = 383
-"""The phase difference of consecutive processes. It is near the golden section of a second, which spreads them."""
+COALESCED_DELAY_S_MIN = 4.0
 
 _phase_s = 0.0
-
-
-def set_timer_phase(process_id: int) -> None:
-    """Shifts this process's aligned timers, so that the processes on one machine do not all wake up at once."""
-    global _phase_s
-    _phase_s = process_id * _PHASE_STEP_MS % 10_000 / 1000
+"""The loop time at which all intervals begin. Only tests change it, to be independent of the machine's uptime."""
 
 
 def aligned_delay_s(interval_s: float) -> float:
@@ -28,3 +24,14 @@ def aligned_delay_s(interval_s: float) -> float:
     if interval_s <= EARLY_S_MAX:
         return interval_s
     return interval_s + EARLY_S_MAX - (asyncio.get_running_loop().time() - _phase_s + EARLY_S_MAX) % interval_s
+
+
+def coalesced_delay_s(delay_s: float) -> float:
+    """Shortens a long delay by less than a second, so that it ends together with the aligned timers.
+
+    Use it for a delay that must not be almost zero. One below COALESCED_DELAY_S_MIN is returned unchanged.
+    """
+    if delay_s < COALESCED_DELAY_S_MIN:
+        return delay_s
+    end_s = asyncio.get_running_loop().time() - _phase_s + delay_s
+    return delay_s + EARLY_S_MAX - (end_s + EARLY_S_MAX) % 1.0

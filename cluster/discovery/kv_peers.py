@@ -13,6 +13,7 @@ from net.resilience import Endpoint, EndpointSet
 from net.resilience.endpoints import UNKNOWN
 from net.rpc.factories import create_channel
 from runtime import Net, Randomness
+from runtime.timers import coalesced_delay_s
 
 RESPONSE_TIMEOUT_S = 2.0
 PAUSE_S = 0.2
@@ -47,5 +48,5 @@ class KvPeerSource(BackgroundEndpointSource):
                         continue
                 found = [urlsplit(url).netloc for each in response.members for url in each.peerURLs]
                 self.publish(EndpointSet.from_endpoints(map(Endpoint, [*self._peers, *found])))
-                await asyncio.sleep(REFRESH_INTERVAL_S)
+                await asyncio.sleep(coalesced_delay_s(REFRESH_INTERVAL_S))
                 break

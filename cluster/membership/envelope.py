@@ -51,6 +51,7 @@ class KeyRing:
     def __init__(self, keys: Sequence[bytes], random: Randomness) -> None:
         """Creates an AES-GCM cipher per key. Raises ValueError for no keys, too many, or a wrong key length."""
         # Imported lazily: most processes have no key and should not pay for the library.
+        from cryptography.exceptions import InvalidTag
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
         if not 0 < len(keys) <= KEYS_MAX:
@@ -59,6 +60,7 @@ class KeyRing:
             if len(key) not in KEY_BYTES:
                 raise ValueError(f"a key must have 16, 24 or 32 bytes, not {len(key)}")
         self._ciphers = [AESGCM(key) for key in keys]
+        self._invalid_tag = InvalidTag
         self._random = random
         self._prefix = random.bytes(_PREFIX_BYTES)
         self._counter = 0
@@ -74,20 +76,18 @@ class KeyRing:
 
     def open(self, sealed: bytes, associated: bytes) -> bytes:
         """Decrypts a gossip message and returns the plaintext. Raises DecryptionFailed."""
-        from cryptography.exceptions import InvalidTag
-
         if len(sealed) < SEAL_BYTES:
             raise DecryptionFailed("truncated packet")
         nonce, body = sealed[:NONCE_BYTES], sealed[NONCE_BYTES:]
         for cipher in self._ciphers:
             try:
                 return cipher.decrypt(nonce, body, associated)
-            except InvalidTag:
+            except self._invalid_tag:
                 continue
         raise DecryptionFailed("no key decrypts the packet")
 
 
-class Channel(Enum):
+class Channel(bytes, Enum):
     """The transport of a gossip message: datagram or stream."""
 
     DATAGRAM = b"d"

@@ -30,6 +30,7 @@ DEREGISTER_S_MAX = 1.0
 """Timeout in seconds for notifying the registry of a shutdown, before the other members are told."""
 DEREGISTER_AFTER_S = 86_400.0
 """Seconds that the registry keeps a crashed stateless process. A Raft member stays until it is removed."""
+_HEALTHY = InstanceCondition(ok=True)
 _log = logging.getLogger(__name__)
 
 
@@ -135,12 +136,13 @@ class Presence:
             self._registration = registration = Registration(
                 calls,
                 self._identity.to_registry_instance(self._settings.tags),
-                self._health_condition,
+                lambda: _to_condition(self._checks()),
                 self._random,
                 RegistrationTiming(
                     ttl_s=self._settings.ttl_ms / 1000,
                     forget_s=None if self._identity.peer_address else DEREGISTER_AFTER_S,
                 ),
+                polls_condition=False,
             )
             forgotten = "Successful registrations. More than one means that the registry lost this instance."
             ScrapeTimeCollector(
@@ -163,6 +165,11 @@ class Presence:
                 self._registering = scope.spawn(self._registration.run(), name="registration")
             if self._membership is not None:
                 raise await self._membership.wait_name_taken()
+
+    def update_readiness(self, checks: Sequence[Check]) -> None:
+        """Reports a change of the readiness checks to the registry before the next heartbeat. Call it periodically."""
+        if self._registration is not None:
+            self._registration.update_condition(_to_condition(checks))
 
     async def leave(self, *, remains_member: bool = False) -> None:
         """Announces that the process stops. Takes 3 seconds at most.
@@ -188,6 +195,7 @@ class Presence:
         if self._membership is not None:
             await self._membership.stop()
 
-    def _health_condition(self) -> InstanceCondition:
-        failing = [check for check in self._checks() if not check.ok]
-        return InstanceCondition(not failing, "; ".join(f"{check.name}: {check.detail or 'no'}" for check in failing))
+
+def _to_condition(checks: Sequence[Check]) -> InstanceCondition:
+    failures = [f"{check.name}: {check.detail or 'no'}" for check in checks if not check.ok]
+    return InstanceCondition(False, "; ".join(failures)) if failures else _HEALTHY

@@ -37,6 +37,7 @@ from cluster.replica.split_policy import SplitPolicy, choose_split_key, sample_s
 from cluster.replica.state import PROPOSE_TIMEOUT_S, QUERY_TIMEOUT_S
 from runtime.failpoints import failpoint, register
 from runtime.tasks import TaskScope, wait_for_event
+from runtime.timers import aligned_delay_s
 
 CHILD_GROUPS = range(1 << 32, 1 << 53)
 """The IDs from which a split draws that of the new Raft group at random. JSON numbers represent them exactly."""
@@ -228,7 +229,7 @@ class RangeShards(ShardSet[RangeStateT]):
         clock, host = self._store.runtime.clock, self._store.host
         while True:
             began_s = clock.monotonic_s()
-            await asyncio.sleep(self.policy.interval_s)
+            await asyncio.sleep(aligned_delay_s(self.policy.interval_s))
             elapsed_s = clock.monotonic_s() - began_s
             self._limit_log_memory()
             for shard in self.shards:

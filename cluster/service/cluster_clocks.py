@@ -20,6 +20,7 @@ from prometheus_client.registry import Collector
 
 from cluster.service.members import Member
 from runtime import Clock
+from runtime.timers import coalesced_delay_s
 
 if TYPE_CHECKING:
     Context = grpc.aio.ServicerContext[Empty, Timestamp]
@@ -150,7 +151,7 @@ class RetentionClock(Collector):
         while True:
             await asyncio.gather(*map(self._sample_clock, self._others()))
             self.skew_corrected.update_correction(median_low([0.0, *self._offsets_s().values()]))
-            await asyncio.sleep(pause_s)
+            await asyncio.sleep(coalesced_delay_s(pause_s))
             pause_s = min(2 * pause_s, PAUSE_S_MAX)
 
     async def resync_if_clock_jumped(self) -> None:

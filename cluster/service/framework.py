@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from cluster.users.process_users import ProcessUsers
 
 UNREADY_POLL_S, READY_POLL_S = 0.5, 1.0
-"""Seconds between readiness polls for the gRPC health service, while unready and while ready."""
+"""Seconds between readiness polls for the gRPC health service and the registry, while unready and while ready."""
 UNREADY_ACCEPT_DELAY_S = 0.25
 """Seconds that a process that is not ready waits before accepting a connection on a shared port."""
 FOLLOWER_ACCEPT_DELAY_S = 0.02
@@ -352,7 +352,7 @@ async def serve(
             scope.spawn(process.presence.run(), name="presence")
             if process.tls is not None:
                 scope.spawn(process.tls.reload_periodically(), name="certificates")
-            health = scope.spawn(_report_health(process.ports, readiness_checks), name="health")
+            health = scope.spawn(_report_health(process, readiness_checks), name="health")
             _log.info("serving", extra={"endpoints": dict(config.endpoints), "admin": admin.address})
             await stop.wait()
             process.waiting_disk.stop_retrying()
@@ -391,14 +391,16 @@ async def _stop_ports(ports: Iterable[Port]) -> None:
         await port.stop(0)
 
 
-async def _report_health(ports: Sequence[Port], checks: Callable[[], list[Check]]) -> None:
-    """Keeps the gRPC health service consistent with the readiness that the admin port reports."""
+async def _report_health(process: Process, checks: Callable[[], list[Check]]) -> None:
+    """Keeps the gRPC health service and the registry consistent with the readiness that the admin port reports."""
     was_ready = False
     while True:
-        ready = all(check.ok for check in checks())
+        current = checks()
+        process.presence.update_readiness(current)
+        ready = all(check.ok for check in current)
         if ready != was_ready:
             was_ready = ready
-            for port in _filter_grpc_ports(ports):
+            for port in _filter_grpc_ports(process.ports):
                 await port.report_health(ready=ready)
         await asyncio.sleep(aligned_delay_s(READY_POLL_S if ready else UNREADY_POLL_S))
 

@@ -16,6 +16,7 @@ from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from runtime.tasks import wait_for_event
+from runtime.timers import coalesced_delay_s
 from runtime.wait_for_space import WaitForSpaceDisk
 
 FILL_BYTES_PER_S_MAX = 1 << 30
@@ -88,7 +89,7 @@ class FreeSpaceMonitor(Collector):
         """Polls the free disk space. Never returns."""
         while True:
             self._check_requested.clear()
-            await wait_for_event(self._check_requested, await self.check())
+            await wait_for_event(self._check_requested, coalesced_delay_s(await self.check()))
 
     def collect(self) -> Iterator[Metric]:
         for name, text, value in (

@@ -153,9 +153,8 @@ class MemberReconciler:
         """
         while True:
             is_led = all(map(self._is_voter_with_leader, self._replicas))
-            await asyncio.gather(
-                *map(self._exchange_member_lists, self.unresponsive_members() if is_led else self._identity.others)
-            )
+            if members := self.unresponsive_members() if is_led else self._identity.others:
+                await asyncio.gather(*map(self._exchange_member_lists, members))
             await asyncio.sleep(aligned_delay_s(RESPONSE_TIMEOUT_S))
 
     @staticmethod

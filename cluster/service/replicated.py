@@ -288,17 +288,20 @@ class ReplicatedService(Service[ConfigT]):
     def checks(self) -> list[Check]:
         """Returns the readiness checks: this member participates in all its Raft groups, and each has a leader."""
         new = self.new_groups()
-        replicas = {group: replica for group, replica in self._own_replicas.items() if group not in new}
-        if not replicas:
+        recovery, leaderless, has_replicas = "", [], False
+        for group, replica in self._own_replicas.items():
+            if group not in new:
+                has_replicas, recovery = True, recovery or replica.recovery_status
+                if not replica.leadership.leader:
+                    leaderless.append(str(group))
+        if not has_replicas:
             return []
-        recovery = next((replica.recovery_status for replica in replicas.values() if replica.recovery_status), "")
-        leaderless = [str(group) for group, replica in replicas.items() if not replica.leadership.leader]
-        *others, last = leaderless or [""]
-        groups = f"Raft groups {', '.join(others)} and {last}" if others else f"Raft group {last}"
-        return [
-            Check("takes part", not recovery, recovery),
-            Check("leaders known", not leaderless, f"waiting for a leader in {groups}" if leaderless else ""),
-        ]
+        waiting = ""
+        if leaderless:
+            *others, last = leaderless
+            groups = f"Raft groups {', '.join(others)} and {last}" if others else f"Raft group {last}"
+            waiting = f"waiting for a leader in {groups}"
+        return [Check("takes part", not recovery, recovery), Check("leaders known", not leaderless, waiting)]
 
     def notices(self) -> list[str]:
         """Returns warnings about this member's clock and disk, and about a restored member that has no leader."""

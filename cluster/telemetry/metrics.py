@@ -8,9 +8,9 @@ from prometheus_client import Info as InfoMetric
 from cluster.version import VERSION
 from runtime.timers import aligned_delay_s
 
-LAG_SAMPLE_S = 0.5
+LAG_SAMPLE_S = 1.0
 """Seconds between samples of the event-loop lag. Longer stalls are always detected, and shorter ones with the same
-probability as a request hitting them. A wakeup costs an idle process 70 us, so sampling more often would be noticeable.
+probability as a request hitting them. More frequent samples would need their own wakeups in an idle process.
 """
 _LAG_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import cast
 
 from net.rpc.http2.traffic import Http2Traffic
+from runtime.timers import coalesced_delay_s
 
 WRITE_HIGH_BYTES = 4 << 20
 """High-water mark of a connection's write buffer: 40 ms at 100 MB/s."""
@@ -118,7 +119,7 @@ class MessageStreamClient(asyncio.BaseProtocol):
             self._transport.abort()
 
     def _schedule_ping(self) -> None:
-        self._ping_timer = asyncio.get_running_loop().call_later(PING_S, self._on_ping_timer)
+        self._ping_timer = asyncio.get_running_loop().call_later(coalesced_delay_s(PING_S), self._on_ping_timer)
 
     def _on_ping_timer(self) -> None:
         if self._unanswered:

@@ -17,7 +17,7 @@ import msgspec
 from runtime.runtime import ClientTlsOptions, DatagramFactory, Datagrams, Net, Stream, StreamFactory
 from runtime.timers import aligned_delay_s
 
-POLL_INTERVAL_S = 0.5
+POLL_INTERVAL_S = 1.0
 CONNECT_S_MAX = 130.0
 """The connect timeout in seconds on a blocked link. It matches Linux's default of six SYN retries."""
 HELD_BYTES_MAX = 64 * 1024
@@ -251,6 +251,7 @@ class _PartitionableDatagrams:
         self._endpoint = endpoint
         self._remote = remote
         self._links = links
+        self.is_closing = endpoint.is_closing  # Called for every datagram, and `__getattr__` is slow.
 
     def __getattr__(self, name: str) -> object:
         return getattr(self._endpoint, name)

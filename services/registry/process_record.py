@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from cluster.clients.kv import KvClient, KvError
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import PutRequest, RequestOp, TxnRequest
 from runtime.tasks import wait_for_event
+from runtime.timers import aligned_delay_s
 from services.registry.catalogue import MemoryCatalogue
 from services.registry.interface import CatalogueChange
 from services.registry.records import Key, KeyKind, ProcessRecord, encode_key, encode_value
@@ -48,7 +49,7 @@ class ProcessKeepAlive:
                 await asyncio.sleep(RETRY_S)
                 continue
             self._wake.clear()
-            await wait_for_event(self._wake, self._ttl_s / RENEWALS_PER_TTL)
+            await wait_for_event(self._wake, aligned_delay_s(self._ttl_s / RENEWALS_PER_TTL))
 
     async def remove_record(self) -> None:
         """Removes the record. If kv does not respond, the record expires with its lease."""

@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from runtime.timers import coalesced_delay_s
 from services.tables.catalog import Catalog
 from services.tables.errors import CatalogError
 from services.tables.state import FinishPurge
@@ -16,7 +17,7 @@ _log = logging.getLogger(__name__)
 async def purge_directories(catalog: Catalog, due_locations: Callable[[], list[str]]) -> None:
     """Runs forever. `due_locations` returns the directories that this process should delete now."""
     while True:
-        await asyncio.sleep(INTERVAL_S)
+        await asyncio.sleep(coalesced_delay_s(INTERVAL_S))
         for location in due_locations():
             try:
                 # A former leader can have a stale list, and a directory may be reused once its purge has finished.

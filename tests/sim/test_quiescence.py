@@ -1,6 +1,6 @@
 """Idle Raft hosts stop ticking, and fail over as fast and as safely as hosts that tick.
 
-A host that never becomes quiescent behaves like a member of an earlier release, because the messages are the same.
+A host that never becomes quiescent behaves like a member of an earlier release, which replies to every heartbeat.
 """
 
 import asyncio
@@ -40,6 +40,8 @@ class IdleCluster:
         self.journals: dict[tuple[int, int], Journal] = {}
         self.batches: Counter[tuple[int, int]] = Counter()
         """The number of received batches by (source, target)."""
+        self.messages: Counter[tuple[MessageKind, int]] = Counter()
+        """The number of received messages by (kind, source)."""
         self.heard_s: dict[tuple[int, int], float] = {}
         """The time of the last heartbeat by (group, target)."""
         self._ticking = ticking
@@ -77,6 +79,7 @@ class IdleCluster:
             def record(messages: Sequence[GroupMessage]) -> None:
                 self.batches[messages[0].message.source, member] += 1
                 for group, message in messages:
+                    self.messages[message.kind, message.source] += 1
                     if message.kind is MessageKind.HEARTBEAT:
                         self.heard_s[group, member] = self.world.virtual_s
                 receive(messages)
@@ -133,17 +136,83 @@ def simulate(scenario: Callable[[IdleCluster], Awaitable[None]], seed: int = 1, 
     run(seed, main, options=SwarmOptions())
 
 
-def test_an_idle_host_runs_no_iterations_and_sends_one_batch_per_peer_and_interval() -> None:
+def test_an_idle_host_runs_no_iterations_and_replies_to_every_third_heartbeat() -> None:
     async def scenario(cluster: IdleCluster) -> None:
         turns, terms = [host.raft.counters.turns for host in cluster.hosts.values()], cluster.terms()
-        cluster.batches.clear()
-        await asyncio.sleep(30)
+        cluster.messages.clear()
+        await asyncio.sleep(27)
         assert [host.raft.counters.turns for host in cluster.hosts.values()] == turns
         assert cluster.terms() == terms
-        assert len(cluster.batches) == 6
-        assert all(99 <= count <= 101 for count in cluster.batches.values())
+        for member in MEMBERS:
+            assert cluster.messages[MessageKind.HEARTBEAT, member] == pytest.approx(2 * 90, abs=2)
+            assert cluster.messages[MessageKind.HEARTBEAT_REPLY, member] == pytest.approx(2 * 30, abs=2)
 
     simulate(scenario)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_the_leader_of_all_groups_becomes_quiescent_and_sends_one_batch_per_peer_and_interval(seed: int) -> None:
+    """The groups' heartbeats are due at different ticks, so there is no tick without work."""
+
+    async def scenario(cluster: IdleCluster) -> None:
+        raft = cluster.hosts[1].raft
+        with patch.object(raft, "_may_quiesce", return_value=False):
+            for group in (2, 3):
+                await cluster.on(group, partial(cluster.replica(group, group).transfer_leadership, 1))
+            await asyncio.sleep(1)
+            for group in GROUPS:
+                raft.groups[group].core._core.heartbeat_elapsed = group - 1
+        await asyncio.sleep(1)
+        turns = raft.counters.turns
+        cluster.batches.clear()
+        await asyncio.sleep(9)
+        assert raft.counters.turns == turns
+        assert cluster.batches == pytest.approx({(1, 2): 30, (1, 3): 30, (2, 1): 10, (3, 1): 10}, abs=1)
+
+    simulate(scenario, seed)
+
+
+@pytest.mark.parametrize("ticking", [(), (2,)])
+def test_an_idle_leader_steps_down_within_two_election_timeouts_of_the_last_reply(ticking: Collection[int]) -> None:
+    async def scenario(cluster: IdleCluster) -> None:
+        start_s = cluster.world.virtual_s
+        cut_replies(cluster)
+        await cluster.until(lambda: not cluster.replica(1, 1).leadership.is_self)
+        assert 0.9 <= cluster.world.virtual_s - start_s <= 2 * ELECTION_TICKS * TICK_S + 0.02
+
+    for seed in range(10):
+        simulate(scenario, seed, ticking)
+
+
+def test_an_idle_leader_outlasts_pauses_of_all_its_followers() -> None:
+    async def scenario(cluster: IdleCluster) -> None:
+        terms = cluster.terms()
+        for _ in range(12):
+            for member in (2, 3):
+                cluster.machines[member].pause()
+            await asyncio.sleep(0.6)
+            for member in (2, 3):
+                cluster.machines[member].resume()
+            await asyncio.sleep(1.3)
+        assert cluster.terms() == terms
+
+    simulate(scenario)
+
+
+def test_heartbeats_stay_on_time_when_requests_end_quiescence() -> None:
+    async def scenario(cluster: IdleCluster) -> None:
+        async def write_occasionally() -> None:
+            for number in range(40):
+                await asyncio.sleep(0.47)
+                await cluster.write(2, 2, b"%d" % number)
+
+        writes = asyncio.create_task(write_occasionally())
+        while not writes.done():
+            await asyncio.sleep(0.005)
+            assert cluster.world.virtual_s - cluster.heard_s[1, 3] < 3 * TICK_S + 0.02
+
+    for seed in range(3):
+        simulate(scenario, seed)
 
 
 @pytest.mark.parametrize("ticking", [(), (1,), (2, 3)])
@@ -373,7 +442,7 @@ def test_heartbeats_of_one_group_do_not_keep_the_former_leader_of_another() -> N
 
 @pytest.mark.parametrize("ticking", [(), (2,)])
 def test_idle_hosts_with_different_clock_rates_hold_no_election(ticking: Collection[int]) -> None:
-    """CockroachDB issue 9372 and TiKV issue 7747. The drift moves the deferred replies through every phase."""
+    """CockroachDB issue 9372 and TiKV issue 7747. The drift moves the heartbeats through every phase."""
 
     async def main(world: World) -> None:
         cluster = IdleCluster(world, ticking)

@@ -19,7 +19,8 @@ from cluster.clients.registry.calls import NoRegistryEndpoints, RegistryClient, 
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
 from net.resilience import Backoff
 from runtime import Randomness
-from runtime.timers import aligned_delay_s
+from runtime.tasks import wait_for_event
+from runtime.timers import EARLY_S_MAX, aligned_delay_s
 
 OUTPUT_CHARACTERS_MAX = 1024
 """Maximum length of the check output that is sent. The registry truncates it at 4 KiB."""
@@ -90,13 +91,20 @@ class Registration:
         condition: Callable[[], InstanceCondition],
         random: Randomness,
         timing: RegistrationTiming = RegistrationTiming(),
+        *,
+        polls_condition: bool = True,
     ) -> None:
-        """Creates a registration that owns the client `calls` and often polls the health callback `condition`."""
+        """Creates a registration that owns the client `calls` and often polls the health callback `condition`.
+
+        An owner that already polls its health can disable `polls_condition`, and call `update_condition` instead.
+        """
         self._calls = calls
         self._service = service
         self._condition = condition
         self._random = random
         self._timing = timing
+        self._polls_condition = polls_condition
+        self._changed = asyncio.Event()
         self._reported: InstanceCondition | None = None
         self._last_failure = ""
         self._last_logged: tuple[type[RegistryError], str] | None = None
@@ -118,6 +126,11 @@ class Registration:
             "registry": self._calls.current_address,
             "failure": self._last_failure,
         }
+
+    def update_condition(self, condition: InstanceCondition) -> None:
+        """Triggers a heartbeat if `condition` differs from the one that the registry has."""
+        if condition != self._reported:
+            self._changed.set()
 
     async def run(self) -> None:
         timing = self._timing
@@ -144,7 +157,8 @@ class Registration:
             if accepted:
                 failures = 0
                 self._last_failure, self._last_logged = "", None
-                await self._wait_for_next_heartbeat(self._jitter(timing.ttl_s / 3))
+                # Aligned heartbeats of the processes of a machine share wakeups, and lease renewals in kv.
+                await self._wait_for_next_heartbeat(aligned_delay_s(timing.ttl_s / 3))
             else:
                 await asyncio.sleep(timing.retry.delay_s(failures, self._random))
                 failures += 1
@@ -228,9 +242,13 @@ class Registration:
 
     async def _wait_for_next_heartbeat(self, within_s: float) -> None:
         """Waits until the next heartbeat is due: after `within_s` seconds, or when the instance's health changes."""
+        if not self._polls_condition:
+            self._changed.clear()
+            await wait_for_event(self._changed, within_s)
+            return
         loop = asyncio.get_running_loop()
         due_s = loop.time() + within_s
-        while (left_s := due_s - loop.time()) > 0:
+        while (left_s := due_s - loop.time()) > EARLY_S_MAX:
             # Poll less often while healthy: that state rarely changes, and each poll wakes the process.
             is_healthy = self._reported is not None and self._reported.ok
             await asyncio.sleep(min(left_s, aligned_delay_s(self._timing.look_s * (2 if is_healthy else 1))))

@@ -49,7 +49,6 @@ class FailureDetector:
         self._core = core
         self._merger = merger
         self._probe: _Probe | None = None
-        # Use a random phase, so that members that start together do not probe together.
         self._next_tick = core.random(0, core.config.probe_interval_ticks) + 1
         self._relays: dict[int, _IndirectProbe] = {}
 
@@ -68,7 +67,20 @@ class FailureDetector:
     @property
     def next_work_tick(self) -> int:
         """The first tick at which `tick` may have work to do."""
-        return self._next_tick if self._probe is None and not self._relays else self._core.now + 1
+        if self._relays:
+            return self._core.now + 1
+        probe = self._probe
+        return self._next_tick if probe is None or probe.helped else probe.timeout_tick
+
+    def advance_next_probe(self, ticks: int) -> bool:
+        """Starts the next probe after `ticks` ticks. Returns False, and does nothing, if that would delay it, a probe
+        is in progress, or the local health is degraded.
+        """
+        tick = self._core.now + ticks
+        if tick > self._next_tick or self._probe is not None or self._core.health.score:
+            return False
+        self._next_tick = tick
+        return True
 
     def on_ping(self, ping: Ping, source: MemberAddress) -> None:
         core = self._core

@@ -163,18 +163,17 @@ class SwimState:
 
     def send(self, target: MemberAddress, name: str, message: Message) -> None:
         """Sends a message with as many piggybacked updates as fit. `name` is the target's name, or empty if unknown."""
-        head = encode(message)
-        free_bytes = self.config.packet_bytes_max - len(head)
-        parts = []
+        data = encode(message)
         suspect_name = ""
         member = self.members.get(name) if self.config.mechanisms.buddy else None
         if member is not None and member.status is not Status.ALIVE and member is not self.own:
             # Inform the suspect first, so that it can refute (Lifeguard, section IV.C).
             suspect_name = name
-            parts.append(encode_update(Update(name, member.status, member.incarnation, None, self.own.name)))
-            free_bytes -= len(parts[0])
-        parts += self.broadcasts.take(free_bytes, self.retransmit_limit, but=suspect_name)
-        self.output.datagrams.append(Datagram(target, b"".join((head, *parts))))
+            data += encode_update(Update(name, member.status, member.incarnation, None, self.own.name))
+        if self.broadcasts:
+            free_bytes = self.config.packet_bytes_max - len(data)
+            data += b"".join(self.broadcasts.take(free_bytes, self.retransmit_limit, but=suspect_name))
+        self.output.datagrams.append(Datagram(target, data))
 
     def open_stream(
         self, target: MemberAddress, message: Message, purpose: StreamPurpose, updates: list[bytes] | None = None

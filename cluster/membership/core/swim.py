@@ -88,6 +88,12 @@ class Swim:
         """Advances time by `count` ticks, at most `skippable_ticks`."""
         self._core.now += count
 
+    def advance_next_probe(self, ticks: int) -> bool:
+        """Starts the next probe after `ticks` ticks, which shifts all later probes. Returns False if that is not
+        possible now. It never delays a probe.
+        """
+        return self._detector.advance_next_probe(ticks)
+
     def handle_datagram(self, data: bytes, source: MemberAddress) -> None:
         """Handles a received gossip datagram. Raises MalformedMessage, in which case no state has changed."""
         message, updates = wire.decode(data)

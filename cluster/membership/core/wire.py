@@ -14,7 +14,7 @@ as MalformedMessage. Versioning and encryption are in `cluster/membership/envelo
 from collections.abc import Iterable
 from functools import lru_cache
 from ipaddress import ip_address
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from cluster.membership.core.types import MemberAddress, MemberDetails, Status, Update
 
@@ -113,26 +113,31 @@ _KINDS: tuple[type[Message], ...] = (Ping, Ack, PingRequest, Nack, Gossip, Diges
 _NUMBERS = {kind: bytes((number,)) for number, kind in enumerate(_KINDS, start=1)}
 _INTEGER_BYTES = {"sequence": 4, "instance": 8, "digest": 8, "reply_wanted": 1}
 """The encoded size in bytes of each integer field of a gossip message, by field name."""
+_FIELD_BYTES = {kind: tuple(_INTEGER_BYTES.get(name, 0) for name in kind._fields) for kind in _KINDS}
+"""The size in bytes of each field of a message type, or 0 for a member name."""
 
 
 def encode(message: Message, updates: Iterable[bytes] = ()) -> bytes:
     """Encodes a gossip message, followed by the already encoded membership `updates` that it piggybacks."""
-    values: tuple[str | int, ...] = message
-    fields = (
-        _encode_text(value) if isinstance(value, str) else value.to_bytes(_INTEGER_BYTES[name], "big")
-        for name, value in zip(message._fields, values, strict=True)
-    )
-    return b"".join((_NUMBERS[type(message)], *fields, *updates))
+    kind = type(message)
+    values: tuple[Any, ...] = message
+    parts = [_NUMBERS[kind]]
+    for number, size in enumerate(_FIELD_BYTES[kind]):
+        parts.append(values[number].to_bytes(size) if size else _encode_text(values[number]))
+    parts += updates
+    return b"".join(parts)
 
 
 def decode(data: bytes) -> tuple[Message, list[Update]]:
     """Decodes a message and its piggybacked updates. Raises only MalformedMessage, for any input."""
     if not data:
         raise MalformedMessage("nothing")
-    reader = _Reader(data, 1)
-    message = _decode_message(data[0], reader)
+    message, at = _decode_message(data)
     updates: list[Update] = []
     end = len(data)
+    if at == end:
+        return message, updates
+    reader = _Reader(data, at)
     while reader.at < end:
         if len(updates) >= RECORDS_MAX:
             raise MalformedMessage(f"more than {RECORDS_MAX} updates")
@@ -175,18 +180,22 @@ def validate_member_name(name: str) -> None:
         raise ValueError(f"a name must have at most {NAME_BYTES_MAX} bytes, not {name!r}")
 
 
-def _decode_message(number: int, reader: "_Reader") -> Message:
-    if not 0 < number <= len(_KINDS):
-        raise MalformedMessage(f"a message of the unknown kind {number}")
-    kind = _KINDS[number - 1]
-    fields = (
-        reader.read_integer(_INTEGER_BYTES[name]) if name in _INTEGER_BYTES else reader.read_name()
-        for name in kind._fields
-    )
-    message = kind(*fields)  # type: ignore[arg-type]  # as the table says
-    if isinstance(message, MemberListState) and message.reply_wanted not in (0, 1):
-        raise MalformedMessage(f"a flag of {message.reply_wanted}")
-    return message
+def _decode_message(data: bytes) -> tuple[Message, int]:
+    """Returns the message at the start of `data`, and the offset of its updates."""
+    if not 0 < data[0] <= len(_KINDS):
+        raise MalformedMessage(f"a message of the unknown kind {data[0]}")
+    kind = _KINDS[data[0] - 1]
+    fields: list[Any] = []
+    at, end = 1, len(data)
+    for size in _FIELD_BYTES[kind]:
+        start = at
+        at += size or 1 + (data[start] if start < end else 0)
+        if at > end:
+            raise MalformedMessage("truncated message")
+        fields.append(int.from_bytes(data[start:at]) if size else _decode_name(data[start + 1 : at]))
+    if kind is MemberListState and fields[1] not in (0, 1):
+        raise MalformedMessage(f"a flag of {fields[1]}")
+    return kind(*fields), at
 
 
 @lru_cache(maxsize=_UPDATES_CACHED)

@@ -65,6 +65,7 @@ class Membership:
         """The loop time of the next tick."""
         self._ticks_before_timer = 0
         """The number of ticks without work that precede the tick for which the timer is set."""
+        self._are_probes_aligned = False
         self._taken: asyncio.Future[NameTaken] | None = None
         self._join_task: asyncio.Task[None] | None = None
         self._left = asyncio.Event()
@@ -248,40 +249,51 @@ class Membership:
         return address
 
     def _tick(self) -> None:
-        loop, tick_s = asyncio.get_running_loop(), self._options.tick_s
+        loop, tick_s, self._timer = asyncio.get_running_loop(), self._options.tick_s, None
         self._skip_ticks(self._ticks_before_timer)
         late_s = loop.time() - self._due_s
-        stalled = late_s > LATE_TICKS_MAX * tick_s
-        if stalled:
-            self.ticks_skipped += int(late_s / tick_s)
-            delay_s = aligned_delay_s(tick_s)
-            self._due_s = loop.time() + (delay_s if delay_s > tick_s / 2 else delay_s + tick_s)
-        else:
-            self._due_s += tick_s
-        # Schedule the next tick before anything can raise: a member that stops ticking would be declared dead.
-        self._timer = loop.call_at(self._due_s, self._tick)
-        if not stalled:
-            self.core.tick()
-            self._dispatch_swim_output()
+        try:
+            if late_s > LATE_TICKS_MAX * tick_s:
+                self.ticks_skipped += int(late_s / tick_s)
+                delay_s = aligned_delay_s(tick_s)
+                self._due_s = loop.time() + (delay_s if delay_s > tick_s / 2 else delay_s + tick_s)
+                self._are_probes_aligned = False
+            else:
+                self._due_s += tick_s
+                self.core.tick()
+                self._dispatch_swim_output()
+        finally:
+            # A member that stopped ticking after an error would be declared dead.
+            if self._timer is None:
+                self._timer = loop.call_at(self._due_s, self._tick)
 
     def _skip_elapsed_ticks(self) -> None:
         """Brings the core's time up to date before it receives input."""
         if self._ticks_before_timer:
             elapsed = int((asyncio.get_running_loop().time() - self._due_s) // self._options.tick_s) + 1
-            self._skip_ticks(max(0, min(elapsed, self._ticks_before_timer)))
+            if elapsed > 0:
+                self._skip_ticks(min(elapsed, self._ticks_before_timer))
 
     def _skip_ticks(self, count: int) -> None:
         self.core.skip_ticks(count)
         self._due_s += count * self._options.tick_s
         self._ticks_before_timer -= count
 
-    def _move_timer(self) -> None:
+    def _move_timer(self, core: Swim) -> None:
         """Moves the timer to the next tick that has work."""
-        skippable = self.core.skippable_ticks
-        if skippable != self._ticks_before_timer and self._timer is not None and not self._stopped:
+        if not self._are_probes_aligned:
+            # Probes at multiples of their interval share a wakeup with the other periodic work of both members.
+            tick_s, interval_ticks = self._options.tick_s, self._options.swim.probe_interval_ticks
+            probe_s = asyncio.get_running_loop().time() + aligned_delay_s(interval_ticks * tick_s)
+            ticks = 1 + round((probe_s - self._due_s) / tick_s) % interval_ticks
+            self._are_probes_aligned = core.advance_next_probe(ticks)
+        skippable = core.skippable_ticks
+        if self._stopped or (self._timer is not None and skippable == self._ticks_before_timer):
+            return
+        if self._timer is not None:
             self._timer.cancel()
-            self._ticks_before_timer = skippable
-            self._timer = asyncio.get_running_loop().call_at(self._due_s + skippable * self._options.tick_s, self._tick)
+        self._ticks_before_timer = skippable
+        self._timer = asyncio.get_running_loop().call_at(self._due_s + skippable * self._options.tick_s, self._tick)
 
     def _on_datagram(self, message: bytes, source: MemberAddress) -> None:
         if self._swim is not None and not self._stopped:
@@ -298,8 +310,9 @@ class Membership:
         return response
 
     def _dispatch_swim_output(self) -> None:
-        self._move_timer()
-        output: SwimOutput = self.core.take_output()
+        core = self.core
+        self._move_timer(core)
+        output: SwimOutput = core.take_output()
         for target, data in output.datagrams:
             self._transport.send(target, data)
         for call in output.streams:
@@ -314,7 +327,7 @@ class Membership:
             for watch in tuple(self._watches):
                 watch.put(change)
             self.on_change(view)
-        if self.core.has_left:
+        if core.has_left:
             self._left.set()
 
     def _on_name_taken(self, holder: MemberView) -> None:

@@ -1,14 +1,15 @@
 """Lets a member of an idle group skip ticks, and exchange heartbeats without a Ready.
 
-Quiescence is local and changes no message or timeout. Skipping n ticks has the same effect as n calls of `tick`, and
-a heartbeat that is handled here has the same effect as one that is stepped. Everything else is left to the ordinary
-path. docs/decisions/0103-quiescent-raft-hosts.md compares this with protocols that stop the heartbeats.
+Quiescence is local and changes no timeout. Skipping n ticks has the same effect as n calls of `tick`, and a heartbeat
+that is handled here has the same effect as one that is stepped, except that its reply may be optional. Everything else
+is left to the ordinary path.
+docs/decisions/0103-quiescent-raft-hosts.md compares this with protocols that stop the heartbeats.
 """
 
 from cluster.raft.core import follower, leader
 from cluster.raft.core.progress import ProgressState
 from cluster.raft.core.state import RaftState
-from cluster.raft.core.types import NO_NODE, MessageKind, RaftMessage, Role
+from cluster.raft.core.types import NO_NODE, REPLY_OPTIONAL, MessageKind, RaftMessage, Role
 
 
 def is_quiescent(core: RaftState) -> bool:
@@ -38,12 +39,10 @@ def skippable_ticks(core: RaftState) -> int:
     """
     config = core.config
     if core.role is not Role.LEADER:
-        return max(0, config.heartbeat_ticks - core.election_elapsed)
+        # Heartbeats are not aligned with ticks, so one that is on time can arrive just after `heartbeat_ticks` ticks.
+        return max(0, min(config.heartbeat_ticks + 1, config.election_ticks - 1) - core.election_elapsed)
     before_check = config.election_ticks - core.election_elapsed - 1
-    for member, progress in core.tracker.progress.items():
-        if not progress.recent_active and member != core.id:
-            return before_check
-    return before_check + config.election_ticks
+    return before_check + config.election_ticks if _have_all_replied(core) else before_check
 
 
 def skip_ticks(core: RaftState, count: int) -> None:
@@ -57,12 +56,40 @@ def skip_ticks(core: RaftState, count: int) -> None:
                 core.tracker.reset_recent_active()
 
 
-def take_heartbeats(core: RaftState) -> list[RaftMessage]:
-    """Starts a quiescent leader's next heartbeat interval, and returns the heartbeats to send."""
-    core.heartbeat_elapsed = 0
+def make_heartbeats(core: RaftState) -> list[RaftMessage]:
+    """Returns a quiescent leader's heartbeats, which stay the same while it is quiescent."""
     leader.broadcast_heartbeat(core)
     messages, core.outbox = core.outbox, []
     return messages
+
+
+def needs_heartbeat_replies(core: RaftState) -> bool:
+    """Returns whether a follower has yet to reply for the next quorum check, or that check precedes the heartbeat after
+    this one.
+    """
+    config = core.config
+    return core.election_elapsed + config.heartbeat_ticks >= config.election_ticks or not _have_all_replied(core)
+
+
+def start_heartbeat_interval(core: RaftState, *, request_replies: bool) -> None:
+    """Records that a quiescent leader sends its heartbeats.
+
+    A quorum check that is certain to pass is performed early, when replies are requested. The followers then have a
+    whole election timeout to reply, and an isolated leader still steps down within two.
+    """
+    core.heartbeat_elapsed = 0
+    if request_replies and _have_all_replied(core):
+        core.election_elapsed = 0
+        if core.config.check_quorum:
+            core.tracker.reset_recent_active()
+
+
+def _have_all_replied(core: RaftState) -> bool:
+    """Returns whether every follower has replied since the last quorum check."""
+    for member, progress in core.tracker.progress.items():
+        if not progress.recent_active and member != core.id:
+            return False
+    return True
 
 
 def step(core: RaftState, message: RaftMessage, responses: list[RaftMessage]) -> bool:
@@ -76,7 +103,8 @@ def step(core: RaftState, message: RaftMessage, responses: list[RaftMessage]) ->
         if not is_heartbeat or message.commit > core.log.committed:
             return False
         core.election_elapsed = 0
-        responses.append(follower.make_heartbeat_reply(core, message))
+        if message.reject_hint != REPLY_OPTIONAL or message.log_id != core.recovery_state.log_id:
+            responses.append(follower.make_heartbeat_reply(core, message))
         return True
     progress = core.tracker.progress.get(message.source)
     if message.kind is not MessageKind.HEARTBEAT_REPLY or progress is None or message.source == core.id:

@@ -412,9 +412,18 @@ class Raft:
         """Advances the logical clock by `count` ticks in constant time. A leader sends no heartbeats."""
         quiescence.skip_ticks(self._core, count)
 
-    def take_heartbeats(self) -> list[RaftMessage]:
-        """Returns a leader's heartbeats, which may be sent before they are due, and restarts its heartbeat interval."""
-        return quiescence.take_heartbeats(self._core)
+    def make_heartbeats(self) -> list[RaftMessage]:
+        """Returns a leader's heartbeats. They may be sent repeatedly, and before they are due."""
+        return quiescence.make_heartbeats(self._core)
+
+    @property
+    def needs_heartbeat_replies(self) -> bool:
+        """Whether a leader's next heartbeats must request replies for the quorum check."""
+        return quiescence.needs_heartbeat_replies(self._core)
+
+    def start_heartbeat_interval(self, *, request_replies: bool) -> None:
+        """Records that a leader sends its heartbeats now, and whether they request replies."""
+        quiescence.start_heartbeat_interval(self._core, request_replies=request_replies)
 
     def step_quiescent(self, message: RaftMessage, responses: list[RaftMessage]) -> bool:
         """Handles a message that needs no Ready, and appends any response. Returns False if it needs `step`."""

@@ -146,6 +146,10 @@ class MessageKind(IntEnum):
     RECOVER_REPLY = 18
 
 
+REPLY_OPTIONAL = 1
+"""The `reject_hint` of a heartbeat to which an idle follower need not reply. Earlier releases ignore it and reply."""
+
+
 class RaftMessage(msgspec.Struct, frozen=True):
     """A message between two members of a Raft group. Fields that its kind does not use keep their defaults."""
 
@@ -167,7 +171,8 @@ class RaftMessage(msgspec.Struct, frozen=True):
     """Whether a reply rejects the request. In heartbeats and heartbeat replies, it marks a busy sender."""
     reject_hint: int = 0
     """In a rejecting APPEND_REPLY, the highest index at which the logs may match; `log_term` is its term. In a
-    JOIN_REPLY with statement OTHER or a rejecting RECOVER_REPLY, the log ID that the sender knows.
+    JOIN_REPLY with statement OTHER or a rejecting RECOVER_REPLY, the log ID that the sender knows. In a HEARTBEAT, 0 or
+    REPLY_OPTIONAL.
     """
     context: bytes = b""
     """READ_INDEX and the heartbeats that confirm it: the request ID. VOTE: marks a leadership transfer. JOIN, RECOVER

@@ -36,7 +36,7 @@ from cluster.raft.driver.errors import HostStopped
 from cluster.raft.driver.group import RaftGroup
 from cluster.raft.driver.log_queue import WalWriteQueue
 from cluster.raft.driver.options import HostOptions
-from cluster.raft.driver.quiescence import QuiescentGroups
+from cluster.raft.driver.quiescence import Batches, QuiescentGroups
 from cluster.raft.driver.snapshot_lifecycle import SnapshotLifecycle
 from cluster.raft.driver.transport import GroupMessage, PeerTransport
 from runtime import Clock
@@ -87,12 +87,13 @@ class HostLoop:
         self._unreachable: set[int] = set()
         self._ticks = 0
         self._tick_timer: asyncio.TimerHandle | None = None
+        self._timer_due_s = 0.0
         self._tick_next_s = 0.0
         """The loop time of the first tick that has been neither counted nor skipped."""
         self._tick_s = options.tick_s or 1.0
         self._quiescent: QuiescentGroups | None = None
         self._ticks_before_timer = 0
-        """The number of ticks that a quiescent host skips before the tick for which its timer is set."""
+        """The number of ticks that a quiescent host may skip before its timer has run."""
         self._held = DelayedAppends(options.hold_back_s)
         self._held_timer: asyncio.TimerHandle | None = None
         self._wake = asyncio.Event()
@@ -165,24 +166,34 @@ class HostLoop:
     # The loop
 
     def _set_tick_timer(self) -> None:
-        self._ticks_before_timer = 0 if self._quiescent is None else self._quiescent.ticks_before_timer
-        due_s = self._tick_next_s + self._ticks_before_timer * self._tick_s
+        """Sets the timer for the next tick that cannot be skipped, or for a quiescent host's next heartbeats."""
+        self._ticks_before_timer, due_s = 0, self._tick_next_s
+        if (quiescent := self._quiescent) is not None:
+            # One tick after the heartbeats are due, the process has stalled, and further ticks must not be counted.
+            until_stalled = (quiescent.heartbeat_due_s - due_s) / self._tick_s + 2
+            self._ticks_before_timer = max(0, int(min(quiescent.skippable_ticks, until_stalled)))
+            due_s = min(due_s + self._ticks_before_timer * self._tick_s, quiescent.heartbeat_due_s)
         if self._tick_timer is not None:
+            if due_s == self._timer_due_s:
+                return
             self._tick_timer.cancel()
+        self._timer_due_s = due_s
         self._tick_timer = asyncio.get_running_loop().call_at(due_s, self._on_tick_timer)
 
     def _on_tick_timer(self) -> None:
         loop, tick_s, self._tick_timer = asyncio.get_running_loop(), self._tick_s, None
         if (quiescent := self._quiescent) is not None:
-            self._skip_ticks(quiescent, self._ticks_before_timer)
-            is_on_time = loop.time() < self._tick_next_s + tick_s
-            if is_on_time and quiescent.is_only_heartbeat_due and not self._wake.is_set():
-                self._skip_ticks(quiescent, 1)
-                self._send_heartbeat_messages(quiescent.take_heartbeats())
-                self._set_tick_timer()
+            if self._timer_due_s == quiescent.heartbeat_due_s and self._skip_elapsed_ticks(quiescent):
+                if self._wake.is_set():
+                    self._end_quiescence()
+                else:
+                    self._send_heartbeat_messages(quiescent.start_heartbeat_interval())
+                    self._set_tick_timer()
                 return
+            self._skip_ticks(quiescent, self._ticks_before_timer)
             self._quiescent = None
-            self._send_heartbeat_messages(quiescent.take_deferred_replies())
+        elif loop.time() < self._tick_next_s + tick_s and self._try_quiesce():
+            return
         late = int((loop.time() - self._tick_next_s) / tick_s)
         self._tick_next_s += (late + 1) * tick_s
         # Ticks missed in a stall are dropped beyond the cap, not replayed later.
@@ -193,8 +204,6 @@ class HostLoop:
             self._tick_groups()
         if self._ticks or self._scheduled:
             self._wake.set()
-        elif self._may_quiesce():
-            self._quiescent = QuiescentGroups(self.groups.values(), self.options)
         self._set_tick_timer()
 
     def _resend_heartbeats_if_busy(self) -> None:
@@ -208,7 +217,7 @@ class HostLoop:
             if quiescent.busy_since_s is None:
                 quiescent.busy_since_s = now_s
                 self._ended.get_loop().call_soon_threadsafe(self._wake.set)
-            due_s = min(quiescent.busy_since_s, due_s + self._ticks_before_timer * self._tick_s)
+            due_s = min(quiescent.busy_since_s, self._timer_due_s)
         overdue_s = now_s - due_s
         if (self.options.tick_s or 0) / 2 < overdue_s < self.options.busy_s_max:
             for group_id, messages in self._heartbeats.items():
@@ -441,13 +450,29 @@ class HostLoop:
     def _may_quiesce(self) -> bool:
         if not self.groups or self._wake.is_set() or self._inbox or self._postponed or self._busy.messages:
             return False
-        return all(group.is_quiescent() for group in self.groups.values())
+        log_bytes_max = self.options.log_bytes_max
+        return all(group.is_quiescent() and group.log.size_bytes <= log_bytes_max for group in self.groups.values())
+
+    def _try_quiesce(self) -> bool:
+        """Begins quiescence if the tick that is due can be skipped.
+
+        The check precedes the tick, because a host that leads several groups may have a heartbeat due at every tick.
+        """
+        if not self._may_quiesce():
+            return False
+        quiescent = QuiescentGroups(self.groups.values(), self.options, self._tick_s, self._tick_next_s)
+        if not quiescent.skippable_ticks:
+            return False
+        self._quiescent = quiescent
+        self._set_tick_timer()
+        return True
 
     def _end_quiescence(self) -> None:
         if (quiescent := self._quiescent) is not None and not self._ended.done():
             self._skip_elapsed_ticks(quiescent)
             self._quiescent = None
-            self._send_heartbeat_messages(quiescent.take_deferred_replies())
+            if quiescent.heartbeat_due_s < self._tick_next_s:
+                self._send_heartbeat_messages(quiescent.heartbeats)
             self._set_tick_timer()
 
     def _receive_while_quiescent(
@@ -459,8 +484,7 @@ class HostLoop:
         replies, remaining = quiescent.step(messages)
         if replies:
             self._send_heartbeat_messages(replies)
-        if quiescent.ticks_before_timer != self._ticks_before_timer:
-            self._set_tick_timer()
+        self._set_tick_timer()
         return remaining
 
     def _skip_elapsed_ticks(self, quiescent: QuiescentGroups) -> bool:
@@ -480,14 +504,11 @@ class HostLoop:
             self._tick_next_s += count * self._tick_s
             self._ticks_before_timer -= count
 
-    def _send_heartbeat_messages(self, messages: list[GroupMessage]) -> None:
-        """Sends heartbeats or their replies, in one batch per peer."""
-        batches: defaultdict[int, list[GroupMessage]] = defaultdict(list)
-        for item in messages:
-            group_id, message = item
-            batches[message.target].append(item)
-            self._heartbeats[group_id][message.target] = message
+    def _send_heartbeat_messages(self, batches: Batches) -> None:
+        """Sends heartbeats or their replies, and records them for `_resend_heartbeats_if_busy`."""
         for target, batch in batches.items():
+            for group_id, message in batch:
+                self._heartbeats[group_id][target] = message
             self._transport.send(target, self._held.merge_with_delayed(target, batch))
 
     # The log

@@ -16,7 +16,7 @@ import grpc.aio
 
 from cluster.pb.orrery.raft.v1 import raft_pb2 as pb
 from cluster.pb.orrery.raft.v1 import raft_pb2_grpc as pb_grpc
-from cluster.raft.core.types import MessageKind
+from cluster.raft.core.types import REPLY_OPTIONAL, MessageKind
 from cluster.raft.driver import wire
 from cluster.raft.driver.busy_peers import is_marked_busy
 from cluster.raft.driver.peer_streams import ReceivingStream, SendingStream
@@ -240,7 +240,8 @@ class _Peer:
                 self._counters.dropped_queue_full += 1
                 self._transport.report_unreachable(self._target)
                 continue
-            if message.kind is MessageKind.HEARTBEAT and self.heartbeat_sent_s is None:
+            is_heartbeat = message.kind is MessageKind.HEARTBEAT
+            if is_heartbeat and message.reject_hint != REPLY_OPTIONAL and self.heartbeat_sent_s is None:
                 self.heartbeat_sent_s = asyncio.get_running_loop().time()
             self._queue.append((item, size))
             self._bytes += size

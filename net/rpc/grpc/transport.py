@@ -12,6 +12,7 @@ from net.rpc.grpc.framing import PREFIX, PREFIX_BYTES
 from net.rpc.http2 import Connection, Http2ErrorCode, Http2Limits, Stream
 from net.rpc.http2.events import Http2Event
 from net.rpc.http2.frames import STREAM_ID_MAX
+from runtime.timers import coalesced_delay_s
 
 FLUSH_BYTES = 64 * 1024
 """The size in bytes at which pending output is flushed before the end of the event-loop iteration."""
@@ -61,6 +62,8 @@ class Http2Protocol(asyncio.Protocol):
         self._keepalive_timer: asyncio.TimerHandle | None = None
         self._linger_timer: asyncio.TimerHandle | None = None
         self._last_received_s = 0.0
+        self._silent_since_s = 0.0
+        """The value of `_last_received_s` when the keepalive timer was set."""
         self._ping_pending = False
         self.unflushed_bytes = 0
         """The approximate bytes that gRPC calls have buffered since the last write to the transport."""
@@ -78,7 +81,7 @@ class Http2Protocol(asyncio.Protocol):
         self.http2.start()
         self.flush()
         if self._keepalive_s > 0:
-            self._keepalive_timer = self.loop.call_later(self._keepalive_s, self._on_keepalive_timer)
+            self._set_keepalive_timer(self._keepalive_s)
 
     def data_received(self, data: bytes) -> None:
         now_s = self._last_received_s = self.loop.time()
@@ -173,11 +176,15 @@ class Http2Protocol(asyncio.Protocol):
             self.flush()
             self.abort()
             return
-        left_s = self._keepalive_s - self.seconds_since_last_receive
-        if left_s > 0.001:
-            self._keepalive_timer = self.loop.call_later(left_s, self._on_keepalive_timer)
+        if self._last_received_s > self._silent_since_s:
+            self._set_keepalive_timer(self._keepalive_s - self.seconds_since_last_receive)
         else:
             self.send_keepalive_ping()
+
+    def _set_keepalive_timer(self, left_s: float) -> None:
+        """Sets the timer that sends a ping unless data arrives before it expires."""
+        self._silent_since_s = self._last_received_s
+        self._keepalive_timer = self.loop.call_later(coalesced_delay_s(left_s), self._on_keepalive_timer)
 
     @property
     def seconds_since_last_receive(self) -> float:

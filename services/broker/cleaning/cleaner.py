@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator,
 
 from cluster.replica import ReplicaError
 from cluster.replica.commands import Command
+from runtime.timers import coalesced_delay_s
 from services.broker.node import BrokerNode
 from services.broker.shard.partitions import (
     QUEUE_LOG,
@@ -43,7 +44,7 @@ class Cleaner:
     async def run(self) -> None:
         """Periodically cleans the shards that this broker leads, until cancelled."""
         while True:
-            await asyncio.sleep(CLEAN_INTERVAL_S)
+            await asyncio.sleep(coalesced_delay_s(CLEAN_INTERVAL_S))
             for shard in self._node.shards:
                 if shard.is_active_leader:
                     try:

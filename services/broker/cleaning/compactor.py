@@ -10,6 +10,7 @@ import logging
 
 from runtime import Runtime, SyncFailed
 from runtime.failpoints import failpoint, register
+from runtime.timers import coalesced_delay_s
 from services.broker.cleaning.job import CompactionJob, CompactionResult, DamagedSegment, run_compaction
 from services.broker.shard.partitions import Partition, Partitions
 from storage.log import LogCorrupted, LogStore
@@ -55,7 +56,7 @@ class Compactor:
                         await self._store.verify_log(partition.log.name)
                     # Free space may return, or a peer's copy may replace the corrupt segment.
                     await asyncio.sleep(RETRY_DELAY_S)
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(coalesced_delay_s(POLL_INTERVAL_S))
 
     async def compact(self, partition: Partition) -> None:
         """Executes the partition's first pending compaction. Raises OSError, DamagedSegment and LogCorrupted."""

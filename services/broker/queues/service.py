@@ -58,6 +58,8 @@ from storage.log import LogCorrupted, OffsetOutOfRange
 
 TICK_INTERVAL_S = 0.02
 """Minimum seconds between two timer ticks of a shard's queues, and so the resolution of their deadlines."""
+IDLE_WAIT_S_MIN = 0.5
+"""The duration of a wait after which a shard without deadlines needs no further pause before its next wait."""
 DEADLINE_CHECK_S_MAX = 1.0
 """The maximum seconds between checks of queue deadlines, so that a new leader soon starts enforcing them."""
 READ_BYTES = 256 << 10
@@ -379,8 +381,9 @@ class _QueueMaintainer:
         loop = asyncio.get_running_loop()
         next_check_s = loop.time()
         while True:
+            began_s = loop.time()
             try:
-                if loop.time() >= next_check_s:
+                if began_s >= next_check_s:
                     # A compaction step that fails must not keep the timers from running.
                     next_check_s = loop.time() + SPARSE_CHECK_INTERVAL_S
                     if await self._compact_sparse_log():
@@ -388,7 +391,8 @@ class _QueueMaintainer:
                 await self._tick_or_wait()
             except (ReplicaError, CommandRefused, LogCorrupted) as error:
                 _log.info("queue maintenance failed; retrying", extra={"shard": self._shard.number, "why": str(error)})
-            await asyncio.sleep(TICK_INTERVAL_S)
+            if loop.time() - began_s < IDLE_WAIT_S_MIN or self._state.deadlines.next_deadline() is not None:
+                await asyncio.sleep(TICK_INTERVAL_S)
 
     async def _tick_or_wait(self) -> None:
         """Proposes the processing of due timers, or else waits for the next deadline or queue change."""

@@ -14,6 +14,7 @@ import grpc.aio
 from cluster.pb.orrery.broker.v1.segments_pb2 import KeptAnswer, KeptRequest
 from cluster.pb.orrery.broker.v1.segments_pb2_grpc import SegmentsStub
 from runtime import SyncFailed
+from runtime.timers import coalesced_delay_s
 from services.broker.node import BrokerNode
 from services.broker.shard.checkpoint import ShardDisk
 from services.broker.shard.partitions import PartitionKey, Partitions, parse_log_name
@@ -54,7 +55,7 @@ class SegmentReconciler:
     async def run(self) -> None:
         """Periodically copies missing segments and evicts unassigned ones. Raises SyncFailed, which is fatal."""
         while True:
-            await asyncio.sleep(RECONCILE_INTERVAL_S)
+            await asyncio.sleep(coalesced_delay_s(RECONCILE_INTERVAL_S))
             if len(self._node.numbers()) > REPLICAS_MIN:
                 await self.query_incomplete_logs()
             for local_shard in self._local_shards.values():

@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from runtime.tasks import TaskScope
+from runtime.timers import aligned_delay_s
 from services.tables.catalog import Catalog
 from services.tables.client.connection import Connection
 from services.tables.errors import CatalogError
@@ -60,7 +61,7 @@ class MirrorSupervisor:
             scope.spawn(self._replicate_reports(), name="reports")
             while True:
                 if not self._active_mirrors():
-                    await asyncio.sleep(POLL_INTERVAL_S)
+                    await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
                 elif problem := missing_extra_message() or await self._run_worker():
                     _log.warning("the mirror worker is not running", extra={"reason": problem})
                     for mirror in self._active_mirrors():
@@ -134,7 +135,7 @@ class MirrorSupervisor:
 
     async def _replicate_reports(self) -> None:
         while True:
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
             for table in list(self._reports):
                 report = self._reports.pop(table)
                 if self._stored_status(table) in (None, report.status):

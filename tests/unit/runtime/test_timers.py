@@ -2,7 +2,7 @@
 
 import asyncio
 
-from runtime.timers import EARLY_S_MAX, aligned_delay_s
+from runtime.timers import EARLY_S_MAX, aligned_delay_s, coalesced_delay_s
 from tests.unit.net.rpc.virtual_loop import run_virtually
 
 
@@ -21,5 +21,17 @@ def test_timers_with_different_start_times_share_wakeups() -> None:
         fast, slow = await asyncio.gather(poll(0.01, 0.25), poll(0.137, 1.0))
         assert (len(fast), len(slow)) == (16, 4)
         assert slow <= fast
+
+    run_virtually(main())
+
+
+def test_long_delays_end_with_the_aligned_timers_and_short_ones_are_unchanged() -> None:
+    async def main() -> None:
+        for _ in range(10):
+            await asyncio.sleep(0.137)
+            assert coalesced_delay_s(0.3) == 0.3
+            delay_s = coalesced_delay_s(7.5)
+            assert 6.5 < delay_s <= 7.5 + EARLY_S_MAX
+            assert round(delay_s - aligned_delay_s(1.0), 6) % 1 == 0
 
     run_virtually(main())

@@ -159,6 +159,7 @@ async def test_discovers_registry_by_gossip_and_reports_health() -> None:
                 assert (instance.address, instance.port) == ("127.0.0.1", 2379)
                 assert instance.metadata["admin"] == "127.0.0.1:2381"
                 failing.append(Check("leader known", ok=False, detail="no leader is known"))
+                one.update_readiness(failing)
                 await until(lambda: fake.health("kv-1", "service:kv-1") == CRITICAL)
                 assert fake.beats[-1].output == "leader known: no leader is known"
                 expected = {"registered": True, "registrations": 1, "registry": fake.address, "failure": ""}

@@ -46,6 +46,32 @@ def test_crash_is_detected_and_rebooted_member_rejoins() -> None:
     simulated.play(scenario)
 
 
+def test_probes_start_at_multiples_of_their_interval_also_after_a_pause() -> None:
+    async def scenario(world: World) -> None:
+        site = simulated.Site(world, NAMES)
+        site.boot_all()
+        await site.until(site.agreed, 30)
+        phases_s: list[float] = []
+        detector = site.members["c-1"].core._detector
+        start_probe = detector._start_probe
+
+        def record() -> None:
+            phases_s.append((asyncio.get_running_loop().time() + 0.5) % 1 - 0.5)
+            start_probe()
+
+        detector._start_probe = record
+        for pause_s in (1.35, 1.75):
+            world.host("c-1").pause()
+            await asyncio.sleep(pause_s)
+            world.host("c-1").resume()
+            await asyncio.sleep(10)
+            phases_s.clear()
+            await asyncio.sleep(5)
+            assert phases_s == pytest.approx([0] * 5, abs=0.02)
+
+    simulated.play(scenario)
+
+
 def test_paused_member_declares_no_peer_failed() -> None:
     async def scenario(world: World) -> None:
         site = simulated.Site(world, NAMES)
