@@ -45,7 +45,8 @@ BENCHMARKS = {
     "kv-latency": Benchmark(
         "kv write latency",
         "bench.kv.latency",
-        "One client sends sequential 1 KiB puts to the leader of three members, so no writes are batched.",
+        "One client sends sequential 1 KiB puts to the leader of three members, so no writes are batched. The "
+        "systems take turns of 0.2 seconds.",
         "--seconds 4",
         "--seconds 0.2",
         (needs.ETCD,),
@@ -144,7 +145,8 @@ BENCHMARKS = {
         "bench.lock",
         "One session acquires and releases a lock repeatedly, and then 64 sessions contend for one lock. The peer is "
         "etcd's lock recipe in a Python client, connected to the leader for the uncontended test. Both make two "
-        "replicated writes per acquire and release. The lock service adds one network hop to each.",
+        "replicated writes per acquire and release. The lock service adds one network hop to each. In the "
+        "uncontended test, the systems take turns of 0.2 seconds.",
         "--seconds 2",
         "--seconds 0.2",
         (needs.ETCD,),

@@ -1,8 +1,8 @@
 """Measures single-write latency: `python -m bench.kv.latency [--seconds S]`, or `make bench-kv-latency`.
 
 One client sends sequential 1 KiB puts to the leader of three members on loopback, so no writes are batched. Compares
-Orrery's kv with Debian's etcd-server, using the same client on Orrery's gRPC engine. The systems run sequentially on
-one machine, each with empty storage.
+Orrery's kv with Debian's etcd-server, using the same client on Orrery's gRPC engine. The systems start with empty
+storage on one machine, and take short turns.
 """
 
 import argparse
@@ -11,9 +11,12 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import AsyncExitStack, ExitStack, closing
 from dataclasses import asdict, astuple, dataclass
+from functools import partial
+from itertools import cycle
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import grpc.aio
 import uvloop
@@ -21,14 +24,17 @@ import uvloop
 from bench import prerequisites
 from bench.kv.__main__ import START_S_MAX, KvCluster
 from bench.report import Headline, print_table, record_headline
+from bench.turns import time_in_turns
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import PutRequest, StatusRequest
 from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import KVStub, MaintenanceStub
 from net.rpc.factories import create_channel
 from runtime.real import EventLoopNet, SystemRandomness
 from tests.conformance.clusters import EtcdCluster
 
-WARM_UP_PUTS = 200
-"""The number of unmeasured warm-up puts."""
+if TYPE_CHECKING:
+    from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import KVAsyncStub
+
+WARM_UP_S = 0.5
 VALUE = b"v" * 1024
 
 
@@ -60,22 +66,26 @@ async def wait_for_leader(addresses: list[str]) -> str:
     raise SystemExit("bench-kv-latency: timed out waiting for a leader")
 
 
-async def measure(system: str, addresses: list[str], seconds: float) -> Result:
-    channel = create_channel(await wait_for_leader(addresses), net=EventLoopNet(), random=SystemRandomness())
-    kv = KVStub(channel)
-    latencies_s: list[float] = []
-    number = 0
-    for _ in range(WARM_UP_PUTS):
-        await kv.Put(PutRequest(key=b"warm", value=VALUE))
-    start_s = time.perf_counter()
-    while (now := time.perf_counter()) - start_s < seconds:
-        number += 1
-        await kv.Put(PutRequest(key=b"key-%d" % (number % 1000), value=VALUE))
-        latencies_s.append(time.perf_counter() - now)
-    await channel.close()
-    latencies_s.sort()
+def summarize(system: str, latencies_s: list[float]) -> Result:
+    latencies_s = sorted(latencies_s)
     p50, p90, p99 = (round(latencies_s[int(len(latencies_s) * quantile)] * 1e3, 3) for quantile in (0.5, 0.9, 0.99))
     return Result(system, round(len(latencies_s) / sum(latencies_s), 1), p50, p90, p99)
+
+
+async def measure(addresses: dict[str, list[str]], seconds: float) -> list[Result]:
+    """Measures each system, given its members' addresses, for `seconds` in total."""
+    keys = cycle([b"key-%d" % number for number in range(1000)])
+
+    async def put(kv: "KVAsyncStub") -> None:
+        await kv.Put(PutRequest(key=next(keys), value=VALUE))
+
+    async with AsyncExitStack() as stack:
+        puts = {}
+        for system, members in addresses.items():
+            channel = create_channel(await wait_for_leader(members), net=EventLoopNet(), random=SystemRandomness())
+            puts[system] = partial(put, KVStub(await stack.enter_async_context(channel)))
+        await time_in_turns(puts, WARM_UP_S)
+        return [summarize(*each) for each in (await time_in_turns(puts, seconds)).items()]
 
 
 def main() -> int:
@@ -93,13 +103,12 @@ def main() -> int:
         systems = {name: systems[name] for name in options.systems}
     if "etcd" in systems:
         prerequisites.require(prerequisites.ETCD)
-    results = []
-    with tempfile.TemporaryDirectory(prefix="orrery-bench-") as folder:
-        for system, start in systems.items():
-            with ExitStack() as stack:
-                cluster = start(Path(folder) / system.replace(" ", "-"))
-                stack.callback(cluster.close)
-                results.append(uvloop.run(measure(system, cluster.client_addresses, options.seconds)))
+    with tempfile.TemporaryDirectory(prefix="orrery-bench-") as folder, ExitStack() as stack:
+        addresses = {
+            system: stack.enter_context(closing(start(Path(folder) / system.replace(" ", "-")))).client_addresses
+            for system, start in systems.items()
+        }
+        results = uvloop.run(measure(addresses, options.seconds))
     options.out.mkdir(parents=True, exist_ok=True)
     (options.out / "latency.json").write_text(json.dumps([asdict(result) for result in results], indent=2) + "\n")
     print_table(("system", "puts/s", "p50, ms", "p90, ms", "p99, ms"), map(astuple, results))

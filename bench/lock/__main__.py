@@ -2,8 +2,8 @@
 
 Compares Orrery's lock service (two processes over three kv nodes) with etcd's lock recipe in Python on three nodes of
 Debian's etcd-server. The recipe runs on grpcio, as in client libraries, and on Orrery's gRPC engine, the stronger
-baseline. It also runs against Orrery's kv, to separate the service from the store. The systems run sequentially on one
-machine, each with empty storage and one Python client process.
+baseline. It also runs against Orrery's kv, to separate the service from the store. The systems start with empty storage
+on one machine, and take turns with one Python client process.
 
 Uncontended: one session repeatedly acquires and releases a lock, after a warm-up. The recipe's session is connected to
 the leader, as the lock service is. Contended: 64 sessions compete for one lock, and each grant is a handover. Watch
@@ -21,6 +21,7 @@ import urllib.request
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import asdict, dataclass
+from functools import partial
 from pathlib import Path
 
 import grpc.aio
@@ -29,6 +30,7 @@ import uvloop
 from bench import prerequisites
 from bench.lock.recipe import RecipeLock
 from bench.report import Headline, print_table, record_headline
+from bench.turns import time_in_turns
 from cluster.clients.lock import Grant, Locks
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import StatusRequest
 from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import MaintenanceStub
@@ -38,8 +40,8 @@ from tests.conformance.clusters import EtcdCluster, OrreryCluster
 
 CONTENDERS = 64
 START_S_MAX = 60.0
-WARM_UP_FRACTION = 0.75
-"""The warm-up time relative to a workload. A new lock process can need a second to find kv's leader."""
+WARM_UP_S = 0.6
+"""The warm-up time per system. A new lock process can need a second to find kv's leader."""
 
 
 @dataclass(frozen=True)
@@ -121,17 +123,11 @@ class RecipeSessions:
         return self._events
 
 
-async def measure(system: str, sessions: ServiceSessions | RecipeSessions, seconds: float) -> Result:
-    uncontended = await sessions.open_session()
-    warm_until_s = time.perf_counter() + seconds * WARM_UP_FRACTION
-    while time.perf_counter() < warm_until_s:
-        await uncontended("warm")
-    latencies_s: list[float] = []
-    start_s = time.perf_counter()
-    while (now := time.perf_counter()) - start_s < seconds:
-        await uncontended("free")
-        latencies_s.append(time.perf_counter() - now)
-    pairs = len(latencies_s) / (time.perf_counter() - start_s)
+async def measure(
+    system: str, sessions: ServiceSessions | RecipeSessions, latencies_s: list[float], seconds: float
+) -> Result:
+    """Measures contended handovers, and returns them with the summary of the uncontended `latencies_s`."""
+    pairs = len(latencies_s) / sum(latencies_s)
     contenders = [await sessions.open_session() for _ in range(CONTENDERS)]
     for index, contender in enumerate(contenders):
         await contender(f"warm-{index}")
@@ -190,24 +186,21 @@ async def leader_first(addresses: list[str]) -> list[str]:
 
 
 async def run(seconds: float) -> list[Result]:
-    results: list[Result] = []
-    with tempfile.TemporaryDirectory(prefix="orrery-bench-") as folder:
-        async with run_orrery(Path(folder) / "orrery") as cluster:
-            async with AsyncExitStack() as stack:
-                results.append(await measure("orrery", ServiceSessions(stack, cluster), seconds))
-            async with AsyncExitStack() as stack:
-                recipe = RecipeSessions(stack, await leader_first(cluster.client_addresses), orrery_engine=True)
-                results.append(await measure("recipe on Orrery's kv", recipe, seconds))
-        async with run_etcd(Path(folder) / "etcd") as peer:
-            for system, orrery_engine in (
-                ("recipe on etcd, grpcio client", False),
-                ("recipe on etcd, Orrery's gRPC client", True),
-            ):
-                async with AsyncExitStack() as stack:
-                    addresses = await leader_first(peer.client_addresses)
-                    recipe = RecipeSessions(stack, addresses, orrery_engine=orrery_engine)
-                    results.append(await measure(system, recipe, seconds))
-    return results
+    async with AsyncExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="orrery-bench-")))
+        cluster = await stack.enter_async_context(run_orrery(folder / "orrery"))
+        peer = await stack.enter_async_context(run_etcd(folder / "etcd"))
+        kv, etcd = await leader_first(cluster.client_addresses), await leader_first(peer.client_addresses)
+        systems: dict[str, ServiceSessions | RecipeSessions] = {
+            "orrery": ServiceSessions(stack, cluster),
+            "recipe on Orrery's kv": RecipeSessions(stack, kv, orrery_engine=True),
+            "recipe on etcd, grpcio client": RecipeSessions(stack, etcd, orrery_engine=False),
+            "recipe on etcd, Orrery's gRPC client": RecipeSessions(stack, etcd, orrery_engine=True),
+        }
+        pairs = {name: partial(await sessions.open_session(), "free") for name, sessions in systems.items()}
+        await time_in_turns(pairs, WARM_UP_S)
+        latencies_s = await time_in_turns(pairs, seconds)
+        return [await measure(name, sessions, latencies_s[name], seconds) for name, sessions in systems.items()]
 
 
 def main() -> int:

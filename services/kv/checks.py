@@ -5,6 +5,8 @@ The same checks run when a command is applied, because a replica treats the log 
 
 from collections.abc import Sequence
 
+import msgspec
+
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from services.kv import errors
 from structures.interval_tree import IntervalTree
@@ -37,47 +39,73 @@ def validate_delete_range(request: pb.DeleteRangeRequest) -> None:
         raise errors.RequestRejected(errors.EMPTY_KEY)
 
 
-def check_txn(request: pb.TxnRequest, operations_max: int) -> None:
+class TxnSummary(msgspec.Struct):
+    """Properties of a transaction, including both branches and all nested transactions.
+
+    Validation collects them, because each pass over a protobuf message creates a Python object for every field.
+    """
+
+    is_read_only: bool = True
+    """Whether the transaction has only Range operations. A nested Txn counts as a write, as in etcd."""
+    has_put: bool = False
+    may_write_twice: bool = False
+    """Whether a branch has several writes or a nested transaction."""
+    ranges: list[pb.Compare | pb.DeleteRangeRequest] = msgspec.field(default_factory=list)
+    """The comparisons and deletes that have a range end."""
+    returning_pairs: list[pb.RangeRequest | pb.DeleteRangeRequest] = msgspec.field(default_factory=list)
+    """The operations that return key-value pairs."""
+
+
+def check_txn(request: pb.TxnRequest, operations_max: int) -> TxnSummary:
     """Validates a transaction. Raises RequestRejected. `operations_max` limits the comparisons and each branch,
     including nested transactions.
     """
-    _check_operations(request, operations_max)
-    for branch in (request.success, request.failure):
-        if _may_write_twice(branch):
-            _check_duplicate_writes(branch)
+    summary = TxnSummary()
+    _check_operations(request, operations_max, summary)
+    if summary.may_write_twice:
+        _check_duplicate_writes(request.success)
+        _check_duplicate_writes(request.failure)
+    return summary
 
 
-def _may_write_twice(ops: Sequence[pb.RequestOp]) -> bool:
-    """Returns False if a branch has no nested transaction and at most one write, as most branches do."""
-    has_write = False
-    for op in ops:
-        if not op.HasField("request_range"):
-            if has_write or op.HasField("request_txn"):
-                return True
-            has_write = True
-    return False
-
-
-def _check_operations(request: pb.TxnRequest, operations_max: int) -> None:
-    operations = max(len(request.compare), len(request.success), len(request.failure))
+def _check_operations(request: pb.TxnRequest, operations_max: int, summary: TxnSummary) -> None:
+    compares, success, failure = request.compare, request.success, request.failure
+    operations = max(len(compares), len(success), len(failure))
     if operations > operations_max:
         raise errors.RequestRejected(errors.TOO_MANY_OPERATIONS)
-    for compare in request.compare:
+    # Iterating a repeated field ends with an IndexError, which costs more than a slice.
+    for compare in compares[:]:
         if not compare.key:
             raise errors.RequestRejected(errors.EMPTY_KEY)
-    for branch in (request.success, request.failure):
-        for op in branch:
+        if compare.range_end:
+            summary.ranges.append(compare)
+    for branch in (success, failure):
+        writes = 0
+        for op in branch[:]:
             kind = op.WhichOneof("request")
             if kind == "request_range":
-                check_range(op.request_range)
-            elif kind == "request_put":
+                check_range(read := op.request_range)
+                if not read.count_only:
+                    summary.returning_pairs.append(read)
+                continue
+            writes += 1
+            if kind == "request_put":
                 check_put(op.request_put)
+                summary.has_put = True
             elif kind == "request_delete_range":
-                validate_delete_range(op.request_delete_range)
+                validate_delete_range(delete := op.request_delete_range)
+                if delete.range_end:
+                    summary.ranges.append(delete)
+                if delete.prev_kv:
+                    summary.returning_pairs.append(delete)
             elif kind == "request_txn":
-                _check_operations(op.request_txn, operations_max - operations)
+                _check_operations(op.request_txn, operations_max - operations, summary)
+                summary.may_write_twice = True
             else:
                 raise errors.RequestRejected(errors.KEY_NOT_FOUND)
+        if writes:
+            summary.is_read_only = False
+            summary.may_write_twice |= writes > 1
 
 
 def _check_duplicate_writes(ops: Sequence[pb.RequestOp]) -> tuple[set[bytes], IntervalTree[int]]:

@@ -69,7 +69,7 @@ class KvService(ReplicatedService[KvConfig]):
         super().__init__(
             process,
             config,
-            observe_sync=register_sync_histogram(process.metrics),
+            observe_sync=register_sync_histogram(process.metrics, process.runtime.clock.wall_s()),
             observe_round_trip=register_round_trip_histogram(process.metrics),
         )
 

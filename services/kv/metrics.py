@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from math import inf
 
-from prometheus_client import CollectorRegistry, Histogram
+from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.metrics_core import Metric
 
@@ -160,11 +160,15 @@ def register_round_trip_histogram(registry: CollectorRegistry) -> Callable[[int,
     return lambda member_id, seconds: times[f"{member_id:x}"].add(seconds)
 
 
-def register_sync_histogram(registry: CollectorRegistry) -> Callable[[float], None]:
+def register_sync_histogram(registry: CollectorRegistry, created_s: float) -> Callable[[float], None]:
     """Registers the WAL sync duration histogram, and returns a function that records a duration in seconds."""
-    return Histogram(
-        "etcd_disk_wal_fsync_duration_seconds",
-        "Seconds taken by a synced write of the log.",
-        buckets=COMMIT_BUCKETS_S,
-        registry=registry,
-    ).observe
+    times = Distribution(COMMIT_BUCKETS_S)
+    text = "Seconds taken by a synced write of the log."
+    ScrapeTimeCollector(
+        registry,
+        "etcd_disk_wal_fsync_duration_",
+        None,
+        Sample(HISTOGRAM, "seconds", text, lambda: times),
+        Sample(GAUGE, "seconds_created", text, lambda: created_s),
+    )
+    return times.add

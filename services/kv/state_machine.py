@@ -186,7 +186,7 @@ class KvStateMachine:
         try:
             long_action = self._long_actions.get(kind)
             if long_action is not None:
-                if self._count_affected_keys(kind, command) > KEYS_AT_ONCE_MAX:
+                if self._validate_and_count_keys(kind, command) > KEYS_AT_ONCE_MAX:
                     return DeferredCommandResult(
                         partial(self._apply_in_steps, long_action(command, is_asked, self._begin_staged_transaction))
                     )
@@ -218,12 +218,17 @@ class KvStateMachine:
     def _begin_staged_transaction(self) -> StagedTransaction:
         return StagedTransaction(self.store)
 
-    def _count_affected_keys(self, kind: str, command: Command) -> int:
-        """Returns the approximate number of keys that a command may compare or delete."""
+    def _validate_and_count_keys(self, kind: str, command: Command) -> int:
+        """Returns the approximate number of keys that a command may compare or delete.
+
+        Raises RequestRejected for an invalid transaction.
+        """
         if kind == "delete_range":
             return transactions.count_keys_in(self.store, [command.delete_range])
         if kind == "txn":
-            return transactions.count_keys_in(self.store, transactions.range_compares_and_deletes(command.txn))
+            # The operation limit is the proposer's configuration, so it is not enforced here.
+            ranges = check_txn(command.txn, operations_max=1 << 31).ranges
+            return transactions.count_keys_in(self.store, ranges) if ranges else 0
         ids = (command.lease_revoke.ID,) if kind == "lease_revoke" else command.lease_expire.ids
         leases = [self.store.leases.get(lease_id) for lease_id in ids]
         return sum(len(lease.keys) for lease in leases if lease is not None)
@@ -248,8 +253,6 @@ class KvStateMachine:
         return answer
 
     def _txn(self, command: Command, is_asked: bool, begin: Begin) -> Steps[Result]:
-        # The operation limit is the proposer's configuration, so only the duplicate key rule is enforced here.
-        check_txn(command.txn, operations_max=1 << 31)
         transaction = begin()
         try:
             answer = yield from transactions.execute_txn(transaction, command.txn, WorkBudget(), is_asked=is_asked)

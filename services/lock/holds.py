@@ -109,7 +109,7 @@ class SessionLocks:
         except KvError as error:
             self.context.remove_later(key, self.version, request.hold_id)
             raise to_request_error(error) from error
-        if hold is not None:
+        if hold is not None and not hold.done.done():
             hold.fail(LockRequestError(StatusCode.CANCELLED, "the hold was released while it was waiting for the lock"))
         if not was_there:
             raise _not_held_error(request)

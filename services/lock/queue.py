@@ -15,16 +15,16 @@ create revision order, so the create revision is a strictly increasing fencing t
 
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from typing import Literal
+
+import msgspec
 
 Mode = Literal["exclusive", "shared", "semaphore"]
 
 PERMITS_MAX = 1_000_000
 
 
-@dataclass(frozen=True, slots=True)
-class QueueEntry:
+class QueueEntry(msgspec.Struct, frozen=True):
     """An entry in a lock's queue, created by this service or by another client."""
 
     key: bytes

@@ -10,7 +10,6 @@ There may be many such keys, and a candidate's value may be large, so keys are r
 
 import asyncio
 import logging
-from dataclasses import dataclass
 from functools import lru_cache
 
 import msgspec
@@ -38,8 +37,7 @@ repeatedly, and parsing a transaction is much cheaper than building its nested m
 _log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class QueueSnapshot:
+class QueueSnapshot(msgspec.Struct, frozen=True):
     """All entries of a lock's queue, oldest first."""
 
     entries: list[QueueEntry]
@@ -72,8 +70,7 @@ async def read_leader(kv: KvClient, name: str) -> KeyValue | None:
     return None
 
 
-@dataclass(frozen=True, slots=True)
-class EnqueueResult:
+class EnqueueResult(msgspec.Struct, frozen=True):
     """The result of enqueuing for a lock: the new or existing queue entry, and the queue's key count."""
 
     pair: KeyValue
@@ -81,15 +78,13 @@ class EnqueueResult:
     """The number of keys in the lock's queue when the entry was enqueued, including the entry's own."""
 
 
-@dataclass(frozen=True, slots=True)
-class CasSuccess:
+class CasSuccess(msgspec.Struct, frozen=True):
     """The result of a successful compare-and-swap update or removal of a lock queue entry."""
 
     mod_revision: int
 
 
-@dataclass(frozen=True, slots=True)
-class CasConflict:
+class CasConflict(msgspec.Struct, frozen=True):
     """The result of a failed comparison: the entry was not at the expected revision."""
 
     pair: KeyValue | None
@@ -97,8 +92,7 @@ class CasConflict:
     """True if the transaction was retried, so an earlier attempt may have made the change."""
 
 
-@dataclass(frozen=True, slots=True)
-class SessionVersion:
+class SessionVersion(msgspec.Struct, frozen=True):
     """The version of a session's record that the current stream owns.
 
     A stream that resumes a session rewrites the record. Delayed transactions from earlier streams then fail their

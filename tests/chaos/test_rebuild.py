@@ -33,7 +33,7 @@ def corrupt_log(folder: Path) -> None:
     """Corrupts synced bytes in the middle of the log."""
     segment = min((folder / "raft" / "wal").iterdir())
     content = bytearray(segment.read_bytes())
-    middle = len(content) // 2
+    middle = len(content.rstrip(b"\0")) // 2  # The active segment may end with padding.
     for place in range(middle, middle + DAMAGED_BYTES):
         content[place] ^= 0xFF
     segment.write_bytes(content)

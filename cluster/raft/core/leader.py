@@ -66,15 +66,15 @@ def send_pending_messages(core: RaftState) -> None:
 def _replicate(core: RaftState, member: int, progress: Progress) -> None:
     log, config = core.log, core.config
     last = log.last_index
+    probing = progress.state is ProgressState.PROBE
+    if progress.state is ProgressState.SNAPSHOT or (probing and progress.probe_sent):
+        return
     while True:
-        probing = progress.state is ProgressState.PROBE
-        if progress.state is ProgressState.SNAPSHOT or (probing and progress.probe_sent):
-            return
         previous = progress.next - 1
-        has_entries = progress.next <= last and not (progress.state is ProgressState.REPLICATE and progress.is_paused)
+        has_entries = previous < last and not progress.is_paused
+        is_due = probing or has_entries or progress.must_send
         # A new commit index alone also justifies a message, unless the in-flight window is full.
-        has_new_commit = progress.sent_commit < min(log.committed, previous) and not progress.is_paused
-        if not (probing or has_entries or has_new_commit or progress.must_send):
+        if not is_due and (progress.sent_commit >= min(log.committed, previous) or progress.is_paused):
             return
         try:
             previous_term = log.term(previous)
@@ -100,6 +100,8 @@ def _replicate(core: RaftState, member: int, progress: Progress) -> None:
             progress.on_entries_sent(entries[-1].index, entries_bytes(entries))
         elif probing:
             progress.probe_sent = True
+        if probing or progress.next > last:
+            return
 
 
 def _send_snapshot(core: RaftState, member: int, progress: Progress, meta: SnapshotMeta) -> None:
@@ -144,7 +146,8 @@ def _on_append_acknowledged(core: RaftState, message: RaftMessage, progress: Pro
     elif progress.state is ProgressState.PROBE or progress.match + 1 >= core.log.first_index:
         progress.become_replicate()
     if advanced:
-        advance_commit(core)
+        if message.index > core.log.committed:
+            advance_commit(core)
         if message.source == core.transfer_target:
             _finish_transfer_if_caught_up(core)
 

@@ -6,6 +6,7 @@ outgoing set is empty, and an empty set imposes no constraint.
 
 from collections.abc import Collection, Mapping
 from enum import Enum
+from itertools import repeat
 
 INDEX_UNBOUNDED = (1 << 64) - 1
 """The commit index that an empty voter set reports: the maximum, so that it imposes no constraint."""
@@ -28,7 +29,7 @@ def committed_index(voters: Collection[int], outgoing: Collection[int], acknowle
 def _majority_acked_index(voters: Collection[int], acknowledged: Mapping[int, int]) -> int:
     if not voters:
         return INDEX_UNBOUNDED
-    indexes = sorted(acknowledged.get(voter, 0) for voter in voters)
+    indexes = sorted(map(acknowledged.get, voters, repeat(0)))
     # In ascending order, a majority of the indexes are at or above this position.
     return indexes[(len(indexes) - 1) // 2]
 

@@ -7,7 +7,6 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from types import MappingProxyType
-from typing import NamedTuple
 
 from cluster.raft.core import election, follower, leader, membership, quiescence, recovery
 from cluster.raft.core.config import RaftConfig
@@ -51,14 +50,6 @@ LEARNER_LAG_MAX = 1000
 VOTE_REPLIES = frozenset({MessageKind.VOTE_REPLY, MessageKind.PRE_VOTE_REPLY})
 
 
-class _InflightReady(NamedTuple):
-    """The data that `report_persisted` needs about an in-flight Ready."""
-
-    number: int
-    term: int
-    vote: int
-
-
 class Raft:
     """One member of one Raft group. Not thread-safe; every call is synchronous and short.
 
@@ -100,7 +91,8 @@ class Raft:
         self._last_recovery_state = standing
         self._last_hard_state = hard_state
         self._last_soft_state = SoftState(NO_NODE, Role.FOLLOWER)
-        self._inflight: deque[_InflightReady] = deque()
+        self._inflight: deque[tuple[int, int, int]] = deque()
+        """The number, term and vote of each Ready that is not persisted yet."""
         self._number = 0
         if self._core.is_non_voting:
             recovery.start_recovery(self._core)
@@ -308,16 +300,14 @@ class Raft:
         """Returns whether `ready` has any work. This also flushes pending messages, so call it once per iteration."""
         core = self._core
         self._prepare_ready()
-        log = core.log
+        if core.outbox or core.outbox_after_persist or core.read_states:
+            return True
         # Compare field by field, because this is a hot path that usually returns False.
-        hard, soft = self._last_hard_state, self._last_soft_state
-        return bool(
-            core.outbox
-            or core.outbox_after_persist
-            or core.read_states
+        log, hard, soft = core.log, self._last_hard_state, self._last_soft_state
+        return (
+            log.committed != hard.commit
             or log.unstable.has_unwritten
-            or log.has_entries_to_apply
-            or log.committed != hard.commit
+            or (log.delivered < log.committed and log.has_entries_to_apply)
             or core.term != hard.term
             or core.vote != hard.vote
             or core.recovery_state is not self._last_recovery_state
@@ -327,42 +317,35 @@ class Raft:
 
     def _prepare_ready(self) -> None:
         core = self._core
-        if core.role is Role.LEADER:
+        if core.role is not Role.LEADER:
+            if core.is_non_voting:
+                recovery.maybe_finish_recovery(core)
+        elif core.replication_due or core.reads.needs_heartbeat_round:
             leader.send_pending_messages(core)
-        elif core.is_non_voting:
-            recovery.maybe_finish_recovery(core)
-
-    def _hard_state(self) -> HardState:
-        return HardState(self._core.term, self._core.vote, self._core.log.committed)
 
     def ready(self) -> Ready:
         """Returns the work accumulated since the last call. `report_persisted` must be called for every Ready."""
         core = self._core
         self._prepare_ready()
-        self._number += 1
-        ready = Ready(self._number)
-        soft_state = SoftState(core.leader, core.role)
-        if soft_state != self._last_soft_state:
-            ready.soft_state = self._last_soft_state = soft_state
-        hard_state = self._hard_state()
-        before = self._last_hard_state
-        if hard_state != before:
-            ready.hard_state = self._last_hard_state = hard_state
-        ready.entries, ready.snapshot = core.log.unstable.begin_write(self._number)
+        self._number = number = self._number + 1
+        log, hard, soft = core.log, self._last_hard_state, self._last_soft_state
+        ready = Ready(number)
+        if core.leader != soft.leader or core.role is not soft.role:
+            ready.soft_state = self._last_soft_state = SoftState(core.leader, core.role)
+        has_promise = core.term != hard.term or core.vote != hard.vote
+        if has_promise or log.committed != hard.commit:
+            ready.hard_state = self._last_hard_state = HardState(core.term, core.vote, log.committed)
+        ready.entries, ready.snapshot = log.unstable.begin_write(number)
         if core.recovery_state is not self._last_recovery_state:
             ready.standing = self._last_recovery_state = core.recovery_state
-        ready.has_promise = (
-            ready.standing is not None
-            or ready.snapshot is not None
-            or hard_state.term != before.term
-            or hard_state.vote != before.vote
-        )
+        ready.has_promise = has_promise or ready.standing is not None or ready.snapshot is not None
         ready.must_sync = bool(ready.entries) or ready.has_promise
-        ready.committed = core.log.take_committed()
+        if log.delivered < log.committed:
+            ready.committed = log.take_committed()
         ready.messages, core.outbox = core.outbox, []
         ready.messages_after_persist, core.outbox_after_persist = core.outbox_after_persist, []
         ready.read_states, core.read_states = core.read_states, []
-        self._inflight.append(_InflightReady(self._number, core.term, core.vote))
+        self._inflight.append((number, core.term, core.vote))
         return ready
 
     def report_persisted(self, ready: Ready) -> None:
@@ -370,13 +353,15 @@ class Raft:
 
         Call it for every Ready, in order. Raises ValueError if called out of order.
         """
-        if not self._inflight or self._inflight[0].number != ready.number:
-            expected = self._inflight[0].number if self._inflight else None
+        if not self._inflight or self._inflight[0][0] != ready.number:
+            expected = self._inflight[0][0] if self._inflight else None
             raise ValueError(f"Ready {ready.number} cannot be persisted now; the next one is {expected}")
-        inflight = self._inflight.popleft()
+        number, term, vote = self._inflight.popleft()
         core = self._core
-        core.log.on_write_finished(inflight.number)
-        election.on_own_vote_persisted(core, inflight.term, inflight.vote)
+        if ready.entries or ready.snapshot is not None:
+            core.log.on_write_finished(number)
+        if core.role is Role.CANDIDATE:
+            election.on_own_vote_persisted(core, term, vote)
         if core.role is Role.LEADER:
             leader.on_own_log_persisted(core)
 

@@ -24,7 +24,6 @@ It does
    before the core is created (see `recovery`).
 """
 
-from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -210,8 +209,7 @@ class SoftState(NamedTuple):
     role: Role
 
 
-@dataclass(slots=True)
-class Ready:
+class Ready(msgspec.Struct):
     """A batch of work that the Raft core hands to its driver: state to persist, messages and entries to apply."""
 
     number: int
@@ -223,16 +221,16 @@ class Ready:
     """Whether the write of this Ready must be synced to disk. False if only the commit index changed."""
     has_promise: bool = False
     """Whether this Ready contains a new term, vote, snapshot or recovery state to persist."""
-    entries: list[LogEntry] = field(default_factory=list)
+    entries: list[LogEntry] = msgspec.field(default_factory=list)
     """The entries to write. The first one's index may be at or below one written before: it then replaces that
     suffix."""
     snapshot: SnapshotMeta | None = None
     standing: RecoveryState | None = None
     """The member's new recovery state, or None if unchanged. The driver must write it after the entries."""
-    committed: list[LogEntry] = field(default_factory=list)
-    messages: list[RaftMessage] = field(default_factory=list)
-    messages_after_persist: list[RaftMessage] = field(default_factory=list)
-    read_states: list[ReadState] = field(default_factory=list)
+    committed: list[LogEntry] = msgspec.field(default_factory=list)
+    messages: list[RaftMessage] = msgspec.field(default_factory=list)
+    messages_after_persist: list[RaftMessage] = msgspec.field(default_factory=list)
+    read_states: list[ReadState] = msgspec.field(default_factory=list)
 
     @property
     def must_survive_power_loss(self) -> bool:

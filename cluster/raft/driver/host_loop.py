@@ -239,8 +239,9 @@ class HostLoop:
                     self._wake.set()
             if self._postponed:
                 self._apply_postponed_entries()
-            # Always yield, so that socket readers and timers run even under constant load.
-            await asyncio.sleep(self._pause_s)
+            if self._pause_s or self._wake.is_set():
+                # Yield, so that socket readers and timers run even under constant load.
+                await asyncio.sleep(self._pause_s)
 
     def _run_iteration(self) -> bool:
         """Runs one iteration of the Raft host loop. Returns whether it sent any messages."""
@@ -366,8 +367,8 @@ class HostLoop:
             # With nothing to write and no write in flight, the Ready is already durable.
             self._on_ready_persisted(group, ready)
         if ready.committed:
-            if (ready.must_sync and group.core.role is not Role.LEADER) or any(
-                other is group for other, _ in self._postponed
+            if (ready.must_sync and group.core.role is not Role.LEADER) or (
+                self._postponed and any(other is group for other, _ in self._postponed)
             ):
                 # On a follower, write first: the leader is waiting for the acknowledgement, and the applied state is
                 # rarely urgent. A leader applies first, because its callers are waiting.
@@ -395,8 +396,9 @@ class HostLoop:
         postponed, self._postponed = self._postponed, []
         for group, committed in postponed:
             self._apply(group, committed)
-            # Applying may allow the core to deliver more entries.
-            self.schedule(group)
+            # Applying may allow the core to deliver more entries, or the state machine to submit requests.
+            if group.core.has_ready() or group.machine.needs_ticks:
+                self.schedule(group)
 
     async def _wait_for_storage(self, group: RaftGroup) -> None:
         """Suspends applying log entries until the state machine's storage has caught up. Raft keeps running."""

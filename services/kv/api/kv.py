@@ -61,18 +61,19 @@ class KvServicer:
 
     async def txn(self, request: pb.TxnRequest) -> bytes:
         calls = self._calls
-        check_txn(request, calls.limits.txn_operations_max)
-        if transactions.is_read_only(request):
+        summary = check_txn(request, calls.limits.txn_operations_max)
+        if summary.is_read_only:
             await (calls.admit_serializable_read() if transactions.is_serializable(request) else calls.read_barrier())
             view = ReadView(calls.machine.store.begin_transaction())
             return await calls.serialize_response(
                 KvResponse(view.revision, partial(transactions.read_txn, view, request))
             )
-        if calls.may_exceed_response_limit(transactions.operations_returning_pairs(request)):
+        if calls.may_exceed_response_limit(summary.returning_pairs):
             await calls.check_response_size(
                 partial(transactions.check_response_size, ReadView(calls.machine.store.begin_transaction()), request)
             )
-        return await calls.serialize_response(await calls.propose(commands.TXN, request, KvResponse), is_done=True)
+        answer = await calls.propose(commands.TXN, request, KvResponse, needs_space=summary.has_put)
+        return await calls.serialize_response(answer, is_done=True)
 
     async def compact(self, request: pb.CompactionRequest) -> pb.CompactionResponse:
         response = await self._calls.propose(commands.COMPACT, request, pb.CompactionResponse)

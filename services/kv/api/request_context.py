@@ -8,7 +8,7 @@ from typing import Any, NoReturn, TypeAlias, TypeVar, cast
 from google.protobuf.message import Message
 from grpc import aio
 
-from cluster.pb.etcd.etcdserverpb.rpc_pb2 import DeleteRangeRequest, RangeRequest, ResponseHeader, TxnRequest
+from cluster.pb.etcd.etcdserverpb.rpc_pb2 import DeleteRangeRequest, RangeRequest, ResponseHeader
 from cluster.replica import interface
 from cluster.service.members import ClusterIdentity
 from net.rpc.response_budget import SMALL_RESPONSE_BYTES, ResponseBudget
@@ -25,7 +25,6 @@ from services.kv.mvcc.responses import (
     run_to_completion,
     serialize_parts,
 )
-from services.kv.mvcc.transactions import contains_put
 from services.kv.mvcc.wire import HEADER, HEADER_REVISION, encode_field, varint
 from services.kv.permissions import KeyAccess
 from services.kv.quota import Quota
@@ -187,17 +186,17 @@ class RequestContext:
             self._header_end = ResponseHeader(raft_term=term).SerializeToString()
         return encode_field(HEADER, self._header_start + varint(revision) + self._header_end)
 
-    async def propose(self, tag: bytes, request: Message, answer: type[AnswerT], fields: bytes = b"") -> AnswerT:
+    async def propose(
+        self, tag: bytes, request: Message, answer: type[AnswerT], fields: bytes = b"", *, needs_space: bool = False
+    ) -> AnswerT:
         """Proposes a request through Raft and returns its result. Raises RequestRejected.
 
-        `fields` are further serialized fields of the command.
+        `fields` are further serialized fields of the command. `needs_space` marks a transaction that may put a key.
         """
         command = commands.encode(tag, request) + fields
         if len(command) > self.limits.request_bytes_max:
             raise errors.RequestRejected(errors.REQUEST_TOO_LARGE)
-        if self.no_space_reason and (
-            tag in SPACE_CONSUMING_TAGS or (isinstance(request, TxnRequest) and contains_put(request))
-        ):
+        if (needs_space or tag in SPACE_CONSUMING_TAGS) and self.no_space_reason:
             raise errors.RequestRejected(errors.NO_SPACE)
         try:
             result = await self.replica.propose(command, timeout_s=self.limits.request_timeout_s)

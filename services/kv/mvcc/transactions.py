@@ -7,10 +7,11 @@ Potentially long operations run in steps (see `responses`). Every member perform
 received the request (`needs_response`) builds the response.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable
 from functools import partial
-from itertools import chain
-from typing import cast
+from typing import Any, cast
+
+import msgspec
 
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from cluster.pb.etcd.mvccpb.kv_pb2 import KeyValue
@@ -31,16 +32,27 @@ from services.kv.mvcc.responses import (
 from services.kv.mvcc.store import MvccStore, WriteTransaction
 from services.kv.mvcc.views import ReadView, RecordReader
 
-_Path = Iterator[bool]
-"""The branch choices (True: success) of the nested transactions not yet visited, in depth-first order."""
+_Operation = tuple[str, Any]
+"""The name of a RequestOp's field and its request, or for a nested transaction its chosen Branch."""
 _ABSENT = KeyHistory()
 """Represents a missing key in transaction comparisons: its version, revisions and lease are all 0."""
+# Reading an enum value from a protobuf class searches its descriptor each time.
+_VERSION, _CREATE, _MOD = pb.Compare.VERSION, pb.Compare.CREATE, pb.Compare.MOD
+_VALUE, _LEASE = pb.Compare.VALUE, pb.Compare.LEASE
+_EQUAL, _NOT_EQUAL, _GREATER, _LESS = pb.Compare.EQUAL, pb.Compare.NOT_EQUAL, pb.Compare.GREATER, pb.Compare.LESS
 DELETION_UNITS = 12
 """The cost of deleting a single key, in `WorkBudget` units."""
 RANGE_DELETION_UNITS = 2
 """The cost per key of deleting a range, in `WorkBudget` units."""
 SMALL_TXN_RESPONSE_BYTES_MAX = 4096
 """The approximate size up to which a transaction's response is serialized at once instead of in steps."""
+
+
+class Branch(msgspec.Struct):
+    """The branch that a transaction's comparisons have chosen."""
+
+    succeeds: bool
+    operations: list[_Operation]
 
 
 def put(transaction: WriteTransaction, request: pb.PutRequest, *, is_asked: bool) -> KvResponse:
@@ -111,34 +123,32 @@ def execute_txn(
 ) -> Steps[KvResponse]:
     """Executes a transaction. Raises RequestRejected without changing anything."""
     chosen = yield from choose_branches(transaction, request, effort)
-    # Puts are checked before ranges, which determines the error if both are invalid.
-    _check_puts(transaction.store, request, iter(chosen))
-    _check_ranges(transaction.store, request, iter(chosen))
-    answer = yield from _execute_branch(transaction, request, iter(chosen), effort, is_asked=is_asked)
+    _check_branch(transaction.store, chosen)
+    answer = yield from _execute_branch(transaction, chosen, effort, is_asked=is_asked)
     return KvResponse(transaction.revision, answer.body)
 
 
 def _execute_branch(
-    transaction: WriteTransaction, request: pb.TxnRequest, path: _Path, effort: WorkBudget, *, is_asked: bool
+    transaction: WriteTransaction, branch: Branch, effort: WorkBudget, *, is_asked: bool
 ) -> Steps[KvResponse]:
-    succeeds = next(path)
     answers: list[tuple[bytes, KvResponse]] = []
-    for op in _branch_operations(request, succeeds):
-        kind = op.WhichOneof("request")
+    for kind, operation in branch.operations:
         if kind == "request_put":
-            answer = put(transaction, op.request_put, is_asked=is_asked)
+            answer = put(transaction, operation, is_asked=is_asked)
         elif kind == "request_delete_range":
-            answer = yield from delete_range(transaction, op.request_delete_range, effort, is_asked=is_asked)
+            answer = yield from delete_range(transaction, operation, effort, is_asked=is_asked)
         elif kind == "request_txn":
-            answer = yield from _execute_branch(transaction, op.request_txn, path, effort, is_asked=is_asked)
-        elif kind is None or not is_asked:
+            answer = yield from _execute_branch(transaction, operation, effort, is_asked=is_asked)
+        elif not is_asked:
             continue
         else:
-            answer = read_range(transaction, op.request_range)
+            answer = read_range(transaction, operation)
         if is_asked:
             answers.append((wire.RESPONSE_OP[kind], answer))
-    small = _encode_small_response(succeeds, answers)
-    return KvResponse(0, partial(_txn_response_parts, succeeds, answers) if small is None else [small])
+    if not is_asked:
+        return KvResponse(0, [])
+    small = _encode_small_response(branch.succeeds, answers)
+    return KvResponse(0, partial(_txn_response_parts, branch.succeeds, answers) if small is None else [small])
 
 
 def _encode_small_response(succeeds: bool, answers: list[tuple[bytes, KvResponse]]) -> bytes | None:
@@ -171,30 +181,19 @@ def _txn_response_parts(
 
 def read_txn(view: ReadView, request: pb.TxnRequest, effort: WorkBudget) -> Steps[list[Part]]:
     """Executes a read-only transaction, and returns its response without the header. Raises RequestRejected."""
-    (succeeds,) = yield from choose_branches(view, request, effort)
-    _check_ranges(view.store, request, iter((succeeds,)))
-    answers = [
-        (wire.RESPONSE_OP["request_range"], read_range(view, op.request_range))
-        for op in _branch_operations(request, succeeds)
-    ]
-    return (yield from _txn_response_parts(succeeds, answers, effort))
+    chosen = yield from choose_branches(view, request, effort)
+    _check_branch(view.store, chosen)
+    answers = [(wire.RESPONSE_OP[kind], read_range(view, operation)) for kind, operation in chosen.operations]
+    return (yield from _txn_response_parts(chosen.succeeds, answers, effort))
 
 
 def check_response_size(view: ReadView, request: pb.TxnRequest, effort: WorkBudget) -> Steps[None]:
     """Measures the response that a write transaction would have now. Raises RequestRejected if it is too large."""
-    yield from _check_txn_response_size(
-        view, request, iter((yield from choose_branches(view, request, effort))), effort
-    )
-
-
-def _check_txn_response_size(view: ReadView, request: pb.TxnRequest, path: _Path, effort: WorkBudget) -> Steps[None]:
-    for op in _branch_operations(request, next(path)):
-        if op.HasField("request_range"):
-            yield from measure_body_parts(read_range(view, op.request_range).body, effort)
-        elif op.HasField("request_delete_range"):
-            yield from check_delete_response_size(view, op.request_delete_range, effort)
-        elif op.HasField("request_txn"):
-            yield from _check_txn_response_size(view, op.request_txn, path, effort)
+    for kind, operation in _flatten((yield from choose_branches(view, request, effort))):
+        if kind == "request_range":
+            yield from measure_body_parts(read_range(view, operation).body, effort)
+        elif kind == "request_delete_range":
+            yield from check_delete_response_size(view, operation, effort)
 
 
 def check_delete_response_size(view: ReadView, request: pb.DeleteRangeRequest, effort: WorkBudget) -> Steps[None]:
@@ -203,48 +202,9 @@ def check_delete_response_size(view: ReadView, request: pb.DeleteRangeRequest, e
         yield from _encode_previous_pairs(view, request, [], effort)
 
 
-def range_compares_and_deletes(request: pb.TxnRequest) -> Iterator[pb.Compare | pb.DeleteRangeRequest]:
-    """Yields the range comparisons and the deletes of a transaction, from both branches."""
-    for compare in request.compare:
-        if compare.range_end:
-            yield compare
-    for op in chain(request.success, request.failure):
-        if op.HasField("request_delete_range"):
-            yield op.request_delete_range
-        elif op.HasField("request_txn"):
-            yield from range_compares_and_deletes(op.request_txn)
-
-
 def count_keys_in(store: MvccStore, parts: Iterable[pb.Compare | pb.DeleteRangeRequest]) -> int:
     """Returns the number of keys in these ranges. O(log n) per range."""
     return sum(store.live.count(*key_range(part.key, part.range_end)) for part in parts if part.range_end)
-
-
-def operations_returning_pairs(request: pb.TxnRequest) -> Iterator[pb.RangeRequest | pb.DeleteRangeRequest]:
-    """Yields the operations that return key-value pairs, from both branches of a transaction."""
-    for op in chain(request.success, request.failure):
-        kind = op.WhichOneof("request")
-        if kind == "request_range":
-            if not op.request_range.count_only:
-                yield op.request_range
-        elif kind == "request_txn":
-            yield from operations_returning_pairs(op.request_txn)
-        elif kind == "request_delete_range" and op.request_delete_range.prev_kv:
-            yield op.request_delete_range
-
-
-def is_read_only(request: pb.TxnRequest) -> bool:
-    """Returns whether a transaction has only Range operations. A nested Txn counts as a write, as in etcd."""
-    return all(op.HasField("request_range") for op in chain(request.success, request.failure))
-
-
-def contains_put(request: pb.TxnRequest) -> bool:
-    """Whether a branch of a transaction, or of one nested in it, puts a key."""
-    return any(
-        op.HasField("request_put") or (op.HasField("request_txn") and contains_put(op.request_txn))
-        for ops in (request.success, request.failure)
-        for op in ops
-    )
 
 
 def is_serializable(request: pb.TxnRequest) -> bool:
@@ -252,21 +212,24 @@ def is_serializable(request: pb.TxnRequest) -> bool:
     return all(op.request_range.serializable for ops in (request.success, request.failure) for op in ops)
 
 
-def choose_branches(reader: RecordReader, request: pb.TxnRequest, effort: WorkBudget) -> Steps[list[bool]]:
-    """Returns the branch taken by the request, and then by each nested transaction in that branch, depth first."""
+def choose_branches(reader: RecordReader, request: pb.TxnRequest, effort: WorkBudget) -> Steps[Branch]:
+    """Returns the branch that a validated request takes, with the branches of its nested transactions."""
     succeeds = True
-    for compare in request.compare:
+    for compare in request.compare[:]:
         if compare.range_end:
             succeeds = yield from _compare_range(reader, compare, effort)
         else:
             succeeds = _compare_key(reader, compare, reader.live.get(compare.key))
         if not succeeds:
             break
-    path = [succeeds]
-    for op in _branch_operations(request, succeeds):
-        if op.HasField("request_txn"):
-            path += yield from choose_branches(reader, op.request_txn, effort)
-    return path
+    operations: list[_Operation] = []
+    for op in (request.success if succeeds else request.failure)[:]:
+        kind = op.WhichOneof("request") or ""
+        if kind == "request_txn":
+            operations.append((kind, (yield from choose_branches(reader, op.request_txn, effort))))
+        else:
+            operations.append((kind, getattr(op, kind)))
+    return Branch(succeeds, operations)
 
 
 def _compare_range(reader: RecordReader, compare: pb.Compare, effort: WorkBudget) -> Steps[bool]:
@@ -276,7 +239,7 @@ def _compare_range(reader: RecordReader, compare: pb.Compare, effort: WorkBudget
         found = True
         if not _compare_key(reader, compare, history):
             return False
-        size = len(reader.store.get_record(history.records[-1])) if compare.target == pb.Compare.VALUE else 0
+        size = len(reader.store.get_record(history.records[-1])) if compare.target == _VALUE else 0
         if effort.should_yield(2 + size // UNIT_BYTES):
             yield
     return found or _compare_key(reader, compare, None)
@@ -285,10 +248,10 @@ def _compare_range(reader: RecordReader, compare: pb.Compare, effort: WorkBudget
 def _compare_key(reader: RecordReader, compare: pb.Compare, history: KeyHistory | None) -> bool:
     if history is None:
         # A missing value is indistinguishable from an empty one on the wire, so comparing it always fails.
-        return compare.target != pb.Compare.VALUE and _compare_attribute(compare, _ABSENT)
+        return compare.target != _VALUE and _compare_attribute(compare, _ABSENT)
     name = history.record_before(reader.bound)
     assert name is not None, "the keys of a reader exist"
-    if compare.target == pb.Compare.VALUE:
+    if compare.target == _VALUE:
         return _compare_value(compare, reader.store.get_record(name))
     if name != history.records[-1]:
         pair = KeyValue.FromString(reader.store.get_record(name))
@@ -297,13 +260,13 @@ def _compare_key(reader: RecordReader, compare: pb.Compare, history: KeyHistory 
 
 
 def _compare_attribute(compare: pb.Compare, history: KeyHistory) -> bool:
-    if compare.target == pb.Compare.VERSION:
+    if compare.target == _VERSION:
         found, wanted = history.version, compare.version
-    elif compare.target == pb.Compare.CREATE:
+    elif compare.target == _CREATE:
         found, wanted = history.create_revision, compare.create_revision
-    elif compare.target == pb.Compare.MOD:
+    elif compare.target == _MOD:
         found, wanted = history.mod_revision if history.records else 0, compare.mod_revision
-    elif compare.target == pb.Compare.LEASE:
+    elif compare.target == _LEASE:
         found, wanted = history.lease, compare.lease
     else:
         found = wanted = 0
@@ -316,40 +279,36 @@ def _compare_value(compare: pb.Compare, record: bytes) -> bool:
 
 
 def _satisfies_comparison(compare: pb.Compare, order: int) -> bool:
-    if compare.result == pb.Compare.EQUAL:
+    if compare.result == _EQUAL:
         return order == 0
-    if compare.result == pb.Compare.NOT_EQUAL:
+    if compare.result == _NOT_EQUAL:
         return order != 0
-    if compare.result == pb.Compare.GREATER:
+    if compare.result == _GREATER:
         return order > 0
-    if compare.result == pb.Compare.LESS:
+    if compare.result == _LESS:
         return order < 0
     return True
 
 
-def _branch_operations(request: pb.TxnRequest, succeeds: bool) -> Sequence[pb.RequestOp]:
-    return request.success if succeeds else request.failure
+def _flatten(branch: Branch) -> list[_Operation]:
+    """Returns the operations of a branch, with those of its nested transactions in their place."""
+    flat: list[_Operation] = []
+    for item in branch.operations:
+        flat += _flatten(item[1]) if item[0] == "request_txn" else (item,)
+    return flat
 
 
-def _check_puts(store: MvccStore, request: pb.TxnRequest, path: _Path) -> None:
-    for op in _branch_operations(request, next(path)):
-        kind = op.WhichOneof("request")
+def _check_branch(store: MvccStore, branch: Branch) -> None:
+    """Validates the operations against the current state. Raises RequestRejected, for a put before a range."""
+    operations = _flatten(branch)
+    for kind, operation in operations:
         if kind == "request_put":
             # The reverse of the order for a standalone put. etcd 3.4 does this, and clients were written against it.
-            _check_key_exists(store, op.request_put)
-            _check_lease(store, op.request_put)
-        elif kind == "request_txn":
-            _check_puts(store, op.request_txn, path)
-
-
-def _check_ranges(store: MvccStore, request: pb.TxnRequest, path: _Path) -> None:
-    for op in _branch_operations(request, next(path)):
-        kind = op.WhichOneof("request")
-        if kind == "request_range":
-            revision = op.request_range.revision
+            _check_key_exists(store, operation)
+            _check_lease(store, operation)
+    for kind, operation in operations:
+        if kind == "request_range" and (revision := operation.revision):
             if revision > store.revision:
                 raise RequestRejected(FUTURE_REVISION)
-            if revision != 0 and revision < store.compact_revision:
+            if revision < store.compact_revision:
                 raise RequestRejected(COMPACTED)
-        elif kind == "request_txn":
-            _check_ranges(store, op.request_txn, path)

@@ -6,6 +6,7 @@ server's status or a locally generated one. Callers await futures that `_finish`
 
 import asyncio
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Protocol
 
 import grpc
@@ -82,7 +83,7 @@ class ClientCall:
             timeout_s = self._deadline_s - self._channel.loop.time()
             # Round up to a millisecond, so that the peer can decode equal blocks from its cache. The local timer keeps
             # the exact deadline.
-            block += encode_headers([(b"grpc-timeout", format_timeout(_round_up_to_ms(timeout_s)))])
+            block += _encode_timeout_header(_round_up_to_ms(timeout_s))
         return block
 
     def attach_to_connection(self, connection: GrpcClientConnection) -> None:
@@ -154,7 +155,8 @@ class ClientCall:
         if credit and self._connection is not None and self._stream is not None:
             self._credit = 0
             self._connection.http2.consume(self._stream, credit)
-            self._connection.schedule_flush(0)
+            if self._connection.http2.out:
+                self._connection.schedule_flush(0)
 
     def on_trailers(self, trailers: ResponseTrailers) -> None:
         if self._assembler is not None and not self._assembler.is_empty and trailers.code is OK:
@@ -333,6 +335,11 @@ class ClientCall:
         if self._cancelled:
             raise asyncio.CancelledError
         raise self.to_exception()
+
+
+@lru_cache(64)
+def _encode_timeout_header(timeout_s: float) -> bytes:
+    return encode_headers([(b"grpc-timeout", format_timeout(timeout_s))])
 
 
 def _round_up_to_ms(timeout_s: float) -> float:

@@ -388,7 +388,8 @@ class ServerCall(NetworkCall):
         if credit:
             self._credit = 0
             self._connection.http2.consume(self._stream, credit)
-            self._connection.schedule_flush(0)
+            if self._connection.http2.out:
+                self._connection.schedule_flush(0)
 
     # ---- writing
 

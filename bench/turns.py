@@ -1,0 +1,26 @@
+"""Times the sequential operations of several systems in short turns, so that a change of the machine's speed affects
+all of them equally.
+"""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Mapping
+
+TURN_S = 0.2
+PAUSE_S = 0.02
+"""The pause after a turn, in which a system finishes its background work."""
+
+
+async def time_in_turns(
+    operations: Mapping[str, Callable[[], Awaitable[object]]], seconds: float
+) -> dict[str, list[float]]:
+    """Repeats each operation for `seconds` in total, and returns its latencies in seconds."""
+    latencies_s: dict[str, list[float]] = {name: [] for name in operations}
+    for _ in range(max(1, round(seconds / TURN_S))):
+        for name, operation in operations.items():
+            end_s = time.perf_counter() + TURN_S
+            while (start_s := time.perf_counter()) < end_s:
+                await operation()
+                latencies_s[name].append(time.perf_counter() - start_s)
+            await asyncio.sleep(PAUSE_S)
+    return latencies_s
