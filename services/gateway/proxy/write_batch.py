@@ -10,11 +10,11 @@ from collections.abc import Sequence
 DEFERRED_BYTES_MAX = 16 * 1024
 """Maximum deferred bytes per connection. Larger writes are sent at once, so that they trigger flow control at once."""
 BATCH_TRANSPORTS_MAX = 64
-"""The number of connections with deferred data at which a batch is sent without waiting for the event loop."""
+"""The number of connections at which a batch is sent without waiting for the event loop."""
 
 
 class WriteBatch:
-    """The transports that have deferred data."""
+    """The transports that were written to in the current iteration of the event loop."""
 
     __slots__ = ("transports",)
 
@@ -41,19 +41,22 @@ class BatchedTransport:
         self._deferred = b""
 
     def write(self, data: bytes) -> None:
-        deferred = self._deferred
+        deferred, transports = self._deferred, self._batch.transports
         if len(deferred) + len(data) > DEFERRED_BYTES_MAX:
             self.flush()
             self.wrapped.write(data)
-            return
-        self._deferred = deferred + data
-        if not deferred:
-            transports = self._batch.transports
-            if not transports:
-                asyncio.get_running_loop().call_soon(self._batch.flush)
+        elif deferred:
+            self._deferred = deferred + data
+        elif transports:
+            self._deferred = data
             transports.append(self)
             if len(transports) >= BATCH_TRANSPORTS_MAX:
                 self._batch.flush()
+        else:
+            # The first write of a batch is sent at once, so that a single request is not delayed.
+            self.wrapped.write(data)
+            transports.append(self)
+            asyncio.get_running_loop().call_soon(self._batch.flush)
 
     def writelines(self, pieces: Sequence[bytes]) -> None:
         if sum(map(len, pieces)) <= DEFERRED_BYTES_MAX:

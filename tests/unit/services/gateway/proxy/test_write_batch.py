@@ -44,17 +44,24 @@ class RecordingTransport:
 
 def create_transport(batch: WriteBatch | None = None) -> tuple[BatchedTransport, Any]:
     wrapped: Any = RecordingTransport()
-    return BatchedTransport(wrapped, batch or WriteBatch()), wrapped
+    return BatchedTransport(wrapped, batch or open_batch(WriteBatch())), wrapped
 
 
-async def test_small_writes_are_joined_and_sent_in_the_next_iteration() -> None:
-    transport, wrapped = create_transport()
+def open_batch(batch: WriteBatch) -> WriteBatch:
+    """Makes the first write of the batch, after which writes are deferred."""
+    create_transport(batch)[0].write(b"first")
+    return batch
+
+
+async def test_the_first_write_is_sent_at_once_and_later_ones_are_joined() -> None:
+    transport, wrapped = create_transport(WriteBatch())
     for rounds in range(2):
         transport.write(b"a")
         transport.writelines([b"b", b"c"])
-        assert wrapped.calls == [b"abc"] * rounds
+        transport.write(b"d")
+        assert wrapped.calls == [b"a", b"bcd"] * rounds + [b"a"]
         await asyncio.sleep(0)
-        assert wrapped.calls == [b"abc"] * (rounds + 1)
+        assert wrapped.calls == [b"a", b"bcd"] * (rounds + 1)
 
 
 async def test_writes_beyond_the_limit_are_sent_at_once_and_in_order() -> None:
@@ -80,7 +87,7 @@ async def test_deferred_data_is_sent_before_the_connection_ends(method: str) -> 
 
 
 async def test_a_lost_connection_is_skipped() -> None:
-    batch = WriteBatch()
+    batch = open_batch(WriteBatch())
     (first, lost), (second, other) = create_transport(batch), create_transport(batch)
     first.write(b"a")
     second.write(b"b")
@@ -91,10 +98,10 @@ async def test_a_lost_connection_is_skipped() -> None:
 
 async def test_a_full_batch_is_sent_at_once() -> None:
     batch = WriteBatch()
-    pairs = [create_transport(batch) for _ in range(BATCH_TRANSPORTS_MAX + 1)]
+    pairs = [create_transport(batch) for _ in range(BATCH_TRANSPORTS_MAX + 2)]
     for transport, _ in pairs:
         transport.write(b"a")
-    assert [wrapped.calls for _, wrapped in pairs] == [[b"a"]] * BATCH_TRANSPORTS_MAX + [[]]
+    assert [wrapped.calls for _, wrapped in pairs] == [[b"a"]] * (BATCH_TRANSPORTS_MAX + 1) + [[]]
     await asyncio.sleep(0)
     assert all(wrapped.calls == [b"a"] for _, wrapped in pairs)
 
@@ -103,7 +110,9 @@ async def test_a_client_that_half_closes_receives_a_deferred_response() -> None:
     async with running_proxy(respond_with(b""), Route(path="/a", upstream="u")) as run:
         connection, (_, wrapped) = DownstreamConnection(run.proxy), create_transport()
         connection.connection_made(wrapped)
+        open_batch(run.proxy.writes)
         connection.data_received(b"GET /b HTTP/1.1\r\nHost: a\r\n\r\n")
+        assert not wrapped.calls
         assert not connection.eof_received()
         assert [data[:12] for data in wrapped.calls] == [b"HTTP/1.1 404"]
         connection.connection_lost(None)
