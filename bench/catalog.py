@@ -80,9 +80,11 @@ BENCHMARKS = {
         "acknowledges a write when a majority has synced it to disk, even with `acks=1`. Kafka, by default, "
         "acknowledges it when all in-sync replicas have it in the page cache, or with `acks=1` when the leader has it. "
         "Both are warmed up with the same kinds of load first, Kafka three times as long for its JIT compiler. The "
-        "latency test uses no linger and at most five requests in flight, the default of Kafka's Java producer.",
-        "--quick --seconds 4",
-        "--quick --seconds 0.5 --warm-up-seconds 1",
+        "latency test uses no linger and at most five requests in flight, the default of Kafka's Java producer. "
+        "The systems run each workload in turn. Producing with `acks=1` and both workloads with 12 partitions are "
+        "medians of three alternating rounds.",
+        "--quick --seconds 3",
+        "--quick --seconds 0.5 --warm-up-seconds 1 --rounds 1",
         (needs.KAFKA, needs.JAVA, needs.CLIENTS),
         timeout_s=600,
         readme_rows=1,

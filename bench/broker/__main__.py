@@ -1,21 +1,23 @@
 """Benchmarks three brokers: `python -m bench.broker [--quick] [--out DIRECTORY]`, or `make bench-broker`.
 
-One librdkafka client (`load.py`) shares two cores with the brokers, over loopback. The systems run sequentially, each
-with empty storage. Orrery acknowledges a write once a majority has synced it to disk, even with acks=1. Apache Kafka,
-by default, acknowledges it once all brokers have it in memory, or with acks=1 once the leader has it in memory.
+One librdkafka client (`load.py`) shares two cores with the brokers, over loopback. Orrery acknowledges a write once a
+majority has synced it to disk, even with acks=1. Apache Kafka, by default, acknowledges it once all brokers have it in
+memory, or with acks=1 once the leader has it in memory.
 
-Both are warmed up before the measurement. Reports MB per second acknowledged or read, end-to-end latency, and
-memory. Only ratios within one run are meaningful.
+Both systems start with empty storage and are warmed up. They then run each workload in turn while the other is idle,
+because the machine's speed drifts. Reports MB per second acknowledged or read, end-to-end latency, and memory; the
+workloads of the summary table are medians of several rounds. Only ratios within one run are meaningful.
 """
 
 import argparse
 import json
 import os
+import statistics
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
-from contextlib import closing
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
@@ -102,7 +104,7 @@ def run_load(brokers: Brokers, arguments: str, seconds: float) -> dict[str, floa
     mode, *options = arguments.split()
     command = [str(CLIENT), str(LOAD), mode, brokers.bootstrap, *options, f"--seconds={seconds}"]
     metrics = json.loads(subprocess.check_output(command, text=True, timeout=LOAD_S_MAX))
-    print(f"  {arguments}: {metrics}", file=sys.stderr, flush=True)
+    print(f"  {type(brokers).__name__}, {arguments}: {metrics}", file=sys.stderr, flush=True)
     if metrics.get("failed"):
         raise SystemExit(f"{arguments}: {metrics['failed']} messages were not acknowledged")
     return metrics
@@ -116,21 +118,28 @@ def warm_up(brokers: Brokers, seconds: float) -> None:
     run_load(brokers, "latency warm-up-latency --rate=2000", seconds / 2)
 
 
-def measure(brokers: Brokers, seconds: float, *, quick: bool) -> dict[str, float]:
-    """Returns the value of each row of the table."""
-    metrics: dict[str, dict[str, float]] = {}
-    results = {}
-    for workload in workloads(quick=quick):
-        if workload.arguments not in metrics:
-            metrics[workload.arguments] = run_load(brokers, workload.arguments, seconds)
-        results[workload.name] = metrics[workload.arguments][workload.metric]
-    results[MEMORY_ROW] = max(process_stat(pid).rss_mib for pid in brokers.pids)
+def measure(
+    clusters: Mapping[str, Brokers], seconds: float, *, rounds: int, quick: bool
+) -> dict[str, dict[str, float]]:
+    """Returns the value of each row of the table, by system."""
+    samples: dict[str, dict[str, list[dict[str, float]]]] = {system: {} for system in clusters}
+    results: dict[str, dict[str, float]] = {system: {} for system in clusters}
+    for name, arguments, metric, headline in workloads(quick=quick):
+        for number in range(rounds if headline else 1):
+            for system, brokers in clusters.items():
+                runs = samples[system].setdefault(arguments, [])
+                if len(runs) == number:  # Several rows may report metrics of the same run.
+                    runs.append(run_load(brokers, arguments, seconds))
+                results[system][name] = statistics.median(run[metric] for run in runs)
+    for system, brokers in clusters.items():
+        results[system][MEMORY_ROW] = max(process_stat(pid).rss_mib for pid in brokers.pids)
     return results
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.broker", description=__doc__.splitlines()[0])
-    parser.add_argument("--seconds", type=float, default=10.0, help="the duration per workload (default: %(default)s)")
+    parser.add_argument("--seconds", type=float, default=10.0, help="the duration per round (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=3, help="for the summary's workloads (default: %(default)s)")
     parser.add_argument(
         "--warm-up-seconds",
         type=float,
@@ -145,15 +154,14 @@ def main() -> int:
     if "kafka" in options.systems:
         prerequisites.require(prerequisites.JAVA, prerequisites.KAFKA)
     systems: dict[str, Callable[[Path], Brokers]] = {"orrery": OrreryBrokers, "kafka": kafka.KafkaBrokers}
-    results: dict[str, dict[str, float]] = {}
-    for system in options.systems:
-        print(system, file=sys.stderr, flush=True)
-        with (
-            tempfile.TemporaryDirectory(prefix="orrery-bench-", dir=os.environ.get("BENCH_DIR")) as folder,
-            closing(systems[system](Path(folder) / system)) as brokers,
-        ):
-            warm_up(brokers, options.warm_up_seconds if system == "kafka" else options.warm_up_seconds / 3)
-            results[system] = measure(brokers, options.seconds, quick=options.quick)
+    with ExitStack() as stack:
+        folder = stack.enter_context(
+            tempfile.TemporaryDirectory(prefix="orrery-bench-", dir=os.environ.get("BENCH_DIR"))
+        )
+        clusters = {name: stack.enter_context(closing(systems[name](Path(folder) / name))) for name in options.systems}
+        for name, brokers in clusters.items():
+            warm_up(brokers, options.warm_up_seconds if name == "kafka" else options.warm_up_seconds / 3)
+        results = measure(clusters, options.seconds, rounds=options.rounds, quick=options.quick)
     options.out.mkdir(parents=True, exist_ok=True)
     (options.out / "results.json").write_text(json.dumps(results, indent=2) + "\n")
     rows = results[options.systems[0]]

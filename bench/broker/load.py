@@ -138,8 +138,9 @@ def latency(options: argparse.Namespace) -> dict[str, float]:
     start_s = time.monotonic()
     for number in range(total):
         due = start_s + number / options.rate
-        while (ahead := due - time.monotonic()) > 0:
-            producer.poll(min(ahead, 0.005))
+        # `poll` rounds its timeout down to whole milliseconds, so waiting in it would spin and occupy a core.
+        time.sleep(max(0.0, due - time.monotonic()))
+        producer.poll(0)
         value = f"{time.monotonic():024.9f}".encode() + bytes(76)
         producer.produce(options.topic, value, partition=number % options.partitions)
     producer.flush(FLUSH_S_MAX)
