@@ -90,14 +90,10 @@ class SnapshotLifecycle:
 
     def take_snapshot(self, group: RaftGroup) -> None:
         """Starts a snapshot of the current state, unless one is in progress or nothing new was applied."""
-        core = group.core
-        if group.taking_snapshot or group.is_restoring or core.applied_index <= group.snapshot.index:
-            return
-        if group.is_stored_state_ahead or group.is_ahead_of_log() or not group.batch_complete.is_set():
+        if group.taking_snapshot or not _has_new_consistent_state(group):
             return
         group.taking_snapshot = True
-        group.since_snapshot.reset()
-        meta = SnapshotMeta(core.applied_index, group.applied_term, core.configuration)
+        meta = _begin_snapshot(group)
         make = partial(self._persist, group) if group.is_on_disk else self._freeze_state(group, meta)
         self._taking[group.group_id] = self._host.spawn(self._write_and_compact(group, meta, make), "raft-snapshot")
 
@@ -129,14 +125,15 @@ class SnapshotLifecycle:
         first = next(chunks, b"")
         return partial(self._host.store.write, group.group_id, meta, _prepend_chunk(first, chunks))
 
-    async def _wait_for_writeback(self, group: RaftGroup) -> None:
-        """Waits for the device to write back the state's data, unless the log grows too much meanwhile. A snapshot is
-        not urgent, and its syncs would delay those of the log.
+    def _must_wait_for_writeback(self, group: RaftGroup) -> bool:
+        """Returns whether a snapshot should wait for the device to write back the state's data, because its syncs would
+        delay those of the log. It does not wait once the log has grown too much.
         """
-        while group.since_snapshot.size_bytes < self._policy.size_bytes:
-            if self._disk.pending_writeback_bytes() <= WRITEBACK_BYTES_MAX:
-                return
-            await asyncio.sleep(WRITEBACK_POLL_INTERVAL_S)
+        return (
+            group.since_snapshot.size_bytes < self._policy.size_bytes
+            and group.log.size_bytes < self._host.options.log_bytes_max // 2
+            and self._disk.pending_writeback_bytes() > WRITEBACK_BYTES_MAX
+        )
 
     async def _persist(self, group: RaftGroup) -> int:
         await group.machine.persist()
@@ -147,8 +144,12 @@ class SnapshotLifecycle:
     ) -> None:
         host = self._host
         try:
-            if group.is_on_disk:
-                await self._wait_for_writeback(group)
+            if group.is_on_disk and self._must_wait_for_writeback(group):
+                while self._must_wait_for_writeback(group):  # noqa: ASYNC110  # the disk has no event for this
+                    await asyncio.sleep(WRITEBACK_POLL_INTERVAL_S)
+                if _has_new_consistent_state(group):
+                    # The state is persisted as it is now, so the snapshot also covers the entries applied meanwhile.
+                    meta = _begin_snapshot(group)
             began_s = self._clock.monotonic_s()
             size = await make()
             if group.is_restoring or meta.index <= group.snapshot.index:
@@ -341,6 +342,19 @@ class SnapshotLifecycle:
             self._sending.discard(key)
         group.core.report_snapshot(message.target, installed)
         self._host.schedule(group)
+
+
+def _has_new_consistent_state(group: RaftGroup) -> bool:
+    """Returns whether the state machine matches the applied index, and that index is beyond the latest snapshot."""
+    if group.is_restoring or group.core.applied_index <= group.snapshot.index:
+        return False
+    return not group.is_stored_state_ahead and not group.is_ahead_of_log() and group.batch_complete.is_set()
+
+
+def _begin_snapshot(group: RaftGroup) -> SnapshotMeta:
+    """Resets the group's snapshot statistics, and returns the metadata of a snapshot at the applied index."""
+    group.since_snapshot.reset()
+    return SnapshotMeta(group.core.applied_index, group.applied_term, group.core.configuration)
 
 
 def _prepend_chunk(first: bytes, rest: Iterator[bytes]) -> Iterator[bytes]:

@@ -17,14 +17,16 @@ class SnapshotPolicy(NamedTuple):
     size_factor: float
     """The log growth, as a multiple of the snapshot size, until which a full snapshot is deferred."""
     wait_bytes_max: int
-    """The log growth in bytes after which a full snapshot is no longer deferred."""
+    """The log growth in bytes after which a snapshot is no longer deferred, because a full log stops all writes."""
 
     def is_due(self, since: "SnapshotStats", now_s: float) -> bool:
         if not (since.entries >= self.entries or since.size_bytes >= self.size_bytes or since.apply_s >= self.apply_s):
             return False
+        if since.size_bytes >= self.wait_bytes_max:
+            return True
         # Wait at least as long as the last snapshot took, so that a slow disk is not snapshotting continuously.
         rested = now_s - since.finished_s >= since.took_s
-        return rested and since.size_bytes >= min(self.size_factor * since.snapshot_bytes, self.wait_bytes_max)
+        return rested and since.size_bytes >= self.size_factor * since.snapshot_bytes
 
 
 class SnapshotStats:

@@ -13,9 +13,11 @@ from functools import partial
 
 import pytest
 
+from cluster.raft.core.sizes import ENTRY_OVERHEAD_BYTES
 from cluster.raft.driver import HostOptions
 from cluster.replica import ReplicaError
 from cluster.replica.interface import DeferredCommandResult, DurableState, StateMachine
+from cluster.replica.sessions import ENVELOPE_BYTES
 from runtime import Disk, Runtime
 from runtime.real import EventLoopNet, SystemClock
 from runtime.sim import SeededRandomness, SimDisk
@@ -290,6 +292,10 @@ async def test_persist_waits_for_idle_disk_or_log_growth(
 
     disk.pending_writeback_bytes = lambda: 1 << 30  # type: ignore[method-assign]
     await write_until(lambda: group.taking_snapshot)
-    await write_until(lambda: group.since_snapshot.size_bytes >= SMALL.snapshot_log_bytes)
-    await cluster.until(lambda: snapshots.completed_count == 2)
+    first_index = group.core.applied_index
+    await write_until(lambda: snapshots.completed_count == 2)
+    entry_bytes = ENVELOPE_BYTES + 60 + ENTRY_OVERHEAD_BYTES
+    covered_bytes = (group.snapshot.index - first_index + 1) * entry_bytes
+    assert covered_bytes >= SMALL.snapshot_log_bytes, "the snapshot covers the entries applied while it waited"
+    assert covered_bytes < 2 * SMALL.snapshot_log_bytes
     await cluster.stop()

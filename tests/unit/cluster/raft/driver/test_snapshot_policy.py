@@ -47,6 +47,15 @@ def test_next_snapshot_waits_for_previous_snapshot_duration() -> None:
     assert BOUND.is_due(since, now_s=106.0)
 
 
+def test_large_log_does_not_wait_for_previous_snapshot_duration() -> None:
+    since = SnapshotStats()
+    since.record_snapshot(began_s=100.0, now_s=103.0, snapshot_bytes=0)
+    since.record_applied(1, 3_999_999, 0.0)
+    assert not BOUND.is_due(since, now_s=103.0)
+    since.record_applied(1, 1, 0.0)
+    assert BOUND.is_due(since, now_s=103.0)
+
+
 def test_snapshot_waits_for_log_proportional_to_its_size() -> None:
     since = SnapshotStats()
     since.record_snapshot(began_s=0.0, now_s=0.0, snapshot_bytes=10_000)
