@@ -35,6 +35,10 @@ PRODUCE_VERSION_ADVERTISED = 0
 """The lowest advertised Produce version. Older librdkafka disables compression if the minimum is 3."""
 QUEUED_REQUESTS_MAX = 64
 """Maximum queued requests per connection. At the limit, the broker stops reading from it."""
+QUEUED_BYTES_MAX = 16 << 20
+"""Maximum bytes of complete, unanswered requests per connection. At the limit, the broker stops reading from it, so a
+fast producer's backlog stays in the producer's buffer. It exceeds the bytes that a shard replicates concurrently.
+"""
 IN_FLIGHT_PRODUCES_MAX = 1024
 HELD_BYTES_MAX = 256 << 20
 """Limit on complete and partial request bytes across all connections. Above it, connections with queued requests are
@@ -268,7 +272,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if self._transport is None or self._transport.is_closing():
             return
         waiting = len(self._waiting)
-        is_full = waiting >= QUEUED_REQUESTS_MAX or (waiting > 0 and self._port.held_bytes > HELD_BYTES_MAX)
+        is_full = (
+            waiting >= QUEUED_REQUESTS_MAX
+            or self._held - self._frames.partial_bytes >= QUEUED_BYTES_MAX
+            or (waiting > 0 and self._port.held_bytes > HELD_BYTES_MAX)
+        )
         if is_full != self._is_paused:
             self._is_paused = is_full
             self._partial_since_s = asyncio.get_running_loop().time()

@@ -252,6 +252,21 @@ async def test_too_many_pending_requests_pause_reading(monkeypatch: pytest.Monke
     await broker.disconnect()
 
 
+async def test_unanswered_bytes_pause_reading_but_a_partial_request_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "QUEUED_BYTES_MAX", 10_000)
+    broker = FakeBroker()
+    request = frame(0, 9, 1, ProduceRequest(acks=1, transactional_id="x" * 20_000))
+    broker.receive(request[:-1])
+    read_while_partial = broker.wire.reads
+    broker.receive(request[-1:])
+    await until(lambda: broker.began, "the request is in progress")
+    read_while_unanswered = broker.wire.reads
+    broker.stored.set()
+    await until(lambda: broker.wire.responses, "a response")
+    assert (read_while_partial, read_while_unanswered, broker.wire.reads) == (True, False, True)
+    await broker.disconnect()
+
+
 async def test_memory_pressure_closes_connections_with_partial_requests(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "HELD_BYTES_MAX", 90_000)
     honest = FakeBroker()
