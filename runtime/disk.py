@@ -48,10 +48,12 @@ class ReadableFile(Protocol):
 class File(ReadableFile, Protocol):
     """A file open for reading and writing."""
 
-    async def pwrite(self, parts: Sequence[bytes], offset: int, *, sync: bool = False) -> None:
+    async def pwrite(self, parts: Sequence[bytes], offset: int, *, sync: bool = False, cache: bool = True) -> None:
         """Writes `parts` contiguously at `offset`, extending the file if necessary.
 
         With `sync`, returns only when they are durable. The write and the sync share one thread handoff.
+        `cache=False` is a hint that the data is unlikely to be read, so the write may bypass the page cache and wait
+        for the device. It has no effect on durability.
         """
 
     def pwrite_blocking(self, parts: Sequence[bytes], offset: int, *, sync: bool = False) -> float:
@@ -60,9 +62,6 @@ class File(ReadableFile, Protocol):
         It suits a log whose sync is faster than a round trip to another thread. The caller must switch to `pwrite` if
         the device is slow.
         """
-
-    def advise_write_only(self) -> None:
-        """Declares that the file is a log that this process only appends to, so its synced data need not be cached."""
 
     async def sync(self) -> None:
         """Makes the file's data and size durable. Raises SyncFailed."""

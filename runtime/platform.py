@@ -6,6 +6,7 @@ headers and lacks several Linux calls, and sandboxes reject calls that Python ha
 
 import errno
 import fcntl
+import mmap
 import os
 import resource
 import signal
@@ -85,16 +86,25 @@ def is_in_page_cache(descriptor: int, length: int, offset: int) -> bool:
     return True
 
 
-def evict_from_page_cache(descriptor: int, end: int) -> None:
-    """Asks the kernel to free the cached pages before the offset `end`, which must be synced. Never raises.
+def reopen_for_direct_writes(descriptor: int) -> int | None:
+    """Returns a new descriptor of the same file whose writes bypass the page cache, or None if that is unsupported."""
+    direct = getattr(os, "O_DIRECT", None)
+    # Without syncs, no write should wait for the device.
+    if direct is None or _is_fsync_disabled:
+        return None
+    try:
+        return os.open(f"/proc/self/fd/{descriptor}", os.O_WRONLY | os.O_CLOEXEC | direct)
+    except OSError:
+        return None
 
-    The page that contains `end` is kept, because the next append would have to read it again.
-    """
-    length = end - end % resource.getpagesize()
-    # A length of 0 would mean the entire file. Without syncs, the pages are dirty and the call would write them.
-    if length and not _is_fsync_disabled and hasattr(os, "posix_fadvise"):
+
+def allocate_aligned_buffer(size: int) -> memoryview:
+    """Returns a page-aligned buffer, in huge pages if possible, which a device transfers in fewer requests."""
+    memory = mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
+    if hasattr(mmap, "MADV_HUGEPAGE"):
         with suppress(OSError):
-            os.posix_fadvise(descriptor, 0, length, os.POSIX_FADV_DONTNEED)
+            memory.madvise(mmap.MADV_HUGEPAGE)
+    return memoryview(memory)
 
 
 def may_be_open_elsewhere(descriptor: int) -> bool:

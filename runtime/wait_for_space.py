@@ -100,14 +100,13 @@ class _WaitForSpaceFile:
         self.pread = file.pread
         self.pread_blocking = file.pread_blocking
         self.pwrite_blocking = file.pwrite_blocking
-        self.advise_write_only = file.advise_write_only
         self.sync = file.sync
         self.size = file.size
         self.close = file.close
         self.close_blocking = file.close_blocking
 
-    async def pwrite(self, parts: Sequence[bytes], offset: int, *, sync: bool = False) -> None:
-        await self._disk.retry_while_full(partial(self._file.pwrite, parts, offset, sync=sync))
+    async def pwrite(self, parts: Sequence[bytes], offset: int, *, sync: bool = False, cache: bool = True) -> None:
+        await self._disk.retry_while_full(partial(self._file.pwrite, parts, offset, sync=sync, cache=cache))
 
     async def truncate(self, size: int) -> None:
         await self._disk.retry_while_full(partial(self._file.truncate, size))

@@ -77,8 +77,10 @@ class FilePool:
         finally:
             self._release(path)
 
-    async def write(self, path: str, parts: Sequence[Buffer], position: int, size_bytes: int) -> None:
-        """Writes `parts`, which total `size_bytes`, without syncing. Raises OSError."""
+    async def write(
+        self, path: str, parts: Sequence[Buffer], position: int, size_bytes: int, *, cache: bool = True
+    ) -> None:
+        """Writes `parts`, which total `size_bytes`, without syncing. See `File.pwrite` for `cache`. Raises OSError."""
         # The disk accepts any buffer, although its interface declares bytes.
         parts = cast(Sequence[bytes], parts)
         file = self._acquire(path)
@@ -86,7 +88,7 @@ class FilePool:
             if size_bytes <= WRITE_NOW_BYTES_MAX:
                 await _write_blocking_first(file, parts, position)
             else:
-                await file.pwrite(parts, position)
+                await file.pwrite(parts, position, cache=cache)
         finally:
             self._release(path)
 

@@ -14,13 +14,13 @@ from typing import TypeVar, TypeVarTuple
 from runtime.disk import DirectoryInUse, SyncFailed
 from runtime.platform import (
     boot_id,
-    evict_from_page_cache,
     is_fsync_disabled,
     is_in_page_cache,
     sync_data,
     sync_file,
     write_vectored,
 )
+from runtime.real.direct_io import DirectWriter
 from runtime.real.gradual_removal import FileRemover
 from runtime.real.quota import DiskQuota
 from runtime.real.write_behind import UnsyncedRanges, WriteBehind, write_back_in_steps
@@ -36,10 +36,8 @@ threads permanently.
 """
 CACHED_READ_BYTES_MAX = 520 << 10
 """The maximum bytes read from the page cache on the event loop: 512 KiB of data plus framing."""
-EVICTING_WRITE_BYTES_MIN = 192 << 10
-"""The smallest synced write after which a write-only file is evicted from the page cache. The kernel then reuses the
-same pages for the next write. Untouched pages cost several times as much, especially in a virtual machine.
-"""
+DIRECT_WRITE_BYTES_MIN = 256 << 10
+"""The smallest write that may bypass the page cache. For less data, the extra device request outweighs the saving."""
 _PARTS_PER_CALL_MAX = 1024
 """Maximum buffers per pwritev call (IOV_MAX on Linux)."""
 
@@ -65,6 +63,7 @@ class RealDisk:
         self.readers = ThreadPoolExecutor(READ_THREADS_MAX, "disk-read")
         self.writers = ThreadPoolExecutor(WRITE_THREADS_MAX, "disk-write")
         self.write_behind = WriteBehind()
+        self.direct_writer = DirectWriter()
         self.quota = DiskQuota(self.root, room_file)
         self._remover = FileRemover()
         self._locks: dict[str, int] = {}
@@ -169,7 +168,6 @@ class RealFile:
         self._mutex = threading.Lock()
         self._users = 0
         self._closed = False
-        self._is_write_only = False
 
     async def pread(self, length: int, offset: int) -> bytes:
         """Reads in a thread, except for small page-cache hits, where the handoff would cost more than the read."""
@@ -184,14 +182,12 @@ class RealFile:
             raise OSError(errno.EBADF, "the file is closed", self.path)
         return _pread(self._descriptor, length, offset)
 
-    async def pwrite(self, parts: Sequence[bytes], offset: int, *, sync: bool = False) -> None:
+    async def pwrite(self, parts: Sequence[bytes], offset: int, *, sync: bool = False, cache: bool = True) -> None:
         size = sum(map(len, parts))
         self._disk.quota.charge(size)
-        if sync and self._is_write_only and size >= EVICTING_WRITE_BYTES_MIN:
-            await self._run_in_pool(self._disk.writers, _pwrite_and_evict, parts, offset, size)
-        else:
-            await self._run_in_pool(self._disk.writers, _pwrite, parts, offset, sync)
-        if not sync:
+        direct = self._disk.direct_writer if not cache and size >= DIRECT_WRITE_BYTES_MIN else None
+        is_in_cache = await self._run_in_pool(self._disk.writers, _pwrite_direct_or_cached, direct, parts, offset, sync)
+        if is_in_cache and not sync:
             self._record_unsynced_write(offset, size)
 
     def pwrite_blocking(self, parts: Sequence[bytes], offset: int, *, sync: bool = False) -> float:
@@ -207,9 +203,6 @@ class RealFile:
         if not sync:
             self._record_unsynced_write(offset, size)
         return taken_s
-
-    def advise_write_only(self) -> None:
-        self._is_write_only = True
 
     async def sync(self) -> None:
         self._disk.write_behind.raise_if_failed(self.path)
@@ -316,10 +309,16 @@ def _pwrite(descriptor: int, parts: Sequence[bytes], offset: int, sync: bool) ->
         _sync(descriptor, ())
 
 
-def _pwrite_and_evict(descriptor: int, parts: Sequence[bytes], offset: int, size: int) -> None:
-    """Writes and syncs `size` bytes, and then evicts the file from the page cache up to the end of the write."""
-    _pwrite(descriptor, parts, offset, True)
-    evict_from_page_cache(descriptor, offset + size)
+def _pwrite_direct_or_cached(
+    descriptor: int, direct: DirectWriter | None, parts: Sequence[bytes], offset: int, sync: bool
+) -> bool:
+    """Writes with `direct` if possible. Returns True if the data went through the page cache instead."""
+    if direct is None or not direct.try_write(descriptor, parts, offset):
+        _pwrite(descriptor, parts, offset, sync)
+        return True
+    if sync:
+        _sync(descriptor, ())
+    return False
 
 
 def _sync(descriptor: int, pieces: Sequence[tuple[int, int]]) -> None:

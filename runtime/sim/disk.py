@@ -418,7 +418,7 @@ class SimFile:
         self._disk._maybe_fail_read()
         return bytes(self._inode.current[offset : offset + length])
 
-    async def pwrite(self, parts: Sequence[bytes], offset: int, *, sync: bool = False) -> None:
+    async def pwrite(self, parts: Sequence[bytes], offset: int, *, sync: bool = False, cache: bool = True) -> None:
         """Writes `parts` at `offset`. With `sync`, also syncs the file, which counts as a second disk operation."""
         interrupted = await self._begin_operation()
         self._disk._write(self._inode, b"".join(parts), offset)
@@ -441,9 +441,6 @@ class SimFile:
             self._disk._end_operation(self._begin_operation_blocking())
             self._disk._sync(self._inode)
         return took_s
-
-    def advise_write_only(self) -> None:
-        """Does nothing, because the simulated disk has no page cache."""
 
     async def sync(self) -> None:
         self._disk.syncs += 1

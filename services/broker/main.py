@@ -226,7 +226,10 @@ class BrokerService(ReplicatedService[BrokerConfig]):
     async def _open_replica(self, group: int, sections: Mapping[ShardSectionId, ShardSection]) -> Replicated[object]:
         _, disk, copies = self._local_shards[group]
         machine = PersistentShardMachine(disk, sections, self.identity.member.id, copies.copy)
-        return await self.host.open_replica(group, machine, disk)
+        replica = await self.host.open_replica(group, machine, disk)
+        # Only a shard's leader serves fetches.
+        disk.store.expect_reads_while(lambda: replica.leadership.is_self)
+        return replica
 
     def start_tasks(self, scope: TaskScope) -> None:
         super().start_tasks(scope)

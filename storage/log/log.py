@@ -105,8 +105,8 @@ class Log:
         position = active.size_bytes
         if not position:
             active.first_timestamp_ms = timestamp_ms
-        head = parts[0] if len(parts[0]) >= self._head_bytes else b"".join(parts)
-        active.sum = google_crc32c.extend(active.sum, bytes(head[: self._head_bytes]))
+        head = b"".join([part[: self._head_bytes] for part in parts])
+        active.sum = google_crc32c.extend(active.sum, head[: self._head_bytes])
         if position >= active.index.next_position:
             active.index.add(first_offset, position, active.timestamp_ms)
         active.size_bytes = position + size_bytes

@@ -12,7 +12,7 @@ After a crash, the owner opens the store with the states from its last checkpoin
 truncated, and replayed from the write-ahead log.
 """
 
-from collections.abc import AsyncIterable, Mapping, Sequence
+from collections.abc import AsyncIterable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -138,6 +138,10 @@ class LogStore:
         await self._writer.remove(checkpoint.obsolete)
         # Also write the indexes, since this may be the last write before the process exits.
         await self._writer.write()
+
+    def expect_reads_while(self, condition: Callable[[], bool]) -> None:
+        """Declares when new batches are likely to be read. At other times, large writes bypass the page cache."""
+        self._writer.expects_reads = condition
 
     @property
     def must_pause(self) -> bool:

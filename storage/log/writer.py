@@ -26,6 +26,12 @@ WRITE_BYTES_MAX = 4 << 20
 """The maximum size of one write in bytes, unless a single batch is larger."""
 WRITE_THRESHOLD_BYTES = 2 << 20
 """The average buffered bytes per log that starts a write. Using a quarter of the memory limit also does."""
+WRITEBACK_BYTES_MAX = 32 << 20
+"""The disk's writeback backlog at which large writes bypass the page cache even if reads are expected. A checkpoint
+must write the backlog, and the owner's log grows in memory meanwhile.
+"""
+BYPASS_S = 5.0
+"""Seconds for which writes keep bypassing the page cache after the backlog was at WRITEBACK_BYTES_MAX."""
 YIELD_BYTES = 1 << 20
 SYNCS_MAX = 2
 """Maximum concurrent file syncs. It is well below the disk's thread count, so a write-ahead log never waits for one."""
@@ -62,6 +68,8 @@ class LogWriter:
         self._syncing = asyncio.Lock()
         self._background: asyncio.Task[None] | None = None
         self.failure: SyncFailed | None = None
+        self.expects_reads: Callable[[], bool] = lambda: True
+        self._bypass_until_s = float("-inf")
 
     @property
     def must_pause(self) -> bool:
@@ -167,8 +175,15 @@ class LogWriter:
 
     async def _write_parts(self, path: str, parts: list[Buffer], start: int, end: int) -> None:
         failpoint(BEFORE_WRITE)
-        await self._files.write(path, parts, start, end - start)
+        await self._files.write(path, parts, start, end - start, cache=self._should_cache())
         failpoint(AFTER_WRITE)
+
+    def _should_cache(self) -> bool:
+        """Returns whether the next write should go through the page cache."""
+        now_s = asyncio.get_running_loop().time()
+        if self._disk.pending_writeback_bytes() >= WRITEBACK_BYTES_MAX:
+            self._bypass_until_s = now_s + BYPASS_S
+        return self.expects_reads() and now_s >= self._bypass_until_s
 
     def _evict_written_batches(self) -> None:
         while self._memory_bytes > self._memory_bytes_max and self._recent:

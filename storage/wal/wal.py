@@ -169,7 +169,6 @@ class Wal:
 
     def _on_recovered(self, file: File, next_lsn: int) -> None:
         self._file = file
-        file.advise_write_only()
         self._next_lsn = next_lsn
         self._offset = self._synced_offset = self._segments[-1].size
         self._marked_offset = self._offset
@@ -492,7 +491,8 @@ class Wal:
             await self._file.truncate(self._offset)
             self._is_torn, self._padded_offset = False, 0
         begin_s = self._clock.monotonic_s()
-        await self._file.pwrite(parts, self._offset, sync=sync)
+        # Only recovery reads the log, but a write without a sync must not wait for the device.
+        await self._file.pwrite(parts, self._offset, sync=sync, cache=not sync)
         failpoint(AFTER_WRITE)
         now_s = self._clock.monotonic_s()
         self._record_write(size, now_s - begin_s, sync=sync)
@@ -522,7 +522,6 @@ class Wal:
         segment = await _create_segment(self._disk, self._directory, header)
         await self._file.close()
         self._file = await self._disk.open(segment.path)
-        self._file.advise_write_only()
         self._segments.append(segment)
         self._offset = self._synced_offset = self._marked_offset = segment.size
         self.statistics.segments_created += 1

@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import fcntl
+import mmap
 import os
 import re
 import resource
@@ -19,7 +20,8 @@ from runtime.real import EventLoopNet, RealDisk, bytes_transferred
 
 ROOT = Path(__file__).parents[3]
 OPTIONAL = {
-    os: ("fdatasync", "pidfd_open", "posix_fadvise", "RWF_NOWAIT", "preadv", "pwritev"),
+    os: ("fdatasync", "pidfd_open", "O_DIRECT", "RWF_NOWAIT", "preadv", "pwritev"),
+    mmap: ("MADV_HUGEPAGE",),
     signal: ("pidfd_send_signal",),
     socket: ("TCP_NOTSENT_LOWAT", "TCP_INFO"),
     fcntl: ("F_SETLEASE",),
@@ -35,7 +37,7 @@ def bare(monkeypatch):
 
 def test_only_the_platform_module_uses_optional_calls():
     names = [f"{module.__name__}.{name}" for module, names in OPTIONAL.items() for name in names]
-    pattern = re.compile("|".join(map(re.escape, [*names, "setrlimit("])))
+    pattern = re.compile("|".join([*(rf"{re.escape(name)}\b" for name in names), r"setrlimit\("]))
     layers = ("runtime", "storage", "net", "cluster", "services", "lab", "orrery")
     users = [path for layer in layers for path in (ROOT / layer).rglob("*.py") if pattern.search(path.read_text())]
     assert users == [Path(platform.__file__)]
@@ -48,45 +50,13 @@ async def test_disk_without_optional_calls(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "fsync", synced.append)
     disk = RealDisk(str(tmp_path))
     file = await disk.open("file", create=True)
-    file.advise_write_only()
-    await file.pwrite([b"one ", b"two", bytes(2 << 20)], 0, sync=True)
+    await file.pwrite([b"one ", b"two", bytes(2 << 20)], 0, sync=True, cache=False)
     assert len(synced) == 1
     assert await file.pread(7, 0) == b"one two"
     await file.close()
     await disk.remove("file")
     assert await disk.list("") == []
     disk.close()
-
-
-@pytest.mark.parametrize(
-    ("is_write_only", "size", "sync", "is_evicted"),
-    [
-        (True, 1 << 20, True, True),
-        (False, 1 << 20, True, False),
-        (True, 1 << 20, False, False),
-        (True, 1 << 16, True, False),
-    ],
-)
-async def test_only_large_synced_writes_to_a_log_are_evicted(
-    tmp_path, monkeypatch, is_write_only, size, sync, is_evicted
-):
-    evicted = []
-    monkeypatch.setattr(os, "POSIX_FADV_DONTNEED", 4, raising=False)
-    monkeypatch.setattr(
-        os, "posix_fadvise", lambda _, start, length, advice: evicted.append((start, length)), raising=False
-    )
-    monkeypatch.setattr(platform, "_is_fsync_disabled", False)
-    disk = RealDisk(str(tmp_path))
-    file = await disk.open("file", create=True)
-    try:
-        if is_write_only:
-            file.advise_write_only()
-        await file.pwrite([bytes(size), b"end"], 0, sync=sync)
-        assert evicted == ([(0, size)] if is_evicted else [])
-        assert await file.pread(3, size) == b"end"
-    finally:
-        await file.close()
-        disk.close()
 
 
 @pytest.mark.usefixtures("bare")

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import tracemalloc
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
@@ -14,7 +15,8 @@ from hypothesis import strategies as st
 from runtime import SyncFailed
 from runtime.failpoints import arm, disarm_all, registered_names
 from runtime.sim import SimDisk
-from storage.log import Log, LogCorrupted, LogOptions, LogState, LogStore, Segment
+from runtime.sim.disk import SimFile
+from storage.log import Log, LogCorrupted, LogOptions, LogState, LogStore, Segment, writer
 from storage.log.index import SparseIndex
 from storage.log.segment import SegmentExtent
 from tests.unit.storage.log.batches import HEAD_BYTES, KafkaFraming, batch, batches, read_all, small_limits
@@ -440,3 +442,47 @@ async def test_startup_scans_only_data_after_saved_index() -> None:
     disk.put_file(index, foreign.encode(SegmentExtent(161 * 3, 1, 1)))
     log = (await open_store(disk, states)).logs["a"]
     assert len(await read_all(log)) == 55
+
+
+async def test_writes_bypass_the_page_cache_without_readers_or_after_a_writeback_backlog(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    hints: list[bool] = []
+    pwrite = SimFile.pwrite
+
+    async def record_hint(file: SimFile, parts: list[bytes], offset: int, *, cache: bool) -> None:
+        hints.append(cache)
+        await pwrite(file, parts, offset)
+
+    monkeypatch.setattr(SimFile, "pwrite", record_hint)
+    disk = SimDisk(random.Random(1))
+    store = await open_store(disk, {})
+    log = store.create("a")
+
+    async def is_cached(*, expects_reads: bool, backlog_bytes: int) -> bool:
+        store.expect_reads_while(lambda: expects_reads)
+        monkeypatch.setattr(disk, "pending_writeback_bytes", lambda: backlog_bytes)
+        append(log, 1, 400)
+        await store.pause()
+        return hints.pop()
+
+    assert not await is_cached(expects_reads=False, backlog_bytes=0)
+    assert await is_cached(expects_reads=True, backlog_bytes=writer.WRITEBACK_BYTES_MAX - 1)
+    assert not await is_cached(expects_reads=True, backlog_bytes=writer.WRITEBACK_BYTES_MAX)
+    assert not await is_cached(expects_reads=True, backlog_bytes=0)
+    monkeypatch.setattr(writer, "BYPASS_S", 0)
+    await is_cached(expects_reads=True, backlog_bytes=writer.WRITEBACK_BYTES_MAX)
+    assert await is_cached(expects_reads=True, backlog_bytes=0)
+
+
+async def test_append_does_not_copy_a_batch_whose_header_spans_two_parts() -> None:
+    store = await open_store(SimDisk(random.Random(1)), {})
+    whole, split = store.create("whole"), store.create("split")
+    data = batch(0, 1, 0, bytes(1 << 20))
+    whole.append([data], 0, 0)
+    tracemalloc.start()
+    split.append([data[:16], memoryview(data)[16:]], 0, 0)
+    _, peak_bytes = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert peak_bytes < len(data) // 4
+    assert split.capture_state() == whole.capture_state()

@@ -31,16 +31,13 @@ class MemoryFile:
         self.reads += 1
         return bytes(self.data[offset : offset + length])
 
-    async def pwrite(self, parts: Sequence[bytes], offset: int, *, sync: bool = False) -> None:
+    async def pwrite(self, parts: Sequence[bytes], offset: int, *, sync: bool = False, cache: bool = True) -> None:
         self.pwrite_blocking(parts, offset)
 
     def pwrite_blocking(self, parts: Sequence[bytes], offset: int, *, sync: bool = False) -> float:
         data = b"".join(parts)
         self.data[offset : offset + len(data)] = data
         return 0.0
-
-    def advise_write_only(self) -> None:
-        pass
 
     async def sync(self) -> None:
         pass
