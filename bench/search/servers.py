@@ -18,7 +18,8 @@ from tests.conformance.clusters import OrreryCluster, accepts_connections, wait_
 from tests.unit.free_ports import free_port
 
 START_S_MAX = 240.0
-IDLE_SAMPLE_S = 0.5
+IDLE_SAMPLE_S = 1.2
+"""The length of an idle sample. Both systems can pause for a second before they index or commit the last writes."""
 IDLE_CPU_SHARE_MAX = 0.1
 NOBODY = 65534
 
