@@ -41,6 +41,12 @@ class MessageBuffer:
         """Returns the free part of the buffer for the next read. It is never empty."""
         return memoryview(self._buffer)[self._filled :]
 
+    def peek(self, count: int) -> bytes | None:
+        """Returns the `count` new bytes, or None if they continue an incomplete message. If they are complete messages,
+        the caller may handle them without calling `extract_messages`.
+        """
+        return None if self._filled else bytes(self._buffer[:count])
+
     def extract_messages(self, count: int) -> Iterator[memoryview]:
         """Yields the messages that `count` new bytes complete. Each is valid only until the next is requested.
 

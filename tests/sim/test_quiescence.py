@@ -16,6 +16,7 @@ import pytest
 from cluster.raft.core.types import MessageKind
 from cluster.raft.driver import HostOptions
 from cluster.raft.driver.host_loop import HostLoop
+from cluster.raft.driver.quiescence import QuiescentGroups
 from cluster.raft.driver.stream_transport import StreamTransport
 from cluster.raft.driver.transport import GroupMessage
 from cluster.replica import Replica, ReplicaError
@@ -453,3 +454,22 @@ def test_idle_hosts_with_different_clock_rates_hold_no_election(ticking: Collect
         assert cluster.terms() == terms
 
     run(1, main, options=SwarmOptions(clock_drift_max=0.15))
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_known_batches_have_the_same_effect_as_stepping_each_message(seed: int) -> None:
+    def run_and_record(step: Any) -> list[object]:
+        observed: list[object] = []
+
+        async def scenario(cluster: IdleCluster) -> None:
+            for number in range(3):
+                await asyncio.sleep(2.17)
+                await cluster.write(2, 1, b"%d" % number)
+            await asyncio.sleep(2)
+            observed.extend([await measure_failure_detection(cluster, "pause"), cluster.messages, cluster.heard_s])
+
+        with patch.object(QuiescentGroups, "step", step):
+            simulate(scenario, seed)
+        return observed
+
+    assert run_and_record(QuiescentGroups.step) == run_and_record(QuiescentGroups._step_each)

@@ -92,6 +92,8 @@ class HostLoop:
         """The loop time of the first tick that has been neither counted nor skipped."""
         self._tick_s = options.tick_s or 1.0
         self._quiescent: QuiescentGroups | None = None
+        self._heartbeat_due_s = 0.0
+        """The loop time at which the next heartbeats were due when quiescence last ended."""
         self._ticks_before_timer = 0
         """The number of ticks that a quiescent host may skip before its timer has run."""
         self._held = DelayedAppends(options.hold_back_s)
@@ -132,7 +134,7 @@ class HostLoop:
         self._wake.set()
 
     def receive(self, messages: Sequence[GroupMessage]) -> None:
-        if self._quiescent is not None and not self._wake.is_set():
+        if self._quiescent is not None and messages and not self._wake.is_set():
             messages = self._receive_while_quiescent(self._quiescent, messages)
             if not messages:
                 return
@@ -190,8 +192,9 @@ class HostLoop:
                     self._send_heartbeat_messages(quiescent.start_heartbeat_interval())
                     self._set_tick_timer()
                 return
-            self._skip_ticks(quiescent, self._ticks_before_timer)
-            self._quiescent = None
+            quiescent.ticks += self._ticks_before_timer
+            self._tick_next_s += self._ticks_before_timer * tick_s
+            self._resume_ticking(quiescent)
         elif loop.time() < self._tick_next_s + tick_s and self._try_quiesce():
             return
         late = int((loop.time() - self._tick_next_s) / tick_s)
@@ -462,9 +465,10 @@ class HostLoop:
         """
         if not self._may_quiesce():
             return False
-        quiescent = QuiescentGroups(self.groups.values(), self.options, self._tick_s, self._tick_next_s)
+        quiescent = QuiescentGroups(self.groups.values(), self.options, self._tick_s)
         if not quiescent.skippable_ticks:
             return False
+        quiescent.schedule_first_heartbeats(self._tick_next_s, self._heartbeat_due_s)
         self._quiescent = quiescent
         self._set_tick_timer()
         return True
@@ -472,10 +476,16 @@ class HostLoop:
     def _end_quiescence(self) -> None:
         if (quiescent := self._quiescent) is not None and not self._ended.done():
             self._skip_elapsed_ticks(quiescent)
-            self._quiescent = None
             if quiescent.heartbeat_due_s < self._tick_next_s:
+                quiescent.postpone_heartbeats()
                 self._send_heartbeat_messages(quiescent.heartbeats)
+            self._resume_ticking(quiescent)
             self._set_tick_timer()
+
+    def _resume_ticking(self, quiescent: QuiescentGroups) -> None:
+        self._quiescent, self._heartbeat_due_s = None, quiescent.heartbeat_due_s
+        self._held.advance_ticks(quiescent.ticks)
+        quiescent.end()
 
     def _receive_while_quiescent(
         self, quiescent: QuiescentGroups, messages: Sequence[GroupMessage]
@@ -496,15 +506,11 @@ class HostLoop:
         """
         elapsed = int((asyncio.get_running_loop().time() - self._tick_next_s) // self._tick_s) + 1
         allowed = self._ticks_before_timer
-        self._skip_ticks(quiescent, min(elapsed, allowed))
-        return elapsed <= allowed
-
-    def _skip_ticks(self, quiescent: QuiescentGroups, count: int) -> None:
-        if count > 0:
-            quiescent.skip_ticks(count)
-            self._held.advance_ticks(count)
+        if (count := min(elapsed, allowed)) > 0:
+            quiescent.ticks += count
             self._tick_next_s += count * self._tick_s
             self._ticks_before_timer -= count
+        return elapsed <= allowed
 
     def _send_heartbeat_messages(self, batches: Batches) -> None:
         """Sends heartbeats or their replies, and records them for `_resend_heartbeats_if_busy`."""

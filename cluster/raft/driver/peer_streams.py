@@ -5,6 +5,7 @@ import logging
 from collections.abc import Callable, Container
 from typing import cast
 
+from cluster.raft.core.types import MessageKind
 from cluster.raft.driver import wire
 from cluster.raft.driver.transport import GroupMessage
 from net.rpc.http2.traffic import Http2Traffic
@@ -12,7 +13,10 @@ from net.rpc.message_stream import MessageBuffer, MessageStreamClient
 
 GREETING_S_MAX = 5.0
 """The time in seconds within which a new peer stream must identify its sender."""
+REPEATED_READS_MAX = 8
+REPEATED_READ_BYTES_MAX = 16 << 10
 
+_HEARTBEAT_KINDS = (MessageKind.HEARTBEAT, MessageKind.HEARTBEAT_REPLY)
 _log = logging.getLogger(__name__)
 
 
@@ -43,7 +47,7 @@ class ReceivingStream(asyncio.BufferedProtocol):
     ) -> None:
         """Initializes a stream that passes messages from `members` to `arrived` and drops all others. `greeted`
         receives the sender's cluster and member IDs, and returns the traffic counters to use, or None to reject the
-        stream.
+        stream. `arrived` must not modify the list.
         """
         self._members = members
         self._greeted = greeted
@@ -52,6 +56,8 @@ class ReceivingStream(asyncio.BufferedProtocol):
         self._transport: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._buffer = MessageBuffer(self._next_message_size)
+        self._heartbeat_reads: dict[bytes | None, list[GroupMessage]] = {}
+        """The messages of recent reads by their bytes, because an idle peer repeats its heartbeats and replies."""
         self.is_closed = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -67,6 +73,13 @@ class ReceivingStream(asyncio.BufferedProtocol):
         return self._buffer.free_space()
 
     def buffer_updated(self, nbytes: int) -> None:
+        read = None
+        if self._traffic is not None and nbytes <= REPEATED_READ_BYTES_MAX and not nbytes % wire.HEAD_BYTES:
+            read = self._buffer.peek(nbytes)
+            if (repeated := self._heartbeat_reads.get(read)) and repeated[0].message.source in self._members:
+                self._traffic.received_bytes += nbytes
+                self._arrived(repeated)
+                return
         messages: list[GroupMessage] = []
         try:
             for data in self._buffer.extract_messages(nbytes):
@@ -87,7 +100,17 @@ class ReceivingStream(asyncio.BufferedProtocol):
         if self._traffic is not None:
             self._traffic.received_bytes += nbytes
         if messages:
+            if read is not None and messages[0].message.kind in _HEARTBEAT_KINDS:
+                self._remember_read(read, messages)
             self._arrived(messages)
+
+    def _remember_read(self, read: bytes, messages: list[GroupMessage]) -> None:
+        """Caches a read that consists only of one member's complete messages."""
+        source = messages[0].message.source
+        if len(read) == len(messages) * wire.HEAD_BYTES and all(item.message.source == source for item in messages):
+            if len(self._heartbeat_reads) >= REPEATED_READS_MAX:
+                self._heartbeat_reads.clear()
+            self._heartbeat_reads[read] = messages
 
     def abort(self) -> None:
         if self._transport is not None:

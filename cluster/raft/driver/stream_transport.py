@@ -193,11 +193,11 @@ class StreamTransport:
         return self.counters[source].traffic
 
     def _on_messages(self, messages: list[GroupMessage]) -> None:
-        receiver = self.receiver
-        if receiver is None:
+        receiver = self._receiver
+        if receiver is None or not self._running:
             return
-        source = messages[0].message.source
-        if is_marked_busy(messages[-1].message) and source in self._peers:
+        source, last = messages[0].message.source, messages[-1].message
+        if last.reject and is_marked_busy(last) and source in self._peers:
             self._peers[source].keep_alive()
         for _, message in messages:
             if message.kind is MessageKind.HEARTBEAT_REPLY:

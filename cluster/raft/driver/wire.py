@@ -19,7 +19,6 @@ gap.
 
 import struct
 from collections.abc import Mapping, Sequence
-from functools import lru_cache
 
 from cluster.pb.orrery.raft.v1 import raft_pb2 as pb
 from cluster.raft.core.types import EntryKind, LogEntry, MessageKind, RaftMessage, SnapshotMeta
@@ -34,7 +33,6 @@ MESSAGE_BYTES_MAX = 32 << 20
 """Maximum Raft message size in bytes. A follower may batch smaller commands with one large command."""
 ENTRIES_PER_MESSAGE_MAX = 65_536
 CONTEXT_BYTES_MAX = 64
-HEARTBEATS_CACHED = 512
 NUMBER_END = 1 << 63
 """Exclusive upper bound of terms, indexes and log IDs. One election per microsecond would reach it in 290,000 years."""
 
@@ -46,7 +44,6 @@ PING = bytes(HEAD_BYTES)
 _ENTRY = struct.Struct("<QBI")
 _SNAPSHOT = struct.Struct("<QQB")
 _SIZE = struct.Struct("<I")
-_KIND_OFFSET = _SIZE.size
 _REJECT, _WITHHELD = 1, 2
 
 _KINDS = {int(kind): kind for kind in MessageKind}
@@ -63,7 +60,6 @@ _KINDS_REQUIRING_TERM = frozenset(
     }
 )
 """The message kinds that require a nonzero term. In other kinds, 0 means the receiver's current term."""
-_HEARTBEAT_KINDS = frozenset({int(MessageKind.HEARTBEAT), int(MessageKind.HEARTBEAT_REPLY)})
 _ENTRY_KINDS = tuple(EntryKind)
 
 
@@ -126,17 +122,9 @@ def read_message_size(data: bytearray, at: int) -> int:
 def decode(data: memoryview, kinds: Mapping[int, MessageKind] = _STREAMED_KINDS) -> GroupMessage:
     """Decodes one complete message. Raises ValueError if it is invalid."""
     try:
-        if len(data) == HEAD_BYTES and data[_KIND_OFFSET] in _HEARTBEAT_KINDS:
-            return _decode_heartbeat(data.tobytes())
         return _decode(data, kinds)
     except struct.error as error:
         raise ValueError("a message is cut short") from error
-
-
-@lru_cache(maxsize=HEARTBEATS_CACHED)
-def _decode_heartbeat(data: bytes) -> GroupMessage:
-    # Cached because an idle group repeats the same heartbeats and replies. Errors are not cached.
-    return _decode(memoryview(data), _STREAMED_KINDS)
 
 
 def _decode(data: memoryview, kinds: Mapping[int, MessageKind]) -> GroupMessage:
