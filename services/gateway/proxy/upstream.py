@@ -59,6 +59,8 @@ class Upstream(UpstreamAttempts):
             connects_on_demand=True,
         )
         self._http2: dict[Server, Http2ConnectionPool] = {}
+        self._needs_maintenance = bool(spec.slow_start_ms)
+        """Whether there can be connections, ejections or changing weights. Many upstreams never get a request."""
         self._checker = None
         if spec.health is not None:
             self._checker = HealthChecker(spec.health, net, random, tls, self._on_health_check, self._tls_name)
@@ -193,6 +195,7 @@ class Upstream(UpstreamAttempts):
         """Sends a request on a new connection if the pool allows one, or on a shared HTTP/2 connection. If `exchange`
         is None, only connects.
         """
+        self._needs_maintenance = True
         if exchange is not None:
             exchange.server = server.address
         if self.spec.protocol == "h2":
@@ -282,6 +285,8 @@ class Upstream(UpstreamAttempts):
     def run_maintenance(self, now_s: float) -> None:
         """Closes expired idle connections and probes servers that may have recovered."""
         self.now_s = now_s
+        if not self._needs_maintenance:
+            return
         for server in self._servers:
             if server.pool or server.pool.waiting:
                 server.pool.sweep(now_s)
