@@ -12,6 +12,8 @@ Address: TypeAlias = Any
 """The opaque position of a document. It is valid only in the snapshot that returned it."""
 Tokens: TypeAlias = list[tuple[str, int]]
 """Analyzed text as pairs of term and position."""
+COUNT_ALL = 2**63 - 1
+COUNT_NONE = -1
 
 WORD_PATTERN = (
     r"[\p{Han}\p{Hiragana}]"
@@ -54,21 +56,26 @@ class QueryFailed(Exception):
 
 
 class Snapshot(Protocol):
-    """An immutable view of one commit. Its methods block, so call them inside `SearchIndexes.run`."""
+    """An immutable view of one commit. Its methods block, so call them inside `SearchIndexes.run`.
+
+    If a query has more than `count_max` matches, a method may report any number above `count_max` that is not too high.
+    """
 
     watermark: int
 
     def cost(self, query: Query) -> float:
-        """Quickly estimates the number of postings that a search reads. Returns infinity if that is not possible."""
+        """Quickly estimates the postings that a search reads. Returns infinity if unknown, and 0 only if none match."""
 
-    def count(self, query: Query) -> int:
+    def count(self, query: Query, count_max: int = COUNT_ALL) -> int:
         """Returns the number of matches."""
 
-    def top(self, query: Query, limit: int) -> tuple[int, list[tuple[float, Address]]]:
+    def top(self, query: Query, limit: int, count_max: int) -> tuple[int, list[tuple[float, Address]]]:
         """Returns the number of matches and the best `limit` of them, by descending score."""
 
-    def top_by(self, query: Query, field: str, descending: bool, limit: int) -> list[tuple[Value, Address]]:
-        """Returns the first `limit` matches in the order of `field`. Every match must have exactly one value."""
+    def top_by(
+        self, query: Query, field: str, descending: bool, limit: int, count_max: int
+    ) -> tuple[int, list[tuple[Value, Address]]]:
+        """Returns the number of matches and the first `limit` in the order of `field`. Each must have one value."""
 
     def numbers(self, field: str, addresses: list[Address]) -> list[Any]:
         """Returns the first value of a numeric field for each document, or None if it has no value."""

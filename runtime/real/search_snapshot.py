@@ -2,6 +2,7 @@
 
 from bisect import bisect_left, bisect_right
 from math import inf
+from operator import itemgetter
 from typing import Any
 
 import tantivy
@@ -9,7 +10,7 @@ from tantivy import FieldType, Occur, Order
 from tantivy import Query as Native
 
 from runtime import search_query as q
-from runtime.search_index import Address, QueryFailed
+from runtime.search_index import COUNT_ALL, COUNT_NONE, Address, QueryFailed
 
 BM25_SCALE = 2.200000047683716  # 2.2 as a 32-bit float, so that a constant score of 1 stays exact
 """tantivy multiplies BM25 scores by k1 + 1 and Lucene does not. Constant scores are scaled up, and results down."""
@@ -18,6 +19,7 @@ BUCKETS_MAX = 65_000
 ESTIMATED_CLAUSES_MAX = 16
 PHRASE_COST_FACTOR = 4
 """The cost of a posting with its positions, relative to the cost of a posting alone."""
+_KEY_AND_COUNT = itemgetter("key", "doc_count")
 
 
 class TantivySnapshot:
@@ -63,23 +65,46 @@ class TantivySnapshot:
         """Returns the number of documents that contain a term, including deleted ones."""
         return int(self._searcher.doc_freq(self._slots[field], value)) if field in self._slots else 0
 
-    def count(self, query: q.Query) -> int:
-        if isinstance(query, q.All):
-            return self._documents
-        if isinstance(query, q.Term) and not self._has_deletions:
-            return self._frequency(query.field, query.value)
-        return int(self._searcher.search(self._native(query), 1).count)
+    def _known_count(self, query: q.Query, count_max: int) -> int | None:
+        """Returns the result of `count` if the term dictionary determines it, and otherwise None."""
+        if count_max < 0:
+            return 0
+        lowest, is_exact = self._count_bound(query)
+        return lowest if is_exact or lowest > count_max else None
 
-    def top(self, query: q.Query, limit: int) -> tuple[int, list[tuple[float, Address]]]:
-        result = self._searcher.search(self._native(query), self._clamp(limit))
-        return result.count, [(score / BM25_SCALE, address) for score, address in result.hits[:limit]]
+    def _count_bound(self, query: q.Query) -> tuple[int, bool]:
+        """Returns a lower bound for the number of matches, and whether it is exact."""
+        match query:
+            case q.Term(field, value) | q.Terms(field, [value]) if not self._has_deletions:
+                return self._frequency(field, value), True
+            case q.All():
+                return self._documents, True
+            case q.Boost():
+                return self._count_bound(query.query)
+            case q.DisMax(clauses) | q.Bool((), (), clauses, (), 1):
+                return max([self._count_bound(each)[0] for each in clauses], default=0), False
+        return 0, False
 
-    def top_by(self, query: q.Query, field: str, descending: bool, limit: int) -> list[tuple[q.Value, Address]]:
+    def count(self, query: q.Query, count_max: int = COUNT_ALL) -> int:
+        known = self._known_count(query, count_max)
+        return int(self._searcher.search(self._native(query), 1).count) if known is None else known
+
+    def top(self, query: q.Query, limit: int, count_max: int) -> tuple[int, list[tuple[float, Address]]]:
+        count, hits = self._search(query, limit, count_max)
+        return count, [(score / BM25_SCALE, address) for score, address in hits]
+
+    def top_by(
+        self, query: q.Query, field: str, descending: bool, limit: int, count_max: int
+    ) -> tuple[int, list[tuple[q.Value, Address]]]:
         if field not in self._slots:
-            return []
-        order = Order.Desc if descending else Order.Asc
-        result = self._searcher.search(self._native(query), self._clamp(limit), False, self._slots[field], 0, order)
-        return list(result.hits[:limit])
+            return 0, []
+        return self._search(query, limit, count_max, self._slots[field], 0, Order.Desc if descending else Order.Asc)
+
+    def _search(self, query: q.Query, limit: int, count_max: int, *order: object) -> tuple[int, list[Any]]:
+        """Counts the matches only if necessary, because a second collector doubles the cost of each match."""
+        known = self._known_count(query, count_max)
+        result = self._searcher.search(self._native(query), self._clamp(limit), known is None, *order)
+        return result.count if known is None else known, result.hits[:limit]
 
     def numbers(self, field: str, addresses: list[Address]) -> list[Any]:
         if field not in self._slots or not addresses:
@@ -87,7 +112,10 @@ class TantivySnapshot:
         return list(self._searcher.fast_field_values(self._slots[field], addresses))
 
     def stored(self, address: Address) -> bytes:
-        return bytes(self._searcher.doc(address).get_first("stored"))
+        stored: bytes | None = self._searcher.doc(address).get_first("stored")
+        if type(stored) is not bytes:
+            raise QueryFailed("a document in the index has no stored bytes")
+        return stored
 
     def value_counts(self, query: q.Query, field: str, limit: int | None) -> tuple[list[tuple[q.Value, int]], int]:
         if field not in self._slots:
@@ -99,8 +127,11 @@ class TantivySnapshot:
         result = self._aggregate(query, "terms", field, size=size, segment_size=BUCKETS_MAX)
         if limit is None and result["sum_other_doc_count"]:
             raise QueryFailed(f"the field has more than {BUCKETS_MAX} distinct values")
-        convert = {"k": str, "i": int, "f": float}[field[0]]
-        return [(convert(each["key"]), each["doc_count"]) for each in result["buckets"]], result["sum_other_doc_count"]
+        pairs = list(map(_KEY_AND_COUNT, result["buckets"]))
+        if field[0] != "k":
+            convert = int if field[0] == "i" else float
+            pairs = [(convert(key), count) for key, count in pairs]
+        return pairs, result["sum_other_doc_count"]
 
     def statistics(self, query: q.Query, field: str) -> tuple[int, float, float, float]:
         if field not in self._slots:
@@ -137,7 +168,7 @@ class TantivySnapshot:
             case q.Boost():
                 return Native.boost_query(self._native(query.query), query.factor)
             case q.Join():
-                hits = self.top(query.query, self._documents)[1]
+                hits = self.top(query.query, self._documents, COUNT_NONE)[1]
                 keys = self.numbers(query.source, [address for _, address in hits])
                 return self._native(query.rewrite([score for score, _ in hits], keys))
         slot = self._slots.get(query.field)

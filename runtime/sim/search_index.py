@@ -10,7 +10,7 @@ import msgspec
 
 from runtime import search_query as q
 from runtime.disk import Disk
-from runtime.search_index import Address, Change, Entry, Snapshot
+from runtime.search_index import COUNT_ALL, Address, Change, Entry, Snapshot
 
 ResultT = TypeVar("ResultT")
 _Contents = tuple[int, dict[str, list[Entry]]]
@@ -36,16 +36,18 @@ class SimulatedSnapshot:
     def cost(self, query: q.Query) -> float:
         return len(self._entries)
 
-    def count(self, query: q.Query) -> int:
+    def count(self, query: q.Query, count_max: int = COUNT_ALL) -> int:
         return len(self._find(query))
 
-    def top(self, query: q.Query, limit: int) -> tuple[int, list[tuple[float, Address]]]:
+    def top(self, query: q.Query, limit: int, count_max: int) -> tuple[int, list[tuple[float, Address]]]:
         found = self._find(query)
         return len(found), [(1.0, entry) for entry in found[:limit]]
 
-    def top_by(self, query: q.Query, field: str, descending: bool, limit: int) -> list[tuple[q.Value, Address]]:
+    def top_by(
+        self, query: q.Query, field: str, descending: bool, limit: int, count_max: int
+    ) -> tuple[int, list[tuple[q.Value, Address]]]:
         pairs = [(entry.fields[field][0], entry) for entry in self._find(query)]
-        return sorted(pairs, key=lambda pair: pair[0], reverse=descending)[:limit]
+        return len(pairs), sorted(pairs, key=lambda pair: pair[0], reverse=descending)[:limit]
 
     def numbers(self, field: str, addresses: list[Address]) -> list[Any]:
         return [entry.fields.get(field, [None])[0] for entry in addresses]

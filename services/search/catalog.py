@@ -93,6 +93,9 @@ class Catalog(Struct):
 
         A pattern matches only indexes on which the caller may perform the action. Raises SearchError.
         """
+        if expression in self.indexes:
+            caller.require(action, expression)
+            return [Target(self.indexes[expression])]
         found: dict[str, list[Any]] = {}
         if len(parts := (expression or "*").split(",")) > EXPRESSION_PARTS_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"a request can name at most {EXPRESSION_PARTS_MAX} indexes")

@@ -79,7 +79,7 @@ class SearchService(ShardedService[SearchConfig]):
         self.searches.register_rpc(self.internal_port.server)
         AdminApi(catalog, feeder).register(self._port.server)
         DocumentApi(self.rest, catalog, documents)
-        SearchApi(self.rest, catalog, documents, self.searches)
+        SearchApi(self.rest, documents, self.searches)
         IndexApi(self.rest, catalog, documents, feeder, self._health)
 
     def start_tasks(self, scope: TaskScope) -> None:
@@ -91,6 +91,7 @@ class SearchService(ShardedService[SearchConfig]):
         scope.spawn(self.feeder.run(), name="feeder")
         scope.spawn(self._expire_scrolls(), name="scrolls")
         scope.spawn(self.feeder.release_memory(), name="idle memory")
+        scope.spawn(self.searches.rounds.run(), name="read rounds")
         scope.spawn(self.feeder.scrub(), name="scrub")
         disk, lock = self.process.runtime.disk, asyncio.Lock()
         for group in self.groups.shards:

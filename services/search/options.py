@@ -57,12 +57,14 @@ def glob_matches(pattern: str, name: str) -> bool:
 class Options:
     """A JSON object that records which keys were read, so that `finish` can reject all others."""
 
+    __slots__ = ("_error_type", "name", "unread")
+
     def __init__(self, name: str, value: Any, error_type: str = PARSING) -> None:
         self.name = name
         self._error_type = error_type
         if not isinstance(value, dict):
             raise self.error("must be an object")
-        self.unread: dict[str, Any] = dict(value)
+        self.unread: dict[str, Any] = value.copy()
 
     def error(self, problem: str) -> SearchError:
         return SearchError(self._error_type, f"[{self.name}] {problem}")
@@ -78,7 +80,9 @@ class Options:
 
     def text(self, key: str, default: str | None = None) -> str:
         """Returns a string. The key is required if there is no default."""
-        return as_text(self.required(key) if default is None else self.get(key, default), self._error_type)
+        if (value := self.unread.pop(key, None)) is None:
+            return self.required(key) if default is None else default
+        return value if type(value) is str else as_text(value, self._error_type)
 
     def texts(self, key: str) -> list[str]:
         return [as_text(each, self._error_type) for each in as_list(self.get(key))]
@@ -89,10 +93,10 @@ class Options:
         return value
 
     def flag(self, key: str, default: bool = False) -> bool:
-        return self.choice(key, ("true", "false"), str(default)) == "true"
+        return self.choice(key, ("true", "false"), str(default)) == "true" if key in self.unread else default
 
     def number(self, key: str, default: float, lowest: float = 0, highest: float = 2**31 - 1) -> float:
-        if (value := self.get(key)) is None:
+        if (value := self.unread.pop(key, None)) is None:
             return default
         try:
             if lowest <= (number := float(value)) <= highest:
@@ -102,10 +106,10 @@ class Options:
         raise self.error(f"option [{key}] must be a number between {lowest} and {highest}")
 
     def integer(self, key: str, default: int, lowest: int = 0, highest: int = 2**31 - 1) -> int:
-        return int(self.number(key, default, lowest, highest))
+        return int(self.number(key, default, lowest, highest)) if key in self.unread else default
 
     def object(self, key: str) -> dict[str, Any]:
-        return Options(key, self.get(key, {}), self._error_type).unread
+        return Options(key, self.get(key, {}), self._error_type).unread if key in self.unread else {}
 
     def only_entry(self) -> tuple[str, Any]:
         """Removes and returns the only unread entry."""

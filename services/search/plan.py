@@ -78,7 +78,7 @@ class Plan(Struct, frozen=True):
     """The highest total that the response reports exactly, or None if the response has no total."""
 
 
-class Hit(Struct, frozen=True, array_like=True):
+class Hit(Struct, frozen=True, array_like=True, gc=False):
     """A hit with its sort values and its JSON encoding."""
 
     values: list[Any]
@@ -86,14 +86,14 @@ class Hit(Struct, frozen=True, array_like=True):
 
 
 class Hits(Struct, frozen=True):
-    """The number of matches in one shard and its first hits."""
+    """The number of matches in one shard and its first hits. A total above `Plan.total_max` is a lower bound."""
 
     total: int
     max_score: float | None
     hits: list[Hit]
 
 
-class Partial(Struct):
+class Partial(Struct, gc=False):
     """One shard's result for an aggregation or for one of its buckets."""
 
     count: int = 0

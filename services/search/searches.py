@@ -6,7 +6,6 @@ behind or being rebuilt. A scroll keeps its snapshots on the node that opened it
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, cast
 
@@ -31,6 +30,7 @@ from services.search.metrics import SearchMetrics
 from services.search.permissions import Caller
 from services.search.plan import Plan, ShardResult
 from services.search.query.request import compile_search
+from services.search.read_rounds import ReadRound, ReadRounds
 
 SERVICE = "orrery.search.v1.Peer"
 LOCAL_WAIT_S = 2.0
@@ -70,22 +70,34 @@ class _PeerResponse(Struct, frozen=True):
     """The indexes that a scroll reads."""
 
 
-class _TimedSnapshot:
+def _with_deadline(name: str) -> Callable[..., Any]:
+    def call(self: "_TimedSnapshot", *arguments: Any) -> Any:
+        if self.now_s() > self.deadline_s:
+            raise SearchError(TIMEOUT, "the search exceeded its time limit", 504)
+        return getattr(self.snapshot, name)(*arguments)
+
+    return call
+
+
+class _TimedSnapshot(Struct):
     """A snapshot that checks a deadline before each call. A call into the index cannot be interrupted."""
 
-    def __init__(self, snapshot: Snapshot, now_s: Callable[[], float]) -> None:
-        self.deadline_s = 0.0
-        self._snapshot = snapshot
-        self._now_s = now_s
+    snapshot: Snapshot
+    now_s: Callable[[], float]
+    deadline_s: float = 0.0
 
-    def __getattr__(self, name: str) -> Any:
-        if self._now_s() > self.deadline_s:
-            raise SearchError(TIMEOUT, "the search exceeded its time limit", 504)
-        return getattr(self._snapshot, name)
+    cost = _with_deadline("cost")
+    count = _with_deadline("count")
+    top = _with_deadline("top")
+    top_by = _with_deadline("top_by")
+    numbers = _with_deadline("numbers")
+    stored = _with_deadline("stored")
+    value_counts = _with_deadline("value_counts")
+    statistics = _with_deadline("statistics")
+    range_counts = _with_deadline("range_counts")
 
 
-@dataclass(eq=False)
-class _Cursor:
+class _Cursor(Struct, eq=False):
     """A search of one shard. It has no snapshot if the shard is empty or has failed."""
 
     key: bytes
@@ -97,8 +109,7 @@ class _Cursor:
     error: SearchError | None = None
 
 
-@dataclass(eq=False)
-class Scroll:
+class Scroll(Struct, eq=False):
     """The state of a search between its pages."""
 
     plan: Plan
@@ -106,7 +117,17 @@ class Scroll:
     user: str = ""
     keep_alive_s: float = 0.0
     expires_s: float = 0.0
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    lock: asyncio.Lock | None = None
+
+
+def _compile(targets: list[Target], mappings: list[Mapping], body: Any, routing: list[str], now_ms: int) -> Scroll:
+    cursors, merged = [], None
+    for at, (index, alias_filter) in enumerate(targets):
+        plan = compile_search(index.name, mappings[at], body, now_ms, alias_filter)
+        for key in sorted(set(map(index.route, routing))) if routing else index.shard_keys:
+            cursors.append(_Cursor(key, plan, mappings[at]))  # noqa: PERF401 - most indexes have one shard
+        merged = replace(merged, aggregations=prefer_mapped(merged.aggregations, plan.aggregations)) if merged else plan
+    return Scroll(merged or compile_search("", Mapping({}, {}), {}, now_ms), cursors)
 
 
 class Searches:
@@ -126,11 +147,11 @@ class Searches:
         timeout_s: float,
     ) -> None:
         self.timeout_s = timeout_s
+        self.rounds = ReadRounds(catalog.read, documents.read_barrier)
         self._runtime = runtime
         self._now_s = runtime.clock.monotonic_s
         self._indexes = indexes
         self._catalog = catalog
-        self._documents = documents
         self._feeder = feeder
         self._identity = identity
         self._channel = channel
@@ -141,26 +162,14 @@ class Searches:
 
     async def prepare(self, targets: list[Target], body: Any, routing: list[str], *, is_large: bool) -> Scroll:
         """Compiles a search. A large body is compiled outside the event loop."""
-        now_ms = int(self._runtime.clock.wall_s() * 1000)
         mappings = [self._catalog.mapping(target.entry) for target in targets]
-
-        def compile_all() -> Scroll:
-            cursors, plans = [], []
-            for (index, alias_filter), mapping in zip(targets, mappings, strict=True):
-                plans.append(plan := compile_search(index.name, mapping, body, now_ms, alias_filter))
-                cursors += [
-                    _Cursor(key, plan, mapping) for key in sorted(set(map(index.route, routing))) or index.shard_keys
-                ]
-            merged = plans[0] if plans else compile_search("", Mapping({}, {}), {}, now_ms)
-            for plan in plans[1:]:
-                merged = replace(merged, aggregations=prefer_mapped(merged.aggregations, plan.aggregations))
-            return Scroll(merged, cursors)
-
-        return await self._indexes.run(compile_all) if is_large else compile_all()
+        arguments = (targets, mappings, body, routing, int(self._runtime.clock.wall_s() * 1000))
+        return await self._indexes.run(partial(_compile, *arguments)) if is_large else _compile(*arguments)
 
     async def first_page(
         self,
         search: Scroll,
+        joined: ReadRound,
         timeout_s: float,
         *,
         is_scroll: bool = False,
@@ -172,11 +181,12 @@ class Searches:
             raise SearchError("rejected_execution_exception", f"{SEARCHES_MAX} searches are already running", 429)
         self._running += 1
         try:
-            run = partial(self._search_shard, timeout_s=timeout_s, may_forward=not is_scroll)
             if len(search.cursors) == 1:
-                await run(search.cursors[0])
+                await self._search_shard(search.cursors[0], joined, timeout_s, may_forward=not is_scroll)
             else:
-                await asyncio.gather(*map(run, search.cursors))
+                await asyncio.gather(
+                    *(self._search_shard(each, joined, timeout_s, may_forward=not is_scroll) for each in search.cursors)
+                )
         finally:
             self._running -= 1
         return self._merge(
@@ -185,6 +195,7 @@ class Searches:
 
     async def next_page(self, scroll: Scroll) -> dict[str, Any]:
         """Returns the next page. If a shard fails, the page fails and can be requested again."""
+        scroll.lock = scroll.lock or asyncio.Lock()
         async with scroll.lock:
             for cursor in scroll.cursors:
                 if cursor.opened is not None and cursor.error is None:
@@ -194,7 +205,13 @@ class Searches:
     def _merge(
         self, search: Scroll, *, is_first: bool, typed_keys: bool, partial_results: bool, advance: bool
     ) -> dict[str, Any]:
-        failed = [(each, each.error) for each in search.cursors if each.error is not None]
+        failed, answered, results = [], [], []
+        for each in search.cursors:
+            if each.error is not None:
+                failed.append((each, each.error))
+            if each.result is not None:
+                answered.append(each)
+                results.append(each.result)
         total = len(search.cursors)
         if failed and (len(failed) == total or not partial_results):
             raise ShardsFailed(failed[0][1], self._failures(failed), is_total=len(failed) == total)
@@ -204,10 +221,10 @@ class Searches:
             "skipped": 0,
             "failed": len(failed),
         }
+        timed_out = False
         if failed:
             shards["failures"] = self._failures(failed)
-        answered = [each for each in search.cursors if each.result is not None]
-        results = [cast("ShardResult", each.result) for each in answered]
+            timed_out = any(error.error_type == TIMEOUT for _, error in failed)
         try:
             merged = merge_results(search.plan, results, aggregations=is_first, typed_keys=typed_keys)
         except TypeError:
@@ -220,7 +237,7 @@ class Searches:
             offsets = advance_scroll(search.plan, results, [each.offset for each in answered])
             for cursor, offset in zip(answered, offsets, strict=True):
                 cursor.offset, cursor.result = offset, None
-        return {"timed_out": any(error.error_type == TIMEOUT for _, error in failed), "_shards": shards, **merged}
+        return {"timed_out": timed_out, "_shards": shards, **merged}
 
     def _failures(self, failed: list[tuple[_Cursor, SearchError]]) -> list[dict[str, Any]]:
         node = self._identity.member.name
@@ -229,15 +246,19 @@ class Searches:
             for each, error in failed
         ]
 
-    async def required_sequence(self, key: bytes) -> int | None:
+    async def required_sequence(self, key: bytes, joined: ReadRound | None = None) -> int | None:
         """Returns the sequence number that a search must cover, or None if the shard has never had a document."""
-        await self._documents.read_barrier([key])
-        header = self._feeder.records(key).header(key)
-        return header.refreshed if header.sequence else None
+        sequences = joined.sequences if joined else {}
+        if key not in sequences:
+            await self.rounds.barrier(key, joined)
+        if key not in sequences:
+            header = self._feeder.records(key).header(key)
+            sequences[key] = header.refreshed if header.sequence else None
+        return sequences[key]
 
-    async def _search_shard(self, cursor: _Cursor, *, timeout_s: float, may_forward: bool) -> None:
+    async def _search_shard(self, cursor: _Cursor, joined: ReadRound, timeout_s: float, *, may_forward: bool) -> None:
         try:
-            if (sequence := await self.required_sequence(cursor.key)) is None:
+            if (sequence := await self.required_sequence(cursor.key, joined)) is None:
                 return
             snapshot = await self._feeder.wait_for(cursor.key, sequence, min(LOCAL_WAIT_S, timeout_s))
             if snapshot is None and may_forward and await self._search_peers(cursor, timeout_s):
@@ -265,7 +286,8 @@ class Searches:
             if not cursor.offset and (result := self._execute_inline(snapshot, search, timeout_s)) is not None:
                 return result
             snapshot.deadline_s = self._now_s() + timeout_s
-            return await self._indexes.run(partial(search.execute, cursor.offset))
+            with self.rounds.on_thread():
+                return await self._indexes.run(partial(search.execute, cursor.offset))
         except QueryFailed:
             self._feeder.verify(cursor.key)
             raise

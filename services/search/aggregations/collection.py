@@ -54,7 +54,7 @@ def selects_most_frequent(aggregation: Aggregation) -> bool:
     """Returns whether a terms aggregation needs only the most frequent values of its field."""
     options = aggregation.options
     path, descending = [*options["order"], ("_key", False)][0]
-    return path == "_count" and descending and all(options[key] is None for key in ("include", "exclude", "missing"))
+    return path == "_count" and descending and options["include"] is options["exclude"] is options["missing"] is None
 
 
 class Collector:
@@ -159,7 +159,7 @@ class Collector:
         if options["min_doc_count"] == 0:
             counts = dict.fromkeys(self._counts(aggregation, q.All(), None)[0], 0) | counts
         included, excluded = set(options["include"] or ()), set(options["exclude"] or ())
-        pairs = sorted(counts.items())
+        pairs = sorted(counts.items(), key=itemgetter(0))
         if excluded or options["include"] is not None:
             pairs = [
                 pair
@@ -168,7 +168,7 @@ class Collector:
             ]
         if path in ("_count", "_key") and len(options["order"]) < 2:
             pairs.sort(key=itemgetter(int(path == "_count")), reverse=descending)
-            other += sum(count for _, count in pairs[size:])
+            other += sum(map(itemgetter(1), pairs[size:]))
             del pairs[size:]
         return Partial(other, [pairs[-1][1] if other and pairs else 0], self._keyed(aggregation, query, pairs))
 

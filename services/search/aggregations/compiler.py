@@ -39,7 +39,9 @@ class AggregationCompiler:
         self._everything = everything
 
     def children(self, parent: Options, scope: str, depth: int) -> list[Aggregation]:
-        bodies = parent.object("aggs") | parent.object("aggregations")
+        return self._compile_all(parent.object("aggs") | parent.object("aggregations"), scope, depth)
+
+    def _compile_all(self, bodies: dict[str, Any], scope: str, depth: int) -> list[Aggregation]:
         if bodies and depth >= DEPTH_MAX:
             raise unsupported(f"nesting aggregations more than {DEPTH_MAX} levels deep")
         return [self._compile(name, Options(name, body), scope, depth) for name, body in bodies.items()]
@@ -47,7 +49,7 @@ class AggregationCompiler:
     def _compile(self, name: str, outer: Options, scope: str, depth: int) -> Aggregation:
         self._queries.leaves.count_clauses()
         meta = outer.object("meta") or None
-        nested = Options(name, {key: outer.get(key) for key in ("aggs", "aggregations")})
+        nested = outer.object("aggs") | outer.object("aggregations")
         kind, body = outer.only_entry()
         options, queries = Options(kind, {} if kind == "filter" else body), self._queries
         result = Aggregation(name, kind)
@@ -85,7 +87,8 @@ class AggregationCompiler:
             case _:
                 raise unsupported(f"the aggregation [{kind}]", PARSING)
         options.finish()
-        result = replace(result, meta=meta, children=self.children(nested, scope, depth + 1))
+        if meta or nested:
+            result = replace(result, meta=meta, children=self._compile_all(nested, scope, depth + 1))
         if result.children and kind in METRICS:
             raise SearchError(PARSING, f"Aggregator [{name}] of type [{kind}] cannot accept sub-aggregations")
         for path, _ in result.options.get("order", []):
@@ -118,7 +121,7 @@ class AggregationCompiler:
             own["size"] = options.integer("size", 10, 1)
             own["shard_size"] = max(own["size"], options.integer("shard_size", int(own["size"] * 1.5 + 10)))
             own["min_doc_count"] = options.integer("min_doc_count", 1)
-            own["order"] = _order(options, "_count", "desc")
+            own["order"] = _order(options, ("_count", True))
             for key in ("include", "exclude"):
                 if not isinstance(values := options.get(key), list | None):
                     raise unsupported(f"an [{key}] option that is not an array of values")
@@ -156,7 +159,7 @@ class AggregationCompiler:
 
     def _histogram(self, kind: str, field: Field, options: Options, shared: dict[str, Any]) -> dict[str, Any]:
         own: dict[str, Any] = {"min_doc_count": options.integer("min_doc_count", 0), "keyed": options.flag("keyed")}
-        own["order"] = _order(options, "_key", "asc")
+        own["order"] = _order(options, ("_key", False))
         if kind == "histogram":
             own["width"], own["offset"] = (
                 options.number("interval", 0, 1e-9, 1e18),
@@ -206,9 +209,11 @@ class AggregationCompiler:
         return Aggregation(name, "composite", options={"size": size, "has_after": bool(after)}, sources=sources)
 
 
-def _order(options: Options, path: str, direction: str) -> list[tuple[str, bool]]:
+def _order(options: Options, default: tuple[str, bool]) -> list[tuple[str, bool]]:
     """Returns each order path with whether it is descending."""
-    entries = (Options("order", each).only_entry() for each in as_list(options.get("order", {path: direction}))[:8])
+    if (order := options.get("order")) is None:
+        return [default]
+    entries = (Options("order", each).only_entry() for each in as_list(order)[:8])
     return [
         (key, Options("order", {key: value}).choice(key, ("asc", "desc"), "asc") == "desc") for key, value in entries
     ]

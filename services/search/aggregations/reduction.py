@@ -55,12 +55,13 @@ def _percentile(counts: list[tuple[float, int]], percent: float) -> float | None
     return float(counts[-1][0])
 
 
-def _leading_terms(aggregation: Aggregation, groups: dict[Any, list[Partial]]) -> dict[Any, list[Partial]]:
-    """Returns the groups that can be among the results. In the default order, the others need not be reduced."""
-    if [*map(tuple, aggregation.options["order"])] != [("_count", True)]:
-        return groups
-    rows = [(-sum([each.count for each in partials]), isinstance(key, str), key) for key, partials in groups.items()]
-    return {key: groups[key] for _, _, key in sorted(rows)[: aggregation.options["size"]]}
+def _grouped(partials: list[Partial]) -> dict[Any, list[Partial]]:
+    """Returns the buckets of all shards by key."""
+    groups: dict[Any, list[Partial]] = {}
+    for partial in partials:
+        for key, bucket in partial.buckets:
+            groups.setdefault(tuple(key) if isinstance(key, list) else key, []).append(bucket)
+    return groups
 
 
 def _typed_name(aggregation: Aggregation) -> str:
@@ -102,10 +103,13 @@ class Reducer:
     def _name(self, aggregation: Aggregation) -> str:
         return _typed_name(aggregation) if self._typed_keys else aggregation.name
 
-    def _bucket(self, aggregation: Aggregation, partials: list[Partial]) -> dict[str, Any]:
-        self._buckets += 1
+    def _count_buckets(self, count: int) -> None:
+        self._buckets += count
         if self._buckets > BUCKETS_MAX:
             raise too_many_buckets()
+
+    def _bucket(self, aggregation: Aggregation, partials: list[Partial]) -> dict[str, Any]:
+        self._count_buckets(1)
         children = self.reduce(aggregation.children, [each.children for each in partials])
         return {**children, "doc_count": sum(each.count for each in partials)}
 
@@ -115,10 +119,9 @@ class Reducer:
             return _statistics(aggregation, partials)
         if aggregation.page is not None:
             return {"hits": merge_hits(aggregation.page, [each.hits for each in partials if each.hits], 2**63)}
-        groups: dict[Any, list[Partial]] = {}
-        for partial in partials:
-            for key, bucket in partial.buckets:
-                groups.setdefault(tuple(key) if isinstance(key, list) else key, []).append(bucket)
+        if kind == "terms":
+            return self._terms(aggregation, partials)
+        groups = _grouped(partials)
         match kind:
             case "value_count":
                 return {"value": sum(each.count for each in partials)}
@@ -128,14 +131,6 @@ class Reducer:
                 counts = sorted(sum((Counter(dict(each.values)) for each in partials), Counter[Any]()).items())
                 return {
                     "values": {str(float(percent)): _percentile(counts, percent) for percent in options["percents"]}
-                }
-            case "terms":
-                buckets = self._ordered(aggregation, _leading_terms(aggregation, groups))[: options["size"]]
-                total = sum(each.count + sum(own.count for _, own in each.buckets) for each in partials)
-                return {
-                    "doc_count_error_upper_bound": sum(each.values[0] for each in partials) if len(partials) > 1 else 0,
-                    "sum_other_doc_count": total - sum(bucket["doc_count"] for bucket in buckets),
-                    "buckets": buckets,
                 }
             case "histogram" | "date_histogram":
                 if options["min_doc_count"] == 0 and (keys := [*groups, *options["bounds"]]):
@@ -157,6 +152,37 @@ class Reducer:
             name: self._bucket(aggregation, groups.get(at, [])) for at, (name, _) in enumerate(aggregation.filters)
         }
         return {"buckets": named if options["keyed"] else list(named.values())} if kind == "filters" else named[""]
+
+    def _terms(self, aggregation: Aggregation, partials: list[Partial]) -> dict[str, Any]:
+        counts: dict[Any, int] = {}
+        for partial in partials:
+            for key, bucket in partial.buckets:
+                counts[key] = counts.get(key, 0) + bucket.count
+        if [*map(tuple, aggregation.options["order"])] == [("_count", True)]:
+            buckets = self._most_frequent(aggregation, partials, counts)
+        else:
+            buckets = self._ordered(aggregation, _grouped(partials))[: aggregation.options["size"]]
+        total = sum([each.count for each in partials]) + sum(counts.values())
+        return {
+            "doc_count_error_upper_bound": sum(each.values[0] for each in partials) if len(partials) > 1 else 0,
+            "sum_other_doc_count": total - sum([bucket["doc_count"] for bucket in buckets]),
+            "buckets": buckets,
+        }
+
+    def _most_frequent(
+        self, aggregation: Aggregation, partials: list[Partial], counts: dict[Any, int]
+    ) -> list[dict[str, Any]]:
+        """Returns the buckets in the default order, in which only those in the response have to be reduced."""
+        options = aggregation.options
+        rows = sorted([(-count, type(key) is str, key) for key, count in counts.items()])[: options["size"]]
+        keys = [key for negated, _, key in rows if -negated >= options["min_doc_count"]]
+        if aggregation.children:
+            groups = _grouped(partials)
+            return [_key_fields(aggregation, key) | self._bucket(aggregation, groups[key]) for key in keys]
+        self._count_buckets(len(keys))
+        if aggregation.type == "keyword":
+            return [{"key": key, "doc_count": counts[key]} for key in keys]
+        return [_key_fields(aggregation, key) | {"doc_count": counts[key]} for key in keys]
 
     def _ordered(self, aggregation: Aggregation, groups: dict[Any, list[Partial]]) -> list[dict[str, Any]]:
         order = [*aggregation.options["order"], ("_key", False)]

@@ -2,11 +2,12 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
-from typing import Any
-from urllib.parse import parse_qsl
+from functools import lru_cache
+from typing import Any, NamedTuple
+from urllib.parse import parse_qsl, unquote
 
 import msgspec
+from prometheus_client import Counter, Histogram
 
 from cluster.service import Process
 from net.http import PathTemplates, Request, Response
@@ -21,6 +22,9 @@ from services.search.permissions import UNRESTRICTED, Caller
 
 BODY_BYTES_MAX = 100 << 20
 JSON_BYTES_MAX = 9 << 20
+CACHED_TARGETS_MAX = 128
+CACHED_TARGET_LENGTH_MAX = 256
+_DEFAULT_EXPANSION = Expansion()
 ACKNOWLEDGED = {"acknowledged": True}
 EXPANSION_OPTIONS = ("allow_no_indices", "expand_wildcards", "ignore_unavailable")
 _PARAMETERS = frozenset((
@@ -45,15 +49,18 @@ _DEFAULTS = {"pipeline": "_none", "s": "index"} | dict.fromkeys(
 """The URL parameters of which only the default value is supported."""
 
 
-@dataclass(slots=True)
-class Call:
+class Call(msgspec.Struct):
     """A request. `options` has the URL parameters, and a handler may change `status`."""
 
     caller: Caller
     options: Options
     body: bytes
-    elapsed_ms: Callable[[], int]
+    now_s: Callable[[], float]
+    started_s: float
     status: int = 200
+
+    def elapsed_ms(self) -> int:
+        return 1 + int((self.now_s() - self.started_s) * 1000)
 
     def json(self) -> dict[str, Any]:
         return decode_object(self.body) if self.body.strip() else {}
@@ -64,7 +71,7 @@ class Call:
     def expansion(self, header: dict[str, Any] | None = None) -> Expansion:
         """Returns the rules for index expressions. The header of an `_msearch` item overrides the parameters."""
         if not header and self.options.unread.keys().isdisjoint(EXPANSION_OPTIONS):
-            return Expansion()
+            return _DEFAULT_EXPANSION
         options = Options("parameters", self.options.unread | (header or {}), ILLEGAL_ARGUMENT)
         states = set((",".join(options.texts("expand_wildcards")) or "all").split(","))
         if unknown := states - {"open", "closed", "hidden", "none", "all"}:
@@ -94,6 +101,15 @@ def parse_seconds(text: str) -> float:
         raise SearchError(ILLEGAL_ARGUMENT, f"failed to parse the duration [{text}]") from None
 
 
+class _Route(NamedTuple):
+    """The operation and the parameters of a request. `problem` names the part that is not supported, if any."""
+
+    operation: Callable[..., Awaitable[Any]] | None
+    parameters: dict[str, str]
+    query: dict[str, str]
+    problem: str
+
+
 class RestApi:
     """The HTTP handler. An operation takes a `Call` and the path parameters, and returns a JSON value or text."""
 
@@ -101,48 +117,67 @@ class RestApi:
         self._process = process
         self._metrics = metrics
         self._routes: PathTemplates[Callable[..., Awaitable[Any]]] = PathTemplates()
+        self._cached_route = lru_cache(CACHED_TARGETS_MAX)(self._route)
+        self._series: dict[tuple[str, int], tuple[Counter, Histogram]] = {}
 
     def add(self, methods: str, templates: str, operation: Callable[..., Awaitable[Any]]) -> None:
         """Adds an operation for each of the space-separated methods and path templates."""
         for template in templates.split():
             for method in methods.split():
                 self._routes.add(method, template, operation)
+        self._cached_route.cache_clear()
+
+    def _route(self, method: str, target: str) -> _Route:
+        path, _, query_string = target.partition("?")
+        query = dict(parse_qsl(query_string, keep_blank_values=True))
+        methods, parameters = self._routes.match(path.rstrip("/") or "/") or ({}, {})
+        operation, index = methods.get("GET" if method == "HEAD" else method), parameters.get("index")
+        if operation is None or (index and index[0] == "_" and index.partition(",")[0] != "_all"):
+            return _Route(None, parameters, query, f"the request [{method} {unquote(path)}]")
+        for key, value in query.items():
+            if key not in _PARAMETERS and key not in HINTS and value != _DEFAULTS.get(key):
+                return _Route(None, parameters, query, f"the parameter [{key}]")
+        return _Route(operation, parameters, query, "")
 
     async def __call__(self, request: Request) -> Response:
         now_s, name = self._process.runtime.clock.monotonic_s, "unknown"
-        started_s, query = now_s(), dict(parse_qsl(request.query, keep_blank_values=True))
+        started_s, route = (
+            now_s(),
+            self._route if len(request.target) > CACHED_TARGET_LENGTH_MAX else self._cached_route,
+        )
+        operation, parameters, query, problem = route(request.method, request.target)
         try:
-            caller = await self._authenticate(request)
-            methods, parameters = self._routes.match(request.target.partition("?")[0].rstrip("/") or "/") or ({}, {})
-            operation, index = (
-                methods.get("GET" if request.method == "HEAD" else request.method),
-                parameters.get("index"),
-            )
-            if operation is None or (index and index[0] == "_" and index.partition(",")[0] != "_all"):
-                raise unsupported(f"the request [{request.method} {request.path}]")
-            for key, value in query.items():
-                if key not in _PARAMETERS and key not in HINTS and value != _DEFAULTS.get(key):
-                    raise unsupported(f"the parameter [{key}]")
+            caller = UNRESTRICTED if self._process.users is None else await self._authenticate(request)
+            if operation is None:
+                raise unsupported(problem)
             name, options = operation.__name__, Options("parameters", query, ILLEGAL_ARGUMENT)
+            encoding = request.headers.get("content-encoding", "identity")
+            content = request.body if encoding == "identity" else await _decompress(request.body, encoding)
             # As in OpenSearch, the `source` parameter replaces the body for clients that cannot send one with GET.
-            content = await _body(request) or query.get("source", "").encode()
-            call = Call(caller, options, content, lambda: 1 + int((now_s() - started_s) * 1000))
+            content = content or query.get("source", "").encode()
+            call = Call(caller, options, content, now_s, started_s)
             result = await operation(call, **parameters)
             status = call.status
         except FAILURES as failure:
             error = to_search_error(failure)
             status, result = error.status, error.body()
-        self._metrics.requests.labels(name, status).inc()
-        self._metrics.duration.labels(name).observe(now_s() - started_s)
+        self._record(name, status, now_s() - started_s)
         if isinstance(result, str):
             return Response(status, result.encode())
         body = msgspec.json.encode(result)
         headers = [("www-authenticate", 'Basic realm="orrery"')] if status == 401 else []
         return Response(status, msgspec.json.format(body) if "pretty" in query else body, "application/json", headers)
 
+    def _record(self, operation: str, status: int, duration_s: float) -> None:
+        if (series := self._series.get((operation, status))) is None:
+            series = self._metrics.requests.labels(operation, status), self._metrics.duration.labels(operation)
+            self._series[operation, status] = series
+        series[0].inc()
+        series[1].observe(duration_s)
+
     async def _authenticate(self, request: Request) -> Caller:
-        if (users := self._process.users) is None:
-            return UNRESTRICTED
+        users = self._process.users
+        assert users is not None
         from cluster.users.access import LoginFailed  # Imported lazily: most clusters have no users.
         from cluster.users.logins import LoginThrottled
 
@@ -163,12 +198,12 @@ class RestApi:
         )
 
 
-async def _body(request: Request) -> bytes:
-    if (encoding := request.headers.get("content-encoding", "identity")) == "identity" or not request.body:
-        return request.body
+async def _decompress(body: bytes, encoding: str) -> bytes:
+    if not body:
+        return body
     parts = []
     try:
-        for part in decompress_in_steps(request.body, encoding.encode(), BODY_BYTES_MAX):
+        for part in decompress_in_steps(body, encoding.encode(), BODY_BYTES_MAX):
             parts.append(part)
             await asyncio.sleep(0)
     except CallDataError:

@@ -7,7 +7,6 @@ import msgspec
 from services.search.api.documents import INVALID, source_filter
 from services.search.api.rest import EXPANSION_OPTIONS, HINTS, Call, RestApi, decode_object, parse_seconds
 from services.search.catalog import require_open
-from services.search.catalog_store import CatalogStore
 from services.search.documents import CONFLICT, FAILURES, DocumentStore, Operation, to_search_error
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.execution.hits import HITS_BYTES_MAX
@@ -23,6 +22,8 @@ BATCH_DOCUMENTS = 1000
 def _body(call: Call) -> dict[str, Any]:
     """Returns the search body with the URL parameters merged into it."""
     body, options = call.json(), call.options
+    if HINTS.issuperset(options.unread):
+        return body
     body |= {key: options.text(key) for key in ("size", "from", "timeout") if key in options.unread}
     body |= {key: call.flag(key) for key in ("version", "seq_no_primary_term", "explain") if key in options.unread}
     body |= {key: call.names(key) for key in ("stored_fields", "docvalue_fields") if key in options.unread}
@@ -49,8 +50,7 @@ def _keep_alive_s(text: str) -> float:
 class SearchApi:
     """Converts search requests to calls of the coordinator."""
 
-    def __init__(self, rest: RestApi, catalog: CatalogStore, documents: DocumentStore, searches: Searches) -> None:
-        self._catalog = catalog
+    def __init__(self, rest: RestApi, documents: DocumentStore, searches: Searches) -> None:
         self._documents = documents
         self._searches = searches
         rest.add("GET POST", "/_search /{index}/_search", self.search)
@@ -64,14 +64,15 @@ class SearchApi:
     async def _start(
         self, call: Call, index: str, body: Any, options: Options, *, is_scroll: bool = False
     ) -> tuple[Scroll, Any]:
-        catalog = await self._catalog.read()
+        catalog, joined = await self._searches.rounds.join(index)
         expansion = call.expansion(None if options is call.options else options.unread)
         targets = catalog.resolve(index, call.caller, "read", expansion)
-        for target in targets:
-            if target.entry.name in index.split(",") and not expansion.ignore_missing:
-                require_open(target.entry)
-        targets = [each for each in targets if not each.entry.is_closed]
-        routing = [each for each in options.text("routing", "").split(",") if each]
+        if closed := [each.entry for each in targets if each.entry.is_closed]:
+            for entry in closed:
+                if entry.name in index.split(",") and not expansion.ignore_missing:
+                    require_open(entry)
+            targets = [each for each in targets if not each.entry.is_closed]
+        routing = [*filter(None, options.text("routing", "").split(","))]
         search = await self._searches.prepare(
             targets, body, routing, is_large=len(call.body) * len(targets) > INLINE_BODY_BYTES_MAX
         )
@@ -82,6 +83,7 @@ class SearchApi:
             timeout_s = min(timeout_s, parse_seconds(as_text(body["timeout"])))
         page = await self._searches.first_page(
             search,
+            joined,
             timeout_s,
             is_scroll=is_scroll,
             typed_keys=call.flag("typed_keys"),

@@ -18,6 +18,26 @@ from services.search.query.page import missing_sort_value
 HITS_BYTES_MAX = 100 << 20
 
 
+class _HitJson(msgspec.Struct, omit_defaults=True, gc=False):
+    """A hit in a response."""
+
+    _index: str
+    _id: str
+    _score: float | None
+    _routing: str | None = None
+    _source: Any = None
+    _version: int | None = None
+    _seq_no: int | None = None
+    _primary_term: int | None = None
+    _nested: Any = None
+    fields: dict[str, list[Any]] | None = None
+    highlight: dict[str, list[str]] | None = None
+    sort: list[Any] | None = None
+
+
+_encode = msgspec.json.Encoder().encode
+
+
 def _selects(patterns: list[str], path: str) -> bool:
     """Returns whether a pattern matches the path or an object that contains it. A key can contain dots."""
     return any(
@@ -52,48 +72,55 @@ def _fields(mapping: Mapping, names: list[str], stored: Stored, source: Any) -> 
     return found
 
 
-def _encode(index: str, mapping: Mapping, page: Page, match: Ranked, stored: Stored) -> bytes:
+def _apply_options(hit: _HitJson, mapping: Mapping, page: Page, match: Ranked, stored: Stored) -> None:
+    """Adds the optional parts of a hit, and filters its source."""
     document = stored.document
-    hit: dict[str, Any] = {"_index": index, "_id": document.id, "_score": match.score}
-    if document.routing is not None:
-        hit["_routing"] = document.routing
     if page.version:
-        hit["_version"] = document.version
+        hit._version = document.version
     if page.seq_no:
-        hit["_seq_no"], hit["_primary_term"] = document.seq_no, 1
-    level, parent = hit, ""
+        hit._seq_no, hit._primary_term = document.seq_no, 1
+    outermost: dict[str, Any] = {}
+    level, parent = outermost, ""
     for path, offset in stored.nested:
         level["_nested"] = {"field": path.removeprefix(parent), "offset": offset}
         level, parent = level["_nested"], path + "."
+    hit._nested = outermost.get("_nested")
     is_filtered = bool(page.includes or page.excludes)
     source = msgspec.json.decode(document.source) if is_filtered or page.fields or page.highlights else None
-    if page.source:
-        selected = filter_source(source, page.includes, page.excludes, parent) if is_filtered else None
-        hit["_source"] = msgspec.Raw(document.source) if selected is None else selected
-    if page.fields and (fields := _fields(mapping, page.fields, stored, source)):
-        hit["fields"] = fields
-    for each in page.highlights:
-        if fragments := highlight(mapping, source, each):
-            hit.setdefault("highlight", {})[each.field] = fragments
+    if not page.source:
+        hit._source = None
+    elif is_filtered:
+        hit._source = filter_source(source, page.includes, page.excludes, parent)
+    if page.fields:
+        hit.fields = _fields(mapping, page.fields, stored, source) or None
+    if page.highlights:
+        found = {each.field: own for each in page.highlights if (own := highlight(mapping, source, each))}
+        hit.highlight = found or None
     if page.sort:
-        hit["sort"] = [
+        hit.sort = [
             missing_sort_value(key) if value is None else display_value("ip", value) if key.type == "ip" else value
             for key, value in zip(page.sort, match.values, strict=True)
         ]
-    return msgspec.json.encode(hit)
 
 
 def fetch_hits(snapshot: Snapshot, index: str, mapping: Mapping, page: Page, total: int, matches: list[Ranked]) -> Hits:
     """Reads and encodes the documents of the matches."""
-    hits, size = [], 0
+    if not matches:
+        return Hits(total, None, [])
+    hits, size, has_options = [], 0, page != Page(page.start, page.size)
     for match in matches:
-        encoded = _encode(index, mapping, page, match, decode_stored(snapshot.stored(match.address)))
+        stored = decode_stored(snapshot.stored(match.address))
+        document = stored.document
+        hit = _HitJson(index, document.id, match.score, document.routing, msgspec.Raw(document.source))
+        if has_options or stored.nested:
+            _apply_options(hit, mapping, page, match, stored)
+        encoded = _encode(hit)
         if (size := size + len(encoded)) > HITS_BYTES_MAX:
             raise SearchError(
                 "circuit_breaking_exception", f"the hits exceed {HITS_BYTES_MAX} bytes; reduce [size]", 429
             )
         hits.append(Hit(match.values, encoded))
-    return Hits(total, max((match.score for match in matches if match.score is not None), default=None), hits)
+    return Hits(total, max([match.score for match in matches if match.score is not None], default=None), hits)
 
 
 def merged_order(page: Page, shards: list[Hits]) -> list[tuple[int, Hit]]:
@@ -106,12 +133,15 @@ def merged_order(page: Page, shards: list[Hits]) -> list[tuple[int, Hit]]:
 
 def merge_hits(page: Page, shards: list[Hits], total_max: int | None) -> dict[str, Any]:
     """Returns the `hits` object of a response. It contains `msgspec.Raw` values, so encode it with msgspec."""
-    total = sum(shard.total for shard in shards)
+    total, max_score = 0, None
+    for shard in shards:
+        total += shard.total
+        if shard.max_score is not None and (max_score is None or shard.max_score > max_score):
+            max_score = shard.max_score
     result: dict[str, Any] = {}
     if total_max is not None:
         result["total"] = {"value": min(total, total_max), "relation": "eq" if total <= total_max else "gte"}
-    result["max_score"] = max((shard.max_score for shard in shards if shard.max_score is not None), default=None)
-    result["hits"] = [
-        msgspec.Raw(hit.json) for _, hit in merged_order(page, shards)[page.start : page.start + page.size]
-    ]
+    result["max_score"] = max_score
+    hits = shards[0].hits if len(shards) == 1 else [hit for _, hit in merged_order(page, shards)]
+    result["hits"] = [msgspec.Raw(hit.json) for hit in hits[page.start : page.start + page.size]]
     return result

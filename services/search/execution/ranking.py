@@ -1,10 +1,12 @@
 """Finds the first matches of a query in sort order. Documents that tie are ordered by `NODE`, as on every replica."""
 
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
+
+from msgspec import Struct
 
 from runtime import search_query as q
-from runtime.search_index import Address, Snapshot
+from runtime.search_index import COUNT_ALL, COUNT_NONE, Address, Snapshot
 from services.search.mapping.documents import decode_stored
 from services.search.mapping.fields import MARKS, NODE
 from services.search.plan import SCORE, Page, SortKey
@@ -14,11 +16,12 @@ ItemT = TypeVar("ItemT")
 BY_SCORE = SortKey(SCORE, "long", True)
 _BY_NODE = SortKey(NODE, "long", False)
 _ALL = 2**31
+_UNSCORED = (q.All, q.Terms, q.Range, q.Wildcard, q.Fuzzy)
 _SCORE_PRECISION = 1e-6
 """A bound on the relative rounding error of a score, which is a 32-bit float."""
 
 
-class Ranked(NamedTuple):
+class Ranked(Struct, gc=False):
     """A match with its sort values. `score` is None if the request does not need scores."""
 
     values: list[Any]
@@ -41,13 +44,18 @@ def sort_items(items: list[ItemT], keys: list[SortKey], values: Callable[[ItemT]
     items[:] = [items[at] for at in order]
 
 
-def rank(snapshot: Snapshot, query: q.Query, page: Page, limit: int) -> tuple[int, list[Ranked]]:
-    """Returns the number of matches and the first `limit` of them that follow `page.after`."""
+def rank(
+    snapshot: Snapshot, query: q.Query, page: Page, limit: int, count_max: int = COUNT_ALL
+) -> tuple[int, list[Ranked]]:
+    """Returns the number of matches and the first `limit` of them that follow `page.after`.
+
+    A number above `count_max` is only a lower bound.
+    """
     if limit == 0:
-        return snapshot.count(query), []
+        return snapshot.count(query, count_max), []
     if not page.sort:
-        return _by_score(snapshot, query, limit)
-    total = snapshot.count(query)
+        return _by_score(snapshot, query, limit, count_max)
+    total = snapshot.count(query, count_max)
     arrays = q.Terms(MARKS, [f"many:{key.key}" for key in page.sort])
     irregular = q.any_of([arrays, *(q.Terms(key.key, [value]) for key in page.sort if (value := _sentinel(key)))])
     if page.scores or any(key.missing is not None for key in page.sort) or snapshot.count(q.filtered(query, irregular)):
@@ -58,39 +66,68 @@ def rank(snapshot: Snapshot, query: q.Query, page: Page, limit: int) -> tuple[in
     return total, [Ranked(each.values[: len(page.sort)], None, each.address) for each in found]
 
 
-def _by_score(snapshot: Snapshot, query: q.Query, limit: int) -> tuple[int, list[Ranked]]:
+def _by_score(snapshot: Snapshot, query: q.Query, limit: int, count_max: int) -> tuple[int, list[Ranked]]:
+    if limit == 0:
+        return snapshot.count(query, count_max), []
+    if (score := _constant_score(snapshot, query)) is not None:
+        total, pairs = snapshot.top_by(query, NODE, False, limit, count_max)
+        return total, [Ranked([score], score, address) for _, address in pairs]
+    if (tiers := _tiers(query)) is None:
+        return _by_varying_score(snapshot, query, limit, count_max)
+    # The lower tier does not run if the upper tier fills the page and has more than `count_max` matches.
+    total, ranked = _by_score(snapshot, tiers[0], limit, count_max)
+    total = max(total, len(ranked))
+    more, rest = _by_score(snapshot, tiers[1], limit - len(ranked), count_max - total)
+    return total + more, ranked + rest
+
+
+def _by_varying_score(snapshot: Snapshot, query: q.Query, limit: int, count_max: int) -> tuple[int, list[Ranked]]:
     """Ranks by score. The index breaks ties in no useful order, so a tie at the end of the page needs more searches."""
-    fetch = 2 * limit + 12
-    total, hits = snapshot.top(query, fetch)
-    scores = [score for score, _ in hits[: limit + 1]]
-    if len(set(scores)) == len(scores):
-        return total, [Ranked([score], score, address) for score, address in hits[:limit]]
-    lowest, matches = scores[:limit][-1], total
-    query = _competitive(query, lowest)
+    fetch = limit + limit // 2 + 5
+    total, hits = snapshot.top(query, fetch, count_max)
+    if not hits:
+        return total, []
+    lowest = hits[:limit][-1][0]
     by_node: dict[int, tuple[float, Address]] = {}
     while True:
         own = [hit for hit in hits if hit[0] >= lowest]
         by_node = dict(zip(snapshot.numbers(NODE, [address for _, address in own]), own, strict=True)) | by_node
-        is_complete = len(hits) == matches or len(own) < len(hits)
+        is_complete = len(own) < fetch
         if not is_complete and lowest <= _score_floor(query) * (1 + _SCORE_PRECISION):
             # No match scores lower, and all that score higher are known, so any other match is tied.
-            by_node = {int(node): (lowest, at) for node, at in snapshot.top_by(query, NODE, False, limit)} | by_node
+            tied = snapshot.top_by(query, NODE, False, limit, COUNT_NONE)[1]
+            by_node = {int(node): (lowest, at) for node, at in tied} | by_node
             is_complete = True
         best = sorted([(-score, node, address) for node, (score, address) in by_node.items()])[:limit]
         if is_complete:
             return total, [Ranked([-score], -score, address) for score, _, address in best]
         # Only a tied document with a lower `NODE` than the last one can still enter the page.
         fetch *= 2
-        matches, hits = snapshot.top(q.filtered(query, q.Range(NODE, None, best[-1][1], True, False)), fetch)
+        hits = snapshot.top(q.filtered(query, q.Range(NODE, None, best[-1][1], True, False)), fetch, COUNT_NONE)[1]
 
 
-def _competitive(query: q.Query, lowest: float) -> q.Query:
-    """Omits the alternatives that cannot reach the score `lowest`, such as the costly second edit of a fuzzy query."""
-    if not isinstance(query, q.DisMax) or query.tie_breaker:
-        return query
-    bound = lowest * (1 - _SCORE_PRECISION)
-    kept = (each for each in query.queries if not (isinstance(each, q.Boost) and each.constant and each.factor < bound))
-    return q.DisMax(tuple(kept))
+def _constant_score(snapshot: Snapshot, query: q.Query) -> float | None:
+    """Returns the score that all matches have, or None if their scores can differ."""
+    if isinstance(query, _UNSCORED):
+        return 1.0
+    if isinstance(query, q.Boost):
+        score = 1.0 if query.constant else _constant_score(snapshot, query.query)
+        return None if score is None else score * query.factor
+    if isinstance(query, q.Bool) and not any(map(snapshot.cost, query.should)):
+        scores = [_constant_score(snapshot, each) for each in query.must]
+        return None if None in scores else sum(filter(None, scores), 0.0)
+    return None
+
+
+def _tiers(query: q.Query) -> tuple[q.Query, q.Query] | None:
+    """Splits a query into two disjoint ones, such that all matches of the first outrank all matches of the second.
+
+    This separates the costly second edit of a fuzzy query. Returns None if the query has no such form.
+    """
+    match query:
+        case q.DisMax((upper, q.Boost(lower, score, True)), 0) if score < _score_floor(upper):
+            return upper, q.Boost(q.Bool(must=(lower,), must_not=(upper,)), score, True)
+    return None
 
 
 def _score_floor(query: q.Query) -> float:
@@ -102,7 +139,7 @@ def _score_floor(query: q.Query) -> float:
             return min(map(_score_floor, query.queries), default=0.0)
         case q.Boost():
             return query.factor * (1 if query.constant else _score_floor(query.query))
-    return float(isinstance(query, q.All | q.Terms | q.Range | q.Wildcard | q.Fuzzy))
+    return float(isinstance(query, _UNSCORED))
 
 
 def _equal(key: SortKey, value: Any) -> q.Query:
@@ -127,7 +164,7 @@ def _by_fields(snapshot: Snapshot, query: q.Query, keys: list[SortKey], limit: i
     """Sorts with the index's single sort key, and resolves the ties at the end of the page with the next keys."""
     key = keys[0]
     if key.key == NODE:
-        pairs = snapshot.top_by(query, NODE, key.descending, limit)
+        pairs = snapshot.top_by(query, NODE, key.descending, limit, COUNT_NONE)[1]
         return [_with_values(snapshot, keys, value, address) for value, address in pairs]
 
     def ties(value: Any, wanted: int) -> list[Ranked]:
@@ -136,7 +173,7 @@ def _by_fields(snapshot: Snapshot, query: q.Query, keys: list[SortKey], limit: i
 
     found = ties(None, limit) if key.missing_first else []
     if wanted := limit - len(found):
-        pairs = snapshot.top_by(q.filtered(query, q.Range(key.key)), key.key, key.descending, wanted + 1)
+        pairs = snapshot.top_by(q.filtered(query, q.Range(key.key)), key.key, key.descending, wanted + 1, COUNT_NONE)[1]
         boundary = pairs[-1][0] if len(pairs) > wanted else None
         complete = [_with_values(snapshot, keys, value, address) for value, address in pairs if value != boundary]
         sort_items(complete, keys, lambda each: each.values)
@@ -173,7 +210,7 @@ def _by_scan(snapshot: Snapshot, query: q.Query, page: Page) -> list[Ranked]:
     """Sorts all matches in memory. Sorts that involve scores, arrays or substitute values need this."""
     keys = [*page.sort, _BY_NODE]
     found, sentinels = [], [*map(_sentinel, keys)]
-    for score, at in snapshot.top(query, _ALL)[1]:
+    for score, at in snapshot.top(query, _ALL, COUNT_NONE)[1]:
         values = (score if key.key == SCORE else _value(snapshot, key, at) for key in keys)
         found.append(
             Ranked([None if own == other else own for own, other in zip(values, sentinels, strict=True)], score, at)

@@ -4,7 +4,7 @@ from math import inf
 from typing import Any
 
 from runtime import search_query as q
-from runtime.search_index import Snapshot
+from runtime.search_index import COUNT_NONE, Snapshot
 from services.search.aggregations.collection import Collector, selects_most_frequent
 from services.search.aggregations.compiler import STATISTICS
 from services.search.aggregations.reduction import Reducer
@@ -52,7 +52,8 @@ class ShardSearch:
         if end > self._ranking[0]:
             # A scroll ranks ahead, so that its total cost stays proportional to the number of matches.
             limit = 4 * end if offset else end
-            self._ranking = (limit, *rank(self._snapshot, self._query, plan.page, limit))
+            count_max = COUNT_NONE if plan.total_max is None else plan.total_max
+            self._ranking = (limit, *rank(self._snapshot, self._query, plan.page, limit, count_max))
         _, total, matches = self._ranking
         hits = fetch_hits(self._snapshot, plan.index, self._mapping, plan.page, total, matches[offset:end])
         if offset or not plan.aggregations:

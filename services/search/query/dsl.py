@@ -1,7 +1,8 @@
 """Compiles the query DSL to the query tree of `runtime.search_query`."""
 
-from dataclasses import replace
 from typing import Any
+
+from msgspec.structs import replace
 
 from runtime import search_query as q
 from services.search.errors import PARSING, QUERY_SHARD, SearchError, unsupported

@@ -3,8 +3,10 @@
 import ipaddress
 import math
 import re
-from dataclasses import dataclass, replace
 from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from runtime import search_query as q
 from services.search.errors import PARSING, QUERY_SHARD, SearchError, unsupported
@@ -24,8 +26,7 @@ BOOST_MAX = 1e6
 LONG_MAX = 2**63 - 1
 
 
-@dataclass(frozen=True)
-class MatchOptions:
+class MatchOptions(Struct, frozen=True):
     """The options of the queries that analyze their text."""
 
     operator: str = "or"

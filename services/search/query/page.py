@@ -13,6 +13,10 @@ from services.search.query.leaves import LONG_MAX
 
 SORT_KEYS_MAX = 16
 PATTERNS_MAX = 1024
+_HIT_OPTIONS = frozenset((
+    "_source", "docvalue_fields", "fields", "highlight", "search_after", "seq_no_primary_term", "sort", "stored_fields",
+    "track_scores", "version",
+))  # fmt: skip
 
 
 def missing_sort_value(key: SortKey) -> Any:
@@ -106,6 +110,8 @@ def compile_page(compiler: QueryCompiler, options: Options, query: Query, size: 
     if start + size > window:
         reason = f"Result window is too large, from + size must be at most [{window}] but was [{start + size}]"
         raise SearchError(ILLEGAL_ARGUMENT, reason)
+    if _HIT_OPTIONS.isdisjoint(options.unread):
+        return Page(start, size)
     criteria = (each if isinstance(each, dict) else {as_text(each): None} for each in as_list(options.get("sort")))
     entries = [item for each in criteria for item in each.items()]
     if len(entries) > SORT_KEYS_MAX:

@@ -29,9 +29,10 @@ def compile_search(index: str, mapping: Mapping, body: Any, now_ms: int, alias_f
         q.filtered(own, *filters),
         compile_page(compiler, options, own, 10, mapping.window),
         None if post_filter is None else compiler.compile(post_filter),
-        AggregationCompiler(compiler, q.filtered(q.All(), *filters)).children(options, "", 0),
+        AggregationCompiler(compiler, q.filtered(q.All(), *filters)).children(options, "", 0) if options.unread else [],
         total_max,
     )
-    options.choice("explain", ("false",), "false")
-    options.finish("timeout", "stats")
+    if options.unread:
+        options.choice("explain", ("false",), "false")
+        options.finish("timeout", "stats")
     return plan

@@ -24,8 +24,8 @@ async def _unknown_in_local_catalog(feeder: Feeder, keys: list[bytes], *, fresh:
     return await _unknown_shards(feeder, keys, fresh=False)
 
 
-async def _search_and_hide_failure(searches: Searches, cursor: Any, **options: Any) -> None:
-    await _search_shard(searches, cursor, **options)
+async def _search_and_hide_failure(searches: Searches, cursor: Any, *arguments: Any, **options: Any) -> None:
+    await _search_shard(searches, cursor, *arguments, **options)
     cursor.error = None
 
 

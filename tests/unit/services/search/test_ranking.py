@@ -1,0 +1,50 @@
+"""Ranking by score, with its shortcuts, returns the hits and the total that a scan of all matches returns."""
+
+import pytest
+
+from runtime.real.search_index import TantivyIndexes
+from runtime.real.search_snapshot import TantivySnapshot
+from tests.unit.services.search.generator import Generator
+from tests.unit.services.search.local_index import LocalIndex
+
+DOCUMENTS = 120
+FUZZY = [{"fuzzy": {"body": {"value": value, "fuzziness": 2}}} for value in ("quick", "quicx", "dox", "fxxes", "zzzz")]
+
+
+@pytest.fixture
+async def index(tmp_path):
+    indexes, generator = TantivyIndexes(lambda directory: str(tmp_path / directory)), Generator(1, nested=False)
+    yield await LocalIndex(indexes, "x", generator.index()).load([generator.document(n) for n in range(DOCUMENTS)])
+    indexes.close()
+
+
+@pytest.mark.parametrize("deleted", [0, 30])
+async def test_hits_and_totals_equal_those_of_a_scan(index, deleted):
+    await index.shards[0].write(lambda: [(str(number), []) for number in range(deleted)])
+    await index.shards[0].commit(DOCUMENTS + 1)
+    await index.shards[0].close()
+    generator = Generator(5, nested=False)
+    for query in [*FUZZY * 5, *(generator.query(1) for _ in range(200))]:
+        size, total_max = generator.random.choice([0, 1, 7, 60, 200]), generator.random.choice([0, 5, 50, 90, 200])
+        scan = await index.search({"query": query, "size": DOCUMENTS, "sort": ["_score", "_doc"], "_source": False})
+        every = scan["hits"]["hits"]
+        found = (await index.search({"query": query, "size": size, "track_total_hits": total_max}))["hits"]
+        relation = "eq" if len(every) <= total_max else "gte"
+        assert found["total"] == {"value": min(len(every), total_max), "relation": relation}, query
+        assert [hit["_id"] for hit in found["hits"]] == [hit["_id"] for hit in every[:size]], query
+        assert [hit["_score"] for hit in found["hits"]] == pytest.approx([hit["_score"] for hit in every[:size]])
+        untracked = (await index.search({"query": query, "size": size, "track_total_hits": False}))["hits"]
+        assert untracked["hits"] == found["hits"], query
+
+
+@pytest.mark.parametrize(("total_max", "distances"), [(5, {1}), (DOCUMENTS, {1, 2})])
+async def test_the_second_edit_runs_only_if_it_can_change_the_response(index, monkeypatch, total_max, distances):
+    seen, unscored = set(), TantivySnapshot._unscored
+
+    def record(snapshot, query, slot):
+        seen.add(query.distance)
+        return unscored(snapshot, query, slot)
+
+    monkeypatch.setattr(TantivySnapshot, "_unscored", record)
+    await index.search({"query": FUZZY[1], "track_total_hits": total_max})
+    assert seen == distances
