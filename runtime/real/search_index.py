@@ -8,6 +8,7 @@ second line is the checksum of the first.
 import asyncio
 import logging
 import os
+import re
 import shutil
 import time
 import zlib
@@ -35,6 +36,8 @@ WRITER_HEAP_BYTES = 32_000_000
 BURST_DOCUMENTS = 50
 """The documents that the writer receives together: few enough for the CPU's cache, and enough to wake it rarely."""
 INDEX_BYTES_PER_STORED_BYTE = 2
+STORED_BLOCK_BYTES = 4096
+"""The size of a compressed block of stored documents. Each hit decompresses one block, by default of 16 KiB."""
 SEARCH_THREADS = 2
 QUEUED_SEARCHES_MAX = 1000
 INLINE_S_MAX = 0.025
@@ -140,7 +143,9 @@ class TantivyIndex:
             schema.add_integer_field(f"i{number}", indexed=True, fast=True)
         for number in range(capacity["f"]):
             schema.add_float_field(f"f{number}", indexed=True, fast=True)
-        self._index = _configured(tantivy.Index(schema.build(), self._path))
+        tantivy.Index(schema.build(), self._path)
+        _set_stored_block_size(self._path)
+        self._index = _configured(tantivy.Index.open(self._path))
         self._state = _State(FORMAT_VERSION, capacity, slots, 0)
         self._save_state()
 
@@ -150,9 +155,9 @@ class TantivyIndex:
 
     def _snapshot(self, index: tantivy.Index) -> Snapshot:
         # A merge between this read and the reload can only remove deleted documents.
-        has_deletions = any(each.deletes for each in read_metadata(self._path).segments)
+        deleted = sum(each.deletes.num_deleted_docs for each in read_metadata(self._path).segments if each.deletes)
         index.reload()
-        return TantivySnapshot(index, dict(self._state.slots), self._state.watermark, has_deletions=has_deletions)
+        return TantivySnapshot(index, dict(self._state.slots), self._state.watermark, deleted=deleted)
 
     def _estimate_commit(self) -> None:
         # The commit writes the buffered documents, and a merge can copy them.
@@ -240,6 +245,15 @@ class TantivyIndex:
             writer.wait_merging_threads()
             release_free_memory()
             self._estimate_commit()
+
+
+def _set_stored_block_size(path: str) -> None:
+    """Changes the setting in the metadata of an empty index, because the binding has no parameter for it."""
+    with open(os.path.join(path, "meta.json"), "r+b") as file:
+        changed = re.sub(rb'(?<="docstore_blocksize": )[0-9]+', b"%d" % STORED_BLOCK_BYTES, file.read())
+        file.seek(0)
+        file.write(changed)
+        file.truncate()
 
 
 def _configured(index: tantivy.Index) -> tantivy.Index:

@@ -23,11 +23,14 @@ _KEY_AND_COUNT = itemgetter("key", "doc_count")
 
 
 class TantivySnapshot:
-    """The `Snapshot` of a tantivy index. `slots` maps field names to the fields of the fixed schema."""
+    """The `Snapshot` of a tantivy index. `slots` maps field names to the fields of the fixed schema.
 
-    def __init__(self, index: tantivy.Index, slots: dict[str, str], watermark: int, *, has_deletions: bool) -> None:
+    `deleted` is at least the number of deleted documents that the segments still contain.
+    """
+
+    def __init__(self, index: tantivy.Index, slots: dict[str, str], watermark: int, *, deleted: int) -> None:
         self.watermark = watermark
-        self._has_deletions = has_deletions
+        self._deleted = deleted
         self._schema = index.schema
         self._searcher: Any = index.searcher()
         self._documents = int(self._searcher.num_docs)
@@ -75,8 +78,9 @@ class TantivySnapshot:
     def _count_bound(self, query: q.Query) -> tuple[int, bool]:
         """Returns a lower bound for the number of matches, and whether it is exact."""
         match query:
-            case q.Term(field, value) | q.Terms(field, [value]) if not self._has_deletions:
-                return self._frequency(field, value), True
+            case q.Term(field, value) | q.Terms(field, [value]):
+                frequency = self._frequency(field, value)
+                return max(0, frequency - self._deleted), not (self._deleted and frequency)
             case q.All():
                 return self._documents, True
             case q.Boost():

@@ -128,8 +128,8 @@ class ReadRounds:
     async def _wait_for_next_round(self, started: ReadRound) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(ROUND_INTERVAL_S_MAX):
-                for read in (started.catalog, *started.barriers.values()):
-                    await read.done.wait()
+                for done in (started.catalog.done, *(each.done for each in started.barriers.values())):
+                    await done.wait()
                 # The searches of the round have now run. The loop takes two iterations to read the requests that
                 # arrived meanwhile and to start their handlers.
                 await asyncio.sleep(0)

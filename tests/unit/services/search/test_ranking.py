@@ -1,7 +1,10 @@
 """Ranking by score, with its shortcuts, returns the hits and the total that a scan of all matches returns."""
 
+import json
+
 import pytest
 
+from runtime.real import search_index
 from runtime.real.search_index import TantivyIndexes
 from runtime.real.search_snapshot import TantivySnapshot
 from tests.unit.services.search.generator import Generator
@@ -35,6 +38,11 @@ async def test_hits_and_totals_equal_those_of_a_scan(index, deleted):
         assert [hit["_score"] for hit in found["hits"]] == pytest.approx([hit["_score"] for hit in every[:size]])
         untracked = (await index.search({"query": query, "size": size, "track_total_hits": False}))["hits"]
         assert untracked["hits"] == found["hits"], query
+
+
+def test_an_index_keeps_its_block_size_after_a_commit(index, tmp_path):
+    settings = json.loads((tmp_path / "x-0" / "meta.json").read_text())["index_settings"]
+    assert settings["docstore_blocksize"] == search_index.STORED_BLOCK_BYTES
 
 
 @pytest.mark.parametrize(("total_max", "distances"), [(5, {1}), (DOCUMENTS, {1, 2})])
