@@ -7,7 +7,7 @@ behind or being rebuilt. A scroll keeps its snapshots on the node that opened it
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any, cast
+from typing import Any, Literal, cast
 
 import grpc
 import grpc.aio
@@ -283,8 +283,10 @@ class Searches:
         assert cursor.opened is not None
         snapshot, search = cursor.opened
         try:
-            if not cursor.offset and (result := self._execute_inline(snapshot, search, timeout_s)) is not None:
-                return result
+            while not cursor.offset and (result := self._execute_inline(snapshot, search, timeout_s)) is not False:
+                if result is not None:
+                    return result
+                await asyncio.sleep(0)
             snapshot.deadline_s = self._now_s() + timeout_s
             with self.rounds.on_thread():
                 return await self._indexes.run(partial(search.execute, cursor.offset))
@@ -292,15 +294,20 @@ class Searches:
             self._feeder.verify(cursor.key)
             raise
 
-    def _execute_inline(self, snapshot: _TimedSnapshot, search: ShardSearch, timeout_s: float) -> ShardResult | None:
-        """Runs a short search on the event loop, which avoids thread switches. Returns None if it needs a thread."""
+    def _execute_inline(
+        self, snapshot: _TimedSnapshot, search: ShardSearch, timeout_s: float
+    ) -> ShardResult | Literal[False] | None:
+        """Runs a short search on the event loop, which avoids thread switches.
+
+        Returns False if the search needs a thread, and None if it must wait for the next iteration of the loop.
+        """
         snapshot.deadline_s = self._now_s() + min(timeout_s, INLINE_TIMEOUT_S)
         try:
-            return self._indexes.run_inline(lambda: search.execute() if search.cost() <= INLINE_COST_MAX else None)
+            return self._indexes.run_inline(lambda: search.cost() <= INLINE_COST_MAX and search.execute())
         except SearchError as error:
             if error.error_type != TIMEOUT:
                 raise
-            return None
+            return False
 
     async def _search_peers(self, cursor: _Cursor, timeout_s: float) -> bool:
         for member in list(self._identity.others):

@@ -190,3 +190,16 @@ def test_the_space_of_a_deleted_index_is_reclaimed_on_a_full_disk():
         assert used - disk.used_bytes > 1.4 * size  # The index and the records each had a copy of the document.
 
     run_with_disk(steps, {"search": {"disk.kept_free_share": 0.95}})
+
+
+def test_a_short_search_waits_for_the_next_loop_iteration_instead_of_a_thread():
+    async def steps(call):
+        await succeed(call, "PUT", "/books/_doc/1?refresh", {"year": 1})
+        has_time = iter([False, False, True])
+        with (
+            patch.object(SimulatedIndexes, "run_inline", lambda _, search: search() if next(has_time) else None),
+            patch.object(SimulatedIndexes, "run", side_effect=AssertionError),
+        ):
+            assert await count(call, "books") == 1
+
+    run_client(steps)
