@@ -11,5 +11,5 @@ PROOFS = (
     MutationTest("queue_groups", "broker-queues", 1),
     MutationTest("queue_quorum", "broker-queues", 2),
     MutationTest("queue_copy_first", "broker-queue-moves", 1),
-    MutationTest("queue_batch_release", "broker-queue-moves", 5),
+    MutationTest("queue_batch_release", "broker-queue-moves", 7),
 )
