@@ -210,10 +210,11 @@ BENCHMARKS = {
         "runs three nodes, syncs every write on a majority, and passes two read barriers per search, which concurrent "
         "searches share. Its indexing rate counts the CPU time of the busiest node, and its query rates and memory "
         "count all three. OpenSearch is one node with its default heap of 1 GiB and without its request cache. Its JVM "
-        "is warmed up with the same workloads for 70 seconds, and the JIT compiler's CPU time is not counted. Each "
-        "rate comes from one round, and memory is the resident size.",
+        "is warmed up with the same workloads on 60,000 documents and 60,000 queries, and the JIT compiler's CPU time "
+        "is not counted. Query rates are medians of three alternating rounds. The indexing rate comes from one load, "
+        "and excludes the compaction that Orrery starts after an idle minute. Memory is the resident size.",
         "",
-        "--documents 2000 --queries 200 --warm-up-seconds 0 --idle-seconds 0",
+        "--documents 2000 --queries 200 --rounds 1 --warm-up-rounds 0 --idle-seconds 0",
         (needs.OPENSEARCH,),
         timeout_s=600,
         readme_rows=2,

@@ -9,7 +9,16 @@ from pathlib import Path
 from bench import prerequisites as needs
 from bench.report import Headline, format_ratio, print_table, record_headline
 from bench.search import cranfield
-from bench.search.load import INDEXING, QUERY_WORKLOADS, Documents, generate_documents, measure_round
+from bench.search.load import (
+    INDEXING,
+    PROPERTIES,
+    QUERY_WORKLOADS,
+    Documents,
+    Rates,
+    generate_documents,
+    index_documents,
+    measure_queries,
+)
 from bench.search.servers import Server, opensearch, orrery
 
 RATE_TARGETS = {
@@ -27,27 +36,35 @@ IDLE_MEMORY, LOADED_MEMORY, NDCG = "idle memory, no index (MiB)", "idle memory a
 COMPILER_BEFORE, COMPILER_AFTER = "JIT time before the measurement (s)", "JIT time after the measurement (s)"
 
 
-def warm_up(server: Server, documents: Documents, queries: int, duration_s: float) -> None:
-    """Repeats all workloads on a smaller index. The rates on standard error show whether they have converged."""
-    deadline_s, number = time.monotonic() + duration_s, 0
-    while time.monotonic() < deadline_s:
-        name = f"warm-up-{(number := number + 1)}"
-        rates = measure_round(server, name, documents[:WARM_UP_DOCUMENTS], queries)
+def warm_up(server: Server, documents: Documents, queries: int, rounds: int) -> None:
+    """Repeats all workloads on a smaller index. The rates on standard error show whether they have converged.
+
+    A JIT compiler counts calls, so a fixed duration would leave it less warm on a slower machine.
+    """
+    documents = documents[:WARM_UP_DOCUMENTS]
+    for number in range(1, rounds + 1):
+        name = f"warm-up-{number}"
+        rates = {INDEXING: index_documents(server, name, PROPERTIES, documents)}
+        rates |= measure_queries([server], name, documents, queries, 1)[0]
         server.request("DELETE", f"/{name}")
         print(f"{name}:", "; ".join(f"{key} {rate:.0f}" for key, rate in rates.items()), file=sys.stderr)
 
 
-def measure(server: Server, documents: Documents, arguments: argparse.Namespace, warm_up_s: float) -> dict[str, float]:
-    """Returns the rates, the memory use and, if the collection is available, the ranking quality of one system."""
-    results: dict[str, float] = {IDLE_MEMORY: server.memory_mib()}
-    if arguments.cranfield:
-        results[NDCG] = cranfield.ndcg(server, Path(arguments.cranfield))
-    warm_up(server, documents, arguments.queries, warm_up_s)
-    results[COMPILER_BEFORE] = server.compiler_s()
-    results |= measure_round(server, "measured", documents, arguments.queries)
-    results[COMPILER_AFTER] = server.compiler_s()
+def measure(ours: Server, peer: Server, documents: Documents, arguments: argparse.Namespace) -> list[Rates]:
+    """Returns the rates, the memory use and, if the collection is available, the ranking quality of both systems."""
+    results: dict[Server, Rates] = {server: {IDLE_MEMORY: server.memory_mib()} for server in (ours, peer)}
+    warm_up(peer, documents, 2 * arguments.queries, arguments.warm_up_rounds)
+    for server, own in results.items():
+        if arguments.cranfield:
+            own[NDCG] = cranfield.ndcg(server, Path(arguments.cranfield))
+        own[COMPILER_BEFORE] = server.compiler_s()
+        own[INDEXING] = index_documents(server, "measured", PROPERTIES, documents)
+    rates = measure_queries([*results], "measured", documents, arguments.queries, arguments.rounds)
     time.sleep(arguments.idle_seconds)
-    return results | {LOADED_MEMORY: server.memory_mib()}
+    return [
+        own | own_rates | {COMPILER_AFTER: server.compiler_s(), LOADED_MEMORY: server.memory_mib()}
+        for (server, own), own_rates in zip(results.items(), rates, strict=True)
+    ]
 
 
 def _verdict(target: str, is_met: bool) -> str:
@@ -67,7 +84,7 @@ def report(ours: dict[str, float], peer: dict[str, float]) -> None:
     for name in (IDLE_MEMORY, LOADED_MEMORY):
         ratio = ours[name] / peer[name]
         verdict = _verdict(f"below {IDLE_MEMORY_RATIO_MAX}", ratio < IDLE_MEMORY_RATIO_MAX)
-        rows.append((name, ours[name], peer[name], format_ratio(ratio), verdict if name == IDLE_MEMORY else None))
+        rows.append((name, ours[name], peer[name], format_ratio(ratio), verdict))
     record_headline(Headline("search: idle memory", ours[IDLE_MEMORY], "OpenSearch", peer[IDLE_MEMORY], " MiB", True))
     if NDCG in ours:
         verdict = _verdict(f"within {NDCG_DIFFERENCE_MAX}", abs(ours[NDCG] - peer[NDCG]) <= NDCG_DIFFERENCE_MAX)
@@ -81,7 +98,7 @@ def report(ours: dict[str, float], peer: dict[str, float]) -> None:
 
 
 def main() -> None:
-    """Runs the benchmark on temporary servers, one system at a time."""
+    """Runs the benchmark on temporary servers."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
         "--cranfield",
@@ -89,19 +106,17 @@ def main() -> None:
         help=f"a checkout of {cranfield.REPOSITORY} (default: $CRANFIELD)",
     )
     parser.add_argument("--documents", type=int, default=50_000)
-    parser.add_argument("--queries", type=int, default=2000, help="queries per workload and round")
-    parser.add_argument("--warm-up-seconds", type=float, default=70.0, help="duration of OpenSearch's warm-up")
+    parser.add_argument("--queries", type=int, default=1000, help="queries per workload and round")
+    parser.add_argument("--rounds", type=int, default=3, help="rounds per query workload")
+    parser.add_argument("--warm-up-rounds", type=int, default=6, help="repetitions of OpenSearch's warm-up")
     parser.add_argument("--idle-seconds", type=float, default=5.0, help="pause before the last memory measurement")
     arguments = parser.parse_args()
     needs.require(needs.OPENSEARCH)
     if arguments.cranfield and not Path(arguments.cranfield, cranfield.DOCUMENTS_FILE).is_file():
         parser.error(f"{arguments.cranfield} is not a checkout of {cranfield.REPOSITORY}")
     documents = generate_documents(arguments.documents)
-    with orrery() as server:
-        ours = measure(server, documents, arguments, 0)
-    with opensearch() as server:
-        peer = measure(server, documents, arguments, arguments.warm_up_seconds)
-    report(ours, peer)
+    with orrery() as ours, opensearch() as peer:
+        report(*measure(ours, peer, documents, arguments))
 
 
 if __name__ == "__main__":

@@ -5,6 +5,7 @@ import random
 import string
 from contextlib import ExitStack, closing
 from itertools import accumulate
+from statistics import median
 from typing import Any
 
 import uvloop
@@ -29,6 +30,7 @@ QUERY_WORKLOADS = {
 INDEXING = "documents indexed"
 
 Documents = list[tuple[str, Any]]
+Rates = dict[str, float]
 
 
 def generate_documents(count: int) -> Documents:
@@ -102,12 +104,19 @@ def run_queries(server: Server, name: str, bodies: list[dict[str, Any]], connect
     return len(bodies) / used_s
 
 
-def measure_round(server: Server, name: str, documents: Documents, queries: int) -> dict[str, float]:
-    """Builds the index `name`, queries it, and returns the rate of each workload. The name seeds the queries."""
-    rates = {INDEXING: index_documents(server, name, PROPERTIES, documents)}
+def measure_queries(servers: list[Server], name: str, documents: Documents, queries: int, rounds: int) -> list[Rates]:
+    """Returns each server's median rate of each workload on the index `name`, which also seeds the queries.
+
+    The servers take turns with the same queries, so that a change of the machine's speed affects all of them.
+    """
     generator = random.Random(name)
+    rates: list[Rates] = [{} for _ in servers]
     for workload, (kind, connection_count) in QUERY_WORKLOADS.items():
-        texts = (document["text"] for _, document in generator.choices(documents, k=queries))
-        bodies = [search_body(kind, *text.split()[:2]) for text in texts]
-        rates[workload] = run_queries(server, name, bodies, connection_count)
+        measured = []
+        for _ in range(rounds):
+            texts = (document["text"] for _, document in generator.choices(documents, k=queries))
+            bodies = [search_body(kind, *text.split()[:2]) for text in texts]
+            measured.append([run_queries(server, name, bodies, connection_count) for server in servers])
+        for own, column in zip(rates, zip(*measured, strict=True), strict=True):
+            own[workload] = median(column)
     return rates
