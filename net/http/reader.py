@@ -413,6 +413,7 @@ class ResponseReader(MessageReader[ViewT]):
         self.is_for_head = False
         """Whether the next response is for a HEAD request, and so has no body."""
         self._interim = 0
+        """The number of interim responses since the last final response."""
 
     def expect_response(self, method: bytes) -> None:
         self.is_for_head = method == b"HEAD"
@@ -425,7 +426,7 @@ class ResponseReader(MessageReader[ViewT]):
             end = data.find(b"\r\n\r\n") + 4
             head: IncomingResponse[ViewT] | None = self._header_parser.heads.get(data[:end])
             if head is not None and end + (head.fields.length or 0) == len(data) > end:
-                self.state, self.has_body = COMPLETE, True
+                self.state, self.has_body, self._interim = COMPLETE, True, 0
                 return head, data[end:], END
         return super().receive(data)
 

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from net.http import HttpLimits
+from net.http.reader import INTERIM_MAX
 from net.resilience import PoolOptions
 from services.gateway.routing.route import Route
 from tests.unit.free_ports import free_port
@@ -336,3 +337,20 @@ async def test_graceful_shutdown_completes_requests() -> None:
         go_on.set()
         assert b"connection: close" in await asked
         await stopping
+
+
+async def test_interim_responses_are_limited_per_request_on_a_pooled_connection() -> None:
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while await read_head(reader):
+            writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+            await reader.readexactly(1)
+            writer.write(OK)
+
+    async with running_proxy(serve) as run:
+        reader, writer = await run.connect()
+        for _ in range(2 * INTERIM_MAX):
+            writer.write(b"PUT / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\n")
+            assert (await read_head(reader)).startswith(b"HTTP/1.1 100 ")
+            writer.write(b"a")
+            assert (await reader.readuntil(b"ok")).startswith(b"HTTP/1.1 200 ")
+        writer.close()
