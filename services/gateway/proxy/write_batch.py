@@ -24,7 +24,12 @@ class WriteBatch:
     def flush(self) -> None:
         transports, self.transports = self.transports, []
         for transport in transports:
-            transport.flush()
+            try:
+                transport.flush()
+            except Exception as error:  # noqa: BLE001 - the other connections must still be flushed
+                context = {"message": "failed to send a deferred write", "exception": error}
+                asyncio.get_running_loop().call_exception_handler(context)
+                transport.abort()
 
 
 class BatchedTransport:

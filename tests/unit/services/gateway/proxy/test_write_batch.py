@@ -2,6 +2,7 @@
 
 import asyncio
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -94,6 +95,19 @@ async def test_a_lost_connection_is_skipped() -> None:
     lost.is_lost = True
     await asyncio.sleep(0)
     assert (lost.calls, other.calls) == ([], [b"b"])
+
+
+async def test_a_failed_write_aborts_only_its_own_connection() -> None:
+    reported: list[Exception] = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: reported.append(context["exception"]))
+    batch = open_batch(WriteBatch())
+    (first, failing), (second, other) = create_transport(batch), create_transport(batch)
+    error = RuntimeError("Cannot call write() after write_eof()")
+    failing.write = Mock(side_effect=error)
+    first.write(b"a")
+    second.write(b"b")
+    await asyncio.sleep(0)
+    assert (failing.calls, other.calls, reported) == (["abort"], [b"b"], [error])
 
 
 async def test_a_full_batch_is_sent_at_once() -> None:
