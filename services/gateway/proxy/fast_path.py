@@ -19,8 +19,8 @@ from services.gateway.proxy.heads import FORWARDED, SPECIAL_REQUEST_HEADERS, Hea
 REQUEST_LINE = re.compile(rb"(GET|HEAD|POST|PUT|DELETE|OPTIONS|PATCH) (/[!\x22$-~]*+) HTTP/1\.1\r\n")
 """The pattern of request lines that are eligible for the fast path."""
 USES_BEFORE_COMPILING = 4096
-"""Heads with a layout that are parsed before it is compiled. Compiling takes milliseconds, so a client must not be able
-to cause it with a few requests.
+"""The number of heads that must have a layout before it is compiled, and the minimum number of heads between two
+compilations. Compiling takes milliseconds, so a client must not be able to cause it with a few requests.
 """
 _STATUS = re.compile(rb"HTTP/1\.1 ([2-4][0-9][0-9]) [^\r]*+\r\n").match
 """Matches the status lines of the fast path. 5xx responses take the slow path."""
@@ -44,6 +44,7 @@ class FastHeadParser:
         self.responses: dict[bytes, ResponseHead] = {}
         """The cache of parsed response heads, keyed by their raw bytes."""
         self._valid_hosts: dict[bytes, None] = {}
+        self._heads_since_compiling = 0
         self._request_layouts = LayoutCache(_analyze_request)
         self._response_layouts = LayoutCache(_analyze_response)
 
@@ -60,7 +61,9 @@ class FastHeadParser:
             return None
         if layout.is_unique:
             layout.uses += 1
-            if layout.uses == USES_BEFORE_COMPILING:
+            self._heads_since_compiling += 1
+            if layout.pattern is None and min(layout.uses, self._heads_since_compiling) >= USES_BEFORE_COMPILING:
+                self._heads_since_compiling = 0
                 layout.pattern = re.compile(REQUEST_LINE.pattern + layout_pattern(layout.prefixes))
         elif self._request_layouts.is_repeated(block):
             add_to_cache(self.requests, block, head)

@@ -116,6 +116,15 @@ def test_only_a_frequent_layout_is_compiled() -> None:
         assert (head.layout.pattern is not None) == (number == USES_BEFORE_COMPILING)
 
 
+def test_layouts_that_become_frequent_together_are_compiled_one_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fast_path, "USES_BEFORE_COMPILING", 10)
+    heads = FastHeadParser()
+    blocks = [b"Host: a\r\nX-Request-Id: 1\r\nX-%d: a\r\n\r\n" % number for number in range(5)]
+    compiled = [sum(heads.parse_request(block, 100).layout.pattern is not None for block in blocks) for _ in range(20)]
+    assert compiled[8:11] == [0, 1, 1]
+    assert compiled[-1] == len(blocks)
+
+
 @pytest.mark.parametrize(
     ("target", "host", "value", "status"),
     [
