@@ -1,6 +1,7 @@
 """The host's file system, accessed through thread pools."""
 
 import asyncio
+import contextlib
 import errno
 import fcntl
 import os
@@ -210,7 +211,7 @@ class RealFile:
         await self._run_in_pool(self._disk.writers, _sync, chunks)
 
     async def truncate(self, size: int) -> None:
-        await self._run_in_pool(self._disk.writers, os.ftruncate, size)
+        await self._run_in_pool(self._disk.writers, _truncate, size)
 
     async def size(self) -> int:
         return await self._run_in_pool(self._disk.readers, _file_size)
@@ -330,6 +331,14 @@ def _sync(descriptor: int, pieces: Sequence[tuple[int, int]]) -> None:
         sync_data(descriptor)
     except OSError as error:
         raise SyncFailed(error.errno, f"sync failed: {error.strerror}") from error
+
+
+def _truncate(descriptor: int, size: int) -> None:
+    """Truncates a file, and keeps its modification time, which `orrery recover` reports as that of the last write."""
+    before = os.fstat(descriptor)
+    os.ftruncate(descriptor, size)
+    with contextlib.suppress(OSError):  # Only the file's owner may set the time.
+        os.utime(descriptor, ns=(before.st_atime_ns, before.st_mtime_ns))
 
 
 def _file_size(descriptor: int) -> int:

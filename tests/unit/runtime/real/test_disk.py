@@ -33,6 +33,15 @@ async def test_writes_are_read_back_in_order_of_parts(disk: RealDisk) -> None:
     assert await disk.read("a/b/log") == b"\0\0\0\0one"
 
 
+async def test_truncation_keeps_the_time_of_the_last_write(disk: RealDisk, tmp_path: Path) -> None:
+    file, path = await disk.open("log", create=True), tmp_path / "data" / "log"
+    await file.pwrite([b"record", bytes(100)], 0)
+    os.utime(path, (1000, 2000))
+    await file.truncate(6)
+    await file.close()
+    assert (path.stat().st_size, path.stat().st_mtime) == (6, 2000)
+
+
 async def test_write_with_more_parts_than_iov_max(disk: RealDisk) -> None:
     file = await disk.open("f", create=True)
     parts = [b"%04d" % number for number in range(3000)]
