@@ -15,6 +15,10 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
+CACHE_PROBE_BYTES = 128 << 10
+"""The distance between the bytes that `is_in_page_cache` samples. It is less than the smallest direct write, which
+leaves only its first and last page in the cache.
+"""
 _NOT_SUPPORTED = frozenset({errno.EINVAL, errno.ENOTSUP, errno.ENOTTY})
 _LINUX_TCP_NOTSENT_LOWAT = 25
 """The Linux TCP_NOTSENT_LOWAT option number (since 3.12), for Python builds that lack the constant."""
@@ -73,13 +77,13 @@ def write_vectored(descriptor: int, parts: Sequence[bytes], offset: int) -> int:
 
 
 def is_in_page_cache(descriptor: int, length: int, offset: int) -> bool:
-    """Returns True if the first and last byte of a range can be read without disk I/O; False if not, or if unknown."""
+    """Returns True if samples of a range can be read without disk I/O; False if not, or if unknown."""
     no_wait = getattr(os, "RWF_NOWAIT", None)
     if no_wait is None:
         return False
     probe = bytearray(1)
     try:
-        for position in (offset, offset + length - 1):
+        for position in (*range(offset, offset + length - 1, CACHE_PROBE_BYTES), offset + length - 1):
             os.preadv(descriptor, [probe], position, no_wait)
     except (OSError, AttributeError, NotImplementedError):
         return False

@@ -2,8 +2,9 @@
 
 A buffered write allocates, fills and later writes back a page for every 4 KiB, which costs several times as much CPU
 time as the copy alone, and evicts data that readers need. Direct I/O requires aligned offsets, lengths and addresses,
-so the data is copied into a reusable aligned buffer. Partial blocks at either end go through the page cache. No page is
-written both ways, and the file has the same contents and size as after a buffered write.
+so the data is copied into a reusable aligned buffer. Partial blocks at either end go through the page cache, so the
+file has the same contents and size as after a buffered write. The kernel flushes and invalidates cached pages that a
+direct write replaces. This is only safe if no other write to the same pages runs concurrently.
 
 A direct write is no more durable than a buffered one: the device's cache and the file's size still need a sync.
 """
@@ -23,6 +24,10 @@ BUFFER_BYTES = 4 << 20
 """The size of an aligned buffer, and so the maximum size of one system call."""
 IDLE_BUFFERS_MAX = 3
 """The maximum number of aligned buffers that are kept for reuse."""
+_FALLBACK_ERRNOS = frozenset({errno.EINVAL, errno.ENOTSUP, errno.ENOMEM})
+"""Errors that a buffered write avoids: the file system requires a larger alignment or rejects direct writes after it
+has accepted the flag, or the aligned buffer cannot be allocated or pinned.
+"""
 
 
 class DirectWriter:
@@ -34,8 +39,8 @@ class DirectWriter:
     def try_write(self, descriptor: int, parts: Sequence[bytes], offset: int) -> bool:
         """Writes `parts` at `offset` in ascending order, so that an interrupted append leaves no gap. Raises OSError.
 
-        Returns False if the platform or the file system does not support direct I/O. The caller must then repeat the
-        entire write through the page cache.
+        Returns False if direct I/O is unsupported or lacks resources. The caller must then repeat the entire write
+        through the page cache.
         """
         direct = reopen_for_direct_writes(descriptor)
         if direct is None:
@@ -45,7 +50,7 @@ class DirectWriter:
                 for chunk, position in _copy_in_chunks(parts, offset, buffer):
                     _write_chunk(descriptor, direct, chunk, position)
         except OSError as error:
-            if error.errno != errno.EINVAL:  # EINVAL: the file system requires a larger alignment.
+            if error.errno not in _FALLBACK_ERRNOS:
                 raise
             return False
         finally:
@@ -90,5 +95,7 @@ def _write_chunk(buffered: int, direct: int, data: memoryview, offset: int) -> N
             written = os.pwrite(buffered, data[: to_boundary or len(data)], offset)
         else:
             written = os.pwrite(direct, data[: len(data) - len(data) % BLOCK_BYTES], offset)
+            if not written:  # bcachefs has rejected direct writes this way, and a retry would never end.
+                raise OSError(errno.ENOTSUP, "a direct write made no progress")
         # A short write usually means a full disk, which the next call reports as ENOSPC.
         data, offset = data[written:], offset + written

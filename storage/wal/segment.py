@@ -1,8 +1,8 @@
 """The segment format: a header followed by frames. docs/decisions/0001-wal-format.md gives the rationale.
 
 A frame holds the records of one or more appends. It starts at a multiple of 8 and ends with nonzero bytes. Segments are
-neither reused nor preallocated, so a 512-byte sector that was never persisted reads as zeros, and a frame's part of
-such a sector can be distinguished from written data. All integers are little-endian.
+never reused and are padded only with zeros, so a 512-byte sector that was never persisted reads as zeros, and a frame's
+part of such a sector can be distinguished from written data. All integers are little-endian.
 
     segment header (64): magic 8, version u32, zero u32, first LSN u64, log id 16, zeros, CRC32C u32 of the header
     frame header (40):   magic u32, body length u32, record count u32, zero u32, first LSN u64,

@@ -107,8 +107,14 @@ async def test_small_writes_and_writes_without_the_hint_are_buffered(disk, spy, 
 
 @pytest.mark.parametrize(
     "results",
-    [[OSError(errno.EINVAL, "alignment")], [BLOCK_BYTES], [BLOCK_BYTES, OSError(errno.ENOSPC, "full")]],
-    ids=["rejected", "short", "full disk"],
+    [
+        [OSError(errno.EINVAL, "alignment")],
+        [OSError(errno.ENOTSUP, "unsupported")],
+        [BLOCK_BYTES, OSError(errno.ENOMEM, "cannot pin pages")],
+        [BLOCK_BYTES],
+        [BLOCK_BYTES, OSError(errno.ENOSPC, "full")],
+    ],
+    ids=["misaligned", "unsupported", "out of memory", "short", "full disk"],
 )
 async def test_an_interrupted_direct_write_is_completed(disk, spy, monkeypatch, results):
     monkeypatch.setattr("runtime.wait_for_space.RETRY_INTERVAL_S", 0)
@@ -118,6 +124,60 @@ async def test_an_interrupted_direct_write_is_completed(disk, spy, monkeypatch, 
     await file.close()
     assert not spy.direct_results
     assert await disk.read("file") == bytes(8) + DATA
+
+
+async def test_a_direct_write_without_progress_is_not_retried(disk, spy):
+    spy.direct_results = [0, OSError(errno.EIO, "retried")]
+    file = await disk.open("file", create=True)
+    await file.pwrite([DATA], 8, cache=False)
+    await file.close()
+    assert await disk.read("file") == bytes(8) + DATA
+
+
+async def test_a_write_is_buffered_if_no_aligned_buffer_can_be_allocated(disk, spy, monkeypatch):
+    monkeypatch.setattr(direct_io, "BUFFER_BYTES", 1 << 62)
+    file = await disk.open("file", create=True)
+    await file.pwrite([DATA], 0, cache=False)
+    await file.close()
+    assert not spy.direct_bytes
+    assert await disk.read("file") == DATA
+
+
+async def test_a_range_whose_middle_bypassed_the_cache_is_not_read_on_the_event_loop(disk, spy, monkeypatch):
+    file = await disk.open("file", create=True)
+    await file.pwrite([DATA[:DIRECT_WRITE_BYTES_MIN]], 8, cache=False)
+    [uncached] = [range(offset, offset + size) for is_direct, offset, size in spy.writes if is_direct]
+
+    def read_if_cached(descriptor: int, buffers: list[bytearray], offset: int, flags: int) -> int:
+        if offset in uncached:
+            raise BlockingIOError
+        return 1
+
+    # Some file systems cache direct writes, so the test simulates the contents of the cache.
+    monkeypatch.setattr(os, "RWF_NOWAIT", 8, raising=False)
+    monkeypatch.setattr(os, "preadv", read_if_cached, raising=False)
+    assert platform.is_in_page_cache(-1, 100, 8)
+    assert not platform.is_in_page_cache(-1, DIRECT_WRITE_BYTES_MIN, 8)
+    await file.close()
+
+
+async def test_wal_keeps_records_when_direct_writes_overwrite_its_padding(disk, spy):
+    generator, records = random.Random(1), []
+    wal, recovered = await Wal.open(
+        disk, "wal", random=SystemRandomness(), clock=SystemClock(), segment_bytes_max=1 << 20
+    )
+    await recovered.drain()
+    for _ in range(12):
+        records += [generator.randbytes(generator.randint(1, 5000)), DATA[generator.randrange(BLOCK_BYTES) :]]
+        wal.sync_policy.is_inline = True
+        if not wal.try_append_inline([records[-2]]):
+            await wal.append([records[-2]])
+        await wal.append([records[-1]])
+    await wal.close()
+    assert spy.direct_bytes
+    wal, recovered = await Wal.open(disk, "wal", random=SystemRandomness(), clock=SystemClock())
+    assert [record async for _, record in recovered] == records
+    await wal.close()
 
 
 async def test_wal_recovers_acknowledged_records_after_a_failed_direct_write(disk, spy):
