@@ -196,7 +196,9 @@ def _stop_all(supervisor: Supervisor, state: ClusterState) -> bool:
     try:
         forced = supervisor.stop(state, list(state.nodes))
     finally:
-        supervisor.stop_console(state)
+        had_console = supervisor.stop_console(state)
     for name in running:
         print(f"{name}  {'killed because it did not stop in time' if name in forced else 'stopped'}")
-    return bool(running)
+    if had_console and not running:
+        print("console  stopped")
+    return bool(running) or had_console

@@ -280,13 +280,24 @@ class Supervisor:
             root = Path(__file__).resolve().parents[1]
             child = processes.fork(main, self.directory.log_path("console"), environment_for_nodes(os.environ), root)
             state.console_pid, state.console_start = child.pid, processes.process_start_time(child.pid) or "ended"
-            self.directory.save(state)
+            try:
+                self.directory.save(state)
+            except BaseException:
+                self.stop_console(state)  # `orrery down` cannot find a process that the state file does not list.
+                raise
         return layout.console_url_with_key(self.directory, state)
 
-    def stop_console(self, state: ClusterState) -> None:
+    def stop_console(self, state: ClusterState) -> bool:
+        """Stops the console and waits for it to exit. Returns False if it was not running."""
         pid, start = state.console_pid, state.console_start
-        if processes.send_signal(pid, start, signal.SIGTERM) and not processes.wait_for_exit(pid, start, KILL_S_MAX):
+        if not processes.send_signal(pid, start, signal.SIGTERM):
+            return False
+        # A paused process handles SIGTERM only after SIGCONT.
+        processes.send_signal(pid, start, signal.SIGCONT)
+        if not processes.wait_for_exit(pid, start, KILL_S_MAX):
             processes.send_signal(pid, start, signal.SIGKILL)
+            processes.wait_for_exit(pid, start, KILL_S_MAX)
+        return True
 
     def wait_ready(
         self,

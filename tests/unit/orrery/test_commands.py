@@ -1,5 +1,6 @@
 """CLI commands on a running cluster of real processes."""
 
+import errno
 import json
 import os
 import re
@@ -9,6 +10,7 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from typing import Protocol
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,6 +18,7 @@ from orrery import processes
 from orrery.layout import CONSOLE_PORT
 from orrery.main import main
 from orrery.state import ClusterDirectory
+from orrery.supervisor import Supervisor
 
 
 class Cluster(Protocol):
@@ -232,6 +235,27 @@ def test_process_ignoring_sigterm_is_killed(cluster: Cluster, capsys: Capture, m
     assert all(
         not processes.is_alive(node.pid, node.start) for node in cluster.directory.require_state().nodes.values()
     )
+
+
+def test_down_stops_and_reports_the_console_after_all_nodes_were_killed(cluster: Cluster, capsys: Capture) -> None:
+    assert cluster.up("--profile", "small") == 0
+    assert cluster.run("kill", "kv-1") == 0
+    state = cluster.directory.require_state()
+    assert processes.is_alive(state.console_pid, state.console_start)
+    capsys.readouterr()
+    assert cluster.run("down") == 0
+    assert capsys.readouterr().out == "console  stopped\n"
+    assert not processes.is_alive(state.console_pid, state.console_start)
+
+
+def test_console_is_stopped_if_its_pid_cannot_be_saved(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert cluster.up("--profile", "small") == 0
+    assert cluster.run("down") == 0
+    state = cluster.directory.require_state()
+    monkeypatch.setattr(cluster.directory, "save", Mock(side_effect=OSError(errno.ENOSPC, "the disk is full")))
+    with pytest.raises(OSError, match="the disk is full"):
+        Supervisor(cluster.directory).start_console(state)
+    assert not processes.send_signal(state.console_pid, state.console_start, signal.SIGKILL)
 
 
 def test_env_prints_client_variables(cluster: Cluster, capsys: Capture) -> None:
