@@ -298,4 +298,11 @@ async def test_persist_waits_for_idle_disk_or_log_growth(
     covered_bytes = (group.snapshot.index - first_index + 1) * entry_bytes
     assert covered_bytes >= SMALL.snapshot_log_bytes, "the snapshot covers the entries applied while it waited"
     assert covered_bytes < 2 * SMALL.snapshot_log_bytes
+
+    await write_until(lambda: group.taking_snapshot)
+    await cluster.tick(20)
+    assert snapshots.completed_count == 2, "the disk is busy"
+    # A full log accepts no writes, so the snapshot must not wait for the log to grow.
+    group.log.size_bytes += SMALL.log_bytes_max // 2
+    await cluster.until(lambda: snapshots.completed_count == 3)
     await cluster.stop()
