@@ -60,7 +60,9 @@ class Upstream(UpstreamAttempts):
         )
         self._http2: dict[Server, Http2ConnectionPool] = {}
         self._needs_maintenance = bool(spec.slow_start_ms)
-        """Whether there can be connections, ejections or changing weights. Many upstreams never get a request."""
+        """Whether there can be connections, ejections, unreachable servers or changing weights. Many upstreams never
+        get a request.
+        """
         self._checker = None
         if spec.health is not None:
             self._checker = HealthChecker(spec.health, net, random, tls, self._on_health_check, self._tls_name)
@@ -302,6 +304,7 @@ class Upstream(UpstreamAttempts):
             endpoints = with_metadata_addresses(endpoints, key)
         for server in self._servers.replace_endpoints(endpoints, self.now_s):
             self._retire_server(server)
+        self._needs_maintenance |= any(server.is_unreachable for server in self._servers)
         if self._checker is not None:
             self._checker.set_servers(self.servers)
 
@@ -313,6 +316,7 @@ class Upstream(UpstreamAttempts):
 
     def _on_health_check(self, address: str, has_changed: bool) -> None:
         assert self.spec.health is not None
+        self._needs_maintenance |= has_changed  # A server that fails its checks also becomes unreachable.
         self._servers.on_health_check(address, self.spec.health.successes, self.now_s, has_changed=has_changed)
 
 
