@@ -292,7 +292,7 @@ class Keyspace:
     def __init__(self, clock: Clock, databases: int) -> None:
         self._clock = clock
         self.on_first_deadline: Callable[[], None] = lambda: None
-        """The callback for a database without expiration times that gets one."""
+        """Called when a database gets its first expiration time, or is replaced by one that has expiration times."""
         self.databases = [Database(self, number) for number in range(databases)]
         self.now_ms = 0
         """The cached current time, which is constant during a command, transaction or script."""
@@ -337,6 +337,8 @@ class Keyspace:
         """Swaps the contents of each database with its counterpart in `databases`."""
         for mine, theirs in zip(self.databases, databases, strict=True):
             mine.swap(theirs)
+        if self.has_deadlines:
+            self.on_first_deadline()
         if self.memory is not None:
             self.memory.recompute_memory_usage()
 

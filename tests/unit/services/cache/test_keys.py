@@ -1,10 +1,13 @@
 """Tests generic key commands: patterns, databases and expiration."""
 
 import asyncio
+from collections.abc import AsyncIterator
+from contextlib import closing
 
 import pytest
 
 from services.cache.glob import matcher
+from services.cache.keyspace.keyspace_snapshot import KeyspaceSnapshot, load_databases
 from services.cache.reply import CommandError
 from tests.unit.net.rpc.virtual_loop import run_virtually
 from tests.unit.services.cache.client import Client
@@ -77,6 +80,9 @@ async def test_slow_expire_cycle_is_recorded_as_latency_event(client: Client, mo
         [("SET", "a", 1, "PX", 50)],
         [("FLUSHALL",), ("SELECT", 1), ("SET", "a", 1), ("PEXPIRE", "a", 50)],
         [("HSET", "a", "field", 1), ("HPEXPIRE", "a", 50, "FIELDS", 1, "field")],
+        [("SWAPDB", 0, 1), ("SET", "a", 1, "PX", 50), ("MOVE", "a", 2), ("SWAPDB", 2, 3)],
+        [("EVAL", "return redis.call('SET', KEYS[1], 1, 'PX', 50)", 1, "a")],
+        [("MULTI",), ("FLUSHDB",), ("SET", "a", 1, "PX", 50), ("EXEC",)],
     ],
 )
 def test_first_expiration_time_resumes_active_expiry(client: Client, commands: list[tuple[str | int, ...]]) -> None:
@@ -90,6 +96,30 @@ def test_first_expiration_time_resumes_active_expiry(client: Client, commands: l
             client.clock.now_s += 0.06
             await asyncio.sleep(0.11)
             assert not any(database.count for database in client.node.keyspace.databases)
+        client.node.stop()
+
+    run_virtually(main())
+
+
+def test_snapshot_that_loads_slowly_resumes_active_expiry(client: Client) -> None:
+    keyspace = client.node.keyspace
+    client("SET", "a", 1, "PX", 50)
+    with closing(KeyspaceSnapshot(keyspace)) as snapshot:
+        chunks = list(snapshot)
+    client("FLUSHALL")
+
+    async def read_slowly() -> AsyncIterator[bytes]:
+        for chunk in chunks:
+            yield chunk
+            await asyncio.sleep(1)
+
+    async def main() -> None:
+        client.node.start()
+        keyspace.replace_databases(await load_databases(keyspace, read_slowly()))
+        assert keyspace.databases[0].count == 1
+        client.clock.now_s += 0.06
+        await asyncio.sleep(0.11)
+        assert keyspace.databases[0].count == 0
         client.node.stop()
 
     run_virtually(main())
