@@ -141,8 +141,11 @@ class RepairScanner:
             if not replica.leadership.is_self:
                 leadership_changed.clear()
                 self._scan = None
+                # A repair that is still running can fail, and its failure must be dropped too.
+                has_repairs = not self._repairs.pending_id_prefixes().isdisjoint(self._firsts)
                 await self._repairs.drop_blob_id_range(self._firsts)
-                await leadership_changed.wait()
+                if not has_repairs:
+                    await leadership_changed.wait()
                 continue
             try:
                 await self.step()
