@@ -1,6 +1,7 @@
 """Tests the lessor on a replica without consensus, with a manual clock."""
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 
@@ -13,6 +14,7 @@ from services.kv.errors import NO_LEADER, TIMED_OUT, RequestRejected
 from services.kv.lease import lessor as module
 from services.kv.lease.lessor import Lessor, NotPrimaryLessor, ttl_min_s
 from services.kv.state_machine import KvStateMachine, Result
+from tests.unit.net.rpc.virtual_loop import run_virtually
 
 OTHER = 2
 
@@ -253,6 +255,32 @@ async def test_process_stall_extends_leases(monkeypatch: pytest.MonkeyPatch) -> 
     assert setup.keys == 1
     assert await setup.lessor.renew(7) == 10
     task.cancel()
+
+
+def test_follower_does_not_poll_and_expires_leases_after_it_becomes_the_leader() -> None:
+    async def main() -> None:
+        setup = LessorHarness()
+        task = asyncio.create_task(setup.lessor.run())
+        await asyncio.sleep(1)
+        for lease_id in (7, 8):
+            await setup.grant(lease_id, 2)
+            setup.replica.set_leader(OTHER)
+            await asyncio.sleep(1)
+            with patch.object(setup.lessor, "tick") as tick:
+                setup.clock.now_s += 60
+                await asyncio.sleep(60)
+            tick.assert_not_called()
+            setup.replica.set_leader(setup.replica.member_id)
+            await asyncio.sleep(0.001)
+            # The lease has its TTL and the grace period. The time as a follower does not count as a stall.
+            for _ in range(6):
+                assert setup.keys == 1
+                setup.clock.now_s += module.TICK_S
+                await asyncio.sleep(module.TICK_S)
+            assert setup.keys == 0
+        task.cancel()
+
+    run_virtually(main())
 
 
 @pytest.mark.parametrize(("election_s", "ttl_s"), [(1.0, 2), (0.5, 1), (3.0, 5)])
