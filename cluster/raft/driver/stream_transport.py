@@ -142,7 +142,7 @@ class StreamTransport:
         return member in self._incoming and self._incoming[member].is_closed
 
     def heartbeat_delay_s(self, member: int) -> float:
-        """Returns the age of the oldest heartbeat that a member has not answered, or 0 if there is none."""
+        """Returns the age of the oldest heartbeat whose required reply has not arrived, or 0 if there is none."""
         sent_s = self._peers[member].heartbeat_sent_s if member in self._peers else None
         return 0.0 if sent_s is None else asyncio.get_running_loop().time() - sent_s
 
@@ -221,7 +221,7 @@ class _Peer:
     def __init__(self, target: int, transport: StreamTransport) -> None:
         self.task: asyncio.Task[None] | None = None
         self.heartbeat_sent_s: float | None = None
-        """The time at which the oldest unanswered heartbeat was queued."""
+        """The time at which the oldest unanswered heartbeat that requires a reply was queued."""
         self._target = target
         self._transport = transport
         self._counters = transport.counters[target]
