@@ -11,12 +11,17 @@ import pytest
 import uvloop
 
 from runtime import Net
-from runtime.real import EventLoopNet
+from runtime.real import EventLoopNet, cut_links
 from runtime.real.cut_links import HELD_BYTES_MAX, BlockedPorts, PartitionableNet
 from tests.waiting import until
 
 LOOPS = pytest.mark.parametrize("loop_factory", [asyncio.new_event_loop, uvloop.new_event_loop])
 LoopFactory = Callable[[], asyncio.AbstractEventLoop]
+
+
+@pytest.fixture(autouse=True)
+def poll_often(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cut_links, "POLL_INTERVAL_S", 0.05)
 
 
 class RecordingProtocol(asyncio.Protocol):
