@@ -17,7 +17,7 @@ COUNT_NONE = -1
 
 WORD_PATTERN = (
     r"[\p{Han}\p{Hiragana}]"
-    r"|(?:[\p{L}--[\p{Han}\p{Hiragana}]](?:[.:'’]\p{L})*|\p{Nd}(?:[.,;'’]\p{Nd})*|[_\p{M}])+"
+    r"|(?:[\p{L}--[\p{Han}\p{Hiragana}]](?:[.:'’]\p{L})*|\p{Nd}(?:[.,;'’\u066b\u066c]\p{Nd})*|[_\p{M}])+"
 )
 """An approximation of Unicode word segmentation (UAX 29) in the syntax of Rust's `regex` crate."""
 

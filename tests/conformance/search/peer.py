@@ -21,6 +21,13 @@ from tests.unit.services.search.generator import Generator
 from tests.unit.services.search.local_index import LocalIndex
 
 DOCUMENTS = 200
+MODES = ("scores", "pages", "totals")
+"""What a seed compares: the scores, the sorted pages and aggregations, or the matches and totals after deletions."""
+NON_ASCII = (  # noqa: SIM905
+    "ÉCOLE école Straße STRAẞE İstanbul ISPARTA ΟΔΟΣ οδος Москва МОСКВА l’été e\u0301te\u0301 "
+    "東京都 ひらがな カタカナ 한국어 العربية ٣٫١٤ हिन्दी naïve,Café É.U. año:NIÑO 1’000 fox—dog «tv» red\xa0blue "
+    "ＦＵＬＬ ǅungla"
+).split(" ")
 
 
 def send(method: str, path: str, *lines: Any, server: str = "") -> Any:
@@ -45,21 +52,48 @@ def difference(ours: Any, theirs: Any, path: str = "") -> str | None:
     return f"{path}: {str(ours)[:200]} here, {str(theirs)[:200]} in OpenSearch"
 
 
-def comparable(response: Any, scored: bool) -> Any:
+def comparable(request: Any, response: Any, mode: str) -> Any:
     if "error" in response:
         return response["error"]
-    if scored:  # Rounding can reorder hits whose scores are almost equal, so the scores are compared by document.
+    if mode == "totals":  # Deletions and fuzzy queries change the scores, so only a complete page has the same hits.
+        ids = sorted(hit["_id"] for hit in response["hits"]["hits"])
+        total = response["hits"].get("total")
+        if total and not request["size"]:  # OpenSearch can then report `gte` for exactly `track_total_hits` matches.
+            total = total["value"]
+        return {"total": total, "hits": ids if request["size"] == DOCUMENTS else len(ids)}
+    if (
+        mode == "scores"
+    ):  # Rounding can reorder hits whose scores are almost equal, so the scores are compared by document.
         hits = response["hits"]["hits"]
         return {"scores": [hit["_score"] for hit in hits], "by_id": {hit["_id"]: hit["_score"] for hit in hits}}
     return {key: response.get(key) for key in ("hits", "aggregations")}
 
 
-def search_server(name: str, definition: Any, documents: list[Any], requests: list[Any], server: str = "") -> list[Any]:
-    """Loads the documents into a temporary index of a server, and returns the responses to the requests."""
+def total_request(generator: Generator) -> dict[str, Any]:
+    """Returns a request that is ranked by score, and that often has more matches than `track_total_hits`."""
+    r, word = generator.random, generator.random.choice(NON_ASCII)
+    query = r.choice([
+        generator.query(),
+        {"match": {"body": generator.text(2)}},
+        {"term": {"tag": generator.value("tag")}},
+        {"fuzzy": {"body": {"value": r.choice(["quick", "quicx", "fxxes", "cafe", "масква"]), "fuzziness": 2}}},
+        {r.choice(["match", "match_phrase"]): {"body": word}},
+        {"term": {"body": r.choice([word, word.lower(), word[0]])}},
+    ])  # fmt: skip
+    tracked = r.choice([True, False, 1, 5, 20, 60, 150])
+    return {"query": query, "size": r.choice([0, 3, DOCUMENTS]), "track_total_hits": tracked, "_source": False}
+
+
+def search_server(
+    name: str, definition: Any, documents: list[Any], deleted: list[str], requests: list[Any], server: str = ""
+) -> list[Any]:
+    """Loads a temporary index of a server, deletes some IDs, and returns the responses to the requests."""
     assert send("PUT", f"/{name}", definition, server=server).get("acknowledged"), f"cannot create the index {name}"
     try:
         lines = [line for at, each in enumerate(documents) for line in ({"index": {"_id": str(at)}}, each)]
         assert not send("POST", f"/{name}/_bulk?refresh=true", *lines, server=server)["errors"]
+        if lines := [{"delete": {"_id": each}} for each in deleted]:
+            assert not send("POST", f"/{name}/_bulk?refresh=true", *lines, server=server)["errors"]
         return [send("POST", f"/{name}/_search", request, server=server) for request in requests]
     finally:
         send("DELETE", f"/{name}", server=server)
@@ -73,22 +107,30 @@ async def search_engine(index: LocalIndex, request: Any) -> Any:
 
 
 async def compare(indexes: TantivyIndexes, seed: int, count: int, recording: dict[str, Any], url: str) -> int:
-    """Returns the number of differing responses. Even seeds compare scores, and odd seeds compare everything else."""
-    scored, name = seed % 2 == 0, f"orrery-peer-{seed}"
-    generator = Generator(seed, nested=not scored)
+    """Returns the number of differing responses."""
+    mode, name = MODES[seed % len(MODES)], f"orrery-peer-{seed}"
+    generator = Generator(seed, nested=mode == "pages" or (mode == "totals" and seed % 2 == 1))
     documents = [generator.document(number) for number in range(DOCUMENTS)]
-    scoring = [{"query": generator.scored_query(), "size": DOCUMENTS, "_source": False} for _ in range(count // 4)]
-    requests = scoring if scored else [generator.request() for _ in range(count)]
-    if (key := f"{seed}/{count}") not in recording:
-        recording[key] = search_server(name, generator.index(), documents, requests)
+    deleted = [] if mode == "scores" else [str(each) for each in generator.random.sample(range(DOCUMENTS), 15)]
+    if mode == "scores":
+        requests = [{"query": generator.scored_query(), "size": DOCUMENTS, "_source": False} for _ in range(count // 4)]
+    elif mode == "pages":
+        requests = [generator.request() for _ in range(count)]
+    else:
+        for document in documents:
+            document["body"] += " " + " ".join(generator.random.sample(NON_ASCII, 3))
+        requests = [total_request(generator) for _ in range(count)]
+    if (key := f"{mode}/{seed}/{count}") not in recording:
+        recording[key] = search_server(name, generator.index(), documents, deleted, requests)
     if url:
-        responses = search_server(name, generator.index(), documents, requests, url)
+        responses = search_server(name, generator.index(), documents, deleted, requests, url)
     else:
         index = await LocalIndex(indexes, name, generator.index()).load(documents)
+        await index.delete(deleted)
         responses = [await search_engine(index, request) for request in requests]
     failures = 0
     for request, ours, theirs in zip(requests, responses, recording[key], strict=True):
-        if found := difference(comparable(ours, scored), comparable(theirs, scored)):
+        if found := difference(comparable(request, ours, mode), comparable(request, theirs, mode)):
             failures += 1
             print(f"{found}\n    {json.dumps(request)}")
     print(f"seed {seed}: {len(requests) - failures} of {len(requests)} responses are equal")
@@ -97,7 +139,7 @@ async def compare(indexes: TantivyIndexes, seed: int, count: int, recording: dic
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seeds", type=int, default=2)
+    parser.add_argument("--seeds", type=int, default=len(MODES))
     parser.add_argument("--requests", type=int, default=500)
     parser.add_argument("--recording", type=Path)
     parser.add_argument("--url", default="", help="the address of a search service")

@@ -39,6 +39,13 @@ class LocalIndex:
             await shard.close()
         return self
 
+    async def delete(self, ids: list[str]) -> None:
+        """Deletes documents in one commit."""
+        for shard in self.shards:
+            await shard.write(lambda: [(each, []) for each in ids])
+            await shard.commit(shard.snapshot.watermark + len(ids))
+            await shard.close()
+
     async def search(self, body: Any) -> Any:
         plan = transmitted(compile_search(self.name, self.mapping, body, 1_720_000_000_000), Plan)
         results = [

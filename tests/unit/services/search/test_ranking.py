@@ -23,9 +23,7 @@ async def index(tmp_path):
 
 @pytest.mark.parametrize("deleted", [0, 30])
 async def test_hits_and_totals_equal_those_of_a_scan(index, deleted):
-    await index.shards[0].write(lambda: [(str(number), []) for number in range(deleted)])
-    await index.shards[0].commit(DOCUMENTS + 1)
-    await index.shards[0].close()
+    await index.delete([str(number) for number in range(deleted)])
     generator = Generator(5, nested=False)
     for query in [*FUZZY * 5, *(generator.query(1) for _ in range(200))]:
         size, total_max = generator.random.choice([0, 1, 7, 60, 200]), generator.random.choice([0, 5, 50, 90, 200])

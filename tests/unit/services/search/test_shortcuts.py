@@ -44,6 +44,11 @@ def test_separated_words_are_those_of_the_word_pattern(alphabet):
         assert words(text) == native_standard().analyze(lowercase(text)), text
 
 
+def test_arabic_separators_belong_to_a_number():
+    number = "\u0661\u066c\u0660\u0660\u0660\u066b\u0665"
+    assert words(f"a {number}") == ["a", number]
+
+
 def test_a_long_run_is_split_between_words():
     text = "".join(Random(2).choices(["中", "é", "ab", "l’a", "。", "3.14"], k=3 * search_words.WINDOW_CHARACTERS))
     assert words(text) == native_standard().analyze(text)
