@@ -107,6 +107,9 @@ class SearchIndex(Protocol):
     async def commit(self, watermark: int) -> None:
         """Makes the buffered changes durable, stores `watermark` and replaces `snapshot`."""
 
+    async def update_estimate(self) -> None:
+        """Recomputes `commit_bytes`, which can fall when a merge finishes."""
+
     async def close(self) -> None:
         """Discards uncommitted changes and releases the writer's thread and memory. A later write reopens it."""
 

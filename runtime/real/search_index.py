@@ -72,11 +72,11 @@ class TantivyIndex:
 
     snapshot: Snapshot
 
-    def __init__(self, path: str, pool: ThreadPoolExecutor, read_pool: ThreadPoolExecutor) -> None:
+    def __init__(self, path: str, pool: ThreadPoolExecutor, resume_pool: ThreadPoolExecutor) -> None:
         self.commit_bytes = 0
         self._path = path
         self._pool = pool
-        self._read_pool = read_pool
+        self._resume_pool = resume_pool
         self._uncommitted_documents = self._uncommitted_bytes = 0
         self._writer: tantivy.IndexWriter | None = None
         self._slots_changed = False
@@ -94,6 +94,9 @@ class TantivyIndex:
     async def commit(self, watermark: int) -> None:
         await self._run(lambda: self._commit(watermark))
 
+    async def update_estimate(self) -> None:
+        await self._run(self._estimate_commit)
+
     async def close(self) -> None:
         await self._run(self._close_writer)
 
@@ -103,8 +106,8 @@ class TantivyIndex:
         del self._index, self.snapshot
 
     async def resume(self) -> None:
-        # A search is waiting, so this must not queue behind the writes of other indexes.
-        opened = await asyncio.wrap_future(self._read_pool.submit(_guarded, self._reopen, OSError))
+        # A search or the feeder is waiting, so this must not queue behind the writes or searches of other indexes.
+        opened = await asyncio.wrap_future(self._resume_pool.submit(_guarded, self._reopen, OSError))
         self._index, self.snapshot = opened
 
     def _reopen(self) -> tuple[tantivy.Index, Snapshot]:
@@ -274,13 +277,14 @@ class TantivyIndexes:
         self._resolve = resolve
         self._writes = ThreadPoolExecutor(1, "index-write")
         self._searches = ThreadPoolExecutor(SEARCH_THREADS, "index-search")
+        self._resumes = ThreadPoolExecutor(1, "index-resume")
         self._queued = 0
         self._inline_since_s: float | None = None
 
     async def open(self, directory: str) -> TantivyIndex:
         path = self._resolve(directory)
         return await asyncio.wrap_future(
-            self._writes.submit(_guarded, lambda: TantivyIndex(path, self._writes, self._searches), OSError)
+            self._writes.submit(_guarded, lambda: TantivyIndex(path, self._writes, self._resumes), OSError)
         )
 
     async def is_intact(self, directory: str) -> bool:
@@ -314,4 +318,5 @@ class TantivyIndexes:
 
     def close(self) -> None:
         self._searches.shutdown(cancel_futures=True)
+        self._resumes.shutdown(cancel_futures=True)
         self._writes.shutdown()

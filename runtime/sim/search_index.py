@@ -117,6 +117,12 @@ class SimulatedIndex:
 
     async def write(self, changes: Callable[[], Iterable[Change]]) -> None:
         self._pending += [(key, list(entries)) for key, entries in changes()]
+        self._estimate_commit()
+
+    async def update_estimate(self) -> None:
+        self._estimate_commit()
+
+    def _estimate_commit(self) -> None:
         self.commit_bytes = sum(len(entry.stored) for _, entries in self._pending for entry in entries)
 
     async def commit(self, watermark: int) -> None:

@@ -35,10 +35,12 @@ IDLE_S = 2.5
 """The time after which an unused writer is closed, and a small unused index or an idle node releases its memory."""
 SUSPEND_S_PER_DOCUMENT, SUSPEND_S_MAX = 1 / 20_000, 300.0
 """A larger index stays open for longer, because its caches cost more to fill again."""
+RESUME_WAIT_S = 1.0
+"""The shortest wait for a suspended index. Searches with short timeouts would otherwise never reopen it."""
 RESERVE_SHARE = 0.5
 """The share of the disk reserve that indexes may use, so that the last writes before a full disk become searchable."""
 SMALL_COMMIT_BYTES = 1 << 20
-"""A commit of up to this size may use all of the reserve, so that deletions on a full disk become searchable."""
+"""Commits and merges of up to this size may use all of the reserve, so that deletions become searchable."""
 WRITERS_MAX = 4
 RETRY_PAUSE_S = 2.0
 VERIFY_INTERVAL_S = 60.0
@@ -116,7 +118,7 @@ class Feeder:
             await self._wait(shard, shard.position, min(timeout_s, COMMIT_INTERVAL_S))
             shard.is_deferred = False
         if not shard.covers(sequence):
-            await self._wait(shard, sequence, timeout_s)
+            await self._wait(shard, sequence, max(timeout_s, RESUME_WAIT_S) if shard.is_suspended else timeout_s)
         return shard.snapshot if shard.covers(sequence) else None
 
     async def _wait(self, shard: LocalShard, sequence: int, timeout_s: float) -> None:
@@ -212,7 +214,8 @@ class Feeder:
     async def _open(self, shard: LocalShard) -> SearchIndex:
         # Closing discards uncommitted changes, so a verification could prevent a long rebuild from ever finishing.
         if (shard.must_verify and not shard.is_dirty) or shard.must_rebuild:
-            await shard.resume()  # The old snapshot serves meanwhile.
+            if not shard.must_verify:  # tantivy can abort the process when it opens a damaged file.
+                await shard.resume()  # The old snapshot serves during the rebuild.
             await shard.close()
         if shard.must_rebuild:
             await self._indexes.remove(shard.directory)
@@ -231,6 +234,8 @@ class Feeder:
         if self._now_s() - shard.failed_s < RETRY_PAUSE_S:
             return False
         index = await self._open(shard)
+        if shard.lacks_space:
+            await index.update_estimate()
         header = self.records(shard.key).header(shard.key)
         if header.sequence <= shard.position:
             await (self._commit(shard, index) if shard.is_dirty else self._release_if_unused(shard, index, header))
@@ -254,7 +259,7 @@ class Feeder:
             shard.dirtied_s = self._now_s()
         if not self._has_space(shard):
             if not shard.is_dirty:
-                await self._close_writer(shard, index)  # This updates the estimate after the last merges.
+                await self._close_writer(shard, index)
             return False
         changes = self.records(shard.key).changes(shard.key, shard.position, BATCH_CHANGES_MAX, BATCH_BYTES_MAX)
         mapping = self._catalog.mapping(entry)

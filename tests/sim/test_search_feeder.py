@@ -137,6 +137,54 @@ def test_an_index_pauses_while_its_commit_could_use_up_the_disk_reserve():
     run_books(steps)
 
 
+def test_a_paused_commit_continues_when_a_finished_merge_lowers_its_estimate():
+    write = SimulatedIndex.write
+
+    async def write_during_a_merge(index, changes):
+        await write(index, changes)
+        index.commit_bytes = 1 << 60
+
+    async def steps(books):
+        await books.add(1, "?refresh")
+        with patch.object(SimulatedIndex, "write", write_during_a_merge):
+            await books.add(1)
+            await asyncio.sleep(5)
+            assert await books.count() == 2
+
+    run_books(steps)
+
+
+def test_a_search_with_a_short_timeout_reopens_a_suspended_index():
+    resume = SimulatedIndex.resume
+
+    async def resume_slowly(index):
+        await asyncio.sleep(0.05)
+        await resume(index)
+
+    async def steps(books):
+        await books.add(2, "?refresh")
+        await asyncio.sleep(10)
+        assert books.shard().is_suspended
+        with patch.object(SimulatedIndex, "resume", resume_slowly):
+            assert len((await books.call("GET", "/_search?timeout=10ms"))["hits"]["hits"]) == 2
+
+    run_books(steps)
+
+
+@patch.object(feeder, "SCRUB_INTERVAL_S", 20)
+def test_a_suspended_index_that_fails_the_scrub_is_not_reopened_without_verification():
+    async def steps(books):
+        await books.add(2, "?refresh")
+        await asyncio.sleep(10)
+        await SimulatedIndexes(books.cluster.members[0].disk).remove(books.shard().directory)
+        with patch.object(SimulatedIndex, "resume", resume := AsyncMock(side_effect=OSError)):
+            await asyncio.sleep(20)
+        assert (books.shard().watermark, resume.await_count) == (2, 0)
+        assert await books.count() == 2
+
+    run_books(steps)
+
+
 def test_a_deletion_becomes_searchable_when_little_of_the_reserve_is_left():
     async def steps(books):
         await books.call("PUT", "/_doc/1?refresh", {})
@@ -148,6 +196,28 @@ def test_a_deletion_becomes_searchable_when_little_of_the_reserve_is_left():
         assert await books.count() == 0
 
     run_books(steps, settings={"disk.kept_free_share": 0.95})
+
+
+@patch.object(shards, "IDLE_LOG_BYTES_MAX", 10_000)
+def test_a_follower_that_dropped_its_log_becomes_leader_and_updates_a_lagging_member():
+    async def steps(books):
+        cluster = books.cluster
+        *others, lagging = cluster.members
+        await books.add(1, "?refresh")
+        lagging.crash()
+        await asyncio.sleep(20)
+        await books.add(20, "?refresh", "x" * 1000)
+        await asyncio.sleep(10)
+        follower, leader = sorted(others, key=lambda host: books.replica(host.name).leadership.is_self)
+        assert books.replica(follower.name).group.log.size_bytes < 1000
+        leader.crash()
+        cluster.boot(lagging)
+        await asyncio.sleep(20)
+        await books.add(1, "?refresh", node=lagging.name)
+        assert [await books.count(host.name) for host in (lagging, follower)] == [22, 22]
+        assert books.shard(lagging.name).watermark == 22
+
+    run_books(steps, nodes=3)
 
 
 @patch.object(shards, "IDLE_LOG_BYTES_MAX", 10_000)

@@ -1,12 +1,14 @@
 """The threads, mapped files and disk space of tantivy indexes."""
 
+import asyncio
 import random
+import threading
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from runtime.real.search_index import TantivyIndexes
+from runtime.real.search_index import SEARCH_THREADS, TantivyIndexes
 from runtime.real.search_merges import mergeable_bytes
 from runtime.search_index import Entry
 from runtime.search_query import Term
@@ -46,7 +48,7 @@ async def test_a_suspended_index_has_no_thread_and_no_mapped_file(indexes, tmp_p
         for index in opened:
             index.suspend()
         await until(lambda: watcher_threads() <= before)
-        assert str(tmp_path) not in Path("/proc/self/maps").read_text()
+        await until(lambda: str(tmp_path) not in Path("/proc/self/maps").read_text())
         for index in opened:
             await index.resume()
 
@@ -62,6 +64,18 @@ async def test_a_resumed_index_accepts_writes_and_older_snapshots_remain_readabl
     assert [(each.watermark, each.count(Term("t:text", "red"))) for each in (old, index.snapshot)] == [(1, 1), (2, 2)]
 
 
+async def test_an_index_resumes_while_all_search_threads_are_busy(indexes):
+    index, finish = await committed(indexes, "x"), threading.Event()
+    index.suspend()
+    searches = asyncio.gather(*(indexes.run(finish.wait) for _ in range(SEARCH_THREADS)))
+    resuming = asyncio.create_task(index.resume())
+    try:
+        await until(resuming.done)
+    finally:
+        finish.set()
+        await asyncio.gather(searches, resuming)
+
+
 @pytest.mark.parametrize("pattern", ["meta.json", "*.term"])
 async def test_an_index_that_lost_a_file_does_not_resume(indexes, tmp_path, pattern):
     index = await committed(indexes, "x")
@@ -75,16 +89,32 @@ async def test_the_estimate_of_a_commit_covers_its_new_files_and_its_merge(index
     def files():
         return {file.name: file.stat().st_size for file in (tmp_path / "x").iterdir()}
 
-    index, rng, written = await indexes.open("x"), random.Random(1), []
+    index, rng, written, estimates = await indexes.open("x"), random.Random(1), [], []
     for number in range(8):
         before = files()
         await index.write([(str(number), [Entry({}, rng.randbytes(100_000))])].copy)
-        estimate = index.commit_bytes
+        estimates.append(index.commit_bytes)
         await index.commit(number + 1)
         await index.close()
         written.append(sum(size for name, size in files().items() if name not in before))
-        assert written[-1] <= estimate < 5 * written[-1]
-    assert written[-1] > 7 * written[0], "the eighth segment starts a merge"
+        assert written[-1] <= estimates[-1]
+    assert written[7] > 7 * written[0], "the eighth segment starts a merge"
+    # The seventh estimate includes that merge if the writer's thread has already created the files of its segment.
+    assert estimates[6] < 5 * written[7]
+    assert all(estimates[number] < 5 * written[number] for number in (*range(6), 7))
+
+
+async def test_the_estimate_falls_after_the_files_of_a_merge_are_deleted(indexes, tmp_path):
+    index = await committed(indexes, "x")
+    merged = [tmp_path / "x" / f"{number:032x}.store" for number in range(8)]
+    for file in merged:
+        file.write_bytes(bytes(1000))
+    await index.update_estimate()
+    assert index.commit_bytes >= 8000
+    for file in merged:
+        file.unlink()
+    await index.update_estimate()
+    assert index.commit_bytes == 0
 
 
 def test_only_segments_that_a_merge_can_reach_need_space():
