@@ -487,9 +487,8 @@ class Wal:
         sync = sync and self._sync_enabled
         size = sum(map(len, parts))
         if self._is_torn:
-            # The partial write must not reappear after a shorter frame.
-            await self._file.truncate(self._offset)
-            self._is_torn, self._padded_offset = False, 0
+            # A power loss must not mix the sectors of the partial write with those of the next frame.
+            await self._remove_padding()
         begin_s = self._clock.monotonic_s()
         # Only recovery reads the log, but a write without a sync must not wait for the device.
         await self._file.pwrite(parts, self._offset, sync=sync, cache=not sync)

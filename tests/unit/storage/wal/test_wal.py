@@ -490,3 +490,19 @@ async def test_closed_segment_ends_with_its_last_frame(is_disk_full) -> None:
     wal, found = await open_wal(disk)
     assert list(found.values()) == [b"first", *([] if is_disk_full else [b"x" * 200]), b"y" * 4000]
     await wal.close()
+
+
+async def test_power_loss_after_a_partial_write_is_not_corruption() -> None:
+    for seed in range(500):
+        disk = SimDisk(random.Random(seed))
+        wal, _ = await open_wal(disk, segment_bytes_max=1 << 20)
+        await wal.append([b"first"])
+        wal.sync_policy.is_inline = True
+        disk.capacity_bytes = disk.used_bytes + 8000  # The frame fits, but its padding does not.
+        assert not wal.try_append_inline([b"x" * 2000])
+        disk.power_lost_at = disk.operations + seed % 5
+        await asyncio.gather(wal.append([b"x" * 2000]), wal.append([b"y" * 900]), return_exceptions=True)
+        disk.crash()
+        wal, found = await open_wal(disk)
+        assert list(found.values()) in ([b"first"], [b"first", b"x" * 2000, b"y" * 900], [b"first", b"x" * 2000])
+        await wal.close()
