@@ -371,6 +371,10 @@ class SimLoop(BaseLoop):
             raise RuntimeError("cannot close a running loop")
         for incarnation in reversed(self.incarnations):
             self.end_incarnation(incarnation)
+        # A scenario's `finally` block can boot a host while it is unwound.
+        for incarnation in self.incarnations:
+            if incarnation.alive:
+                self.end_incarnation(incarnation)
         self._timers.clear()
         self._closed = True
 

@@ -225,3 +225,24 @@ def test_process_ids_are_simulated() -> None:
     assert seen == first + first
     assert here not in first
     assert os.getpid() == here
+
+
+def test_host_booted_while_a_failed_scenario_unwinds_is_ended() -> None:
+    booted = []
+
+    async def restart_when_unwound(world: World) -> None:
+        try:
+            await asyncio.sleep(60)
+        finally:
+            host = world.host("late")
+            host.boot(lambda runtime: asyncio.sleep(60))
+            booted.append(host.process)
+
+    async def scenario(world: World) -> None:
+        task = asyncio.create_task(restart_when_unwound(world))
+        await asyncio.sleep(1)
+        raise ValueError(task.get_name())
+
+    with pytest.raises(SimulationFailed, match="ValueError"):
+        run(1, scenario)
+    assert [process.alive for process in booted] == [False]
