@@ -106,12 +106,12 @@ def test_revocation_checks_a_key_that_is_attached_after_the_proposer_has_checked
     """An older member would revoke the lease without the check, so no member may check (etcd issue 11689)."""
     propose = RequestContext.propose
 
-    async def attach_key_first(calls: RequestContext, tag: bytes, *arguments: Any) -> Any:
+    async def attach_key_first(calls: RequestContext, tag: bytes, *arguments: Any, **options: Any) -> Any:
         if tag == commands.LEASE_GRANT and has_older_member:
             await propose(calls, commands.MEMBER_ATTRIBUTES, MemberAttributes(id=2, knows_changes=True), object)
         if tag == commands.LEASE_REVOKE:
             await propose(calls, commands.PUT, pb.PutRequest(key=key, lease=1), object)
-        return await propose(calls, tag, *arguments)
+        return await propose(calls, tag, *arguments, **options)
 
     def add_user(change: Change) -> str:
         change.add_user("ann")
