@@ -1,6 +1,7 @@
 """Runs one scenario with one seed, and returns the result."""
 
 import contextlib
+import gc
 import logging
 import shlex
 import subprocess
@@ -13,9 +14,10 @@ from cluster.version import VERSION
 from lab.checkers.history import Json
 from lab.checkers.verdict import Verdict
 from lab.sim.histories import HistoryCollection
-from lab.sim.scenario_config import InvariantViolation
+from lab.sim.scenario_config import InvariantViolation, ScenarioConfig
 from lab.sim.scenarios import load_scenario
 from runtime.sim import DeterminismLeak, LimitReached, Outcome, SimulationFailed, TraceEvent, World
+from runtime.sim.heap import isolated_heap
 
 GIT_S_MAX = 10.0
 ANOMALIES_REPORTED_MAX = 3
@@ -96,6 +98,16 @@ def run_seed(
     Errors in the run are part of the result. Raises OSError if histories cannot be written to `histories_dir`.
     """
     chosen = load_scenario(scenario)
+    with isolated_heap():
+        result = _run_and_check(chosen, scenario, seed, without, record, histories_dir)
+        # Free the world now. After the block, only a collection of the whole process could free it.
+        gc.collect()
+    return result
+
+
+def _run_and_check(
+    chosen: ScenarioConfig, scenario: str, seed: int, without: str, record: bool, histories_dir: Path | None
+) -> RunResult:
     world = World(seed, options=chosen.options, limits=chosen.limits, record=record)
     histories = HistoryCollection(lambda: int(world.virtual_s * 1e9))
     failed: BaseException | None = None

@@ -25,6 +25,7 @@ from runtime.sim.clocks import SeededRandomness, SimClock
 from runtime.sim.disk import SimDisk
 from runtime.sim.errors import HostCrashed, SimulationFailed
 from runtime.sim.guard import detect_leaks
+from runtime.sim.heap import isolated_heap
 from runtime.sim.incarnation import Incarnation, NetworkHost, SimTask
 from runtime.sim.loop import SimLoop
 from runtime.sim.net import SimNet
@@ -291,11 +292,8 @@ class World:
 
     def run_scenario(self, scenario: Scenario) -> Outcome:
         """Runs a scenario to completion, then shuts the world down. Raises SimulationFailed."""
-        # Freeze existing objects so that they are not collected at a step that depends on the process's history.
-        # Collecting them now would take longer than most runs in a large process, such as a test runner.
-        gc.freeze()
         try:
-            with detect_leaks(self.loop):
+            with isolated_heap(), detect_leaks(self.loop):
                 try:
                     main = self.loop.create_task(
                         self._scenario_main(scenario), name="scenario", context=self.loop.world.context.copy()
@@ -313,7 +311,6 @@ class World:
             raise SimulationFailed(self.seed, self.trace.hex(), self.loop.virtual_s, details) from error
         finally:
             failpoints.disarm_all()
-            gc.unfreeze()
         return outcome
 
     tell = record_event  # The name in earlier releases.

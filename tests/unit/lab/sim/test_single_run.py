@@ -2,6 +2,7 @@ import asyncio
 import contextlib
 import functools
 import time
+import weakref
 from collections.abc import Callable
 from pathlib import Path
 
@@ -99,6 +100,18 @@ def test_passing_scenario_gives_yes(stage: Stage) -> None:
         "syncs": 0,
     }
     assert played.log == ()
+
+
+def test_world_is_freed_after_the_run(stage: Stage) -> None:
+    worlds: list[weakref.ref[World]] = []
+
+    async def keeps_reference(world: World, histories: HistoryCollection) -> None:
+        worlds.append(weakref.ref(world))
+        await fails(world, histories)
+
+    stage(keeps_reference)
+    assert run_seed("kv", 7).verdict == "no"
+    assert worlds[0]() is None
 
 
 def test_recording_logs_events_without_changing_trace(stage: Stage) -> None:
