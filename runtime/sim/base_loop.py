@@ -139,9 +139,8 @@ class BaseLoop(_AbstractEventLoop):  # type: ignore[misc,no-any-unimported]
             self.failure = error
         self.stop()
 
-    def get_debug(self) -> bool:
-        """Returns False, because asyncio's debug mode measures real time."""
-        return False
+    # Returns False, because asyncio's debug mode measures real time. Every new future calls it, so it is a built-in.
+    get_debug = staticmethod(False.__bool__)
 
     def __init_subclass__(cls) -> None:
         """Replaces each unimplemented loop method with one that raises NotSimulated."""

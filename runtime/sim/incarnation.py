@@ -121,33 +121,24 @@ class DeterministicHash:
 class SimHandle(DeterministicHash, asyncio.TimerHandle):
     """A scheduled callback, serving as both `asyncio.Handle` (`call_soon`) and `TimerHandle` (`call_at`).
 
-    It skips the base constructor, which reads debug flags that do not apply here.
+    `new_handle` creates it.
     """
 
     __slots__ = ("identity", "owner", "task")
 
-    def __init__(
-        self,
-        callback: Callable[..., object],
-        arguments: tuple[Any, ...],
-        context: contextvars.Context,
-        loop: asyncio.AbstractEventLoop,
-        owner: Incarnation,
-        identity: int,
-        task: int,
-    ) -> None:
-        self._context = context
-        self._loop = loop
-        self._callback = callback
-        self._args = arguments
-        self._cancelled = False
-        self._scheduled = False
-        self._when = 0.0
-        self.owner = owner
-        self.identity = identity
-        """The sequence number of this callback among all callbacks of the simulation run."""
-        self.task = task
-        """The number of the task that this callback steps, or 0 for a plain callback."""
+    _callback: Callable[..., object]
+    _args: tuple[Any, ...]
+    _context: contextvars.Context
+    _loop: SimLoopApi
+    _cancelled: bool
+    _scheduled: bool
+    """Whether the handle is in the loop's timer heap."""
+    _when: float
+    owner: Incarnation
+    identity: int
+    """The sequence number of this callback among all callbacks of the simulation run."""
+    task: int
+    """The number of the task that this callback steps, or 0 for a plain callback."""
 
     def __repr__(self) -> str:
         return f"<SimHandle {self.identity} {self.describe()} of {self.owner.name}>"
@@ -169,7 +160,35 @@ class SimHandle(DeterministicHash, asyncio.TimerHandle):
             self._callback = _noop
             self._args = ()
             if self._scheduled:
-                cast(SimLoopApi, self._loop).on_timer_cancelled()
+                self._loop.on_timer_cancelled()
+
+
+_allocate = object.__new__
+
+
+def new_handle(
+    callback: Callable[..., object],
+    arguments: tuple[Any, ...],
+    context: contextvars.Context,
+    loop: SimLoopApi,
+    owner: Incarnation,
+    task: int,
+) -> SimHandle:
+    """Returns a handle with the loop's next sequence number.
+
+    Every step of a run creates a handle, and CPython calls a function much faster than a constructor.
+    """
+    handle = _allocate(SimHandle)
+    handle.identity = loop.identities = loop.identities + 1
+    handle._callback = callback
+    handle._args = arguments
+    handle._context = context
+    handle._loop = loop
+    handle._cancelled = handle._scheduled = False
+    handle._when = 0.0
+    handle.owner = owner
+    handle.task = task
+    return handle
 
 
 def _noop() -> None:

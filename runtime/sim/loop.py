@@ -32,6 +32,7 @@ from runtime.sim.incarnation import (
     SimHandle,
     SimTask,
     describe_waiting_tasks,
+    new_handle,
 )
 from runtime.sim.scheduler import Schedule, make_scheduler
 from runtime.sim.trace import Trace
@@ -111,8 +112,7 @@ class SimLoop(BaseLoop):
                 context = contextvars.copy_context()
             else:
                 owner = context.get(OWNER, self.world)
-        self.identities += 1
-        handle = SimHandle(callback, args, context, self, owner, self.identities, task)
+        handle = new_handle(callback, args, context, self, owner, task)
         if owner.running:
             self._scheduler.add(handle)
         elif owner.paused:
@@ -126,19 +126,29 @@ class SimLoop(BaseLoop):
         self, delay: float, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
     ) -> SimHandle:
         """Runs `callback` after `delay` seconds of the calling host's clock."""
-        return self.call_at(self.time() + delay, callback, *args, context=context)
+        owner = self.current
+        return self._add_host_timer(self.virtual_s * owner.rate + owner.offset_s + delay, callback, args, context)
 
     def call_at(
         self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
     ) -> SimHandle:
         """Runs `callback` when the calling host's clock reaches `when`."""
+        return self._add_host_timer(when, callback, args, context)
+
+    def _add_host_timer(
+        self, when: float, callback: Callable[..., object], args: tuple[Any, ...], context: contextvars.Context | None
+    ) -> SimHandle:
         owner = self.current
         rate, offset = owner.rate, owner.offset_s
-        virtual = max(self.virtual_s, (when - offset) / rate)
+        virtual_s = (when - offset) / rate
+        if not virtual_s > self.virtual_s:
+            virtual_s = self.virtual_s
         # Rounding must not fire a timer before its host's clock reaches `when`.
-        while virtual * rate + offset < when:
-            virtual = math.nextafter(virtual, math.inf)
-        return self.call_at_virtual(virtual, callback, *args, context=context, when=when)
+        while virtual_s * rate + offset < when:
+            virtual_s = math.nextafter(virtual_s, math.inf)
+        handle = self.add_timer(virtual_s, callback, args, contextvars.copy_context() if context is None else context)
+        handle._when = when
+        return handle
 
     def call_at_virtual(
         self,
@@ -146,16 +156,17 @@ class SimLoop(BaseLoop):
         callback: Callable[[*Ts], object],
         *args: *Ts,
         context: contextvars.Context | None = None,
-        when: float = 0.0,
     ) -> SimHandle:
         """Runs `callback` at a virtual time, independent of the hosts' clocks."""
-        if context is None:
-            context = contextvars.copy_context()
-        self.identities += 1
-        handle = SimHandle(callback, args, context, self, context.get(OWNER, self.world), self.identities, 0)
+        return self.add_timer(virtual_s, callback, args, contextvars.copy_context() if context is None else context)
+
+    def add_timer(
+        self, virtual_s: float, callback: Callable[..., object], args: tuple[Any, ...], context: contextvars.Context
+    ) -> SimHandle:
+        """Implements `call_at_virtual` with positional arguments only, which is faster for frequent callers."""
+        handle = new_handle(callback, args, context, self, context.get(OWNER, self.world), 0)
         handle._scheduled = True
-        handle._when = when
-        heapq.heappush(self._timers, (virtual_s, self.identities, handle))
+        heapq.heappush(self._timers, (virtual_s, handle.identity, handle))
         return handle
 
     def on_timer_cancelled(self) -> None:
@@ -297,7 +308,14 @@ class SimLoop(BaseLoop):
                     f"{self.virtual_s:.9f} {owner.name} {handle.identity} {handle.describe()} [{trace.hex()}]"
                 )
             try:
-                handle._context.run(handle._callback, *handle._args)
+                # Unpacking arguments is slow, and most callbacks have at most one.
+                args = handle._args
+                if not args:
+                    handle._context.run(handle._callback)
+                elif len(args) == 1:
+                    handle._context.run(handle._callback, args[0])
+                else:
+                    handle._context.run(handle._callback, *args)
             except (SystemExit, KeyboardInterrupt):
                 raise
             except HostCrashed:
@@ -314,34 +332,29 @@ class SimLoop(BaseLoop):
     def _advance_time(self) -> None:
         """Advances virtual time to the next timer, and makes all timers due at that time ready."""
         timers = self._timers
-        while timers:
-            virtual_s, _, handle = heapq.heappop(timers)
+        while timers and timers[0][2]._cancelled:
+            heapq.heappop(timers)
+            self._timers_cancelled -= 1
+        if not timers:
+            raise Deadlock(f"nothing is ready and no timer is set\n{self.describe_waiting_tasks()}")
+        virtual_s = timers[0][0]
+        if virtual_s > self.virtual_s_max:
+            raise LimitReached(
+                f"exceeded the limit of {self.virtual_s_max} virtual seconds\n{self.describe_waiting_tasks()}"
+            )
+        self.virtual_s = virtual_s
+        while True:
+            handle = heapq.heappop(timers)[2]
+            handle._scheduled = False
+            owner = handle.owner
             if handle._cancelled:
                 self._timers_cancelled -= 1
-                continue
-            handle._scheduled = False
-            if virtual_s > self.virtual_s_max:
-                raise LimitReached(
-                    f"exceeded the limit of {self.virtual_s_max} virtual seconds\n{self.describe_waiting_tasks()}"
-                )
-            self.virtual_s = virtual_s
-            self._enqueue_due_timer(handle)
-            while timers and timers[0][0] <= virtual_s:
-                _, _, handle = heapq.heappop(timers)
-                if handle._cancelled:
-                    self._timers_cancelled -= 1
-                else:
-                    handle._scheduled = False
-                    self._enqueue_due_timer(handle)
-            return
-        raise Deadlock(f"nothing is ready and no timer is set\n{self.describe_waiting_tasks()}")
-
-    def _enqueue_due_timer(self, handle: SimHandle) -> None:
-        owner = handle.owner
-        if owner.running:
-            self._scheduler.add(handle)
-        elif owner.paused:
-            owner.parked.append(handle)
+            elif owner.running:
+                self._scheduler.add(handle)
+            elif owner.paused:
+                owner.parked.append(handle)
+            if not timers or timers[0][0] > virtual_s:
+                return
 
     def _check_limits(self, steps: int, moved_at: int) -> None:
         gc.collect()

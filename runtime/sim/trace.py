@@ -45,7 +45,7 @@ class Trace:
         self.value = hash((self.value, *numbers))
 
     def hash_bytes(self, data: bytes, *numbers: float) -> None:
-        self.value = hash((self.value, zlib.crc32(data), *numbers))
+        self.value = hash((self.value, zlib.crc32(data)) + numbers)  # noqa: RUF005  # unpacking builds a list first
 
     def record_event(self, virtual_s: float, host: str, what: str) -> None:
         self.hash_bytes(what.encode(), virtual_s)

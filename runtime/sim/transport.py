@@ -73,7 +73,7 @@ class SimTransport(DeterministicHash, asyncio.Transport):
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Sends the data, buffering whatever exceeds the window."""
-        if not isinstance(data, bytes | bytearray | memoryview):
+        if not isinstance(data, (bytes, bytearray, memoryview)):
             raise TypeError(f"data must be bytes-like, not {type(data).__name__}")
         if self._eof_written:
             raise RuntimeError("Cannot call write() after write_eof()")

@@ -176,7 +176,7 @@ class NetworkFabric:
 
     def schedule_at(self, virtual_s: float, callback: Callable[..., object], *arguments: object) -> None:
         """Schedules kernel work, which belongs to no process, at a virtual time."""
-        self.loop.call_at_virtual(virtual_s, callback, *arguments, context=self._kernel)
+        self.loop.add_timer(virtual_s, callback, arguments, self._kernel)
 
     def next_pipe_number(self) -> int:
         self._pipes += 1
@@ -237,7 +237,8 @@ class Pipe:
     @property
     def is_blocked(self) -> bool:
         """True if the link is blocked or the target host is powered off."""
-        return self._link.is_blocked or not self.target.host.powered
+        link = self._link
+        return link.cut or link.clogged or not self.target.host.powered
 
     def resume(self) -> None:
         """Resumes a stalled pipe after a retransmission delay."""
