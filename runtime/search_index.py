@@ -1,6 +1,6 @@
 """The interface of a full-text index. The real implementation uses tantivy; the simulated one scans a dict."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 import msgspec
@@ -80,8 +80,8 @@ class Snapshot(Protocol):
     def numbers(self, field: str, addresses: list[Address]) -> list[Any]:
         """Returns the first value of a numeric field for each document, or None if it has no value."""
 
-    def stored(self, address: Address) -> bytes:
-        """Returns the stored bytes of a document."""
+    def stored(self, addresses: Iterable[Address]) -> Iterator[bytes]:
+        """Yields the stored bytes of each document. It reads one at a time, because documents can be large."""
 
     def value_counts(self, query: Query, field: str, limit: int | None) -> tuple[list[tuple[Value, int]], int]:
         """Returns at least the `limit` most frequent values with their counts, and the sum of the remaining counts."""

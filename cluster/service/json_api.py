@@ -57,15 +57,13 @@ def json_handler(
     if otherwise is None:
         return json
 
-    async def handle(request: Request) -> Response:
-        if not request.target.startswith(path):
-            return await otherwise(request)
+    async def handle_json(request: Request) -> Response:
         try:
             return await json(request)
         except HttpError as error:
             return json_error_response(error)
 
-    return handle
+    return lambda request: handle_json(request) if request.target.startswith(path) else otherwise(request)
 
 
 def http_limits_for_json(message_bytes_max: int) -> HttpLimits:

@@ -1,6 +1,7 @@
 """Executes queries on one tantivy searcher."""
 
 from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator
 from math import inf
 from operator import itemgetter
 from typing import Any
@@ -36,6 +37,8 @@ class TantivySnapshot:
         self._documents = int(self._searcher.num_docs)
         self._slots = slots
         self._dictionaries: dict[str, list[str]] = {}
+        self._last_frequency: tuple[str, q.Value, int] = ("", "", 0)
+        """The last term that was looked up. A term query needs its frequency for both its cost and its count."""
 
     def cost(self, query: q.Query) -> float:
         pending, total = [query], 0
@@ -66,7 +69,11 @@ class TantivySnapshot:
 
     def _frequency(self, field: str, value: q.Value) -> int:
         """Returns the number of documents that contain a term, including deleted ones."""
-        return int(self._searcher.doc_freq(self._slots[field], value)) if field in self._slots else 0
+        last_field, last_value, frequency = self._last_frequency
+        if value is not last_value or field != last_field:
+            frequency = self._searcher.doc_freq(self._slots[field], value) if field in self._slots else 0
+            self._last_frequency = field, value, frequency
+        return frequency
 
     def _known_count(self, query: q.Query, count_max: int) -> int | None:
         """Returns the result of `count` if the term dictionary determines it, and otherwise None."""
@@ -115,11 +122,11 @@ class TantivySnapshot:
             return [None] * len(addresses)
         return list(self._searcher.fast_field_values(self._slots[field], addresses))
 
-    def stored(self, address: Address) -> bytes:
-        stored: bytes | None = self._searcher.doc(address).get_first("stored")
-        if type(stored) is not bytes:
-            raise QueryFailed("a document in the index has no stored bytes")
-        return stored
+    def stored(self, addresses: Iterable[Address]) -> Iterator[bytes]:
+        for document in map(self._searcher.doc, addresses):
+            if type(stored := document.get_first("stored")) is not bytes:
+                raise QueryFailed("a document in the index has no stored bytes")
+            yield stored
 
     def value_counts(self, query: q.Query, field: str, limit: int | None) -> tuple[list[tuple[q.Value, int]], int]:
         if field not in self._slots:
@@ -159,6 +166,8 @@ class TantivySnapshot:
 
     def _native(self, query: q.Query) -> Native:
         match query:
+            case q.Term() | q.Phrase():
+                return self._scored(query)
             case q.All():
                 return Native.const_score_query(Native.all_query(), BM25_SCALE)
             case q.Bool():
@@ -178,13 +187,16 @@ class TantivySnapshot:
         slot = self._slots.get(query.field)
         if slot is None:
             return Native.empty_query()
+        return Native.const_score_query(self._unscored(query, slot), BM25_SCALE)
+
+    def _scored(self, query: q.Term | q.Phrase) -> Native:
+        if (slot := self._slots.get(query.field)) is None:
+            return Native.empty_query()
         if isinstance(query, q.Term):
             return Native.term_query(self._schema, slot, query.value, "freq")
-        if isinstance(query, q.Phrase):
-            if query.prefix:
-                return Native.phrase_prefix_query(self._schema, slot, list(query.terms))
-            return Native.phrase_query(self._schema, slot, list(query.terms), query.slop)
-        return Native.const_score_query(self._unscored(query, slot), BM25_SCALE)
+        if query.prefix:
+            return Native.phrase_prefix_query(self._schema, slot, list(query.terms))
+        return Native.phrase_query(self._schema, slot, list(query.terms), query.slop)
 
     def _boolean(self, query: q.Bool) -> Native:
         if query.minimum > len(query.should):

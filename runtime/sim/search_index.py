@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from itertools import pairwise
 from typing import Any, TypeVar
 
@@ -52,8 +52,8 @@ class SimulatedSnapshot:
     def numbers(self, field: str, addresses: list[Address]) -> list[Any]:
         return [entry.fields.get(field, [None])[0] for entry in addresses]
 
-    def stored(self, address: Address) -> bytes:
-        return bytes(address.stored)
+    def stored(self, addresses: Iterable[Address]) -> Iterator[bytes]:
+        return (bytes(entry.stored) for entry in addresses)
 
     def value_counts(self, query: q.Query, field: str, limit: int | None) -> tuple[list[tuple[q.Value, int]], int]:
         return Counter(

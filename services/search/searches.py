@@ -5,7 +5,7 @@ behind or being rebuilt. A scroll keeps its snapshots on the node that opened it
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, Literal, cast
 
@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from cluster.service.members import ClusterIdentity
 from runtime import Runtime
-from runtime.search_index import QueryFailed, SearchIndexes, Snapshot
+from runtime.search_index import Address, QueryFailed, SearchIndexes, Snapshot
 from services.search.aggregations.reduction import prefer_mapped
 from services.search.catalog import Target, index_not_found
 from services.search.catalog_store import CatalogStore
@@ -70,10 +70,14 @@ class _PeerResponse(Struct, frozen=True):
     """The indexes that a scroll reads."""
 
 
+def _timed_out() -> SearchError:
+    return SearchError(TIMEOUT, "the search exceeded its time limit", 504)
+
+
 def _with_deadline(name: str) -> Callable[..., Any]:
     def call(self: "_TimedSnapshot", *arguments: Any) -> Any:
         if self.now_s() > self.deadline_s:
-            raise SearchError(TIMEOUT, "the search exceeded its time limit", 504)
+            raise _timed_out()
         return getattr(self.snapshot, name)(*arguments)
 
     return call
@@ -91,10 +95,16 @@ class _TimedSnapshot(Struct):
     top = _with_deadline("top")
     top_by = _with_deadline("top_by")
     numbers = _with_deadline("numbers")
-    stored = _with_deadline("stored")
     value_counts = _with_deadline("value_counts")
     statistics = _with_deadline("statistics")
     range_counts = _with_deadline("range_counts")
+
+    def stored(self, addresses: Iterable[Address]) -> Iterator[bytes]:
+        now_s, deadline_s = self.now_s, self.deadline_s
+        for stored in self.snapshot.stored(addresses):
+            if now_s() > deadline_s:
+                raise _timed_out()
+            yield stored
 
 
 class _Cursor(Struct, eq=False):

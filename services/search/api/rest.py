@@ -7,7 +7,6 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, unquote
 
 import msgspec
-from prometheus_client import Counter, Histogram
 
 from cluster.service import Process
 from net.http import PathTemplates, Request, Response
@@ -118,7 +117,6 @@ class RestApi:
         self._metrics = metrics
         self._routes: PathTemplates[Callable[..., Awaitable[Any]]] = PathTemplates()
         self._cached_route = lru_cache(CACHED_TARGETS_MAX)(self._route)
-        self._series: dict[tuple[str, int], tuple[Counter, Histogram]] = {}
 
     def add(self, methods: str, templates: str, operation: Callable[..., Awaitable[Any]]) -> None:
         """Adds an operation for each of the space-separated methods and path templates."""
@@ -141,10 +139,8 @@ class RestApi:
 
     async def __call__(self, request: Request) -> Response:
         now_s, name = self._process.runtime.clock.monotonic_s, "unknown"
-        started_s, route = (
-            now_s(),
-            self._route if len(request.target) > CACHED_TARGET_LENGTH_MAX else self._cached_route,
-        )
+        started_s = now_s()
+        route = self._route if len(request.target) > CACHED_TARGET_LENGTH_MAX else self._cached_route
         operation, parameters, query, problem = route(request.method, request.target)
         try:
             caller = UNRESTRICTED if self._process.users is None else await self._authenticate(request)
@@ -161,19 +157,12 @@ class RestApi:
         except FAILURES as failure:
             error = to_search_error(failure)
             status, result = error.status, error.body()
-        self._record(name, status, now_s() - started_s)
+        self._metrics.requests[name, status].add(now_s() - started_s)
         if isinstance(result, str):
             return Response(status, result.encode())
         body = msgspec.json.encode(result)
         headers = [("www-authenticate", 'Basic realm="orrery"')] if status == 401 else []
         return Response(status, msgspec.json.format(body) if "pretty" in query else body, "application/json", headers)
-
-    def _record(self, operation: str, status: int, duration_s: float) -> None:
-        if (series := self._series.get((operation, status))) is None:
-            series = self._metrics.requests.labels(operation, status), self._metrics.duration.labels(operation)
-            self._series[operation, status] = series
-        series[0].inc()
-        series[1].observe(duration_s)
 
     async def _authenticate(self, request: Request) -> Caller:
         users = self._process.users

@@ -1,5 +1,6 @@
 """Encodes the hits of one shard, and merges the hits of several shards."""
 
+from operator import attrgetter
 from typing import Any
 
 import msgspec
@@ -36,6 +37,7 @@ class _HitJson(msgspec.Struct, omit_defaults=True, gc=False):
 
 
 _encode = msgspec.json.Encoder().encode
+_address, _json = attrgetter("address"), attrgetter("json")
 
 
 def _selects(patterns: list[str], path: str) -> bool:
@@ -108,8 +110,7 @@ def fetch_hits(snapshot: Snapshot, index: str, mapping: Mapping, page: Page, tot
     if not matches:
         return Hits(total, None, [])
     hits, size, has_options = [], 0, page != Page(page.start, page.size)
-    for match in matches:
-        stored = decode_stored(snapshot.stored(match.address))
+    for match, stored in zip(matches, map(decode_stored, snapshot.stored(map(_address, matches))), strict=True):
         document = stored.document
         hit = _HitJson(index, document.id, match.score, document.routing, msgspec.Raw(document.source))
         if has_options or stored.nested:
@@ -143,5 +144,5 @@ def merge_hits(page: Page, shards: list[Hits], total_max: int | None) -> dict[st
         result["total"] = {"value": min(total, total_max), "relation": "eq" if total <= total_max else "gte"}
     result["max_score"] = max_score
     hits = shards[0].hits if len(shards) == 1 else [hit for _, hit in merged_order(page, shards)]
-    result["hits"] = [msgspec.Raw(hit.json) for hit in hits[page.start : page.start + page.size]]
+    result["hits"] = list(map(msgspec.Raw, map(_json, hits[page.start : page.start + page.size])))
     return result

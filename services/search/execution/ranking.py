@@ -85,8 +85,8 @@ def _by_varying_score(snapshot: Snapshot, query: q.Query, limit: int, count_max:
     """Ranks by score. The index breaks ties in no useful order, so a tie at the end of the page needs more searches."""
     fetch = limit + limit // 2 + 5
     total, hits = snapshot.top(query, fetch, count_max)
-    if not hits:
-        return total, []
+    if len({score for score, _ in hits[: limit + 1]}) == min(len(hits), limit + 1):  # No scores are tied.
+        return total, [Ranked([score], score, address) for score, address in hits[:limit]]
     lowest = hits[:limit][-1][0]
     by_node: dict[int, tuple[float, Address]] = {}
     while True:
@@ -196,7 +196,7 @@ def _value(snapshot: Snapshot, key: SortKey, address: Address) -> Any:
     if key.key[0] in "if" and key.mode == "min":
         value = snapshot.numbers(key.key, [address])[0]  # The values of an array are indexed in ascending order.
         return key.missing if value is None else value
-    stored = decode_stored(snapshot.stored(address))
+    stored = decode_stored(next(snapshot.stored([address])))
     values = [stored.document.id] if key.key == "k:_id" else stored.values.get(key.key)
     if not values:
         return key.missing

@@ -28,7 +28,7 @@ async def indexes(tmp_path):
 
 
 def contents(snapshot):
-    documents = [(n, snapshot.stored(at)) for n, at in snapshot.top_by(All(), "i:n", False, 100, 0)[1]]
+    documents = [(n, *snapshot.stored([at])) for n, at in snapshot.top_by(All(), "i:n", False, 100, 0)[1]]
     return snapshot.watermark, snapshot.count(All()), snapshot.count(Term("t:a", "w0")), documents
 
 
