@@ -54,6 +54,7 @@ WORKERS ?= $(shell expr $$(getconf _NPROCESSORS_ONLN) + 1)
 PYTEST_ON_ALL_CORES = $(BIN)/python -m pytest -q --numprocesses $(if $(filter 1,$(WORKERS)),0,$(WORKERS)) --maxprocesses 8 --dist worksteal
 
 test: setup ## run the fast unit, property and simulation tests on all cores (WORKERS=2)
+	@$(BIN)/python -m tests.unit.warm_caches
 	@$(PYTEST_ON_ALL_CORES)
 
 # Options for the cluster that `make example` starts, such as UP="--port-base 30000". $ORRERY_DATA_DIR sets its directory.
