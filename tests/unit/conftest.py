@@ -1,14 +1,18 @@
 """Global configuration of the unit tests."""
 
+import gc
 import inspect
 import os
 from asyncio.selector_events import BaseSelectorEventLoop
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Generator
 
 import pytest
+from _pytest import runner
 from hypothesis import HealthCheck, settings
+from hypothesis.internal import entropy
 from hypothesis.internal.conjecture import providers
 
+from runtime.process import gc_paused
 from tests.unit.pause_free_clock import pause_free_time
 
 # Otherwise grpcio restarts its threads in a forked child, and aborts the child when their descriptors are closed.
@@ -21,6 +25,34 @@ os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 # reproducible.
 settings.register_profile("house", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("house")
+
+# Nothing uses NumPy's global random generator. Once NumPy is imported, Hypothesis would save, seed and restore that
+# generator for every example, unless this variable is already set.
+entropy.NP_RANDOM = object()
+
+# The test process holds about a million long-lived objects. With Python's default thresholds, it would spend a tenth of
+# its time on scanning them. These are the thresholds of Orrery's servers.
+gc.set_threshold(10_000, 20, 10)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Pauses the garbage collector during test collection, which creates only long-lived objects."""
+    with gc_paused():
+        return (yield)
+
+
+def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool:
+    """Runs a test with enough preallocated space for its stack frames.
+
+    CPython maps memory for frames in chunks of 16 KiB, and unmaps a chunk when its first frame returns. A frequent call
+    that crosses the end of a chunk therefore costs two system calls and a page fault each time. This function declares
+    a frame of just over 512 KiB, for which CPython maps 1 MiB. The frames of the test use the remainder.
+    """
+    return runner.pytest_runtest_protocol(item, nextitem)
+
+
+pytest_runtest_protocol.__code__ = pytest_runtest_protocol.__code__.replace(co_stacksize=1 << 16)
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
