@@ -2,6 +2,7 @@
 
 import os
 import sys
+import tomllib
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -13,10 +14,18 @@ from services.deployment.topology import Node
 FAKE = Path(__file__).with_name("fake_service.py")
 
 
+def fake_argument(config_file: Path) -> str:
+    """Returns the argument of fake_service.py for the node that a configuration file describes."""
+    config = tomllib.loads(config_file.read_text())
+    section = config[config["node"].rpartition("-")[0]]
+    addresses = config["admin"]["listen"], section.get("listen", ""), section.get("peer_listen", "")
+    return ",".join((config["node"], *addresses))
+
+
 def serve_fake(directory: ClusterDirectory, nodes: Sequence[Node], log: Path) -> int:
     """Replaces `supervisor.serve_nodes`."""
-    configs = [str(directory.config_path(node.name)) for node in nodes]
-    os.execv(sys.executable, [sys.executable, "-S", str(FAKE), *configs])
+    arguments = [fake_argument(directory.config_path(node.name)) for node in nodes]
+    os.execv(sys.executable, [sys.executable, "-S", str(FAKE), str(directory.root), *arguments])
 
 
 if __name__ == "__main__":
