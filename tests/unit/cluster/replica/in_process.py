@@ -110,17 +110,24 @@ class InProcessCluster(Generic[ResultT]):
     async def tick(self, count: int = 1) -> None:
         """Ticks all members `count` times, running the event loop after each tick."""
         for _ in range(count):
-            for host in self.hosts.values():
-                host.raft.tick()
-            for _ in range(ITERATIONS_PER_TICK):
-                await asyncio.sleep(0)
+            await self._tick_once(lambda: False)
+
+    async def _tick_once(self, is_finished: Callable[[], bool]) -> None:
+        """Ticks all members and runs the event loop. Returns early if the loop is idle and `is_finished()` is true."""
+        for host in self.hosts.values():
+            host.raft.tick()
+        loop = asyncio.get_running_loop()
+        for _ in range(ITERATIONS_PER_TICK):
+            await asyncio.sleep(0)
+            if not loop._ready and is_finished():
+                return
 
     async def until(self, condition: Callable[[], bool], *, ticks_max: int = TICKS_MAX) -> None:
         """Ticks until the condition holds. Raises AssertionError after `ticks_max` ticks."""
         for _ in range(ticks_max):
             if condition():
                 return
-            await self.tick()
+            await self._tick_once(condition)
         raise AssertionError(f"not reached within {ticks_max} ticks")
 
     async def drive(self, work: Coroutine[object, None, ValueT], *, ticks_max: int = TICKS_MAX) -> ValueT:

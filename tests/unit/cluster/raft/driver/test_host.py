@@ -347,7 +347,7 @@ async def test_wal_missing_a_known_group_is_rejected() -> None:
         await cluster.boot(1)
 
 
-async def test_a_failed_sync_of_a_received_snapshot_stops_the_host() -> None:
+async def test_a_failed_sync_of_a_received_snapshot_stops_the_host(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = Cluster(seed=9, size=3, options=replace(SMALL, hold_back_s=0.1))
     await cluster.start()
     leader = await cluster.leader()
@@ -358,13 +358,13 @@ async def test_a_failed_sync_of_a_received_snapshot_stops_the_host() -> None:
     await cluster.until(lambda: not cluster.replica(leader).group.taking_snapshot)
     await cluster.boot(away)
     incoming = cluster.hosts[away].raft._incoming
-    cluster.network.delay_s = 0.001
-    for _ in range(100_000):
-        if incoming._transfers:
-            break
-        cluster.hosts[leader].raft.tick()
-        await asyncio.sleep(0)
-    cluster.disks[away].fail_syncs = 100
+    publish = incoming._verify_and_publish
+
+    async def publish_with_failing_sync(*arguments):
+        cluster.disks[away].fail_syncs = 100
+        return await publish(*arguments)
+
+    monkeypatch.setattr(incoming, "_verify_and_publish", publish_with_failing_sync)
     await cluster.until(cluster.runs[away].done)
     with pytest.raises(SyncFailed):
         await cluster.runs[away]
