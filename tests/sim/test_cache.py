@@ -11,7 +11,8 @@ from types import SimpleNamespace
 import pytest
 
 from cluster.membership.core import Status
-from cluster.replica.replica import PENDING_BYTES_MAX
+from cluster.raft.driver import records, snapshots
+from cluster.replica import replica
 from lab.sim.single_run import run_seed
 from runtime import Runtime
 from runtime.process import StopSignal
@@ -19,7 +20,7 @@ from runtime.sim import SwarmOptions, World, run
 from services.cache.keyspace.database import Database
 from services.cache.main import GROUP
 from services.cache.protocol.client import Client, NoReply
-from services.cache.replication import consistency, journal
+from services.cache.replication import consistency, journal, large_chunks
 from services.cache.replication.snapshot import CacheStateMachine
 from services.cache.simulation.scenarios import FAULTS_S, NODES, CacheCluster
 
@@ -119,9 +120,22 @@ def test_primary_step_down_lets_workers_record_popped_jobs() -> None:
     run(1, scenario, options=SwarmOptions())
 
 
-def test_value_may_exceed_raft_pending_bytes_limit() -> None:
+def test_value_may_exceed_raft_pending_bytes_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    # All limits on the value's path shrink by the same factor, which preserves the relations between them.
+    for module, name in (
+        (replica, "PENDING_BYTES_MAX"),
+        (replica, "COMMAND_BYTES_MAX"),
+        (records, "ENTRY_BYTES_MAX"),
+        (snapshots, "CHUNK_BYTES_MAX"),
+        (journal, "PART_BYTES"),
+        (journal, "UNCOMMITTED_BYTES_MAX"),
+        (large_chunks, "PIECE_BYTES"),
+    ):
+        monkeypatch.setattr(module, name, getattr(module, name) // 16)
+
     async def scenario(world: World) -> None:
-        cluster, value = CacheCluster(world, {}), bytes(PENDING_BYTES_MAX + 1)
+        value = bytes(replica.PENDING_BYTES_MAX + 1)
+        cluster = CacheCluster(world, {"cache.snapshot_log_bytes": replica.PENDING_BYTES_MAX})
 
         async def ask(*words: str | bytes, runtime: Runtime) -> object:
             client = await Client.connect(runtime, NODES[0])

@@ -4,8 +4,11 @@ import asyncio
 import tracemalloc
 from collections.abc import AsyncIterator
 
+import pytest
+
 from cluster.raft.driver.snapshots import CHUNK_BYTES_MAX
 from services.cache.node import Node
+from services.cache.replication import large_chunks
 from services.cache.replication.roles import Event
 from services.cache.replication.snapshot import CacheStateMachine
 from services.cache.replication.state import BeginEpoch, CacheState
@@ -14,11 +17,14 @@ from tests.unit.services.cache.client import Client, ManualClock, SeededRandomne
 LIBRARY = "#!lua name=mine\nredis.register_function('twice', function(keys, words) return 2 * words[1] end)"
 
 
-def test_snapshot_contains_keys_and_server_state(client: Client) -> None:
+def test_snapshot_contains_keys_and_server_state(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    # The list exceeds the limit of a chunk. Both sizes shrink by the same factor as the size of a piece.
+    chunk_bytes_max = CHUNK_BYTES_MAX // 16
+    monkeypatch.setattr(large_chunks, "PIECE_BYTES", large_chunks.PIECE_BYTES // 16)
     client("SET", "a", 1)
     client("ZADD", "z", 1.5, "m")
     client("XADD", "s", "1-1", "field", "value")
-    client("RPUSH", "queue", *[bytes([number]) * (1 << 20) for number in range(70)])
+    client("RPUSH", "queue", *[bytes([number]) * (chunk_bytes_max // 64) for number in range(70)])
     client("PEXPIRE", "a", 100_000)
     client("FUNCTION", "LOAD", LIBRARY)
     digest = client("SCRIPT", "LOAD", "#!lua flags=no-writes\nreturn 42")
@@ -32,7 +38,7 @@ def test_snapshot_contains_keys_and_server_state(client: Client) -> None:
     async def restore() -> None:
         async def chunks() -> AsyncIterator[bytes]:
             for chunk in machine.snapshot():
-                assert len(chunk) <= CHUNK_BYTES_MAX
+                assert len(chunk) <= chunk_bytes_max
                 yield chunk
 
         await other.restore(chunks())
