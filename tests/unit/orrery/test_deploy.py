@@ -5,6 +5,7 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cache
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from threading import Thread
@@ -25,6 +26,7 @@ from tools.kubernetes import kubernetes_files
 ROOT = Path(__file__).resolve().parents[3]
 COMPOSE = ROOT / "docker-compose.yml"
 SD = re.compile(r'url: "http://(.+):(\d+)/v1/sd/prometheus\?port=admin"')
+generated_manifests = cache(kubernetes_files)
 
 
 def nodes() -> dict[str, Node]:
@@ -50,12 +52,12 @@ def literal_variables(manifest: str) -> list[tuple[str, str]]:
 def test_kubernetes_files_are_up_to_date() -> None:
     folder = ROOT / "deploy/kubernetes"
     made = {str(file.relative_to(folder)): file.read_text() for file in folder.rglob("*.yaml")}
-    assert made == kubernetes_files(), "run `make kubernetes-files`"
+    assert made == generated_manifests(), "run `make kubernetes-files`"
 
 
 @pytest.mark.parametrize("spec", SERVICES.values(), ids=lambda spec: str(spec.name))
 def test_pod_environment_is_valid_configuration(spec: ServiceSpec) -> None:
-    text = kubernetes_files()[f"{spec.name}/{spec.name}.yaml" if spec.is_optional else f"{spec.name}.yaml"]
+    text = generated_manifests()[f"{spec.name}/{spec.name}.yaml" if spec.is_optional else f"{spec.name}.yaml"]
     variables = {"ORRERY_NODE": f"{spec.name}-2", "POD_NAMESPACE": "shop"}
     for name, value in literal_variables(text):
         variables[name] = re.sub(r"\$\((\w+)\)", lambda match: variables[match[1]], value)
@@ -70,14 +72,14 @@ def test_kubernetes_port_names_are_valid() -> None:
         for child in value.values() if isinstance(value, dict) else value if isinstance(value, list) else ():
             yield from port_names(child)
 
-    names = set(port_names([[*yaml.safe_load_all(text)] for text in kubernetes_files().values()]))
+    names = set(port_names([[*yaml.safe_load_all(text)] for text in generated_manifests().values()]))
     assert "client" in names
     assert [name for name in names if len(name) > 15 or not re.fullmatch(r"[a-z][a-z0-9]*(-[a-z0-9]+)*", name)] == []
 
 
 def test_added_pod_reads_member_id_from_documented_entry() -> None:
     (entry,) = re.findall(r'literals: \["cache=(.+)"\]', (ROOT / "docs/kubernetes.md").read_text())
-    text = kubernetes_files()["cache.yaml"]
+    text = generated_manifests()["cache.yaml"]
     source = {"configMapKeyRef": {"name": "orrery-members", "key": "cache", "optional": True}}
     (added,) = [each["name"] for each in pod_environment(text) if each.get("valueFrom") == source]
     for node, member_id in ("cache-4", 0x614107A71EFC4245), ("cache-2", 0):
@@ -138,7 +140,15 @@ def test_promtool_accepts_panel_queries_and_alert_tests(tmp_path: Path) -> None:
     rules = [f"  - record: panel\n    expr: {query.replace('$__rate_interval', '1m')}\n" for query in queries]
     (tmp_path / "panels.yml").write_text("groups:\n- name: panels\n  rules:\n" + "".join(rules))
     tests = ROOT / "deploy/prometheus/alerts_test.yml"
-    for command in (["check", "rules", str(tmp_path / "panels.yml")], ["test", "rules", str(tests)]):
+    # promtool evaluates all rules at one interval per file. A case that spans a day has sparse samples, so each
+    # sample interval gets its own file, with one evaluation per sample.
+    suite, files = yaml.safe_load(tests.read_text()), []
+    suite["rule_files"] = [str(tests.parent / name) for name in suite["rule_files"]]
+    for interval in sorted({case["interval"] for case in suite["tests"]}):
+        cases = [case for case in suite["tests"] if case["interval"] == interval]
+        files.append(tmp_path / f"every-{interval}.yml")
+        files[-1].write_text(yaml.safe_dump({**suite, "evaluation_interval": interval, "tests": cases}))
+    for command in (["check", "rules", tmp_path / "panels.yml"], ["test", "rules", *files]):
         done = subprocess.run(["promtool", *command], capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
     alarms = re.findall(r"- alert: (.+)", (ROOT / "deploy/prometheus/alerts.yml").read_text())

@@ -70,7 +70,8 @@ async def test_default_rules_pass_promtool_tests(case):
     catalog = RuleCatalog(RulesSection())
     await catalog.load()
     (group,) = await catalog.groups({})
-    step_ms = parse_duration(PROMTOOL_TESTS["evaluation_interval"])
+    # A case that spans a day has sparse samples. One evaluation per sample is enough.
+    step_ms = max(parse_duration(PROMTOOL_TESTS["evaluation_interval"]), parse_duration(case["interval"]))
     for check in case["alert_rule_test"]:
         name = check["alertname"]
         harness = Harness("\n".join(f"{s['series']} {s['values']}" for s in case["input_series"]), case["interval"])
