@@ -24,6 +24,11 @@ GLOSSARY = ROOT / "docs/glossary.md"
 DECISIONS = ROOT / "docs/decisions"
 
 
+@pytest.fixture(scope="module")
+def root_parser() -> argparse.ArgumentParser:
+    return command_parser()
+
+
 def test_glossary_is_sorted_and_terms_are_used() -> None:
     words = re.findall(r"^\| ([^|]+?)(?: \([^)]+\))? \|", GLOSSARY.read_text(), re.MULTILINE)[1:]
     assert words == sorted(words, key=str.casefold)
@@ -42,21 +47,23 @@ def test_the_index_has_each_decision_under_its_title() -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_documented_commands_parse(page: Path) -> None:
+def test_documented_commands_parse(page: Path, root_parser: argparse.ArgumentParser) -> None:
     for line in re.findall(r"^ {4}.*$", page.read_text(), re.MULTILINE):
         for command in re.findall(r"(?:^|[|&;(/])\s*orrery (\w[^|&;)>]*)", line):
             # Text in brackets is optional.
-            command_parser().parse_args(shlex.split(re.sub(r"\[[^]]*\]", "", command), comments=True))
+            root_parser.parse_args(shlex.split(re.sub(r"\[[^]]*\]", "", command), comments=True))
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_inline_commands_name_existing_subcommands_and_options(page: Path) -> None:
+def test_inline_commands_name_existing_subcommands_and_options(
+    page: Path, root_parser: argparse.ArgumentParser
+) -> None:
     """Commands in running text may omit arguments, so only their subcommands and options are checked."""
     for command in re.findall(r"`orrery ([a-z][^`]*)`", page.read_text()):
         if command.startswith(EXAMPLE_SERVICE):
             continue
         words = command.split()
-        parser = command_parser()
+        parser = root_parser
         with contextlib.suppress(SystemExit):  # Parsing loads the subcommands that are declared lazily.
             parser.parse_args([words[0], "--help"])
         while words and (subcommands := subcommands_of(parser)) and re.fullmatch(r"[a-z-]+", words[0]):

@@ -327,7 +327,7 @@ REQUESTS = {
 def test_mutated_requests_raise_only_request_errors(action):
     rng = random.Random(3)
     filled_store().call(action, **REQUESTS[action])
-    rejected = 0
+    store, rejected = filled_store(), 0
     for _ in range(200):
         request = parent = copy.deepcopy(REQUESTS[action])
         while True:
@@ -337,9 +337,11 @@ def test_mutated_requests_raise_only_request_errors(action):
             parent = parent[key]
         parent[key] = rng.choice([None, "", "x", 0, -1, 1.5, True, [], {}, [None], [{}], {"S": "x"}])
         try:
-            filled_store().call(action, **request)
+            store.call(action, **request)
         except RequestError:
             rejected += 1
+        else:
+            store = filled_store()  # An accepted request may have changed the table or the item.
     assert rejected > 20
 
 

@@ -4,10 +4,11 @@ The models use no clocks or dots: an update records the full set of updates that
 """
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from hypothesis import note
 from hypothesis import strategies as st
 
 from structures.crdt import GCounter, GSet, LWWRegister, ORSet, PNCounter, SiblingSet, VectorClock
@@ -131,3 +132,17 @@ def execute(specification: Specification, steps: Sequence[Step]) -> list[tuple[A
         current[replica] = specification.apply(state, update), history | {update}
         states.append(current[replica])
     return states
+
+
+def state_count(steps: Sequence[Step]) -> int:
+    """Returns the number of states that `execute` returns, which is the same for all types."""
+    return 1 + len(steps) + sum(received is not None for *_, received in steps)
+
+
+def execute_for_each_type(steps: Sequence[Step]) -> Iterator[tuple[Specification, list[tuple[Any, History]]]]:
+    """Yields each type with the result of `execute`. In the report of a failure, the last note names the type."""
+    for specification in SPECIFICATIONS:
+        note(f"checking {specification.crdt.__name__}")
+        states = execute(specification, steps)
+        assert len(states) == state_count(steps)
+        yield specification, states

@@ -18,7 +18,16 @@ from structures.crdt import (
     VectorClock,
 )
 from structures.crdt.encoding import STATE_BYTES_MAX
-from tests.unit.structures.crdt.histories import ELEMENTS, REPLICAS, SPECIFICATIONS, STEPS, Specification, Step, execute
+from tests.unit.structures.crdt.histories import (
+    ELEMENTS,
+    REPLICAS,
+    SPECIFICATIONS,
+    STEPS,
+    Specification,
+    Step,
+    execute,
+    execute_for_each_type,
+)
 
 each_type = pytest.mark.parametrize("specification", SPECIFICATIONS, ids=lambda each: each.crdt.__name__)
 CLOCK = "00000001 00000001 61 0000000000000001"
@@ -30,11 +39,11 @@ def sample(specification: Specification, draw: random.Random) -> bytes:
     return execute(specification, steps)[-1][0].to_bytes()
 
 
-@each_type
 @given(steps=STEPS)
-def test_round_trip(specification: Specification, steps: list[Step]) -> None:
-    for state, _ in execute(specification, steps):
-        assert specification.crdt.from_bytes(state.to_bytes()) == state
+def test_round_trip(steps: list[Step]) -> None:
+    for specification, states in execute_for_each_type(steps):
+        for state, _ in states:
+            assert specification.crdt.from_bytes(state.to_bytes()) == state
 
 
 @pytest.mark.parametrize(

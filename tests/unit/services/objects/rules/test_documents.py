@@ -1,6 +1,7 @@
 """Fuzz tests that every configuration document is either parsed or rejected with an S3 error."""
 
 from collections.abc import Callable
+from functools import cache
 
 import pytest
 from hypothesis import given
@@ -38,20 +39,25 @@ TEXTS = st.sampled_from(
 )
 
 
-@pytest.mark.parametrize(("parse", "root", "names"), DOCUMENTS, ids=[root for _, root, _ in DOCUMENTS])
-@given(data=st.data())
-def test_arbitrary_document_is_parsed_or_rejected(
-    parse: Callable[[bytes], object], root: str, names: str, data: st.DataObject
-) -> None:
+@cache
+def contents_of(names: str) -> st.SearchStrategy[str]:
+    """Returns a strategy for nested elements with the given names. Building it costs more than drawing from it."""
     elements = st.sampled_from(names.split())
-    inner = st.recursive(
+    return st.recursive(
         TEXTS | st.text("0123456789-:TZ", max_size=12),
         lambda content: st.lists(st.tuples(elements, content), max_size=5).map(
             lambda pairs: "".join(f"<{name}>{text}</{name}>" for name, text in pairs)
         ),
         max_leaves=12,
     )
+
+
+@pytest.mark.parametrize(("parse", "root", "names"), DOCUMENTS, ids=[root for _, root, _ in DOCUMENTS])
+@given(data=st.data())
+def test_arbitrary_document_is_parsed_or_rejected(
+    parse: Callable[[bytes], object], root: str, names: str, data: st.DataObject
+) -> None:
     try:
-        parse(f"<{root}>{data.draw(inner)}</{root}>".encode())
+        parse(f"<{root}>{data.draw(contents_of(names))}</{root}>".encode())
     except S3Error:
         pass
