@@ -39,6 +39,21 @@ class _Inode:
     current: bytearray = field(default_factory=bytearray)
     synced: bytearray = field(default_factory=bytearray)
     changes: list[_DataChange] = field(default_factory=list)
+    has_unlisted_changes: bool = False
+    """Whether the two images may also differ outside `changes`, after a failed sync or a flipped bit."""
+
+    def sync(self) -> None:
+        """Makes the synced image equal to the current one. Copies only the changed ranges, as files can be large."""
+        current, synced = self.current, self.synced
+        if self.has_unlisted_changes:
+            synced[:] = current
+        else:
+            _truncate(synced, len(current))
+            for change in self.changes:
+                end = None if change.data is None else change.offset + len(change.data)
+                synced[change.offset : end] = current[change.offset : end]
+        self.changes.clear()
+        self.has_unlisted_changes = False
 
 
 @dataclass(slots=True)
@@ -120,6 +135,7 @@ class SimDisk:
     def flip_bit(self, path: str, bit: int) -> None:
         """Flips one bit of a file to simulate bit rot. Bit 0 is the lowest bit of the first byte."""
         inode = self._lookup_inode(path)
+        inode.has_unlisted_changes = True
         for image in (inode.current, inode.synced):
             if bit // 8 < len(image):
                 image[bit // 8] ^= 1 << bit % 8
@@ -329,10 +345,10 @@ class SimDisk:
         except SyncFailed:
             # The kernel marks the pages clean: the file still reads as written, and a later sync persists nothing.
             self._persist_random_subset(inode)
+            inode.has_unlisted_changes = True
             raise
         if not self.lie_about_sync:
-            inode.synced = bytearray(inode.current)
-            inode.changes.clear()
+            inode.sync()
 
     def _persist_random_subset(self, inode: _Inode) -> None:
         """Makes a random subset of the unsynced changes durable, as a power loss does."""

@@ -1,5 +1,6 @@
 """Tests that the simulated disk provides its durability guarantees and no stronger ones."""
 
+import contextlib
 import errno
 import random
 
@@ -21,6 +22,30 @@ async def test_synced_data_and_entries_survive_every_crash() -> None:
         with pytest.raises(PowerLost):
             await file.pread(1, 0)
         assert await disk.read("d/f") == b"kept"
+
+
+async def test_sync_persists_the_contents_after_any_sequence_of_changes() -> None:
+    for seed in range(200):
+        source = random.Random(seed)
+        disk = SimDisk(source, sector_bytes=8)
+        disk.put_file("f", source.randbytes(40))
+        file = await disk.open("f")
+        for _ in range(8):
+            action = source.choice(("write", "write", "truncate", "flip", "sync", "failed sync"))
+            if action == "write":
+                await file.pwrite([source.randbytes(source.randrange(20))], source.randrange(80))
+            elif action == "truncate":
+                await file.truncate(source.randrange(80))
+            elif action == "flip":
+                disk.flip_bit("f", source.randrange(8 * 80))
+            else:
+                disk.fail_syncs = int(action == "failed sync")
+                with contextlib.suppress(SyncFailed):
+                    await file.sync()
+        await file.sync()
+        written = disk.content("f")
+        disk.crash()
+        assert disk.content("f") == written
 
 
 async def test_unsynced_sectors_survive_one_by_one_or_read_as_zeros() -> None:
