@@ -6,7 +6,7 @@ PROOFS = (
     MutationTest("sequence_check", "broker-clients", 1),
     MutationTest("epoch_fence", "broker-clients", 3),
     MutationTest("last_stable_offset", "broker-clients", 1),
-    MutationTest("kept_elsewhere", "broker-replicas", 1),
+    MutationTest("kept_elsewhere", "broker-replicas", 5),
     MutationTest("quorum_sync", "broker-darkness", 5),
     MutationTest("queue_groups", "broker-queues", 1),
     MutationTest("queue_quorum", "broker-queues", 2),

@@ -10,6 +10,6 @@ PROOFS = (
     MutationTest("resume_frozen_head", "telemetry-sealing", 1),
     MutationTest("keep_unsealed_batches", "telemetry-sealing", 1),
     MutationTest("idempotent_deltas", "telemetry-catch-up", 1),
-    MutationTest("rebuild_head", "telemetry-catch-up", 1),
+    MutationTest("rebuild_head", "telemetry-catch-up", 5),
     MutationTest("series_epoch", "telemetry-retention", 1),
 )
