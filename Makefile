@@ -91,12 +91,15 @@ $(EXAMPLE)/.stamp: build/client/.stamp requirements/clients.lock $(EXAMPLE_REQUI
 
 # The seeds that `make sim` runs for each scenario.
 SEEDS ?= 1..4
+# The kv seeds of the determinism check. `make sim` runs the first ten, which inject every kind of fault.
+DETERMINISM_SEEDS = 1..50
 
+sim: DETERMINISM_SEEDS = 1..10
 sim: setup sim-determinism ## run all simulator scenarios (SEEDS=1..4), the mutation tests and the determinism check
 	@SEEDS=$(SEEDS) $(PYTEST_ON_ALL_CORES) --timeout 400 tests/scenarios
 
 sim-determinism: setup ## check that 50 kv seeds give equal traces in two processes with different hash seeds
-	@$(BIN)/orrery sim determinism --scenario kv --seeds 1..50
+	@$(BIN)/orrery sim determinism --scenario kv --seeds $(DETERMINISM_SEEDS)
 
 lint: setup ## run ruff and import-linter, and check regular expressions and docstrings
 	@$(BIN)/ruff check --quiet .
