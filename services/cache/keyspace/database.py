@@ -214,7 +214,9 @@ class Database:
         self.deadlines, self.field_deadlines = self._new_expiry_index(), self._new_expiry_index()
 
     def _new_expiry_index(self) -> ExpiryIndex:
-        return ExpiryIndex(lambda: self.keyspace.on_first_deadline())  # noqa: PLW0108 - the callback is set later
+        # The index must not refer to this database, which holds the replaced keys after a `swap`.
+        keyspace = self.keyspace
+        return ExpiryIndex(lambda: keyspace.on_first_deadline())  # noqa: PLW0108 - the callback is set later
 
     def buckets_and_deadlines(self) -> "tuple[list[dict[bytes, Value]], ExpiryIndex]":
         """Returns the bucket directory and the expiry index. `clear` and `swap` detach both from the database."""

@@ -3,6 +3,7 @@
 import asyncio
 import random
 import tracemalloc
+import weakref
 from collections.abc import AsyncIterator
 
 from services.cache.keyspace.keyspace_snapshot import KeyspaceSnapshot, load_databases
@@ -74,3 +75,24 @@ def test_writes_during_a_snapshot_copy_no_strings_and_chunks_stay_small(client: 
     frozen.close()
     assert total > 20_000_000
     assert peak < 2_000_000
+
+
+def test_loading_a_snapshot_frees_the_replaced_values(client: Client) -> None:
+    class TrackedValue:
+        """A value that supports weak references."""
+
+    async def no_chunks() -> AsyncIterator[bytes]:
+        chunks: list[bytes] = []
+        for chunk in chunks:
+            yield chunk
+
+    keyspace, value = client.node.keyspace, TrackedValue()
+    keyspace.databases[0].put(b"old", value)
+    reference = weakref.ref(value)
+    del value
+
+    async def load() -> None:
+        keyspace.replace_databases(await load_databases(keyspace, no_chunks()))
+
+    asyncio.run(load())
+    assert reference() is None
