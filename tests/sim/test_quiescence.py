@@ -473,3 +473,54 @@ def test_known_batches_have_the_same_effect_as_stepping_each_message(seed: int) 
         return observed
 
     assert run_and_record(QuiescentGroups.step) == run_and_record(QuiescentGroups._step_each)
+
+
+def stall_disk(cluster: IdleCluster, member: int) -> None:
+    cluster.hosts[member].raft.log._wal.sync_policy.is_inline = False
+    cluster.machines[member].disk.sync_latency_s = 600
+
+
+def test_an_isolated_leader_with_a_stalled_disk_steps_down() -> None:
+    """etcd issue 13527: the stalled write blocked the ticks, and with them the quorum check."""
+
+    async def scenario(cluster: IdleCluster) -> None:
+        stall_disk(cluster, 1)
+        cluster.world.net.isolate("m1")
+        start_s = cluster.world.virtual_s
+        with pytest.raises(ReplicaError):
+            await cluster.machines[1].spawn(cluster.replica(1, 1).propose(b"x", timeout_s=0.5), name="write")
+        assert cluster.hosts[1].raft.groups[1].writes_in_flight
+        await cluster.until(lambda: not cluster.replica(1, 1).leadership.is_self)
+        assert cluster.world.virtual_s - start_s <= 2 * ELECTION_TICKS * TICK_S + 0.02
+
+    simulate(scenario)
+
+
+def test_followers_commit_writes_after_the_disk_of_an_idle_leader_stalls() -> None:
+    """TiKV issue 18916: hibernating regions were unavailable for ten minutes."""
+
+    async def scenario(cluster: IdleCluster) -> None:
+        stall_disk(cluster, 1)
+        for command in (b"x", b"y"):
+            await cluster.write(2, 1, command)
+            await asyncio.sleep(3)
+        assert cluster.hosts[1].raft.groups[1].writes_in_flight
+        assert cluster.journals[3, 1].commands == [b"x", b"y"]
+
+    simulate(scenario)
+
+
+def test_an_idle_leader_reports_only_a_stopped_follower_as_lagging() -> None:
+    """TiKV issue 10017 and TiFlash issue 1218: idle or restarted followers were reported as down."""
+
+    async def scenario(cluster: IdleCluster) -> None:
+        leader = cluster.replica(1, 1)
+        for _ in range(100):
+            await asyncio.sleep(0.07)
+            assert not leader.lagging_members
+        cluster.machines[3].kill()
+        await cluster.until(lambda: leader.lagging_members == {3})
+        cluster.boot(3)
+        await cluster.until(lambda: not leader.lagging_members)
+
+    simulate(scenario)

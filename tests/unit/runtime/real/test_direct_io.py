@@ -195,3 +195,14 @@ async def test_wal_recovers_acknowledged_records_after_a_failed_direct_write(dis
     wal, recovered = await Wal.open(disk, "wal", random=SystemRandomness(), clock=SystemClock())
     assert [record async for _, record in recovered] == [DATA, b"small", DATA]
     await wal.close()
+
+
+async def test_direct_appends_do_not_rewrite_or_pad_a_partial_block(disk, spy, tmp_path):
+    """RocksDB issues 12136 and 12168: direct I/O wrote the unaligned end of a file again."""
+    file = await disk.open("log", create=True)
+    for number in range(3):
+        await file.pwrite([DATA], number * len(DATA), sync=True, cache=False)
+    await file.close()
+    assert spy.direct_bytes
+    assert all(offset + size == following for (_, offset, size), (_, following, _) in pairwise(spy.writes))
+    assert (tmp_path / "log").read_bytes() == 3 * DATA
