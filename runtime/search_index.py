@@ -110,8 +110,11 @@ class SearchIndex(Protocol):
     async def update_estimate(self) -> None:
         """Recomputes `commit_bytes`, which can fall when a merge finishes."""
 
+    async def is_merging(self) -> bool:
+        """Returns whether a merge is running. Uncommitted changes or a failed merge can also make the result True."""
+
     async def close(self) -> None:
-        """Discards uncommitted changes and releases the writer's thread and memory. A later write reopens it."""
+        """Discards uncommitted changes, waits for merges and releases the writer. A later write reopens it."""
 
     def suspend(self) -> None:
         """Releases `snapshot`, and with it the mapped files and the polling thread. The index must be closed."""

@@ -23,7 +23,7 @@ import tantivy
 
 from runtime.memory import release_free_memory
 from runtime.real.search_checksums import Summary, has_intact_segments, read_metadata, verify_index, verify_metadata
-from runtime.real.search_merges import merge_bytes_max
+from runtime.real.search_merges import has_unlisted_segments, merge_bytes_max
 from runtime.real.search_snapshot import TantivySnapshot
 from runtime.real.search_words import separate_words
 from runtime.search_index import Change, Entry, IndexBusy, QueryFailed, RebuildRequired, Snapshot
@@ -97,6 +97,9 @@ class TantivyIndex:
     async def update_estimate(self) -> None:
         await self._run(self._estimate_commit)
 
+    async def is_merging(self) -> bool:
+        return await self._run(lambda: has_unlisted_segments(self._path))
+
     async def close(self) -> None:
         await self._run(self._close_writer)
 
@@ -115,8 +118,8 @@ class TantivyIndex:
         index = _configured(tantivy.Index.open(self._path))
         return index, self._snapshot(index)
 
-    async def _run(self, call: Callable[[], None]) -> None:
-        await asyncio.get_running_loop().run_in_executor(self._pool, _guarded, call, OSError)
+    async def _run(self, call: Callable[[], ResultT]) -> ResultT:
+        return await asyncio.get_running_loop().run_in_executor(self._pool, _guarded, call, OSError)
 
     def _load(self) -> None:
         with open(os.path.join(self._path, "state.json"), "rb") as file:

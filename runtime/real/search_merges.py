@@ -1,4 +1,4 @@
-"""Estimates the disk space that tantivy's merges can take. The binding can neither limit nor postpone them.
+"""Detects tantivy's merges and estimates their disk space. The binding can neither report, limit nor postpone them.
 
 tantivy's `LogMergePolicy` merges at least 8 segments, of which the smallest has 59% of the documents of the largest.
 It treats segments below 10,000 documents as equal. A merge writes its output before it deletes its input.
@@ -14,6 +14,12 @@ from runtime.real.search_checksums import read_metadata
 MERGED_SEGMENTS_MIN = 8
 SMALL_SEGMENT_DOCUMENTS = 10_000
 SIMILAR_SHARE_MIN = 0.59
+
+
+def has_unlisted_segments(path: str) -> bool:
+    """Returns whether `meta.json` omits a segment, such as a merge's output. Raises OSError or ValueError."""
+    listed = {each.segment_id.replace("-", "") for each in read_metadata(path).segments}
+    return any(name.endswith(".store") and name.partition(".")[0] not in listed for name in os.listdir(path))
 
 
 def merge_bytes_max(path: str, uncommitted_documents: int) -> int:

@@ -140,6 +140,9 @@ class SimulatedIndex:
         self.commit_bytes = 0
         self.snapshot = SimulatedSnapshot(watermark, documents)
 
+    async def is_merging(self) -> bool:
+        return False
+
     async def close(self) -> None:
         self._pending, self.commit_bytes = [], 0
 

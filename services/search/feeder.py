@@ -33,6 +33,8 @@ SEARCH_IDLE_S = 30.0
 DEFERRED_COMMIT_S = 10.0
 IDLE_S = 2.5
 """The time after which an unused writer is closed, and a small unused index or an idle node releases its memory."""
+MERGE_S_MAX = 600.0
+"""The longest time for which a merge keeps an unused writer open. A failed merge can look like a running one."""
 SUSPEND_S_PER_DOCUMENT, SUSPEND_S_MAX = 1 / 20_000, 300.0
 """A larger index stays open for longer, because its caches cost more to fill again."""
 RESUME_WAIT_S = 1.0
@@ -318,8 +320,10 @@ class Feeder:
             await index.close()
 
     async def _release_if_unused(self, shard: LocalShard, index: SearchIndex, header: Header) -> None:
-        if self._now_s() - shard.committed_s <= IDLE_S:
+        if (idle_s := self._now_s() - shard.committed_s) <= IDLE_S:
             return
+        if shard.has_writer and idle_s < MERGE_S_MAX and await index.is_merging():
+            return  # Closing the writer would block the updates of all indexes until the merge ends.
         await self._close_writer(shard, index)
         suspend_s = min(max(IDLE_S, header.documents * SUSPEND_S_PER_DOCUMENT), SUSPEND_S_MAX)
         is_unused = self._now_s() - max(shard.committed_s, shard.searched_s) > suspend_s and not shard.waiters

@@ -119,6 +119,21 @@ def test_an_unused_index_is_suspended_until_it_is_needed(event):
     run_books(steps)
 
 
+@patch.object(feeder, "MERGE_S_MAX", 15)
+@pytest.mark.parametrize("end", ["merged", "timeout"])
+def test_an_unused_writer_stays_open_during_a_merge(end):
+    async def steps(books):
+        with patch.object(SimulatedIndex, "is_merging", AsyncMock(return_value=True)) as is_merging:
+            await books.add(1, "?refresh")
+            await asyncio.sleep(8)
+            assert books.shard().has_writer
+            is_merging.return_value = end == "timeout"
+            await asyncio.sleep(2 if end == "merged" else 10)
+            assert books.shard().is_suspended
+
+    run_books(steps)
+
+
 def test_an_index_pauses_while_its_commit_could_use_up_the_disk_reserve():
     async def steps(books):
         await books.add(1, "?refresh")

@@ -117,6 +117,18 @@ async def test_the_estimate_falls_after_the_files_of_a_merge_are_deleted(indexes
     assert index.commit_bytes == 0
 
 
+async def test_a_merge_is_detected_by_its_output(indexes, tmp_path):
+    index = await indexes.open("x")
+    for number in range(8):
+        await index.write([(str(number), [Entry({}, b"")])].copy)
+        await index.commit(number + 1)
+    await until(lambda: len([*(tmp_path / "x").glob("*.store")]) == 1)
+    assert not await index.is_merging()
+    (tmp_path / "x" / f"{0:032x}.store").touch()
+    assert await index.is_merging()
+    await index.close()
+
+
 def test_only_segments_that_a_merge_can_reach_need_space():
     large, small = (1_000_000, 1000), (5000, 1)
     assert mergeable_bytes([large] * 2 + [small] * 7, 100) == 7
