@@ -175,10 +175,8 @@ class AggregationCompiler:
         if own["width"] <= 0:
             raise options.error("requires a positive interval")
         bounds = Options("extended_bounds", options.object("extended_bounds"))
-        own["bounds"] = [
-            self._bound(field, bounds.get(key), shared) for key in ("min", "max") if bounds.unread.get(key) is not None
-        ]
-        bounds.finish("min", "max")
+        own["bounds"] = [self._bound(field, bounds.get(key), shared) for key in ("min", "max")]
+        bounds.finish()
         return own
 
     def _composite(self, name: str, options: Options) -> Aggregation:

@@ -133,8 +133,11 @@ class Reducer:
                     "values": {str(float(percent)): _percentile(counts, percent) for percent in options["percents"]}
                 }
             case "histogram" | "date_histogram":
-                if options["min_doc_count"] == 0 and (keys := [*groups, *options["bounds"]]):
-                    if (edges := Intervals(options).edges(min(keys), max(keys), BUCKETS_MAX)) is None:
+                # As in OpenSearch, the offset of a date histogram also moves its extended bounds.
+                shift = options["offset"] if aggregation.kind == "date_histogram" else 0
+                lows, highs = ([*groups] if bound is None else [*groups, bound + shift] for bound in options["bounds"])
+                if options["min_doc_count"] == 0 and lows and highs:
+                    if (edges := Intervals(options).edges(min(lows), max(highs), BUCKETS_MAX)) is None:
                         raise too_many_buckets()
                     groups = {edge: [] for edge in edges[:-1]} | groups
                 buckets = self._ordered(aggregation, groups)

@@ -35,6 +35,21 @@ async def test_dates_in_the_first_and_last_year(load):
     assert len(await hits(index, query={"terms": {"v": ["2024-03-31", "9999-12-31"]}})) == 2
 
 
+async def test_extended_bounds_follow_the_offset_and_extend_only_their_own_side(load):
+    index = await load({"type": "date"}, ["2020-01-02T12:00:00Z"])
+    for query, bounds, days in (
+        ("match_none", {"min": "2020-01-01", "max": "2020-01-03"}, "123"),
+        ("match_none", {"min": "2020-01-01"}, ""),
+        ("match_all", {"min": "2020-01-01", "max": None}, "12"),
+        ("match_all", {"min": "2020-01-05"}, "2"),
+        ("match_all", {"max": "2020-01-01"}, "2"),
+    ):
+        histogram = {"field": "v", "calendar_interval": "day", "offset": "+6h", "extended_bounds": bounds}
+        response = await index.search({"query": {query: {}}, "aggs": {"a": {"date_histogram": histogram}}})
+        keys = [each["key_as_string"] for each in response["aggregations"]["a"]["buckets"]]
+        assert keys == [f"2020-01-0{day}T06:00:00.000Z" for day in days], bounds
+
+
 @pytest.mark.parametrize(("kind", "limit"), [("integer", 2**31), ("long", 2**63), ("double", 1)])
 async def test_search_after_returns_every_document_once(load, kind, limit):
     index = await load({"type": kind}, [limit - 1, -0.0, None, 0, -limit, None, limit - 1, -limit])
