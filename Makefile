@@ -29,9 +29,13 @@ $(BIN)/python:
 	@$(PYTHON) -m venv $(VENV) \
 	  || { echo "make: python's venv module is missing; on Debian: apt-get install python3-venv" >&2; rm -rf $(VENV); exit 1; }
 
+# Large directories of the dependencies that Orrery does not import. Compiling them would double the time of the setup.
+NOT_COMPILED := /(hive_metastore|mypyc?|narwhals|plotly|setuptools|tests|virtualenv)/
+
 $(STAMPS)/dependencies: requirements/dev.lock pyproject.toml | $(BIN)/python
-	@echo "setup: installing the locked dependencies (about a minute the first time)"
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements/dev.lock
+	@echo "setup: installing the locked dependencies"
+	@tools/install $(VENV) requirements/dev.lock
+	@$(BIN)/python -m compileall -qq -j 0 -x '$(NOT_COMPILED)' $(VENV)/lib || true
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation --editable .
 	@mkdir -p $(STAMPS) && touch $@
 
@@ -119,11 +123,11 @@ lock: $(STAMPS)/dependencies ## regenerate the lock files from pyproject.toml (n
 
 clients: build/clients/.own ## install third-party clients and orrery-client, for the conformance suites and examples/
 
-build/clients/.stamp: requirements/clients.lock
+build/clients/.stamp: requirements/clients.lock | $(STAMPS)/dependencies
 	@echo "clients: installing third-party clients"
 	@rm -rf build/clients && mkdir -p build
-	@$(PYTHON) -m venv build/clients
-	@build/clients/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes -r $<
+	@$(PYTHON) -m venv --without-pip build/clients
+	@tools/install build/clients $<
 	@touch $@
 
 build/client/.stamp: $(STAMPS)/proto $(shell find clients cluster net runtime structures proto -name '*.py' -o -name '*.proto' -o -name '*.toml' 2>/dev/null | grep -v '^cluster/pb/')
@@ -133,24 +137,25 @@ build/client/.stamp: $(STAMPS)/proto $(shell find clients cluster net runtime st
 	@touch $@
 
 build/clients/.own: build/clients/.stamp build/client/.stamp
-	@build/clients/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --force-reinstall build/client/*.whl
+	@$(BIN)/uv pip install --quiet --python build/clients/bin/python --no-deps --no-index --no-cache --reinstall build/client/*.whl
 	@touch $@
 
-build/programs/.stamp: requirements/programs.lock
+build/programs/.stamp: requirements/programs.lock | $(STAMPS)/dependencies
 	@echo "programs: installing third-party frameworks"
 	@rm -rf build/programs && mkdir -p build
-	@$(PYTHON) -m venv build/programs
-	@build/programs/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes -r $<
+	@$(PYTHON) -m venv --without-pip build/programs
+	@tools/install build/programs $<
 	@touch $@
 
 # The duration of fault injection, in seconds.
 DURATION_S ?= 20
 
 # The time limit of a test with real processes that does not set its own. It includes the start of its cluster.
+# These tests mostly wait, so a suite can have more workers than cores. Its conftest.py assigns the tests to the workers.
 PYTEST_WITH_PROCESSES = $(BIN)/python -m pytest -q --timeout 400 --durations 10
 
 programs: setup clients build/programs/.stamp ## run the examples and third-party frameworks while they and the nodes are killed (DURATION_S=600; needs java, mvn)
-	@PROGRAMS_S=$(DURATION_S) $(PYTEST_WITH_PROCESSES) -rP tests/programs
+	@PROGRAMS_S=$(DURATION_S) $(PYTEST_WITH_PROCESSES) -rP --numprocesses 2 tests/programs
 
 CACHE_PROGRAMS ?= celery,rq,bullmq,sidekiq,django,socketio,locks
 

@@ -15,7 +15,7 @@ RUN set -eu; \
     for name in proto runtime; do \
         python3 -m venv /environments/$name; \
         /environments/$name/bin/python -m pip install --quiet --no-cache-dir --disable-pip-version-check \
-            --require-hashes --only-binary :all: $from -r /wheels/$name.lock; \
+            --no-compile --require-hashes --only-binary :all: $from -r /wheels/$name.lock; \
     done
 COPY proto proto
 COPY tools/proto.py tools/proto.py
@@ -33,6 +33,7 @@ COPY lab lab
 COPY orrery orrery
 COPY pyproject.toml LICENSE ./
 # The application runs from its sources, not from a wheel: a .pth file is all that its environment needs to know.
+# The last command compiles all bytecode, except in large directories of the dependencies that Orrery does not import.
 RUN set -eu; \
     mkdir /opt/orrery; \
     python3 -m venv --without-pip /opt/orrery/venv; \
@@ -46,7 +47,7 @@ RUN set -eu; \
     printf '%s\n' '#!/opt/orrery/venv/bin/python' 'import sys' 'from orrery.main import main' 'sys.exit(main())' \
         >/opt/orrery/venv/bin/orrery; \
     chmod 755 /opt/orrery/venv/bin/orrery; \
-    /opt/orrery/venv/bin/python -m compileall -q /opt/orrery/app "$packages"
+    /opt/orrery/venv/bin/python -m compileall -q -x '/(hive_metastore|narwhals|plotly|tests)/' /opt/orrery/app "$packages"
 
 FROM ${BASE}
 COPY --from=builder /opt/orrery /opt/orrery

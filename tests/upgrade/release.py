@@ -63,15 +63,17 @@ def make_release(commit: str = COMMIT) -> Release:
 
 
 def _make_environment(release: Release) -> None:
+    """Creates an environment that borrows this one's packages, and installs only those that the release pins otherwise.
+
+    The release's own packages and its source come first on the path.
+    """
     root = release.root
-    if not _pins(root) <= _pins(ROOT):
-        own = {name: value for name, value in os.environ.items() if not name.startswith("MAKE")}
-        subprocess.run(("make", "setup", f"PYTHON={sys.executable}"), cwd=root, env=own, check=True)
-        return
-    # This environment has all of the release's pinned packages. Reuse them, with the release's source first on the
-    # path.
     subprocess.run((sys.executable, "-m", "venv", "--without-pip", ".venv"), cwd=root, check=True)
     packages = Path(sysconfig.get_path("purelib", vars={"base": str(root / ".venv")}))
+    borrowed = _requirements(ROOT)
+    if own := [entry for pin, entry in _requirements(root).items() if pin not in borrowed]:
+        (root / "own.lock").write_text("\n".join(own))
+        subprocess.run((ROOT / "tools/install", root / ".venv", root / "own.lock", "--no-deps"), check=True)
     places = (root, root / "clients" / "python", sysconfig.get_path("purelib"), sysconfig.get_path("platlib"))
     (packages / "release.pth").write_text("".join(f"{place}\n" for place in places))
     release.orrery.write_text(f"#!{release.python}\nimport sys\nfrom orrery.main import main\nsys.exit(main())\n")
@@ -79,10 +81,10 @@ def _make_environment(release: Release) -> None:
     subprocess.run((sys.executable, "tools/proto.py"), cwd=root, check=True)
 
 
-def _pins(root: Path) -> set[str]:
-    """Returns the `name==version` pins of a checkout's lock file."""
-    lines = (root / LOCK).read_text().splitlines()
-    return {line.split()[0] for line in lines if "==" in line and not line.startswith((" ", "#"))}
+def _requirements(root: Path) -> dict[str, str]:
+    """Returns the entries of a checkout's lock file, with their markers and hashes, by `name==version`."""
+    lines = (root / LOCK).read_text().replace("\\\n", "").splitlines()
+    return {line.split()[0]: line for line in lines if "==" in line and not line.startswith((" ", "#"))}
 
 
 if __name__ == "__main__":
