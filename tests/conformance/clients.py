@@ -19,6 +19,8 @@ BUILD_DIR = ROOT / "build" / "conformance" / os.environ.get("PYTEST_XDIST_WORKER
 """Build directory for non-Python clients. Each pytest worker has its own, because `npm ci` clears it first."""
 BUILD_S_MAX = 400.0
 """Build timeout. The first Go build compiles all dependencies; later builds take a second."""
+JAVA = ("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
+"""The command for a short-lived JVM, in which the optimizing compiler would cost more CPU time than it saves."""
 UNREACHABLE = (
     "dial tcp",
     "go.mod requires go",

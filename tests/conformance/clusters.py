@@ -20,6 +20,8 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from orrery.layout import node_names
+from orrery.processes import is_alive
+from orrery.state import ClusterDirectory
 from services.deployment.catalogue import SERVICES
 from services.deployment.topology import PORTS_PER_NODE, Node
 from tests.unit.free_ports import free_block
@@ -245,9 +247,11 @@ class OrreryCluster:
         return rows[0]
 
     def _running_pids(self) -> Iterator[tuple[str, int]]:
-        for row in self.status():
-            if row["pid"]:
-                yield str(row["node"]), int(row["pid"])
+        """Yields each running node and its process ID from the state file, which is faster than `orrery status`."""
+        state = ClusterDirectory(str(self._folder)).load()
+        for name, node in state.nodes.items() if state else ():
+            if node.pid is not None and is_alive(node.pid, node.start):
+                yield name, node.pid
 
     @property
     def client_addresses(self) -> list[str]:
@@ -340,7 +344,7 @@ class OrreryCluster:
             self.command("down")
             return
         # Kill any process that `down` failed to stop, so that it does not outlive the test.
-        with contextlib.suppress(ClusterFailed, subprocess.TimeoutExpired, ProcessLookupError):
+        with contextlib.suppress(ProcessLookupError):
             for _, pid in self._running_pids():
                 os.kill(pid, signal.SIGKILL)
 

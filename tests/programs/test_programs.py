@@ -21,7 +21,7 @@ from typing import Any
 
 import pytest
 
-from tests.conformance.clients import ROOT, build_or_skip
+from tests.conformance.clients import JAVA, ROOT, build_or_skip
 from tests.conformance.clusters import OrreryCluster, orrery_skip_reason
 from tests.programs.supervised_process import SupervisedProcess
 
@@ -33,7 +33,7 @@ _TASKS = [str(PYTHON), "-m", "tests.programs.tasks_program"]
 _QUEUE = [sys.executable, "-m", "tests.programs.queue_program"]
 PROGRAMS = {
     "orders": ([*_ORDERS, "traffic"], [*_ORDERS, "work"]),
-    "streams": ([*_ORDERS, "traffic"], ["java", "-cp", f"{LIBRARIES}/*", str(STREAMS / "Counter.java")]),
+    "streams": ([*_ORDERS, "traffic"], [*JAVA, "-cp", f"{LIBRARIES}/*", str(STREAMS / "Counter.java")]),
     "tasks": ([*_TASKS, "traffic"], [*_TASKS, "work"]),
     "queue": ([*_QUEUE, "traffic"], [*_QUEUE, "work"]),
 }

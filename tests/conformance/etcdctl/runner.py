@@ -10,7 +10,9 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import IO
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException
+from typing import IO, Any
 
 from tests.conformance.clusters import NODES, Cluster, ClusterFailed, wait_for
 from tests.conformance.etcdctl.masks import Names, mask, parse_member_list
@@ -68,6 +70,19 @@ class Job:
 def read_all(file: IO[str]) -> str:
     """Reads a whole file without changing the offset shared with its writer."""
     return os.pread(file.fileno(), os.fstat(file.fileno()).st_size, 0).decode()
+
+
+def member_status(address: str) -> dict[str, Any]:
+    """Returns a member's status from its JSON gateway, which is much faster than starting etcdctl."""
+    connection = HTTPConnection(address, timeout=COMMAND_SECONDS_MAX)
+    try:
+        connection.request("POST", "/v3/maintenance/status", b"{}")
+        response = connection.getresponse()
+        if response.status != HTTPStatus.OK:
+            raise HTTPException(f"{address} returned status {response.status}")
+        return dict(json.load(response))
+    finally:
+        connection.close()
 
 
 class ScriptRunner:
@@ -148,12 +163,11 @@ class ScriptRunner:
         """Waits until all members have applied the whole log, so that any of them gives the same response."""
 
         def has_converged() -> bool:
-            done = self._call("endpoint status -w json")
-            if done.returncode != 0:
+            try:
+                rows = [member_status(address) for address in self._cluster.client_addresses]
+            except (OSError, HTTPException):
                 return False
-            rows = [row["Status"] for row in json.loads(done.stdout)]
-            indexes = {row.get(index) for row in rows for index in ("raftIndex", "raftAppliedIndex")}
-            return len(rows) == len(NODES) and len(indexes) == 1
+            return len({row.get(index) for row in rows for index in ("raftIndex", "raftAppliedIndex")}) == 1
 
         wait_for(f"{self._cluster.name}'s members have applied the same", has_converged, CONDITION_SECONDS_MAX)
 

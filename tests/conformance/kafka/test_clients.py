@@ -12,6 +12,7 @@ import pytest
 from tests.conformance.clients import (
     BUILD_DIR,
     BUILD_S_MAX,
+    JAVA,
     build_or_skip,
     clients_skip_reason,
     python_session,
@@ -42,7 +43,7 @@ def session(client: str) -> list[str]:
             copying = ("dependency:copy-dependencies", f"-DoutputDirectory={libraries}")
             build_or_skip("mvn", "-q", "-B", *copying, folder=wanted.parent)
             libraries.touch()
-        return ["java", "-cp", f"{libraries}/*", str(HERE / "java" / "Session.java")]
+        return [*JAVA, "-cp", f"{libraries}/*", str(HERE / "java" / "Session.java")]
     if reason := clients_skip_reason():
         pytest.skip(reason)
     return python_session(f"tests.conformance.kafka.{IN_PYTHON[client]}")
