@@ -163,7 +163,7 @@ cache-programs: setup build/programs/.stamp ## run Redis-based frameworks while 
 	@CACHE_PROGRAMS=$(CACHE_PROGRAMS) PROGRAMS_S=$(DURATION_S) $(BIN)/python -m pytest -q -rP tests/programs/test_cache.py
 
 conformance: setup clients ## test real clients against a cluster and compare with etcd (needs etcd-server, etcd-client, prometheus, kcat; go, npm, mvn)
-	@$(PYTEST_WITH_PROCESSES) --numprocesses 2 tests/conformance
+	@$(PYTEST_WITH_PROCESSES) --numprocesses 3 tests/conformance
 
 build/s3-suites/.stamp: requirements/s3-suites.lock
 	@echo "s3-suites: installing the dependencies of the third-party S3 test suites"
@@ -240,7 +240,7 @@ scheduler-operations: setup ## crash a secure scheduler under load, replace a me
 	@$(BIN)/python -m pytest -q tests/chaos/scheduler_operations_suite.py
 
 chaos: setup clients ## kill, pause, partition and restart real processes under load, and check the histories
-	@$(PYTEST_WITH_PROCESSES) -rP --numprocesses 2 --dist loadfile --no-loadscope-reorder tests/chaos
+	@$(PYTEST_WITH_PROCESSES) -rP --numprocesses 3 tests/chaos
 
 upgrade: setup ## test rolling upgrades from earlier releases under load (FROM=22bb1ed0; needs their commits in the git history)
 	@UPGRADE_FROM=$(FROM) $(BIN)/python -m pytest -q -rP --numprocesses 2 --dist loadfile tests/upgrade

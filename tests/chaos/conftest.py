@@ -6,13 +6,29 @@ from pathlib import Path
 import pytest
 
 from tests.conformance.clusters import Cluster, EtcdCluster, OrreryCluster, etcd_skip_reason, orrery_skip_reason
+from tests.scheduling import GroupScheduling, move_to_front
+from tests.unit.free_ports import AUTO_PORT_RANGE
 
-LONG_TEST_FILES = ("test_registration.py", "test_remote_commands.py", "test_stable_addresses.py")
+LONG_FILES = (
+    *("test_chaos.py", "test_objects.py", "test_command.py", "test_broker.py", "test_stable_addresses.py"),
+    *("test_rebuild.py", "test_backup.py", "test_remote_commands.py", "test_registration.py", "test_telemetry.py"),
+)
+"""The files that run first, roughly the longest first. The short ones then even out the workers' finishing times."""
+
+
+def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> GroupScheduling:
+    """Assigns each file to one worker, because the tests of some files share a cluster."""
+    return GroupScheduling(config, log, lambda path: path)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Runs the files with one long test first, so that the workers finish at about the same time."""
-    items.sort(key=lambda item: item.path.name not in LONG_TEST_FILES)
+    move_to_front(items, LONG_FILES, lambda item: item.path.name)
+
+
+@pytest.fixture(autouse=True)
+def own_port_range(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keeps the temporary clusters of `orrery chaos` off the ports of other workers."""
+    monkeypatch.setenv("ORRERY_PORT_RANGE", AUTO_PORT_RANGE)
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import pytest
 from tests.conformance.clusters import OrreryCluster, orrery_skip_reason
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def brokers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OrreryCluster]:
     if reason := orrery_skip_reason():
         pytest.skip(reason)

@@ -13,7 +13,7 @@ PROCESSES = tuple(node.name for service in SERVICES for node in orrery_nodes(0, 
 """Names of the cluster's processes."""
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OrreryCluster]:
     if reason := orrery_skip_reason():
         pytest.skip(reason)
@@ -24,7 +24,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OrreryCluster]:
         cluster.close()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def go_clients() -> str:
     """The path of a program built on the Go clients; see `go/main.go`."""
     program = BUILD_DIR / "go-clients"

@@ -21,13 +21,13 @@ def env_variables(cluster: OrreryCluster) -> Variables:
     return dict(re.findall(r"^export (\w+)=(.*)$", cluster.command("env"), re.MULTILINE))
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def objects(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Variables]:
     """Client environment variables for a plaintext object store."""
     yield from _start_object_store(tmp_path_factory)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def secure_objects(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Variables]:
     """Client environment variables for an object store with TLS."""
     yield from _start_object_store(tmp_path_factory, "--secure")

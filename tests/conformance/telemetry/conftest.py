@@ -15,13 +15,13 @@ ORIGIN = "https://shop.example"
 """The only origin whose pages may use the cluster."""
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The cluster's data directory."""
     return tmp_path_factory.mktemp("telemetry")
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def cluster(folder: Path) -> Iterator[OrreryCluster]:
     if reason := orrery_skip_reason():
         pytest.skip(reason)
@@ -30,7 +30,7 @@ def cluster(folder: Path) -> Iterator[OrreryCluster]:
         yield started
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def environment(cluster: OrreryCluster) -> dict[str, str]:
     """The variables that `orrery env` sets."""
     return dict(json.loads(cluster.command("env", "--json")))

@@ -21,7 +21,7 @@ class AddUser(Protocol):
         """
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def users_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OrreryCluster]:
     if reason := orrery_skip_reason():
         pytest.skip(reason)
@@ -30,14 +30,14 @@ def users_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OrreryCl
     cluster.close()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def users_env(users_cluster: OrreryCluster) -> dict[str, str]:
     """The variables of `orrery env`."""
     variables: dict[str, str] = json.loads(users_cluster.command("env", "--json"))
     return variables
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def add_user(users_cluster: OrreryCluster) -> AddUser:
     def add(name: str, *grants: str) -> dict[str, str]:
         users_cluster.command("users", "roles", "add", name)
