@@ -11,6 +11,7 @@ import os
 import platform
 import subprocess
 import sys
+import sysconfig
 import tempfile
 import time
 from collections.abc import Iterable, Mapping
@@ -41,11 +42,20 @@ class Run(NamedTuple):
     background: BackgroundLoad
 
 
+def describe_python() -> str:
+    """Returns the version and the build, because profile-guided optimization makes Python noticeably faster."""
+    version = platform.python_version()
+    if sys.base_prefix == "/usr":  # Debian's recorded options are those of its library, which is built separately.
+        return f"Python {version} from {platform.freedesktop_os_release()['PRETTY_NAME']}"
+    is_optimized = "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
+    return f"Python {version} {'with' if is_optimized else 'without'} profile-guided optimization"
+
+
 def describe_machine() -> str:
     lines = Path("/proc/cpuinfo").read_text().splitlines()
     model = next((line.partition(": ")[2] for line in lines if line.startswith("model name")), platform.machine())
     memory_gib = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30
-    return f"{os.cpu_count()} cores of {model}, {memory_gib:.0f} GiB of memory, Python {platform.python_version()}"
+    return f"{os.cpu_count()} cores of {model}, {memory_gib:.0f} GiB of memory, {describe_python()}"
 
 
 def clean_commit() -> str:
