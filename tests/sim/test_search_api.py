@@ -71,8 +71,7 @@ def test_unsupported_parameters_and_options_are_rejected_before_any_change():
             ("require_alias", "PUT", "/other/_doc/1?require_alias=true", {}),
             ("pipeline", "POST", "/books/_update_by_query?pipeline=p"),
             ("terminate_after", "POST", "/books/_delete_by_query?terminate_after=1", EVERYTHING),
-            ("_id", "POST", "/books/_bulk", {"index": {"_id": ""}}, {}),
-            ("_id", "POST", "/books/_bulk", {"create": {"_id": ""}}, {}),
+            ("_id", "POST", "/books/_bulk", {"delete": {"_id": ""}}),
             ("indexes", "POST", "/_msearch", {"indexes": "other"}, {}),
             ("ruting", "POST", "/books/_mget", {"docs": [{"_id": 1, "ruting": "a"}]}),
             ("filter", "POST", "/_aliases", {"actions": [{"remove": {"index": "books", "alias": "a", "filter": {}}}]}),
@@ -84,6 +83,16 @@ def test_unsupported_parameters_and_options_are_rejected_before_any_change():
         assert [*await succeed(call, "GET", "/_alias")] == ["books"]
         assert (await succeed(call, "GET", "/books/_doc/1"))["_version"] == 1
         assert (await succeed(call, "POST", "/_msearch", {"indices": ["other"]}, {}))["responses"][0]["status"] == 404
+
+    run_client(steps)
+
+
+def test_an_empty_id_fails_only_its_own_bulk_item():
+    async def steps(call):
+        lines = [{"index": {"_id": ""}}, {}, {"create": {"_id": ""}}, {}, {"index": {"_id": "1"}}, {}]
+        items = (await succeed(call, "POST", "/books/_bulk?refresh", *lines))["items"]
+        assert [result["status"] for item in items for result in item.values()] == [400, 400, 201]
+        assert await count(call, "books") == 1
 
     run_client(steps)
 

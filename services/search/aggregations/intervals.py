@@ -41,6 +41,8 @@ class Intervals:
         if self._zone is not None and self._unit:
             following = self.key(add_units(key - self._offset, 1, self._unit, self._zone) + self._offset)
             return following if following > key else add_units(key, 1, self._unit, self._zone)
+        if self._zone is not None and (following := self.key(key + self._width)) > key:
+            return following  # A change of the UTC offset can make this bucket short, so a longer step could skip it.
         following = self.key(key + self._width * 1.5)
         return following if following > key else key + self._width
 

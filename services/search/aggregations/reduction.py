@@ -165,7 +165,8 @@ class Reducer:
             buckets = self._most_frequent(aggregation, partials, counts)
         else:
             buckets = self._ordered(aggregation, _grouped(partials))[: aggregation.options["size"]]
-        total = sum([each.count for each in partials]) + sum(counts.values())
+        minimum = aggregation.options["min_doc_count"]  # As in OpenSearch, rarer terms are not "other" terms.
+        total = sum([each.count for each in partials]) + sum([count for count in counts.values() if count >= minimum])
         return {
             "doc_count_error_upper_bound": sum(each.values[0] for each in partials) if len(partials) > 1 else 0,
             "sum_other_doc_count": total - sum([bucket["doc_count"] for bucket in buckets]),

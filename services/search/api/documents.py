@@ -63,11 +63,13 @@ def _selected(source: bytes, selection: Any) -> Any:
 
 
 def _operation(action: str, index: str, document_id: str, source: bytes, options: Options) -> Operation:
-    if not index or not 0 < len(document_id.encode()) <= ID_BYTES_MAX:
+    if not index or len(document_id.encode()) > ID_BYTES_MAX or (not document_id and action in ("update", "delete")):
         raise SearchError(INVALID, f"an [_index] and an [_id] of 1 to {ID_BYTES_MAX} bytes are required")
     if action != "delete" and not source:
         raise SearchError(INVALID, "the document is missing")
     operation = Operation(action, index, write := Write(document_id, source, must_create=action == "create"))
+    if not document_id:  # As in OpenSearch, the other items of a bulk request proceed.
+        operation.error = SearchError(ILLEGAL_ARGUMENT, "if [_id] is specified it must not be empty")
     if options.unread:
         if ("if_seq_no" in options.unread) != ("if_primary_term" in options.unread):
             raise SearchError(INVALID, "[if_seq_no] and [if_primary_term] must be used together")

@@ -50,6 +50,23 @@ async def test_extended_bounds_follow_the_offset_and_extend_only_their_own_side(
         assert keys == [f"2020-01-0{day}T06:00:00.000Z" for day in days], bounds
 
 
+async def test_a_fixed_interval_keeps_the_bucket_that_spans_a_change_of_the_clocks(load):
+    index = await load({"type": "date"}, [f"2015-10-25T{time}:00Z" for time in ("00:30", "00:57", "01:30")])
+    histogram = {"field": "v", "fixed_interval": "43m", "time_zone": "Europe/Oslo"}
+    buckets = (await index.search({"aggs": {"a": {"date_histogram": histogram}}}))["aggregations"]["a"]["buckets"]
+    assert [(each["key_as_string"][11:], each["doc_count"]) for each in buckets] == [
+        ("02:12:00.000+02:00", 1),
+        ("02:55:00.000+02:00", 1),
+        ("02:12:00.000+01:00", 1),
+    ]
+
+
+async def test_terms_below_min_doc_count_are_not_counted_as_other_terms(load):
+    index = await load({"type": "keyword"}, list("aaabbc"))
+    response = await index.search({"aggs": {"a": {"terms": {"field": "v", "min_doc_count": 2, "size": 1}}}})
+    assert response["aggregations"]["a"]["sum_other_doc_count"] == 2
+
+
 @pytest.mark.parametrize(("kind", "limit"), [("integer", 2**31), ("long", 2**63), ("double", 1)])
 async def test_search_after_returns_every_document_once(load, kind, limit):
     index = await load({"type": kind}, [limit - 1, -0.0, None, 0, -limit, None, limit - 1, -limit])
