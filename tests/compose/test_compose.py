@@ -77,7 +77,8 @@ class Compose:
 
     def __init__(self, command: list[str]) -> None:
         base = free_block()
-        self._command = [*command, "--project-name", f"orrery-test-{os.getpid()}"]
+        self._project = f"orrery-test-{os.getpid()}"
+        self._command = [*command, "--project-name", self._project]
         self.endpoints = addresses(base, "kv")
         self.lock_endpoints = addresses(base, "lock")
         self.registry_endpoints = addresses(base, "registry")
@@ -100,22 +101,20 @@ class Compose:
         return run(*self._command, *arguments, env=self._env, check=check)
 
     def container(self, node: str) -> str:
-        """Returns the ID of a node's container."""
-        return self("ps", "--all", "--quiet", node).strip()
-
-    def health(self, node: str) -> str:
-        """Returns a node's Docker health status: starting, healthy, unhealthy or "not running"."""
-        state = json.loads(run("docker", "inspect", self.container(node)))[0]["State"]
-        return str(state["Health"]["Status"]) if state["Running"] else "not running"
+        """Returns the ID of a node's container. Docker responds much faster than Compose, which parses its file."""
+        labels = (f"com.docker.compose.project={self._project}", f"com.docker.compose.service={node}")
+        return run("docker", "ps", "--all", "--quiet", *(f"--filter=label={label}" for label in labels)).strip()
 
     def wait_until_healthy(self, *nodes: str) -> None:
+        """Waits until the containers of all nodes are running and pass their health checks."""
+        containers = [self.container(node) for node in nodes]
+
+        def are_healthy() -> bool:
+            states = [each["State"] for each in json.loads(run("docker", "inspect", *containers))]
+            return all(state["Running"] and state["Health"]["Status"] == "healthy" for state in states)
+
         try:
-            wait_for(
-                f"{', '.join(nodes)} are healthy",
-                lambda: all(self.health(node) == "healthy" for node in nodes),
-                HEALTHY_SECONDS_MAX,
-                every=0.5,
-            )
+            wait_for(f"{', '.join(nodes)} are healthy", are_healthy, HEALTHY_SECONDS_MAX, every=0.5)
         except Exception as error:
             raise AssertionError(f"{error}\n{self('logs', '--tail', '40', check=False)}") from error
 
