@@ -213,7 +213,8 @@ BENCHMARKS = {
         "node with its default heap of 1 GiB and without its request cache. Its JVM is warmed up with the same "
         "workloads on 60,000 documents and 84,000 queries, and the JIT compiler's CPU time is not counted. Query "
         "rates are medians of five alternating rounds. The indexing rate comes from one load, and excludes the "
-        "compaction that Orrery starts after an idle minute. Memory is the resident size.",
+        "compaction that Orrery starts after an idle minute. Orrery does not compute BM25 scores for inexact fuzzy "
+        "matches. Memory is the resident size.",
         "",
         "--documents 2000 --queries 200 --rounds 1 --warm-up-rounds 0 --idle-seconds 0",
         (needs.OPENSEARCH,),
