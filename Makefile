@@ -126,7 +126,7 @@ clients: build/clients/.own ## install third-party clients and orrery-client, fo
 build/clients/.stamp: requirements/clients.lock | $(STAMPS)/dependencies
 	@echo "clients: installing third-party clients"
 	@rm -rf build/clients && mkdir -p build
-	@$(PYTHON) -m venv --without-pip build/clients
+	@$(BIN)/python -m venv --without-pip build/clients
 	@tools/install build/clients $<
 	@touch $@
 
@@ -143,7 +143,7 @@ build/clients/.own: build/clients/.stamp build/client/.stamp
 build/programs/.stamp: requirements/programs.lock | $(STAMPS)/dependencies
 	@echo "programs: installing third-party frameworks"
 	@rm -rf build/programs && mkdir -p build
-	@$(PYTHON) -m venv --without-pip build/programs
+	@$(BIN)/python -m venv --without-pip build/programs
 	@tools/install build/programs $<
 	@touch $@
 
