@@ -5,7 +5,8 @@ from urllib.parse import unquote_to_bytes
 
 _KEPT = re.compile(r"%(2[Ff]|25)")
 _END = re.compile(r"[?#\0]")
-_SIMPLE_PATH = rb"(/[/%b]*+(?:(?<!/)\.[%b][/%b]*+)*+)(?:\?|\Z)"
+# The group is atomic instead of possessive, because Python 3.11.2 mismatches a possessive group with a lookbehind.
+_SIMPLE_PATH = rb"(/[/%b]*+(?>(?:(?<!/)\.[%b][/%b]*+)*))(?:\?|\Z)"
 match_lower_case_path = re.compile(_SIMPLE_PATH % ((rb"a-z0-9_~\-",) * 3)).match
 """Matches a target whose path (group 1) has only lower-case unreserved characters, and dots only inside segments."""
 match_unescaped_path = re.compile(_SIMPLE_PATH % ((rb"A-Za-z0-9_~\-!$&'()*+,=:@",) * 3)).match

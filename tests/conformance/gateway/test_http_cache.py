@@ -56,7 +56,8 @@ def tests() -> Path:
         packed = folder.with_name(f"{folder.name}.tgz")
         assert hashlib.sha512(packed.read_bytes()).digest() == base64.b64decode(SHA512)
         with tarfile.open(packed) as archive:
-            archive.extractall(folder, filter="data")
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.2 has no filters.
+            archive.extractall(folder)
     return folder / "package"
 
 
