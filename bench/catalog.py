@@ -207,14 +207,13 @@ BENCHMARKS = {
         "bench.search",
         "One client indexes 50,000 generated documents of 20 to 140 words into one shard, in bulk requests of 1,000. "
         "Then 64 connections send queries whose words are drawn from the documents, so common words dominate. Orrery "
-        "runs three nodes and syncs every write on a majority. The queries go to one node, or in the rows for all "
-        "nodes to the shared address, where fewer searches share each pair of read barriers. Orrery's indexing rate "
-        "counts the CPU time of the busiest node, and its query rates and memory count all three. OpenSearch is one "
-        "node with its default heap of 1 GiB and without its request cache. Its JVM is warmed up with the same "
-        "workloads on 60,000 documents and 84,000 queries, and the JIT compiler's CPU time is not counted. Query "
-        "rates are medians of five alternating rounds. The indexing rate comes from one load, and excludes the "
-        "compaction that Orrery starts after an idle minute. Orrery does not compute BM25 scores for inexact fuzzy "
-        "matches. Memory is the resident size.",
+        "runs three nodes, syncs every write on a majority, and passes two read barriers per search, which concurrent "
+        "searches share. Its indexing rate counts the CPU time of the busiest node, and its query rates and memory "
+        "count all three. OpenSearch is one node with its default heap of 1 GiB and without its request cache. Its "
+        "JVM is warmed up with the same workloads on 60,000 documents and 60,000 queries, and the JIT compiler's CPU "
+        "time is not counted. Query rates are medians of three alternating rounds. The indexing rate comes from one "
+        "load, and excludes the compaction that Orrery starts after an idle minute. Orrery does not compute BM25 "
+        "scores for inexact fuzzy matches. Memory is the resident size.",
         "",
         "--documents 2000 --queries 200 --rounds 1 --warm-up-rounds 0 --idle-seconds 0",
         (needs.OPENSEARCH,),

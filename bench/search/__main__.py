@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import sys
 import time
 from pathlib import Path
 
@@ -43,9 +44,10 @@ def warm_up(server: Server, documents: Documents, queries: int, rounds: int) -> 
     documents = documents[:WARM_UP_DOCUMENTS]
     for number in range(1, rounds + 1):
         name = f"warm-up-{number}"
-        index_documents(server, name, PROPERTIES, documents)
-        measure_queries([server], name, documents, queries, 1)
+        rates = {INDEXING: index_documents(server, name, PROPERTIES, documents)}
+        rates |= measure_queries([server], name, documents, queries, 1)[0]
         server.request("DELETE", f"/{name}")
+        print(f"{name}:", "; ".join(f"{key} {rate:.0f}" for key, rate in rates.items()), file=sys.stderr)
 
 
 def measure(ours: Server, peer: Server, documents: Documents, arguments: argparse.Namespace) -> list[Rates]:
@@ -105,7 +107,7 @@ def main() -> None:
     )
     parser.add_argument("--documents", type=int, default=50_000)
     parser.add_argument("--queries", type=int, default=1000, help="queries per workload and round")
-    parser.add_argument("--rounds", type=int, default=5, help="rounds per query workload")
+    parser.add_argument("--rounds", type=int, default=3, help="rounds per query workload")
     parser.add_argument("--warm-up-rounds", type=int, default=6, help="repetitions of OpenSearch's warm-up")
     parser.add_argument("--idle-seconds", type=float, default=5.0, help="pause before the last memory measurement")
     arguments = parser.parse_args()
