@@ -2,16 +2,26 @@
 
 import asyncio
 from collections.abc import Callable
+from copy import copy
+from operator import itemgetter
 
 import msgspec
 from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
+from prometheus_client.utils import floatToGoString
 
 from net.http import Request, Response
 
 Encoder = Callable[[Collector], bytes]
+
+CACHED_FORMATS_MAX = 3
+"""The number of content types that have cached templates. The console and Prometheus request different ones."""
+
+_format_value: Callable[[float], str] = floatToGoString
+_series, _value, _annotations = itemgetter(0, 1), itemgetter(2), itemgetter(slice(3, None))
+_serialize = msgspec.msgpack.Encoder(enc_hook=repr).encode
 
 
 class _Families(Collector):
@@ -24,20 +34,50 @@ class _Families(Collector):
         return self._families
 
 
+class _FamilyTemplate:
+    """The text of a metric family, with a placeholder for the value of each series."""
+
+    def __init__(self, family: Metric, encode: Encoder, trailer: bytes) -> None:
+        # The encoder reorders samples, so each sample gets its position as its value.
+        numbered = copy(family)
+        numbered.samples = [sample._replace(value=at) for at, sample in enumerate(family.samples)]
+        lines = encode(_Families(numbered)).removesuffix(trailer).decode().replace("%", "%%").split("\n")
+        self._positions = []
+        for at, line in enumerate(lines):
+            if line and not line.startswith("#"):
+                series, _, position = line.rpartition(" ")
+                lines[at] = series + " %s"
+                self._positions.append(int(float(position)))
+        self._template = "\n".join(lines)
+        self._values: list[float] | None = None
+        self._text = b""
+
+    def render(self, values: list[float]) -> bytes:
+        if values != self._values:
+            self._text = (self._template % tuple([_format_value(values[at]) for at in self._positions])).encode()
+            self._values = values
+        return self._text
+
+
+def _has_only_values(family: Metric) -> bool:
+    """Returns whether no sample has a timestamp, an exemplar or a native histogram."""
+    return list(map(_annotations, family.samples)).count((None, None, None)) == len(family.samples)
+
+
 class MetricsPage:
     """Renders the metrics of a process.
 
     Rendering blocks the event loop for milliseconds, so all requests in one loop iteration share a response. Otherwise
-    a thousand concurrent scrapes could cost a leader its leadership. Encoding takes most of that time, so the text of a
-    metric family is reused while its samples do not change.
+    a thousand concurrent scrapes could cost a leader its leadership. Encoding takes most of that time, so a metric
+    family is encoded again only when its set of series changes.
     """
 
     def __init__(self, registry: CollectorRegistry) -> None:
         self._registry = registry
         self._rendering: dict[str, asyncio.Task[Response]] = {}
         """The responses being rendered, by content type."""
-        self._encoded: dict[tuple[str, bytes], bytes] = {}
-        """The text of each family in the latest response, by content type and serialized family."""
+        self._templates: dict[str, dict[bytes, _FamilyTemplate]] = {}
+        """The templates of each content type's latest response, by the family's serialized metadata and series."""
 
     async def __call__(self, request: Request) -> Response:
         encode, content_type = choose_encoder(request.headers.get("accept") or "")
@@ -54,13 +94,16 @@ class MetricsPage:
 
     def _encode(self, encode: Encoder, content_type: str) -> bytes:
         trailer = encode(_Families())
-        previous, self._encoded, parts = self._encoded, {}, []
+        previous, templates, parts = self._templates.pop(content_type, {}), {}, []
         for family in self._registry.collect():
-            fields = family.name, family.type, family.unit, family.documentation, family.samples
-            try:
-                key = content_type, msgspec.msgpack.encode(fields, enc_hook=repr)
-            except OverflowError:  # An integer has more than 64 bits.
-                key = content_type, repr(fields).encode()
-            text = self._encoded[key] = previous.get(key) or encode(_Families(family)).removesuffix(trailer)
-            parts.append(text)
+            if not _has_only_values(family):
+                parts.append(encode(_Families(family)).removesuffix(trailer))
+                continue
+            samples = family.samples
+            key = _serialize((family.name, family.type, family.unit, family.documentation, *map(_series, samples)))
+            template = templates[key] = previous.get(key) or _FamilyTemplate(family, encode, trailer)
+            parts.append(template.render(list(map(_value, samples))))
+        self._templates[content_type] = templates
+        if len(self._templates) > CACHED_FORMATS_MAX:
+            del self._templates[next(iter(self._templates))]
         return b"".join([*parts, trailer])

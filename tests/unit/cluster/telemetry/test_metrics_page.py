@@ -6,6 +6,7 @@ import pytest
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 from prometheus_client.exposition import choose_encoder
 
+from cluster.telemetry import metrics_page
 from cluster.telemetry.metrics_page import MetricsPage
 from cluster.telemetry.samples import GAUGE, Sample, ScrapeTimeCollector
 from net.http import Request, Response
@@ -46,8 +47,27 @@ async def test_reused_text_equals_a_complete_encoding(accept: str) -> None:
     calls = Counter("calls", "Calls.", ["method"], registry=registry)
     durations = Histogram("duration_seconds", "Durations.", registry=registry)
     page, (encode, _) = MetricsPage(registry), choose_encoder(accept)
-    for method in ("a", "a", 'b"\n'):
+    for method in ("a", "a", 'b"\n', "%s 100% # é\r", "a"):
         calls.labels(method).inc()
         durations.observe(0.1, {"trace_id": "1"})
         response = await page(Request("GET", "/metrics", Headers([("accept", accept)]), b"", "1.1"))
         assert response.body == encode(registry)
+
+
+async def test_scrapers_with_different_formats_do_not_evict_each_other(monkeypatch) -> None:
+    encoded = []
+
+    def choose_recording_encoder(accept):
+        encode, content_type = choose_encoder(accept)
+        return lambda families: encoded.extend(families.collect()) or encode(families), content_type
+
+    monkeypatch.setattr(metrics_page, "choose_encoder", choose_recording_encoder)
+    registry = CollectorRegistry()
+    durations = Histogram("duration_seconds", "Durations, 100% of them.", ["method"], registry=registry)
+    page = MetricsPage(registry)
+    for accept in ["", "application/openmetrics-text;version=1.0.0"] * 3:
+        durations.labels("a").observe(0.1)
+        durations.labels("b").observe(3e9)
+        response = await page(Request("GET", "/metrics", Headers([("accept", accept)]), b"", "1.1"))
+        assert response.body == choose_encoder(accept)[0](registry)
+    assert len(encoded) == 2
