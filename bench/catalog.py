@@ -117,9 +117,9 @@ BENCHMARKS = {
         "Gateway",
         "bench.gateway",
         "`wrk` uses 64 HTTP/1.1 connections to one single-threaded proxy at a time, in front of an nginx that responds "
-        "from memory. Values are medians of five rounds. `h2load` measures latency at 2,000 requests per second. "
+        "from memory. Values are medians of nine rounds. `h2load` measures latency at 2,000 requests per second. "
         "All ratios refer to nginx as a plain proxy with identical requests, also for the gateway's variants.",
-        "--rounds 5",
+        "",
         "--rounds 1 --latency-seconds 1",
         (needs.NGINX, needs.HAPROXY, needs.WRK, needs.H2LOAD, needs.CLIENTS),
         readme_rows=1,
@@ -207,15 +207,16 @@ BENCHMARKS = {
         "bench.search",
         "One client indexes 50,000 generated documents of 20 to 140 words into one shard, in bulk requests of 1,000. "
         "Then 64 connections send queries whose words are drawn from the documents, so common words dominate. Orrery "
-        "runs three nodes, syncs every write on a majority, and passes two read barriers per search, which concurrent "
-        "searches share. Its indexing rate counts the CPU time of the busiest node, and its query rates and memory "
-        "count all three. OpenSearch is one node with its default heap of 1 GiB and without its request cache. Its "
-        "JVM is warmed up with the same workloads on 60,000 documents and 60,000 queries, and the JIT compiler's CPU "
-        "time is not counted. Query rates are medians of three alternating rounds. The indexing rate comes from one "
-        "load, and excludes the compaction that Orrery starts after an idle minute. Orrery does not compute BM25 "
-        "scores for inexact fuzzy matches. Memory is the resident size.",
+        "runs three nodes and syncs every write on a majority. The queries go to one node, or in the rows for all "
+        "nodes to the shared address, where fewer searches share each pair of read barriers. Orrery's indexing rate "
+        "counts the CPU time of the busiest node, and its query rates and memory count all three. OpenSearch is one "
+        "node with its default heap of 1 GiB and without its request cache. Its JVM is warmed up with the same "
+        "workloads on 60,000 documents and 84,000 queries, and the JIT compiler's CPU time is not counted. Query "
+        "rates are medians of five alternating rounds. The indexing rate is the median of three alternating loads, "
+        "and excludes the compaction that Orrery starts after an idle minute. Orrery does not compute BM25 scores for "
+        "inexact fuzzy matches. Memory is the resident size, before the first load and after the queries.",
         "",
-        "--documents 2000 --queries 200 --rounds 1 --warm-up-rounds 0 --idle-seconds 0",
+        "--documents 2000 --queries 200 --rounds 1 --loads 1 --warm-up-rounds 0 --idle-seconds 0",
         (needs.OPENSEARCH,),
         timeout_s=600,
         readme_rows=2,
@@ -324,7 +325,8 @@ BENCHMARKS = {
         "Idle cluster",
         "bench.idle",
         "`orrery up --detach` starts a new cluster with the default services, and then one with `--services all`. No "
-        "client is connected during the measurement. The values are sums over all processes, including the console. "
+        "client is connected. The measurement lasts 30 s and begins 34 s after the start, when one-time work has "
+        "ended. The values are sums over all processes, including the console. "
         "PSS divides each shared page among the processes that map it, so its sum is the memory that the cluster "
         "occupies. RSS counts a shared page once per process. A wakeup is a voluntary context switch.",
         "",

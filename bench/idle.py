@@ -1,9 +1,10 @@
 """Measures the start time of a local cluster, and its CPU and memory use while no client is connected.
 
-    python -m bench.idle [--clusters default all] [--settle-seconds 4] [--seconds 30]
+    python -m bench.idle [--clusters default all] [--settle-seconds 34] [--seconds 30]
 
 The goals are 5% of a core and 600 MB for the default cluster, and 12% of a core, 1,300 MB and a start within 12 s for
 `--services all`. Periodic work comes in bursts every 5, 10 and 15 s, so the measurement lasts a multiple of all three.
+It starts after the console's first sample at 30 s, which imports modules and builds the templates of the metrics pages.
 """
 
 import argparse
@@ -89,7 +90,7 @@ def measure(pids: Mapping[str, set[int]], seconds: float) -> dict[str, Usage]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--clusters", nargs="+", default=["default", "all"], help="`default`, or values of --services")
-    parser.add_argument("--settle-seconds", type=float, default=4.0, help="the pause between start and measurement")
+    parser.add_argument("--settle-seconds", type=float, default=34.0, help="the pause between start and measurement")
     parser.add_argument("--seconds", type=float, default=30.0, help="the duration of the measurement")
     parser.add_argument("--users", action="store_true", help="start the clusters with --users")
     options = parser.parse_args()

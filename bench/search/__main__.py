@@ -5,6 +5,7 @@ import os
 import sys
 import time
 from pathlib import Path
+from statistics import median
 
 from bench import prerequisites as needs
 from bench.report import Headline, format_ratio, print_table, record_headline
@@ -44,10 +45,9 @@ def warm_up(server: Server, documents: Documents, queries: int, rounds: int) -> 
     documents = documents[:WARM_UP_DOCUMENTS]
     for number in range(1, rounds + 1):
         name = f"warm-up-{number}"
-        rates = {INDEXING: index_documents(server, name, PROPERTIES, documents)}
-        rates |= measure_queries([server], name, documents, queries, 1)[0]
+        index_documents(server, name, PROPERTIES, documents)
+        measure_queries([server], name, documents, queries, 1)
         server.request("DELETE", f"/{name}")
-        print(f"{name}:", "; ".join(f"{key} {rate:.0f}" for key, rate in rates.items()), file=sys.stderr)
 
 
 def measure(ours: Server, peer: Server, documents: Documents, arguments: argparse.Namespace) -> list[Rates]:
@@ -61,9 +61,15 @@ def measure(ours: Server, peer: Server, documents: Documents, arguments: argpars
         own[INDEXING] = index_documents(server, "measured", PROPERTIES, documents)
     rates = measure_queries([*results], "measured", documents, arguments.queries, arguments.rounds)
     time.sleep(arguments.idle_seconds)
+    for (server, own), own_rates in zip(results.items(), rates, strict=True):
+        own.update(own_rates | {LOADED_MEMORY: server.memory_mib()})
+    loads = {server: [own[INDEXING]] for server, own in results.items()}
+    for number in range(1, arguments.loads):
+        for server, own_loads in loads.items():
+            own_loads.append(index_documents(server, f"measured-{number}", PROPERTIES, documents))
+    print(f"{INDEXING}:", *([*map(round, each)] for each in loads.values()), file=sys.stderr)
     return [
-        own | own_rates | {COMPILER_AFTER: server.compiler_s(), LOADED_MEMORY: server.memory_mib()}
-        for (server, own), own_rates in zip(results.items(), rates, strict=True)
+        own | {INDEXING: median(loads[server]), COMPILER_AFTER: server.compiler_s()} for server, own in results.items()
     ]
 
 
@@ -107,7 +113,8 @@ def main() -> None:
     )
     parser.add_argument("--documents", type=int, default=50_000)
     parser.add_argument("--queries", type=int, default=1000, help="queries per workload and round")
-    parser.add_argument("--rounds", type=int, default=3, help="rounds per query workload")
+    parser.add_argument("--rounds", type=int, default=5, help="rounds per query workload")
+    parser.add_argument("--loads", type=int, default=3, help="repetitions of the indexing workload")
     parser.add_argument("--warm-up-rounds", type=int, default=6, help="repetitions of OpenSearch's warm-up")
     parser.add_argument("--idle-seconds", type=float, default=5.0, help="pause before the last memory measurement")
     arguments = parser.parse_args()

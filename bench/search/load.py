@@ -3,10 +3,11 @@
 import asyncio
 import random
 import string
+import sys
 from contextlib import ExitStack, closing
 from itertools import accumulate
 from statistics import median
-from typing import Any
+from typing import Any, NamedTuple
 
 import uvloop
 from msgspec import json
@@ -19,18 +20,29 @@ DOCUMENT_WORDS = range(20, 141)
 BULK_DOCUMENTS = 1000
 CONNECTIONS = 64
 PROPERTIES = {"text": {"type": "text"}, "tag": {"type": "keyword"}, "year": {"type": "integer"}}
-QUERY_WORKLOADS = {
-    "term queries": ("term", CONNECTIONS),
-    "phrase queries": ("phrase", CONNECTIONS),
-    "terms aggregations": ("aggregation", CONNECTIONS),
-    "fuzzy queries": ("fuzzy", CONNECTIONS),
-    "term queries, one client": ("term", 1),
-}
-"""The kind of query and the number of connections of each workload."""
 INDEXING = "documents indexed"
 
 Documents = list[tuple[str, Any]]
 Rates = dict[str, float]
+
+
+class Workload(NamedTuple):
+    """A kind of query, and the connections that send it to one node or to the address that all nodes share."""
+
+    kind: str
+    connections: int = CONNECTIONS
+    uses_all_nodes: bool = False
+
+
+QUERY_WORKLOADS = {
+    "term queries": Workload("term"),
+    "phrase queries": Workload("phrase"),
+    "terms aggregations": Workload("aggregation"),
+    "fuzzy queries": Workload("fuzzy"),
+    "term queries, one client": Workload("term", 1),
+    "term queries, all nodes": Workload("term", uses_all_nodes=True),
+    "phrase queries, all nodes": Workload("phrase", uses_all_nodes=True),
+}
 
 
 def generate_documents(count: int) -> Documents:
@@ -89,11 +101,12 @@ def index_documents(server: Server, name: str, properties: dict[str, Any], docum
     return len(documents) / max(server.cpu_s_since(before))
 
 
-def run_queries(server: Server, name: str, bodies: list[dict[str, Any]], connection_count: int) -> float:
+def run_queries(server: Server, name: str, bodies: list[dict[str, Any]], workload: Workload) -> float:
     """Returns the searches per CPU second of all processes together."""
     requests = [_encode(server, f"/{name}/_search?request_cache=false", body) for body in bodies]
+    address = server.shared_address if workload.uses_all_nodes else server.address
     before = server.cpu_s()
-    responses = uvloop.run(_send(server.address, requests, connection_count))
+    responses = uvloop.run(_send(address, requests, workload.connections))
     used_s = sum(server.cpu_s_since(before))
     for response in map(json.decode, responses):
         results = (
@@ -110,13 +123,14 @@ def measure_queries(servers: list[Server], name: str, documents: Documents, quer
     The servers take turns with the same queries, so that a change of the machine's speed affects all of them.
     """
     generator = random.Random(name)
-    rates: list[Rates] = [{} for _ in servers]
-    for workload, (kind, connection_count) in QUERY_WORKLOADS.items():
-        measured = []
-        for _ in range(rounds):
+    measured: dict[str, list[list[float]]] = {title: [] for title in QUERY_WORKLOADS}
+    for number in range(1, rounds + 1):
+        for title, workload in QUERY_WORKLOADS.items():
             texts = (document["text"] for _, document in generator.choices(documents, k=queries))
-            bodies = [search_body(kind, *text.split()[:2]) for text in texts]
-            measured.append([run_queries(server, name, bodies, connection_count) for server in servers])
-        for own, column in zip(rates, zip(*measured, strict=True), strict=True):
-            own[workload] = median(column)
-    return rates
+            bodies = [search_body(workload.kind, *text.split()[:2]) for text in texts]
+            measured[title].append([run_queries(server, name, bodies, workload) for server in servers])
+        latest = (f"{title} {'/'.join(f'{rate:.0f}' for rate in own[-1])}" for title, own in measured.items())
+        print(f"{name}, round {number}:", "; ".join(latest), file=sys.stderr)
+    return [
+        {title: median(rates[at] for rates in own) for title, own in measured.items()} for at in range(len(servers))
+    ]

@@ -34,10 +34,11 @@ def _compiler_s(pid: int) -> float:
 
 
 class Server:
-    """The address of one node, and the processes of all nodes."""
+    """The address of one node, the address that all nodes share, and the processes of all nodes."""
 
-    def __init__(self, address: str, pids: list[int]) -> None:
+    def __init__(self, address: str, pids: list[int], shared_address: str = "") -> None:
         self.address = address
+        self.shared_address = shared_address or address
         self._pids = pids
 
     def request(self, method: str, path: str, body: object = None) -> Any:
@@ -80,8 +81,9 @@ class Server:
 def orrery() -> Iterator[Server]:
     """Runs three search nodes."""
     with tempfile.TemporaryDirectory() as folder, closing(OrreryCluster(Path(folder), services="search")) as cluster:
-        address = json.loads(cluster.command("env", "--json"))["OPENSEARCH_URL"].removeprefix("http://")
-        yield Server(address, [row["pid"] for row in cluster.status() if row["service"] == "search"])
+        shared = json.loads(cluster.command("env", "--json"))["OPENSEARCH_URL"].removeprefix("http://")
+        nodes = [row for row in cluster.status() if row["service"] == "search"]
+        yield Server(nodes[0]["endpoints"]["search"], [row["pid"] for row in nodes], shared)
 
 
 @contextmanager
