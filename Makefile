@@ -155,12 +155,12 @@ DURATION_S ?= 20
 PYTEST_WITH_PROCESSES = $(BIN)/python -m pytest -q --timeout 400 --durations 10
 
 programs: setup clients build/programs/.stamp ## run the examples and third-party frameworks while they and the nodes are killed (DURATION_S=600; needs java, mvn)
-	@PROGRAMS_S=$(DURATION_S) $(PYTEST_WITH_PROCESSES) -rP --numprocesses 2 tests/programs
+	@PROGRAMS_S=$(DURATION_S) $(PYTEST_WITH_PROCESSES) -raP --numprocesses 2 tests/programs
 
 CACHE_PROGRAMS ?= celery,rq,bullmq,sidekiq,django,socketio,locks
 
 cache-programs: setup build/programs/.stamp ## run Redis-based frameworks while cache nodes are killed (DURATION_S=600, CACHE_PROGRAMS=rq,django; needs npm, ruby-sidekiq)
-	@CACHE_PROGRAMS=$(CACHE_PROGRAMS) PROGRAMS_S=$(DURATION_S) $(BIN)/python -m pytest -q -rP tests/programs/test_cache.py
+	@CACHE_PROGRAMS=$(CACHE_PROGRAMS) PROGRAMS_S=$(DURATION_S) $(BIN)/python -m pytest -q -raP tests/programs/test_cache.py
 
 conformance: setup clients ## test real clients against a cluster and compare with etcd (needs etcd-server, etcd-client, prometheus, kcat; go, npm, mvn)
 	@$(PYTEST_WITH_PROCESSES) --numprocesses 3 tests/conformance
@@ -228,25 +228,25 @@ iceberg-tests: setup iceberg-peer ## run Iceberg's REST Compatibility Kit agains
 include examples/analytics/analytics.mk
 
 analytics-tests: setup analytics-engines ## run Spark, Flink and Airflow while they and the nodes are killed (needs java, mvn)
-	@$(BIN)/python -m pytest -q -rP --show-capture=stdout tests/programs/analytics_suite.py
+	@$(BIN)/python -m pytest -q -raP --show-capture=stdout tests/programs/analytics_suite.py
 
 tables-operations: setup ## crash a secure catalog under load, replace a member, and restore a backup
 	@$(BIN)/python -m pytest -q tests/chaos/tables_operations_suite.py
 
 tables-mirror-chaos: setup ## check that mirrors deliver each record once while nodes and workers are killed (ROUNDS=10)
-	@$(BIN)/python -m pytest -q -rP tests/chaos/tables_mirror_suite.py
+	@$(BIN)/python -m pytest -q -raP tests/chaos/tables_mirror_suite.py
 
 scheduler-operations: setup ## crash a secure scheduler under load, replace a member, and restore a backup
 	@$(BIN)/python -m pytest -q tests/chaos/scheduler_operations_suite.py
 
 chaos: setup clients ## kill, pause, partition and restart real processes under load, and check the histories
-	@$(PYTEST_WITH_PROCESSES) -rP --numprocesses 3 tests/chaos
+	@$(PYTEST_WITH_PROCESSES) -raP --numprocesses 3 tests/chaos
 
 upgrade: setup ## test rolling upgrades from earlier releases under load (FROM=22bb1ed0; needs their commits in the git history)
-	@UPGRADE_FROM=$(FROM) $(BIN)/python -m pytest -q -rP --numprocesses 2 --dist loadfile tests/upgrade
+	@UPGRADE_FROM=$(FROM) $(BIN)/python -m pytest -q -raP --numprocesses 2 --dist loadfile tests/upgrade
 
 installed: setup ## install the wheel on conda-forge's newest Python and run a sample project's tests (needs micromamba, gcc)
-	@$(BIN)/python -m pytest -q -rsP --numprocesses 2 --dist loadfile tests/installed/test_installed.py tests/installed/test_dependencies.py
+	@$(BIN)/python -m pytest -q -raP --numprocesses 2 --dist loadfile tests/installed/test_installed.py tests/installed/test_dependencies.py
 
 base-image: ## build the base image orrery-base:local with debootstrap, without an image registry (needs root)
 	@deploy/base-image orrery-base:local
