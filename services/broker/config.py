@@ -46,6 +46,10 @@ class BrokerSection(ReplicationSection, frozen=True, forbid_unknown_fields=True,
     """
     auto_create_topics: bool = True
     """Whether a topic is created automatically when a client refers to it."""
+    auto_leader_rebalance: bool = True
+    """Whether leadership returns to a preferred leader that has been in sync for 30 seconds (Kafka's
+    auto.leader.rebalance.enable). If false, use ElectLeaders to rebalance the partitions after a restart.
+    """
     default_partitions: Annotated[int, Meta(ge=1, le=10_000)] = 1
     """Number of partitions for a topic that is created without a partition count."""
     group_delay_ms: Annotated[int, Meta(ge=0, le=60_000)] = 500

@@ -149,8 +149,10 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         GroupMetrics(self.process.metrics, node, groups, stalls)
         queue_service = QueueService(node, self._is_feature_supported)
         TransactionMetrics(self.process.metrics, transactions)
+        if self.config.broker.auto_leader_rebalance:
+            balancer = LeadershipBalancer(node.leader_preferences, node.clock, self.full_disks.members)
+            self._tasks["balance"] = balancer.run
         self._tasks |= {
-            "balance": LeadershipBalancer(node.leader_preferences, node.clock, self.full_disks.members).run,
             "cleaner": Cleaner(node, records.query_incomplete_logs).run,
             "groups": groups.run,
             "holdings": records.run,
