@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import TypeVar
 
+from cluster.replica import ReplicaError
 from services.broker.api.route import RequestContext
 from services.broker.errors import ErrorCode
 from services.broker.node import BrokerNode
@@ -78,10 +79,14 @@ class OffsetsApi:
             elif not 0 <= offset <= partition.log.end:
                 answer.error_code = ErrorCode.OFFSET_OUT_OF_RANGE
             else:
-                await self._node.shards[topic.shards[requested.partition_index]].propose(
-                    AdvanceLogStart([(*partition.key, offset)])
-                )
-                answer.low_watermark = partition.log.start
+                shard = self._node.shards[topic.shards[requested.partition_index]]
+                try:
+                    await shard.propose(AdvanceLogStart([(*partition.key, offset)]))
+                except ReplicaError as error:
+                    code = ErrorCode.NOT_LEADER_OR_FOLLOWER if error.definite else ErrorCode.REQUEST_TIMED_OUT
+                    answer.error_code = code
+                else:
+                    answer.low_watermark = partition.log.start
         return response
 
     async def _iter_leader_partitions(

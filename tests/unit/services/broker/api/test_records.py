@@ -141,6 +141,10 @@ def test_definite_and_indefinite_failures_have_distinct_errors(
             replica.fail_next(failure, applied=not failure.definite)
             answer = await send_produce(ProduceApi(broker.node), produce_request(batch(b"a")))
             assert result_of(answer).error_code == error
+            replica.fail_next(failure, applied=not failure.definite)
+            request = DeleteRecordsRequest(topics=[ByTopic("t", [DeleteRecordsRequest.Partition(0, offset=-1)])])
+            (deleted,) = (await OffsetsApi(broker.node).delete_records(request, CALL)).topics[0].partitions
+            assert deleted.error_code == error
 
     run_simulated(main)
 
