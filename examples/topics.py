@@ -15,7 +15,6 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from orrery_client import Unavailable
 
 PARTITIONS = 6
-REPLICATION_FACTOR = 3
 BATCH = 500
 WAIT_S = 0.2
 DELIVERY_TIMEOUT_S = 10.0
@@ -27,8 +26,8 @@ class Topic:
     def __init__(self, name: str) -> None:
         self._name = name
         self._brokers = {"bootstrap.servers": os.environ["ORRERY_KAFKA_BOOTSTRAP"], "socket.timeout.ms": 5000}
-        for made in AdminClient(self._brokers).create_topics([NewTopic(name, PARTITIONS, REPLICATION_FACTOR)]).values():
-            made.exception()  # Another worker may have created it already.
+        admin = AdminClient(self._brokers)  # A client without a reference is destroyed, which cancels its requests.
+        admin.create_topics([NewTopic(name, PARTITIONS)])[name].exception()  # Another worker may have created it.
         # A failed write must not arrive later, after the sender's next write through another worker.
         within = {"message.timeout.ms": int(DELIVERY_TIMEOUT_S * 1000)}
         self._producer = Producer({**self._brokers, **within, "enable.idempotence": True, "linger.ms": 2})
