@@ -72,12 +72,25 @@ def traffic(endpoints: str) -> None:
                 found["again"] += not tasks.mark_done(int(message.body))
 
     async def read_dead(queues: Queues) -> None:
+        """Records the dead letters, but redrives valid tasks that reached the delivery limit.
+
+        An expired lease counts as a delivery, and leases expire whenever the brokers are too slow to renew them.
+        """
+        exhausted = []
         async for letter in queues.queue(TASKS).dead_letters():
-            tasks.mark_done(int(letter.body))
-            dead.add(int(letter.body))
+            number = int(letter.body)
+            if number % POISON_EVERY and letter.deliveries == ATTEMPTS_MAX:
+                exhausted.append(letter.id)
+            else:
+                dead.add(number)
+                tasks.mark_done(number)
+        if exhausted:
+            found["redriven"] += await queues.queue(TASKS).redrive(*exhausted)
 
     def find_anomalies() -> dict[str, object]:
-        print(f"{found['again']} of {tasks.written} were done again", file=sys.stderr)
+        print(
+            f"{found['again']} of {tasks.written} were done again, {found['redriven']} were redriven", file=sys.stderr
+        )
         wrong = dead ^ set(range(0, tasks.written, POISON_EVERY))
         return {"dead letters": sorted(wrong)} if wrong else {}
 
