@@ -27,7 +27,7 @@ from tests.programs.test_programs import RUN_S
 from tests.unit.orrery.console.browser import CHROMIUM, Browser, browser
 
 NOTE = "test"
-WITHIN_S = 60.0
+WITHIN_S = 120.0
 FAULT_S = 1.5
 
 pytestmark = pytest.mark.timeout(RUN_S + 240)

@@ -29,7 +29,7 @@ def play(workers: Workers, is_over: Event) -> str:
                 asked[name] += 1  # From here on, a worker may count the click and die before responding.
                 connection.request("GET", f"/{name}")
                 response = connection.getresponse()
-            except OSError:
+            except (OSError, http.client.HTTPException):  # A kill can truncate the response.
                 continue
             finally:
                 connection.close()
