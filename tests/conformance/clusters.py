@@ -38,10 +38,16 @@ class ClusterFailed(Exception):
 
 
 def wait_for(what: str, probe: Callable[[], bool], seconds_max: float, every: float = 0.05) -> None:
-    """Polls until `probe` returns true. Raises ClusterFailed, naming `what`, on timeout."""
+    """Polls until `probe` returns true. Raises ClusterFailed, naming `what`, on timeout.
+
+    The last probe starts after the deadline, because the result of a slow probe can be stale when it returns.
+    """
     deadline = time.monotonic() + seconds_max
-    while not probe():
-        if time.monotonic() > deadline:
+    while True:
+        is_last = time.monotonic() > deadline
+        if probe():
+            return
+        if is_last:
             raise ClusterFailed(f"not within {seconds_max:g} s: {what}")
         time.sleep(every)
 
@@ -322,16 +328,18 @@ class OrreryCluster:
 
     def info(self, node: str) -> dict[str, Any]:
         """Returns the `/info` document of a running process."""
-        admin = next(row["endpoints"]["admin"] for row in self.status() if row["node"] == node)
-        with urllib.request.urlopen(f"{admin}/info", timeout=5) as answer:
+        admin = next(each.address("admin") for each in orrery_nodes(self._base) if each.name == node)
+        with urllib.request.urlopen(f"http://{admin}/info", timeout=5) as answer:
             document: dict[str, Any] = json.load(answer)
         return document
 
     def kill_processes(self, *nodes: str) -> None:
-        """Kills processes of any service with SIGKILL."""
+        """Kills processes of any service with SIGKILL, and waits until they have exited."""
         pids = dict(self._running_pids())
         for node in nodes:
             os.kill(pids[node], signal.SIGKILL)
+        killed = {(node, pids[node]) for node in nodes}
+        wait_for("the killed processes exit", lambda: killed.isdisjoint(self._running_pids()), STOP_SECONDS_MAX)
 
     def role(self, node: str) -> str:
         """Returns a member's role in `orrery status`: `leader`, `follower`, `recovering`, or "" if it is
