@@ -12,7 +12,7 @@ import threading
 import time
 from collections import Counter
 
-from confluent_kafka import OFFSET_BEGINNING, KafkaException, Producer, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
 
 from tests.conformance.transactions.session import Broker
@@ -192,7 +192,20 @@ class Traffic:
         reader = self._broker.consumer("final reader", "read_uncommitted")
         partition = TopicPartition(self._topic, number, OFFSET_BEGINNING)
         self._history.write("reader", "invoke", "drain", number)
-        _, end = reader.get_watermark_offsets(partition, WAIT_S)
+        end = None
+
+        def has_end_offset():
+            nonlocal end
+            try:
+                _, end = reader.get_watermark_offsets(partition, WAIT_S)
+            except KafkaException as error:
+                # A preferred leader transfer can occur at any time.
+                if error.args[0].code() not in (KafkaError.NOT_LEADER_FOR_PARTITION, KafkaError.LEADER_NOT_AVAILABLE):
+                    raise
+                reader.list_topics(self._topic, WAIT_S)
+            return end is not None
+
+        self._wait(f"the leader of partition {number} returns its end offset", has_end_offset)
         reader.assign([partition])
         found = []
 

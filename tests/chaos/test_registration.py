@@ -74,6 +74,8 @@ class CatalogClient:
             if error.code not in (500, 503):
                 raise
             return False
+        except TimeoutError:  # A read can wait for an election in kv.
+            return False
 
     def ports_by_dns(self, registry: str, service: str) -> set[int]:
         """Returns the ports in the service's SRV records."""
