@@ -111,7 +111,7 @@ class SearchIndex(Protocol):
         """Recomputes `commit_bytes`, which can fall when a merge finishes."""
 
     async def is_merging(self) -> bool:
-        """Returns whether a merge is running. Uncommitted changes or a failed merge can also make the result True."""
+        """Returns whether a merge is due or running. Uncommitted changes or a failed merge can look the same."""
 
     async def close(self) -> None:
         """Discards uncommitted changes, waits for merges and releases the writer. A later write reopens it."""

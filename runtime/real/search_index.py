@@ -23,7 +23,7 @@ import tantivy
 
 from runtime.memory import release_free_memory
 from runtime.real.search_checksums import Summary, has_intact_segments, read_metadata, verify_index, verify_metadata
-from runtime.real.search_merges import has_unlisted_segments, merge_bytes_max
+from runtime.real.search_merges import has_merge, merge_bytes_max
 from runtime.real.search_snapshot import TantivySnapshot
 from runtime.real.search_words import separate_words
 from runtime.search_index import Change, Entry, IndexBusy, QueryFailed, RebuildRequired, Snapshot
@@ -98,7 +98,7 @@ class TantivyIndex:
         await self._run(self._estimate_commit)
 
     async def is_merging(self) -> bool:
-        return await self._run(lambda: has_unlisted_segments(self._path))
+        return await self._run(lambda: has_merge(self._path))
 
     async def close(self) -> None:
         await self._run(self._close_writer)

@@ -8,17 +8,26 @@ import os
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
+from math import inf
 
 from runtime.real.search_checksums import read_metadata
 
 MERGED_SEGMENTS_MIN = 8
 SMALL_SEGMENT_DOCUMENTS = 10_000
-SIMILAR_SHARE_MIN = 0.59
+SIMILAR_SHARE_MIN = 2**-0.75
 
 
-def has_unlisted_segments(path: str) -> bool:
-    """Returns whether `meta.json` omits a segment, such as a merge's output. Raises OSError or ValueError."""
-    listed = {each.segment_id.replace("-", "") for each in read_metadata(path).segments}
+def has_merge(path: str) -> bool:
+    """Returns whether a merge is due or has created files. Raises OSError or ValueError."""
+    segments = read_metadata(path).segments
+    # A commit returns before its merge creates a file, so this applies the policy to the committed segments.
+    largest, similar = inf, 0
+    for segment in sorted(segments, key=lambda each: -each.max_doc):
+        if (documents := max(segment.documents, SMALL_SEGMENT_DOCUMENTS)) < largest * SIMILAR_SHARE_MIN:
+            largest, similar = documents, 0
+        if (similar := similar + 1) == MERGED_SEGMENTS_MIN:
+            return True
+    listed = {each.segment_id.replace("-", "") for each in segments}
     return any(name.endswith(".store") and name.partition(".")[0] not in listed for name in os.listdir(path))
 
 

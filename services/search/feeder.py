@@ -44,6 +44,8 @@ RESERVE_SHARE = 0.5
 SMALL_COMMIT_BYTES = 1 << 20
 """Commits and merges of up to this size may use all of the reserve, so that deletions become searchable."""
 WRITERS_MAX = 4
+MERGING_WRITERS_MAX = 16
+"""The limit that includes the writers that stay open for a merge. Above it, the feeder waits for the merge."""
 RETRY_PAUSE_S = 2.0
 VERIFY_INTERVAL_S = 60.0
 SCRUB_INTERVAL_S = 3600.0
@@ -315,19 +317,21 @@ class Feeder:
         return has_space
 
     async def _close_writer(self, shard: LocalShard, index: SearchIndex) -> None:
-        if shard.has_writer:
+        """Closes the writer unless it is merging, because waiting for the merge would delay all other indexes."""
+        if not shard.has_writer:
+            return
+        has_room = sum(each.has_writer for each in self.shards.values()) <= MERGING_WRITERS_MAX
+        if not (has_room and self._now_s() - shard.committed_s < MERGE_S_MAX and await index.is_merging()):
             shard.has_writer = False
             await index.close()
 
     async def _release_if_unused(self, shard: LocalShard, index: SearchIndex, header: Header) -> None:
-        if (idle_s := self._now_s() - shard.committed_s) <= IDLE_S:
+        if self._now_s() - shard.committed_s <= IDLE_S:
             return
-        if shard.has_writer and idle_s < MERGE_S_MAX and await index.is_merging():
-            return  # Closing the writer would block the updates of all indexes until the merge ends.
         await self._close_writer(shard, index)
         suspend_s = min(max(IDLE_S, header.documents * SUSPEND_S_PER_DOCUMENT), SUSPEND_S_MAX)
         is_unused = self._now_s() - max(shard.committed_s, shard.searched_s) > suspend_s and not shard.waiters
-        if is_unused and not shard.is_suspended:
+        if is_unused and not shard.is_suspended and not shard.has_writer:
             shard.suspend()
 
     def has_mapping(self, entry: Index, header: Header) -> bool:

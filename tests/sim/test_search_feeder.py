@@ -134,6 +134,19 @@ def test_an_unused_writer_stays_open_during_a_merge(end):
     run_books(steps)
 
 
+@patch.object(feeder, "WRITERS_MAX", 0)
+@pytest.mark.parametrize(("is_merging", "limit", "stays_open"), [(True, 1, True), (True, 0, False), (False, 1, False)])
+def test_an_excess_writer_is_closed_after_its_commit_unless_it_merges(monkeypatch, is_merging, limit, stays_open):
+    async def steps(books):
+        await books.add(1, "?refresh")
+        assert await books.count() == 1
+        assert books.shard().has_writer == stays_open
+
+    monkeypatch.setattr(feeder, "MERGING_WRITERS_MAX", limit)
+    monkeypatch.setattr(SimulatedIndex, "is_merging", AsyncMock(return_value=is_merging))
+    run_books(steps)
+
+
 def test_an_index_pauses_while_its_commit_could_use_up_the_disk_reserve():
     async def steps(books):
         await books.add(1, "?refresh")

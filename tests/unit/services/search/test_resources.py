@@ -1,6 +1,7 @@
 """The threads, mapped files and disk space of tantivy indexes."""
 
 import asyncio
+import json
 import random
 import threading
 from contextlib import suppress
@@ -9,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from runtime.real.search_index import SEARCH_THREADS, TantivyIndexes
-from runtime.real.search_merges import mergeable_bytes
+from runtime.real.search_merges import has_merge, mergeable_bytes
 from runtime.search_index import Entry
 from runtime.search_query import Term
 from tests.waiting import until
@@ -134,3 +135,11 @@ def test_only_segments_that_a_merge_can_reach_need_space():
     assert mergeable_bytes([large] * 2 + [small] * 7, 100) == 7
     assert mergeable_bytes([large] * 7 + [small], 100) == 7001
     assert mergeable_bytes([large], 7_000_000) == 1000
+
+
+def test_a_merge_is_detected_before_it_creates_a_file(tmp_path):
+    for sizes, is_due in (([1] * 7, False), ([1] * 7 + [16_000], True), ([1] * 7 + [17_000], False)):
+        segments = [{"segment_id": "a", "max_doc": size, "deletes": None} for size in sizes]
+        metadata = {"index_settings": {}, "schema": [], "segments": segments, "opstamp": 1}
+        (tmp_path / "meta.json").write_text(json.dumps(metadata))
+        assert has_merge(str(tmp_path)) == is_due
