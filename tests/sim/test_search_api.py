@@ -4,6 +4,7 @@ import asyncio
 import json
 import random
 from unittest.mock import patch
+from urllib.parse import quote
 
 from runtime.sim.search_index import SimulatedIndexes
 from services.search import feeder
@@ -65,6 +66,11 @@ def test_unsupported_parameters_and_options_are_rejected_before_any_change():
         await succeed(call, "PUT", "/books/_alias/a")
         await succeed(call, "PUT", "/_template/t?create=true", {"index_patterns": "t*"})
         for reason, *request in (
+            ("[q]", "DELETE", "/books?q=year:2"),
+            ("_delete_by_query", "DELETE", "/books", {"query": {"term": {"year": 2}}}),
+            ("op_type", "POST", "/books/_bulk?op_type=create", {"index": {"_id": "1"}}, {}),
+            ("version", "GET", "/books/_doc/1?version=7"),
+            ("together", "PUT", "/books/_doc/1?version=0&version_type=external&if_seq_no=0&if_primary_term=1", {}),
             ("if_seqno", "PUT", "/books/_doc/1?if_seqno=7", {}),
             ("if_seq_no", "PUT", "/books/_doc/1?if_primary_term=1", {}),
             ("if_primary_term", "PUT", "/books/_doc/1?if_seq_no=0", {}),
@@ -83,6 +89,17 @@ def test_unsupported_parameters_and_options_are_rejected_before_any_change():
         assert [*await succeed(call, "GET", "/_alias")] == ["books"]
         assert (await succeed(call, "GET", "/books/_doc/1"))["_version"] == 1
         assert (await succeed(call, "POST", "/_msearch", {"indices": ["other"]}, {}))["responses"][0]["status"] == 404
+
+    run_client(steps)
+
+
+def test_an_update_by_query_preserves_the_bytes_of_the_source():
+    async def steps(call):
+        source = '{"price":1.10,"balance":12345678901234567890.12345}'
+        await succeed(call, "PUT", f"/books/_doc/1?refresh&source={quote(source)}")
+        assert (await succeed(call, "POST", "/books/_update_by_query?q="))["updated"] == 0
+        assert (await succeed(call, "POST", "/books/_update_by_query"))["updated"] == 1
+        assert await call("GET", "/books/_source/1") == (200, source.encode())
 
     run_client(steps)
 

@@ -19,6 +19,7 @@ ID_BYTES_MAX = 512
 BULK_ITEMS_MAX = 200_000
 MGET_ITEMS_MAX = 10_000
 INVALID = "action_request_validation_exception"
+SOURCE_PARAMETERS = "routing _source _source_excludes _source_includes"
 _SHARDS = {"total": 1, "successful": 1, "failed": 0}
 _STATUSES = {"created": 201, "not_found": 404}
 
@@ -84,6 +85,8 @@ def _operation(action: str, index: str, document_id: str, source: bytes, options
         write.external_version, write.allows_equal_version = _long(options, "version"), kind == "external_gte"
         if (kind == "internal") != (write.external_version is None) or (kind != "internal" and action == "update"):
             raise SearchError(INVALID, "[version] requires an external [version_type]; otherwise use [if_seq_no]")
+        if kind != "internal" and sequence is not None:
+            raise SearchError(INVALID, "[version] and [if_seq_no] cannot be used together")
     if action == "update":
         body = Options("update", decode_object(source), ILLEGAL_ARGUMENT)
         if "script" in body.unread:
@@ -133,15 +136,17 @@ class DocumentApi:
     def __init__(self, rest: RestApi, catalog: CatalogStore, store: DocumentStore) -> None:
         self._catalog = catalog
         self._store = store
-        rest.add("POST", "/{index}/_doc", self.index)
-        rest.add("PUT POST", "/{index}/_doc/{name}", self.index)
-        rest.add("PUT POST", "/{index}/_create/{name}", self.create)
-        rest.add("POST", "/{index}/_update/{name}", self.update)
-        rest.add("DELETE", "/{index}/_doc/{name}", self.delete)
-        rest.add("GET", "/{index}/_doc/{name}", self.get)
-        rest.add("GET", "/{index}/_source/{name}", self.get_source)
-        rest.add("GET POST", "/_mget /{index}/_mget", self.mget)
-        rest.add("PUT POST", "/_bulk /{index}/_bulk", self.bulk)
+        write = "routing refresh if_seq_no if_primary_term version version_type"
+        rest.add("POST", "/{index}/_doc", self.index, f"{write} op_type")
+        rest.add("PUT POST", "/{index}/_doc/{name}", self.index, f"{write} op_type")
+        rest.add("PUT POST", "/{index}/_create/{name}", self.create, f"{write} op_type")
+        rest.add("POST", "/{index}/_update/{name}", self.update, f"{write} {SOURCE_PARAMETERS} retry_on_conflict")
+        rest.add("DELETE", "/{index}/_doc/{name}", self.delete, write)
+        read = f"{SOURCE_PARAMETERS} refresh stored_fields"
+        rest.add("GET", "/{index}/_doc/{name}", self.get, read)
+        rest.add("GET", "/{index}/_source/{name}", self.get_source, read)
+        rest.add("GET POST", "/_mget /{index}/_mget", self.mget, read)
+        rest.add("PUT POST", "/_bulk /{index}/_bulk", self.bulk, f"{SOURCE_PARAMETERS} refresh")
 
     async def index(self, call: Call, index: str, name: str = "") -> Any:
         action = call.options.choice("op_type", ("index", "create"), "index")

@@ -50,7 +50,6 @@ class IndexApi:
             ("GET", "/", self.info),
             ("GET", "/_cluster/health /_cluster/health/{index}", self.health),
             ("GET", "/_cluster/state/metadata /_cluster/state/metadata/{index}", self.metadata),
-            ("GET", "/_cat/indices /_cat/indices/{index}", self.cat_indices),
             ("PUT", "/{index}", self.create_index),
             ("GET", "/{index}", self.get_index),
             ("DELETE", "/{index}", self.delete_index),
@@ -68,6 +67,7 @@ class IndexApi:
             ("POST", "/_aliases", self.update_aliases),
         ):
             rest.add(methods, templates, operation)
+        rest.add("GET", "/_cat/indices /_cat/indices/{index}", self.cat_indices, "h v")
         for kind in ("_template", "_index_template"):
             _TemplateApi(rest, catalog, kind)
 
@@ -133,6 +133,8 @@ class IndexApi:
             for each, _ in catalog.resolve(index, call.caller, "admin", call.expansion()._replace(aliases=False)):
                 del catalog.indexes[each.name]
 
+        if call.json():
+            raise SearchError(ILLEGAL_ARGUMENT, "deleting an index takes no body; [_delete_by_query] deletes documents")
         await self._catalog.change(edit)
         return ACKNOWLEDGED
 
@@ -236,7 +238,7 @@ class _TemplateApi:
         self._prefix = f"{kind}/"
         self._is_legacy = kind == "_template"
         rest.add("GET", f"/{kind} /{kind}/{{name}}", self.get_template)
-        rest.add("PUT POST", f"/{kind}/{{name}}", self.put_template)
+        rest.add("PUT POST", f"/{kind}/{{name}}", self.put_template, "create")
         rest.add("DELETE", f"/{kind}/{{name}}", self.delete_template)
 
     def _find(self, catalog: Catalog, name: str) -> dict[str, Any]:

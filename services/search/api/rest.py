@@ -26,13 +26,7 @@ CACHED_TARGET_LENGTH_MAX = 256
 _DEFAULT_EXPANSION = Expansion()
 ACKNOWLEDGED = {"acknowledged": True}
 EXPANSION_OPTIONS = ("allow_no_indices", "expand_wildcards", "ignore_unavailable")
-_PARAMETERS = frozenset((
-    "_source", "_source_excludes", "_source_includes", "allow_no_indices", "allow_partial_search_results", "conflicts",
-    "create", "default_operator", "df", "docvalue_fields", "expand_wildcards", "explain", "format", "from", "h",
-    "if_primary_term", "if_seq_no", "ignore_unavailable", "max_docs", "op_type", "pretty", "q", "refresh",
-    "retry_on_conflict", "routing", "scroll", "scroll_id", "seq_no_primary_term", "size", "sort", "source",
-    "stored_fields", "timeout", "track_total_hits", "typed_keys", "v", "version", "version_type", "wait_for_completion",
-))  # fmt: skip
+_COMMON_PARAMETERS = ("format", "pretty", "source", "timeout", *EXPANSION_OPTIONS)
 HINTS = frozenset((
     "analyze_wildcard", "batched_reduce_size", "bytes", "cancel_after_time_interval", "ccs_minimize_roundtrips",
     "cluster_manager_timeout", "error_trace", "filter_path", "human", "ignore_throttled", "level", "local",
@@ -115,25 +109,27 @@ class RestApi:
     def __init__(self, process: Process, metrics: SearchMetrics) -> None:
         self._process = process
         self._metrics = metrics
-        self._routes: PathTemplates[Callable[..., Awaitable[Any]]] = PathTemplates()
+        self._routes: PathTemplates[tuple[Callable[..., Awaitable[Any]], frozenset[str]]] = PathTemplates()
         self._cached_route = lru_cache(CACHED_TARGETS_MAX)(self._route)
 
-    def add(self, methods: str, templates: str, operation: Callable[..., Awaitable[Any]]) -> None:
-        """Adds an operation for each of the space-separated methods and path templates."""
+    def add(self, methods: str, templates: str, operation: Callable[..., Awaitable[Any]], parameters: str = "") -> None:
+        """Adds an operation. Its methods, path templates and own URL parameters are separated by spaces."""
+        accepted = HINTS.union(_COMMON_PARAMETERS, parameters.split())
         for template in templates.split():
             for method in methods.split():
-                self._routes.add(method, template, operation)
+                self._routes.add(method, template, (operation, accepted))
         self._cached_route.cache_clear()
 
     def _route(self, method: str, target: str) -> _Route:
         path, _, query_string = target.partition("?")
         query = dict(parse_qsl(query_string, keep_blank_values=True))
         methods, parameters = self._routes.match(path.rstrip("/") or "/") or ({}, {})
-        operation, index = methods.get("GET" if method == "HEAD" else method), parameters.get("index")
+        operation, accepted = methods.get("GET" if method == "HEAD" else method, (None, HINTS))
+        index = parameters.get("index")
         if operation is None or (index and index[0] == "_" and index.partition(",")[0] != "_all"):
             return _Route(None, parameters, query, f"the request [{method} {unquote(path)}]")
         for key, value in query.items():
-            if key not in _PARAMETERS and key not in HINTS and value != _DEFAULTS.get(key):
+            if key not in accepted and value != _DEFAULTS.get(key):
                 return _Route(None, parameters, query, f"the parameter [{key}]")
         return _Route(operation, parameters, query, "")
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import msgspec
 
-from services.search.api.documents import INVALID, source_filter
+from services.search.api.documents import INVALID, SOURCE_PARAMETERS, source_filter
 from services.search.api.rest import EXPANSION_OPTIONS, HINTS, Call, RestApi, decode_object, parse_seconds
 from services.search.catalog import require_open
 from services.search.documents import CONFLICT, FAILURES, DocumentStore, Operation, to_search_error
@@ -17,6 +17,16 @@ from services.search.searches import KEEP_ALIVE_S_MAX, SCROLLS_MAX, Scroll, Scro
 MSEARCH_ITEMS_MAX = 1000
 INLINE_BODY_BYTES_MAX = 4096
 BATCH_DOCUMENTS = 1000
+
+
+class _Match(msgspec.Struct, rename=lambda name: f"_{name}"):
+    """A hit to delete or rewrite. The source is not decoded, because that would round its numbers."""
+
+    index: str
+    id: str
+    seq_no: int
+    routing: str | None = None
+    source: msgspec.Raw = msgspec.Raw()
 
 
 def _body(call: Call) -> dict[str, Any]:
@@ -33,8 +43,8 @@ def _body(call: Call) -> dict[str, Any]:
         body["sort"] = [{name: order} if order else name for name, _, order in sort]
     if (selection := source_filter(call)) is not True:
         body["_source"] = selection
-    if text := options.text("q", ""):
-        query = {"query": text, "default_operator": options.text("default_operator", "or")}
+    if "q" in options.unread:
+        query = {"query": options.text("q"), "default_operator": options.text("default_operator", "or")}
         body["query"] = {
             "query_string": query | ({"default_field": field} if (field := options.text("df", "")) else {})
         }
@@ -53,13 +63,16 @@ class SearchApi:
     def __init__(self, rest: RestApi, documents: DocumentStore, searches: Searches) -> None:
         self._documents = documents
         self._searches = searches
-        rest.add("GET POST", "/_search /{index}/_search", self.search)
-        rest.add("GET POST", "/_msearch /{index}/_msearch", self.msearch)
-        rest.add("GET POST", "/_count /{index}/_count", self.count)
-        rest.add("GET POST", "/_search/scroll /_search/scroll/{name}", self.scroll)
-        rest.add("DELETE", "/_search/scroll /_search/scroll/{name}", self.clear_scroll)
-        rest.add("POST", "/{index}/_delete_by_query", self.delete_by_query)
-        rest.add("POST", "/{index}/_update_by_query", self.update_by_query)
+        query = f"{SOURCE_PARAMETERS} q df default_operator allow_partial_search_results"
+        hits = "from size sort docvalue_fields stored_fields explain seq_no_primary_term version track_total_hits"
+        rest.add("GET POST", "/_search /{index}/_search", self.search, f"{query} {hits} scroll typed_keys")
+        rest.add("GET POST", "/_msearch /{index}/_msearch", self.msearch, "typed_keys")
+        rest.add("GET POST", "/_count /{index}/_count", self.count, query)
+        rest.add("GET POST", "/_search/scroll /_search/scroll/{name}", self.scroll, "scroll scroll_id")
+        rest.add("DELETE", "/_search/scroll /_search/scroll/{name}", self.clear_scroll, "scroll_id")
+        change = f"{query} conflicts max_docs refresh scroll wait_for_completion"
+        rest.add("POST", "/{index}/_delete_by_query", self.delete_by_query, change)
+        rest.add("POST", "/{index}/_update_by_query", self.update_by_query, change)
 
     async def _start(
         self, call: Call, index: str, body: Any, options: Options, *, is_scroll: bool = False
@@ -164,19 +177,10 @@ class SearchApi:
             "version_conflicts": 0,
         }
         failures: list[Any] = []
-        while not failures and (hits := msgspec.json.decode(msgspec.json.encode(page["hits"]["hits"]))[:remaining]):
+        while not failures and (hits := page["hits"]["hits"][:remaining]):
             operations = [
-                Operation(
-                    action,
-                    hit["_index"],
-                    Write(
-                        hit["_id"],
-                        b"" if action == "delete" else msgspec.json.encode(hit["_source"]),
-                        hit.get("_routing"),
-                        if_sequence=hit["_seq_no"] + 1,
-                    ),
-                )
-                for hit in hits
+                Operation(action, hit.index, Write(hit.id, bytes(hit.source), hit.routing, if_sequence=hit.seq_no + 1))
+                for hit in (msgspec.json.decode(each, type=_Match) for each in hits)
             ]
             await self._documents.execute(operations, call.caller, refresh=call.flag("refresh"))
             counts["batches"] += 1
