@@ -5,6 +5,7 @@ the query restricted to that bucket.
 """
 
 import math
+from array import array
 from collections import Counter
 from collections.abc import Iterator
 from itertools import islice, pairwise
@@ -29,6 +30,8 @@ def _between(aggregation: Aggregation, lower: Any, upper: Any) -> q.Query:
     """Returns the query for the values from `lower` up to, but excluding, `upper`."""
     if aggregation.key[0] == "i":
         lower, upper = (None if n is None else max(-_LONG_MAX, min(math.ceil(n), _LONG_MAX)) for n in (lower, upper))
+    elif aggregation.type == "float" and aggregation.kind == "range":  # The bounds are rounded like the values.
+        lower, upper = (None if n is None else array("f", [n])[0] for n in (lower, upper))
     if lower is not None and upper is not None and lower >= upper:
         return q.NOTHING
     span, missing = q.Range(aggregation.key, lower, upper, True, False), aggregation.options["missing"]
@@ -45,7 +48,8 @@ def _selector(aggregation: Aggregation, key: Any) -> q.Query:
     if key is None:
         return _absent(aggregation)
     if aggregation.kind != "terms":
-        return _between(aggregation, key, Intervals(aggregation.options).next_key(key))
+        intervals = Intervals(aggregation.options)
+        return _between(aggregation, intervals.start(key), intervals.start(intervals.next_key(key)))
     own = q.Terms(aggregation.key, [key])
     return q.any_of([own, _absent(aggregation)]) if key == aggregation.options["missing"] else own
 
@@ -177,8 +181,9 @@ class Collector:
         snapshot, intervals, key = self._snapshot, Intervals(aggregation.options), aggregation.key
         count, _, lowest, highest = snapshot.statistics(query, key)
         counts: Counter[Any] = Counter()
-        if count and (edges := intervals.edges(lowest, highest, _DENSE_BUCKETS_MAX)) and len(edges) > 1:
-            bounds = [float(math.ceil(edge) if key[0] == "i" else edge) for edge in edges]
+        first, last = (intervals.key(lowest), max(highest, intervals.key(highest))) if count else (0, 0)
+        if count and (edges := intervals.edges(first, last, _DENSE_BUCKETS_MAX)) and len(edges) > 1:
+            bounds = [float(math.ceil(edge) if key[0] == "i" else edge) for edge in map(intervals.start, edges)]
             if abs(bounds[0]) + abs(bounds[-1]) < 2**53 and all(a < b for a, b in pairwise(bounds)):
                 counts.update(dict(zip(edges, snapshot.range_counts(query, key, bounds), strict=False)))
         if count and not counts:

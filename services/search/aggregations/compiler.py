@@ -60,9 +60,9 @@ class AggregationCompiler:
                 given = options.required("filters")
                 pairs = given.items() if isinstance(given, dict) else enumerate(as_list(given))
                 filters = [(str(key), queries.compile(each, scope)) for key, each in pairs]
-                other = options.text("other_bucket_key", "_other_" if options.flag("other_bucket") else "")
-                if other:
-                    filters.append((other, q.Bool(must_not=tuple(each for _, each in filters))))
+                other = options.text("other_bucket_key", "")
+                if options.flag("other_bucket", bool(other)):
+                    filters.append((other or "_other_", q.Bool(must_not=tuple(each for _, each in filters))))
                 result = replace(result, filters=filters, options={"keyed": isinstance(given, dict)})
             case "missing":
                 result = replace(result, filters=[("", q.negated(queries.leaves.exists(options.text("field"))))])
@@ -109,14 +109,16 @@ class AggregationCompiler:
         if kind in _NUMERIC and field.key[0] not in "if":
             reason = f"Field [{field.name}] of type [{field.type}] is not supported for aggregation [{kind}]"
             raise SearchError(ILLEGAL_ARGUMENT, reason)
-        missing = options.get("missing")
-        own: dict[str, Any] = {"missing": None if missing is None else field_value(field, missing)}
-        own["is_mapped"] = mapped is not None
+        own: dict[str, Any] = {"is_mapped": mapped is not None}
         own["format"] = (
             dates.check_format(options.text("format", field.format)) if field.type == "date" else field.format
         )
         if kind.startswith("date"):
             dates.time_zone(own.setdefault("zone", options.text("time_zone", "")))
+        if (missing := options.get("missing")) is not None:
+            is_bound = field.type == "date" or (kind in STATISTICS and field.type != "boolean")
+            missing = self._bound(field, as_text(missing), own) if is_bound else field_value(field, missing)
+        own["missing"] = missing
         if kind == "terms":
             own["size"] = options.integer("size", 10, 1)
             own["shard_size"] = max(own["size"], options.integer("shard_size", int(own["size"] * 1.5 + 10)))
@@ -134,7 +136,7 @@ class AggregationCompiler:
             for each in as_list(options.required("ranges")):
                 self._queries.leaves.count_clauses()
                 entry = Options("ranges", each)
-                bounds = [self._bound(field, entry.get(key), own) for key in ("from", "to")]
+                bounds = [self._bound(field, entry.get(key), own, kind == "date_range") for key in ("from", "to")]
                 own["ranges"].append([*bounds, entry.text("key", "")])
                 entry.finish()
             own["ranges"].sort(key=lambda r: (r[0] is not None, r[0] or 0, r[1] is None, r[1] or 0))
@@ -145,13 +147,12 @@ class AggregationCompiler:
             options.get("precision_threshold")
         return Aggregation(name, kind, field.key, field.type, own)
 
-    def _bound(self, field: Field, value: Any, own: dict[str, Any]) -> Any:
+    def _bound(self, field: Field, value: Any, own: dict[str, Any], formats_numbers: bool = False) -> Any:
+        """Converts a number or a date. A numeric date is in milliseconds, unless `formats_numbers` is set."""
         if value is None or field.type != "date":
             return None if value is None else field_value(_DOUBLE, value)
-        formats, zone = (
-            own["format"] if isinstance(value, str) else "epoch_millis",
-            dates.time_zone(own.get("zone", "")),
-        )
+        formats = own["format"] if formats_numbers or isinstance(value, str) else "epoch_millis"
+        zone = dates.time_zone(own.get("zone", ""))
         try:
             return dates.parse_date_math(as_text(value), formats, zone, False, self._queries.leaves.now_ms)
         except ValueError as error:
@@ -194,12 +195,11 @@ class AggregationCompiler:
             own.finish()
             source.options.update(extra)
             if (value := after.get(source_name)) is not None:
-                field = (
-                    _DOUBLE
-                    if kind == "histogram"
-                    else Field(source_name, source.type, source.key, format=source.options["format"])
+                field = _DOUBLE if kind == "histogram" else Field(source_name, source.type, source.key)
+                is_date = field.type == "date"
+                source.options["after"] = (
+                    self._bound(field, value, source.options) if is_date else field_value(field, value)
                 )
-                source.options["after"] = field_value(field, value)
             sources.append(source)
         if not sources or (after and after.keys() != {source.name for source in sources}):
             raise options.error("requires sources, and one value in [after] for each source")

@@ -37,6 +37,16 @@ class Intervals:
         start = local - local % self._width
         return start - utc_offset_ms(start - (local - ms), self._zone) + self._offset
 
+    def start(self, key: Any) -> Any:
+        """Returns the lowest value in a bucket. With an interval such as 0.1, rounding can make it differ from the key."""
+        if self._zone is not None or not (self._width % 1 or self._offset % 1):
+            return key
+        margin = 4 * math.ulp(abs(key) + abs(self._offset))
+        below, inside = key - margin, key + margin
+        while below < (middle := (below + inside) / 2) < inside:
+            below, inside = (middle, inside) if self.key(middle) < key else (below, middle)
+        return inside
+
     def next_key(self, key: Any) -> Any:
         if self._zone is not None and self._unit:
             following = self.key(add_units(key - self._offset, 1, self._unit, self._zone) + self._offset)
@@ -46,9 +56,9 @@ class Intervals:
         following = self.key(key + self._width * 1.5)
         return following if following > key else key + self._width
 
-    def edges(self, lowest: Any, highest: Any, limit: int) -> list[Any] | None:
-        """Returns the boundaries of the buckets that cover a range, or None if there are more than `limit`."""
-        edges = [self.key(lowest)]
+    def edges(self, first: Any, highest: Any, limit: int) -> list[Any] | None:
+        """Returns the keys from the key `first` to the first one above `highest`, or None if there are more than `limit`."""
+        edges = [first]
         while edges[-1] <= highest:
             if len(edges) > limit:
                 return None

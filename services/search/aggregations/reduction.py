@@ -135,9 +135,12 @@ class Reducer:
             case "histogram" | "date_histogram":
                 # As in OpenSearch, the offset of a date histogram also moves its extended bounds.
                 shift = options["offset"] if aggregation.kind == "date_histogram" else 0
-                lows, highs = ([*groups] if bound is None else [*groups, bound + shift] for bound in options["bounds"])
+                intervals = Intervals(options)
+                lows, highs = (
+                    [*groups] if n is None else [*groups, intervals.key(n + shift)] for n in options["bounds"]
+                )
                 if options["min_doc_count"] == 0 and lows and highs:
-                    if (edges := Intervals(options).edges(min(lows), max(highs), BUCKETS_MAX)) is None:
+                    if (edges := intervals.edges(min(lows), max(highs), BUCKETS_MAX)) is None:
                         raise too_many_buckets()
                     groups = {edge: [] for edge in edges[:-1]} | groups
                 buckets = self._ordered(aggregation, groups)

@@ -203,7 +203,7 @@ def _value(snapshot: Snapshot, key: SortKey, address: Address) -> Any:
     if key.mode in ("min", "max"):
         return values[0 if key.mode == "min" else -1]
     value = sum(values) / (len(values) if key.mode == "avg" else 1)
-    return int(value + 0.5 if value >= 0 else value) if key.key[0] == "i" and abs(value) < 2**62 else value
+    return int((2 * value + 1) // 2) if key.key[0] == "i" and abs(value) < 2**62 else value
 
 
 def _by_scan(snapshot: Snapshot, query: q.Query, page: Page) -> list[Ranked]:

@@ -2,6 +2,7 @@
 
 import calendar
 import re
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from functools import lru_cache
 from zoneinfo import ZoneInfo
@@ -16,6 +17,7 @@ _MS = timedelta(milliseconds=1)
 _CYCLE_YEARS, _CYCLE_MS = 400, 146_097 * 86_400_000
 """The period after which the Gregorian calendar repeats."""
 _LENGTH_MAX = 200
+_OPTIONAL_SECTIONS_MAX = 8
 _ZONE = r"(?P<zone>Z|[+-]\d\d(?::?\d\d)?)"
 _ISO = re.compile(
     r"(?P<y>\d{4})(?:-(?P<M>\d\d)(?:-(?P<d>\d\d)(?:T(?P<H>\d\d)(?::(?P<m>\d\d)(?::(?P<s>\d\d)"
@@ -59,7 +61,9 @@ def _pattern(name: str) -> re.Pattern[str]:
         return _ISO
     parts, seen = [], set()
     for piece in _pieces(name):
-        if not piece[0].isalpha():
+        if piece in "[]":
+            parts.append("(?:" if piece == "[" else ")?")
+        elif not piece[0].isalpha():
             parts.append(re.escape(piece.strip("'")))
         elif (
             (letter := piece[0].replace("Z", "X")) in seen or letter not in "yMdHmsSX" or piece in ("y", "MMM", "MMMM")
@@ -68,7 +72,10 @@ def _pattern(name: str) -> re.Pattern[str]:
         else:
             seen.add(letter)
             parts.append(_ZONE if letter == "X" else rf"(?P<{letter}>\d{{{len(piece)},{max(2, len(piece))}}})")
-    return re.compile("".join(parts))
+    if parts.count("(?:") <= _OPTIONAL_SECTIONS_MAX:
+        with suppress(re.error):  # The brackets are not balanced.
+            return re.compile("".join(parts))
+    raise unsupported(f"the date format [{name}]")
 
 
 def check_format(formats: str) -> str:
@@ -86,7 +93,9 @@ def parse_date(text: str, formats: str, zone: tzinfo = UTC, round_up: bool = Fal
     for name in formats.split("||"):
         try:
             if name in _EPOCH_SCALE:
-                return _to_ms(_to_datetime(int(float(text) * _EPOCH_SCALE[name]), UTC))
+                scale = _EPOCH_SCALE[name]
+                ms = int(round(float(text) * scale, 3)) if "." in text else int(text) * scale + round_up * (scale - 1)
+                return _to_ms(_to_datetime(ms, UTC))
             if match := _pattern(name).fullmatch(text):
                 found = match.groupdict()
                 defaults = (1970, 1, 1, 23, 59, 59) if round_up else (1970, 1, 1, 0, 0, 0)
@@ -171,7 +180,7 @@ def format_date(ms: int, formats: str, zone: tzinfo = UTC) -> str:
     """Formats a date with the first of the formats."""
     name = formats.partition("||")[0]
     if name in _EPOCH_SCALE:
-        return str(ms // _EPOCH_SCALE[name])
+        return str(ms / _EPOCH_SCALE[name]).removesuffix(".0")
     moment = _to_datetime(ms - _cycles(ms) * _CYCLE_MS, zone)
     year = moment.year + _cycles(ms) * _CYCLE_YEARS
     iso = moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
@@ -184,6 +193,8 @@ def format_date(ms: int, formats: str, zone: tzinfo = UTC) -> str:
             return str(numbers[piece[0]]).zfill(len(piece))
         if piece[0] == "S":
             return iso[20:23].ljust(9, "0")[: len(piece)]
-        return iso[23:] if piece[0] in "XZ" else piece.strip("'")
+        if piece[0] in "XZ":
+            return iso[23:] if piece[0] == "X" else moment.strftime("%z")
+        return piece.strip("[]").strip("'")
 
     return "".join(map(render, _pieces(name)))

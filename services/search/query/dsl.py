@@ -67,7 +67,8 @@ class QueryCompiler:
                 "gte" if options.flag("include_lower", True) else "gt": options.get("from"),
                 "lte" if options.flag("include_upper", True) else "lt": options.get("to"),
             }
-            bounds |= {key: options.get(key) for key in ("gt", "gte", "lt", "lte") if key in options.unread}
+            bounds = {key: value for key, value in bounds.items() if value is not None}
+            bounds |= {key: options.get(key) for key in [*options.unread] if key in ("gt", "gte", "lt", "lte")}
             return leaves.range(field, bounds, options.text("format", ""), options.text("time_zone", ""))
         if kind == "fuzzy":
             options.unread.setdefault("fuzziness", "AUTO")

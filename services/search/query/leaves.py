@@ -157,14 +157,16 @@ class Leaves:
                 bound: Any
                 if _searchable(field).type == "date":
                     formats = check_format(date_format or field.format)
-                    formats = formats if isinstance(value, str) or date_format else "epoch_millis"
                     round_up = operator in ("gt", "lte")
                     bound = parse_date_math(as_text(value), formats, time_zone(zone), round_up, self.now_ms)
                 elif field.type in INTEGER_BITS:
                     rounded = (math.floor if operator in ("gt", "lte") else math.ceil)(parse_number(value))
-                    bound = max(-LONG_MAX - 1, min(rounded, LONG_MAX))
+                    if (bound := max(-LONG_MAX - 1, min(rounded, LONG_MAX))) != rounded:
+                        if (rounded > 0) == (operator[0] == "g"):
+                            return q.NOTHING
+                        continue
                 else:
-                    bound = field.convert(value)
+                    bound = float(parse_number(value)) if field.type == "half_float" else field.convert(value)
             except ValueError as error:
                 raise _bad_value(field, error) from None
             side = int(operator[0] == "l")

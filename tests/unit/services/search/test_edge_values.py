@@ -24,6 +24,14 @@ async def hits(index, **body):
     return (await index.search(body))["hits"]["hits"]
 
 
+async def matches(index, **query):
+    return sorted(int(hit["_id"]) for hit in await hits(index, query=query))
+
+
+async def aggregate(index, **body):
+    return (await index.search({"aggs": {"a": body}}))["aggregations"]["a"]
+
+
 async def test_dates_in_the_first_and_last_year(load):
     index = await load({"type": "date"}, ["0001-01-01T00:00:00+01:00", "2024-03-31T10:00:00Z", "9999-12-31T23:59:59Z"])
     for zone, years in (("Z", ["0000", "2024", "9999"]), ("+02:00", ["0001", "2024", "+10000"])):
@@ -90,3 +98,50 @@ def test_synonym_rules_use_the_tokenizer_of_their_analyzer():
     body = {"tokenizer": "whitespace", "filter": [{"type": "synonym", "synonyms": ["c++, cpp"]}], "text": "c c++"}
     tokens = analyze(Mapping({}, {}), body)["tokens"]
     assert [(each["token"], each["position"]) for each in tokens] == [("c", 0), ("c++", 1), ("cpp", 1)]
+
+
+async def test_a_numeric_date_has_the_format_of_its_field(load):
+    index = await load({"type": "date", "format": "epoch_second"}, [1_600_000_000, 1_700_000_000.5, 1.001, None])
+    assert await matches(index, range={"v": {"gte": 1_700_000_000}}) == [1]
+    assert await matches(index, range={"v": {"gte": 0, "gt": 1_700_000_000}}) == []
+    assert await matches(index, term={"v": 1_600_000_000}) == [0]
+    assert await aggregate(index, min={"field": "v", "missing": 2}) == {"value": 1001, "value_as_string": "1.001"}
+    ranges = await aggregate(index, date_range={"field": "v", "ranges": [{"from": 1_650_000_000}]})
+    assert ranges["buckets"][0]["doc_count"] == 1
+
+
+async def test_composite_pages_advance_in_a_time_zone(load):
+    index = await load({"type": "date", "format": "yyyy-MM-dd[ HH:mm]"}, ["2024-06-16", "2024-06-16 12:00"])
+    days = {"field": "v", "calendar_interval": "day", "format": "yyyy-MM-dd", "time_zone": "-05:00"}
+    page = await aggregate(index, composite={"sources": {"d": {"date_histogram": days}}, "after": {"d": "2024-06-15"}})
+    assert page["buckets"] == [{"key": {"d": "2024-06-16"}, "doc_count": 1}]
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "bounds", "expected"),
+    [
+        ("half_float", 10.01, {"gt": 10.004}, [0]),
+        ("long", 2**63 - 1, {"gte": 2**64}, []),
+        ("long", 2**63 - 1, {"lt": 2**64}, [0]),
+    ],
+)
+async def test_a_bound_that_the_field_cannot_represent(load, kind, value, bounds, expected):
+    assert await matches(await load({"type": kind}, [value]), range={"v": bounds}) == expected
+
+
+async def test_a_float_on_a_boundary_is_in_the_range_that_starts_there(load):
+    index = await load({"type": "float"}, [0.04])
+    result = await aggregate(index, range={"field": "v", "ranges": [{"to": 0.04}, {"from": 0.04}]})
+    assert [each["doc_count"] for each in result["buckets"]] == [0, 1]
+
+
+async def test_a_histogram_with_a_fractional_interval_loses_no_value(load):
+    index = await load({"type": "double"}, [1.7, 1.8, 1.95])
+    result = await aggregate(index, histogram={"field": "v", "interval": 0.1}, aggs={"m": {"max": {"field": "v"}}})
+    assert [(each["doc_count"], each["m"]["value"]) for each in result["buckets"]] == [(1, 1.7), (1, 1.8), (1, 1.95)]
+
+
+async def test_averages_of_integers(load):
+    index = await load({"type": "long"}, [[-1, -2, -2], None])
+    assert (await hits(index, sort={"v": {"mode": "avg"}}))[0]["sort"] == [-2]
+    assert await aggregate(index, avg={"field": "v", "missing": 1.5}) == {"value": -0.875}
