@@ -23,6 +23,11 @@ PHRASE_COST_FACTOR = 4
 _KEY_AND_COUNT = itemgetter("key", "doc_count")
 
 
+def _regex(characters: Iterable[str | None]) -> str:
+    """Returns the regular expression for literal characters. None matches any character."""
+    return "".join("." if each is None else f"\\x{{{ord(each):x}}}" for each in characters)
+
+
 class TantivySnapshot:
     """The `Snapshot` of a tantivy index. `slots` maps field names to the fields of the fixed schema.
 
@@ -194,9 +199,21 @@ class TantivySnapshot:
             return Native.empty_query()
         if isinstance(query, q.Term):
             return Native.term_query(self._schema, slot, query.value, "freq")
-        if query.prefix:
-            return Native.phrase_prefix_query(self._schema, slot, list(query.terms))
-        return Native.phrase_query(self._schema, slot, list(query.terms), query.slop)
+        if not query.prefix:
+            return Native.phrase_query(self._schema, slot, list(query.terms), query.slop)
+        *words, (position, prefix) = query.terms
+        if query.slop or (len(words) > 1 and position > words[-1][0] + 1):
+            # tantivy's phrase prefix query has no slop, and it ignores a gap between a phrase and the prefix.
+            patterns = [(at, _regex(word)) for at, word in words]
+            return Native.regex_phrase_query(
+                self._schema, slot, [*patterns, (position, _regex(prefix) + ".*")], query.slop
+            )
+        phrase = Native.phrase_prefix_query(self._schema, slot, list(query.terms))
+        if len(words) > 1:
+            return phrase
+        # With one complete word, tantivy returns a constant score and ignores boosts.
+        word = self._scored(q.Term(query.field, words[0][1]))
+        return Native.boolean_query([(Occur.Must, word), (Occur.Must, Native.const_score_query(phrase, 0.0))])
 
     def _boolean(self, query: q.Bool) -> Native:
         if query.minimum > len(query.should):
@@ -221,7 +238,7 @@ class TantivySnapshot:
                 terms = self._searcher.terms_with_prefix(slot, query.value[: query.prefix_length])
                 return self._unscored(q.Terms(query.field, [term for term, _ in terms if query.matches(term)]), slot)
             case q.Wildcard():
-                parts = ("".join("." if c is None else f"\\x{{{ord(c):x}}}" for c in part) for part in query.parts)
+                parts = map(_regex, query.parts)
                 return Native.regex_query(schema, slot, ("(?si)" if query.ignore_case else "(?s)") + ".*".join(parts))
             case q.Range(lower=None, upper=None) if slot[0] != "t":
                 return Native.exists_query(slot)

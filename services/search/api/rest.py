@@ -28,7 +28,7 @@ ACKNOWLEDGED = {"acknowledged": True}
 EXPANSION_OPTIONS = ("allow_no_indices", "expand_wildcards", "ignore_unavailable")
 _COMMON_PARAMETERS = ("format", "pretty", "source", "timeout", *EXPANSION_OPTIONS)
 HINTS = frozenset((
-    "analyze_wildcard", "batched_reduce_size", "bytes", "cancel_after_time_interval", "ccs_minimize_roundtrips",
+    "batched_reduce_size", "bytes", "cancel_after_time_interval", "ccs_minimize_roundtrips",
     "cluster_manager_timeout", "error_trace", "filter_path", "human", "ignore_throttled", "level", "local",
     "master_timeout", "max_concurrent_searches", "max_concurrent_shard_requests", "pre_filter_shard_size", "preference",
     "realtime", "request_cache", "requests_per_second", "scroll_size", "search_timeout", "search_type", "slices",

@@ -44,9 +44,9 @@ def _body(call: Call) -> dict[str, Any]:
     if (selection := source_filter(call)) is not True:
         body["_source"] = selection
     if "q" in options.unread:
-        query = {"query": options.text("q"), "default_operator": options.text("default_operator", "or")}
+        query = {key: options.get(key) for key in ("default_operator", "analyze_wildcard")}
         body["query"] = {
-            "query_string": query | ({"default_field": field} if (field := options.text("df", "")) else {})
+            "query_string": query | {"query": options.get("q"), "default_field": options.get("df") or None}
         }
     return body
 
@@ -63,7 +63,7 @@ class SearchApi:
     def __init__(self, rest: RestApi, documents: DocumentStore, searches: Searches) -> None:
         self._documents = documents
         self._searches = searches
-        query = f"{SOURCE_PARAMETERS} q df default_operator allow_partial_search_results"
+        query = f"{SOURCE_PARAMETERS} q df analyze_wildcard default_operator allow_partial_search_results"
         hits = "from size sort docvalue_fields stored_fields explain seq_no_primary_term version track_total_hits"
         rest.add("GET POST", "/_search /{index}/_search", self.search, f"{query} {hits} scroll typed_keys")
         rest.add("GET POST", "/_msearch /{index}/_msearch", self.msearch, "typed_keys")

@@ -14,6 +14,7 @@ from services.search.options import Options, as_list
 FILTERS_MAX = 32
 TERM_CHARACTERS_MAX = 16_000_000
 """The limit on the total length of the terms that one stage of an analyzer produces from one value."""
+_NORMALIZERS = ("lowercase", "uppercase", "asciifolding", "elision")
 _TAG = re.compile(r"<[^<>]*>")
 
 
@@ -33,6 +34,13 @@ class Analyzer:
     filters: list[TokenFilter]
     strips_html: bool = False
     is_standard: bool = False
+    normalizers: tuple[TokenFilter, ...] = ()
+
+    def normalize(self, text: str) -> str:
+        """Applies only the filters that change single characters, which is how patterns and bounds are analyzed."""
+        for normalizer in self.normalizers:
+            text = "".join(token.term for token in normalizer([Token(text, 0, 0, len(text))]))
+        return text
 
     def tokens(self, text: str) -> list[Token]:
         if self.strips_html:
@@ -92,13 +100,15 @@ class Analysis:
         kind, own = self._component("tokenizer", tokenizer)
         split = build_tokenizer(kind, own)
         own.finish()
-        kinds, chain = [kind, *char_filters], list[TokenFilter]()
+        kinds, chain = [kind], list[TokenFilter]()
         for each in filters:
             kind, own = self._component("filter", each)
             chain.append(build_filter(kind, own, split, chain))
             own.finish()
             kinds.append(kind)
-        return Analyzer(split, chain, bool(char_filters), kinds == ["standard", "lowercase"])
+        normalizers = tuple(each for kind, each in zip(kinds[1:], chain, strict=True) if kind in _NORMALIZERS)
+        is_standard = kinds == ["standard", "lowercase"] and not char_filters
+        return Analyzer(split, chain, bool(char_filters), is_standard, normalizers)
 
     def _component(self, section: str, reference: Any) -> tuple[str, Options]:
         if isinstance(reference, str):

@@ -113,7 +113,8 @@ class QueryCompiler:
                 name = next((key for key in options.unread if key != "boost"), "field")
                 if not isinstance(values := options.required(name), list):
                     raise unsupported("a [terms] query whose values are not an array", PARSING)
-                if (field := self.mapping.field(name)) and field.type == "date":  # A day matches all its instants.
+                field = self.mapping.field(name)
+                if field and (field.type == "date" or (field.type == "ip" and "/" in str(values))):  # Each is a range.
                     return q.Boost(q.any_of([self.leaves.term(field, each) for each in values]), 1, True)
                 return self.leaves.terms(field, values) if field else q.NOTHING
             case "multi_match":
@@ -133,11 +134,15 @@ class QueryCompiler:
         match = replace(match, lenient=match.lenient or all_fields)
         queries = []
         if kind == "cross_fields":
-            by_position: dict[int, list[q.Query]] = {}
+            # Positions are comparable only among the fields that share an analyzer.
+            groups: dict[int, dict[int, list[q.Query]]] = {}
             for field, boost in fields:
                 for at, terms in leaves.positions(field, text, match).items() if field.type == "text" else ():
-                    by_position.setdefault(at, []).extend(build.boosted(leaves.term(field, t), boost) for t in terms)
-            queries.append(build.combine([build.best_of(own, tie_breaker) for own in by_position.values()], match))
+                    group = groups.setdefault(id(match.analyzer or field.search_analyzer), {})
+                    group.setdefault(at, []).extend(build.boosted(leaves.term(field, t), boost) for t in terms)
+            for group in groups.values():
+                clauses = [build.best_of(own, tie_breaker) for own in group.values()]
+                queries.append(build.combine(clauses, match))
             fields = [pair for pair in fields if pair[0].type != "text"]
         for field, boost in fields:
             if (query := leaves.match(field, text, match, "match" if kind.endswith("fields") else kind)) is not None:

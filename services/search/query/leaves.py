@@ -62,6 +62,12 @@ def parse_boost(text: str) -> float:
     return Options("query", {"boost": text}).number("boost", 1, 0, BOOST_MAX)
 
 
+def normalized(field: Field, text: str) -> str:
+    """Returns a pattern or a bound with the case and the accents of the field's terms."""
+    analyzer = field.search_analyzer or field.analyzer
+    return analyzer.normalize(text) if analyzer else text
+
+
 def wildcard_parts(pattern: str) -> list[list[str | None]]:
     """Splits a pattern at each `*`. A backslash escapes the next character."""
     parts: list[list[str | None]] = [[]]
@@ -108,12 +114,11 @@ class Leaves:
         default = self.mapping.settings.get("query", {}).get("default_field", "*")
         patterns = patterns or ([default] if isinstance(default, str) else default)
         self.count_clauses(len(patterns) // 8)
-        found = {}
-        for pattern in patterns:
-            name, _, boost = pattern.partition("^")
-            for field in self.mapping.matching(name):
-                if "*" not in name or (field.key[0] != "-" and field.searchable and not field.scope):
-                    found[field.name] = (field, parse_boost(boost or "1"))
+        found: dict[str, tuple[Field, float]] = {}
+        for pattern, boost in dict(each.partition("^")[::2] for each in patterns).items():
+            for field in self.mapping.matching(pattern):
+                if "*" not in pattern or (field.key[0] != "-" and field.searchable):
+                    found[field.name] = (field, parse_boost(boost or "1") * found.get(field.name, (field, 1))[1])
         return list(found.values()), "*" in patterns
 
     def exists(self, name: str) -> q.Query:
@@ -204,10 +209,10 @@ class Leaves:
 
         `kind` is `match`, `bool_prefix`, `phrase` or `phrase_prefix`.
         """
-        if _searchable(field).type != "text":
+        if _searchable(field).type != "text" and not (field.type == "keyword" and options.analyzer and kind == "match"):
             try:
                 if kind.endswith("prefix"):
-                    return self.wildcard(field, [list(text), []])
+                    return self.wildcard(field, [list(normalized(field, text)), []])
                 return self.fuzzy(field, text, options)
             except SearchError as error:
                 if options.lenient and error.error_type == QUERY_SHARD:

@@ -2,31 +2,38 @@
 
 import re
 from collections.abc import Callable
-from typing import TypeAlias
+from functools import partial
+from typing import Any, TypeAlias
 
 from msgspec.structs import replace
 
 from runtime import search_query as q
-from runtime.search_index import lowercase
 from services.search.errors import QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.fields import Field
 from services.search.options import Options
 from services.search.query import leaves as build
 
 _Fields: TypeAlias = list[tuple[Field, float]]
-_WORD = re.compile(r'(?:\\.|[^\s\\()\[\]{}:^~"!/])+', re.DOTALL)
+_EXISTS: _Fields = []
+"""Stands for the field `_exists_`, whose values are the names of fields."""
+_WORD = re.compile(r'(?:\\.|[^\s\\()\[\]{}:^~"!/])+|!(?=\s)', re.DOTALL)
 _QUOTED = re.compile(r'"((?:\\.|[^"\\])*)"', re.DOTALL)
 _RANGE = re.compile(r'([\[{])\s*("[^"]*"|[^\s"\]}]+)\s+TO\s+("[^"]*"|[^\s"\]}]+)\s*([\]}])')
 _COMPARISON = re.compile(r"([<>]=?)([^\s()^=][^\s()^]*)")
 _CONJUNCTION = re.compile(r"(?:AND|OR)(?![^\s(])|&&|\|\|")
-_MODIFIER = re.compile(r"NOT(?![^\s(])|[-+!]")
+_MODIFIER = re.compile(r"NOT(?![^\s(])|[-+!](?!\s)")
 _SUFFIX = re.compile(r"([~^])([\d.]{0,9})")
 _SPACE = re.compile(r"\s+")
+_KEYWORDS = ("AND", "OR", "NOT", "&&", "||")
 _OPERATORS = {">": "gt", ">=": "gte", "<": "lt", "<=": "lte"}
 
 
 def _unescape(text: str) -> str:
     return re.sub(r"(?s)\\(.)", r"\1", text)
+
+
+def _is_pattern(text: str) -> bool:
+    return len(parts := build.wildcard_parts(text)) > 1 or None in parts[0]
 
 
 class _Parser:
@@ -38,6 +45,7 @@ class _Parser:
         self._fuzziness = options.text("fuzziness", "AUTO")
         self._slop = options.integer("phrase_slop", 0, 0, 10_000)
         self._tie_breaker = options.number("tie_breaker", 0, 0, 1)
+        self._analyzes_prefixes = options.flag("analyze_wildcard")
         self._options = leaves.match_options(options, "default_operator")
         if len(self._text) > build.QUERY_TEXT_LENGTH_MAX:
             raise unsupported(f"a query text of more than {build.QUERY_TEXT_LENGTH_MAX} characters")
@@ -67,6 +75,11 @@ class _Parser:
             if self._take_text(")") if depth else self._at == len(self._text):
                 break
             self._leaves.count_clauses()
+            if words := self._plain_words():
+                query = self._match(fields, fields is self.fields and self._all_fields, words)
+                parts = query.must + query.should if isinstance(query, q.Bool) else [query] if query else []
+                clauses += [("+" if default_and else "", each) for each in parts]
+                continue
             conjunction = match[0] if not is_first and (match := self._take(_CONJUNCTION)) else ""
             self._take(_SPACE)
             modifier = match[0] if (match := self._take(_MODIFIER)) else ""
@@ -81,17 +94,27 @@ class _Parser:
         if not clauses:
             return None
         must, should, must_not = (tuple(each for own, each in clauses if own == sign) for sign in ("+", "", "-"))
-        wanted = self._options.minimum_should_match if depth == 0 and len(clauses) > 1 else ""
-        minimum = max(build.minimum_should_match(wanted or "0", len(should)), int(bool(should and not must)))
-        return q.Bool(must if must or should else (q.All(),), (), should, must_not, minimum)
+        if len(clauses) == 1 and not must_not:
+            return clauses[0][1]
+        return q.Bool(must if must or should else (q.All(),), (), should, must_not, int(bool(should and not must)))
+
+    def _plain_words(self) -> str:
+        """Consumes two or more words without operators, which Lucene analyzes as one text. Returns "" if none follow."""
+        words, start, end = [], self._at, self._at
+        while (word := self._take(_WORD)) and word[0][0] not in "+-!<>" and word[0] not in _KEYWORDS:
+            self._take(_SPACE)
+            if _is_pattern(word[0]) or self._text.startswith((":", "^", "~"), self._at) or self._take(_CONJUNCTION):
+                break
+            words.append(word[0])
+            end = self._at
+        self._at = end if len(words) > 1 else start
+        return " ".join(words) if len(words) > 1 else ""
 
     def _clause(self, fields: _Fields, depth: int) -> q.Query | None:
         start = self._at
         if (word := self._take(_WORD)) and word[0][0] not in "<>" and self._take_text(":"):
             self._take(_SPACE)
-            if word[0] == "_exists_" and (name := self._take(_WORD)):
-                return self._leaves.exists(_unescape(name[0]))
-            fields = self._leaves.weighted_fields([_unescape(word[0])])[0]
+            fields = _EXISTS if word[0] == "_exists_" else self._leaves.weighted_fields([_unescape(word[0])])[0]
             is_all = word[0] == "*"
         else:
             self._at, is_all = start, fields is self.fields and self._all_fields
@@ -104,56 +127,63 @@ class _Parser:
         suffix = self._take(_SUFFIX) if self._text.startswith("~", self._at) else None
         return suffix[2] if suffix else None
 
-    def _value(self, fields: _Fields, is_all: bool) -> q.Query | None:
-        leaves, options = self._leaves, replace(self._options, minimum_should_match="")
+    def _on_fields(self, fields: _Fields, is_all: bool, make: Callable[[Field], q.Query | None]) -> q.Query | None:
+        queries, has_failed = [], False
+        for field, boost in fields:
+            try:
+                if (query := make(field)) is not None:
+                    queries.append(build.boosted(query, boost))
+            except SearchError as error:
+                if error.error_type != QUERY_SHARD or not (is_all or self._options.lenient or len(fields) > 1):
+                    raise
+                has_failed = True
+        # A clause without terms is omitted, but an invalid one matches nothing.
+        return build.best_of(queries, self._tie_breaker) if queries or has_failed or not fields else None
 
-        def on_fields(make: Callable[[Field], q.Query | None]) -> q.Query | None:
-            queries, has_failed = [], False
-            for field, boost in fields:
-                try:
-                    if (query := make(field)) is not None:
-                        queries.append(build.boosted(query, boost))
-                except SearchError as error:
-                    if error.error_type != QUERY_SHARD or not (is_all or options.lenient or len(fields) > 1):
-                        raise
-                    has_failed = True
-            # A clause without terms is omitted, but an invalid one matches nothing.
-            return build.best_of(queries, self._tie_breaker) if queries or has_failed or not fields else None
+    def _match(self, fields: _Fields, is_all: bool, text: str, kind: str = "match", **changes: Any) -> q.Query | None:
+        text, options = _unescape(text), replace(self._options, **changes)
+        if fields is _EXISTS:
+            return self._leaves.exists(text)
+        return self._on_fields(fields, is_all, lambda field: self._leaves.match(field, text, options, kind))
 
-        if quoted := self._take(_QUOTED):
-            slop = Options("query_string", {"slop": self._tilde() or None}).integer("slop", self._slop, 0, 10_000)
-            return on_fields(lambda f: leaves.match(f, _unescape(quoted[1]), replace(options, slop=slop), "phrase"))
+    def _bounds(self) -> dict[str, str] | None:
         if span := self._take(_RANGE):
             ends = {"gte" if span[1] == "[" else "gt": span[2], "lte" if span[4] == "]" else "lt": span[3]}
-            return on_fields(lambda f: leaves.range(f, {k: v.strip('"') for k, v in ends.items() if v != "*"}))
-        if comparison := self._take(_COMPARISON):
-            return on_fields(
-                lambda f: leaves.range(f, {_OPERATORS[comparison[1]]: _unescape(comparison[2]).strip('"')})
-            )
+            return {key: _unescape(end).strip('"') for key, end in ends.items() if end != "*"}
+        comparison = self._take(_COMPARISON)
+        return {_OPERATORS[comparison[1]]: _unescape(comparison[2]).strip('"')} if comparison else None
+
+    def _value(self, fields: _Fields, is_all: bool) -> q.Query | None:
+        leaves, on_fields = self._leaves, partial(self._on_fields, fields, is_all)
+        if quoted := self._take(_QUOTED):
+            slop = Options("query_string", {"slop": self._tilde() or None}).integer("slop", self._slop, 0, 10_000)
+            return self._match(fields, is_all, quoted[1], "phrase", slop=slop)
+        if (bounds := self._bounds()) is not None:
+            return on_fields(lambda f: leaves.range(f, {key: build.normalized(f, end) for key, end in bounds.items()}))
         if self._take_text("/"):
             raise unsupported("a regular expression in [query_string]", QUERY_SHARD)
-        if not (word := self._take(_WORD)) or word[0] in ("AND", "OR", "NOT"):
+        if not (word := self._take(_WORD)) or (text := word[0]) in _KEYWORDS:
             raise self._error("expected a term")
-        text = word[0]
-
-        def normalized(field: Field) -> str:
-            return lowercase(text) if field.type == "text" else text
-
         if text == "*":
             return q.All() if is_all else on_fields(lambda field: leaves.exists(field.name))
         if (edits := self._tilde()) is not None:
-            fuzzy = replace(options, fuzziness=edits or self._fuzziness)
-            return on_fields(lambda field: leaves.fuzzy(field, _unescape(normalized(field)), fuzzy))
-        if len(parts := build.wildcard_parts(text)) > 1 or None in parts[0]:
-            return on_fields(lambda field: leaves.wildcard(field, build.wildcard_parts(normalized(field))))
-        return on_fields(lambda field: leaves.match(field, _unescape(text), options))
+            fuzzy = replace(self._options, fuzziness=edits or self._fuzziness)
+            query = on_fields(lambda field: leaves.fuzzy(field, build.normalized(field, _unescape(text)), fuzzy))
+            return query and q.Boost(query, 1.0)  # `minimum_should_match` must not apply to its inner clauses.
+        if fields is _EXISTS or not _is_pattern(text):
+            return self._match(fields, is_all, text)
+        if self._analyzes_prefixes and text[-1] == "*" and not _is_pattern(text[:-1]):
+            return self._match(fields, is_all, text[:-1], "bool_prefix")
+        return on_fields(lambda field: leaves.wildcard(field, build.wildcard_parts(build.normalized(field, text))))
 
 
 def parse_query_string(leaves: build.Leaves, options: Options) -> q.Query:
     """Compiles the body of a `query_string` query."""
-    options.flag("analyze_wildcard")
+    minimum = options.text("minimum_should_match", "").strip()
     options.choice("allow_leading_wildcard", ("true",), "true")
     options.choice("type", ("best_fields",), "best_fields")
     parser = _Parser(leaves, options)
     query = parser.group(parser.fields, 0)
+    if minimum and isinstance(query, q.Bool):
+        return replace(query, minimum=max(query.minimum, build.minimum_should_match(minimum, len(query.should))))
     return q.NOTHING if query is None else query

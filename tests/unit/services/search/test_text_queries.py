@@ -1,0 +1,76 @@
+"""Queries on analyzed text. The expected matches are those of OpenSearch 3.5."""
+
+from contextlib import closing
+
+import pytest
+
+from runtime.real.search_index import TantivyIndexes
+from tests.unit.services.search.local_index import LocalIndex
+
+FIELDS = {
+    "text": {"type": "text"},
+    "english": {"type": "text", "analyzer": "english"},
+    "cased": {"type": "text", "analyzer": "whitespace"},
+    "folded": {"type": "text", "analyzer": "folded"},
+    "lower": {"type": "keyword", "normalizer": "lowercase"},
+    "raw": {"type": "keyword"},
+}
+INDEX = {
+    "settings": {
+        "analysis": {"analyzer": {"folded": {"tokenizer": "standard", "filter": ["lowercase", "asciifolding"]}}}
+    },
+    "mappings": {"properties": FIELDS | {"parts": {"type": "nested"}, "ip": {"type": "ip"}}},
+}
+TEXTS = ["Café", "New York", "old king of Spain", "wi-fi"]
+DOCUMENTS = [*(dict.fromkeys(FIELDS, text) for text in TEXTS), {"parts": {"name": "bolt"}, "ip": "10.0.0.1"}]
+
+
+def parsed(text, **options):
+    return {"query_string": {"query": text, **options}}
+
+
+CASES = [
+    *((parsed(f"{field}:Café*"), "0") for field in FIELDS),
+    ({"match_bool_prefix": {"lower": "Caf"}}, "0"),
+    (parsed("text:[M TO O]"), "1"),
+    (parsed("raw:(New York)"), "1"),
+    (parsed("new - york"), "1"),
+    (parsed("café wi new AND york"), "1"),
+    (parsed("the king", fields=["text", "english"], default_operator="and"), "2"),
+    (parsed("text:(new york café)", minimum_should_match=2), "1"),
+    (parsed("text:yrok~1", minimum_should_match=1), "1"),
+    (parsed("text:wi-f*", analyze_wildcard=True), "3"),
+    (parsed('_exists_:(ip OR "raw")'), "01234"),
+    ({"nested": {"path": "parts", "query": parsed("bolt")}}, "4"),
+    (parsed("bolt"), ""),
+    (
+        {
+            "multi_match": {
+                "query": "the king",
+                "fields": ["text", "english"],
+                "type": "cross_fields",
+                "operator": "and",
+            }
+        },
+        "2",
+    ),
+    ({"match": {"raw": {"query": "Café wi-fi", "analyzer": "whitespace"}}}, "03"),
+    ({"match_phrase_prefix": {"english": "old king of sp"}}, "2"),
+    ({"match_phrase_prefix": {"text": {"query": "king sp", "slop": 1}}}, "2"),
+    ({"terms": {"ip": ["10.0.0.0/8"]}}, "4"),
+]
+
+
+async def test_matches_and_boosts(tmp_path):
+    async def hits(query):
+        return (await index.search({"query": query}))["hits"]["hits"]
+
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        index = await LocalIndex(indexes, "a", INDEX).load(DOCUMENTS)
+        for query, expected in CASES:
+            assert "".join(sorted(hit["_id"] for hit in await hits(query))) == expected, query
+        plain, boosted = [
+            (await hits({"multi_match": {"query": "new y", "type": "phrase_prefix", "fields": fields}}))[0]["_score"]
+            for fields in (["text"], ["text^3", "t*^2"])
+        ]
+        assert boosted == pytest.approx(6 * plain)
