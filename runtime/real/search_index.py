@@ -30,7 +30,7 @@ from runtime.search_index import Change, Entry, IndexBusy, QueryFailed, RebuildR
 
 ResultT = TypeVar("ResultT")
 
-FORMAT_VERSION = 3
+FORMAT_VERSION = 4
 SLOTS_INITIAL = 16
 WRITER_HEAP_BYTES = 32_000_000
 BURST_DOCUMENTS = 50

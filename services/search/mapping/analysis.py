@@ -1,21 +1,22 @@
 """Built-in and custom analyzers."""
 
-import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from runtime.search_index import lowercase
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.token_filters import LANGUAGES, TokenFilter, build_filter
-from services.search.mapping.tokenizers import Token, Tokenizer, build_tokenizer, native_standard
+from services.search.mapping.tokenizers import Token, Tokenizer, build_tokenizer, native_standard, strip_html
 from services.search.options import Options, as_list
 
 FILTERS_MAX = 32
+POSITION_GAP = 100
+"""The positions between two values of an array, which keep a phrase from spanning both."""
 TERM_CHARACTERS_MAX = 16_000_000
 """The limit on the total length of the terms that one stage of an analyzer produces from one value."""
 _NORMALIZERS = ("lowercase", "uppercase", "asciifolding", "elision")
-_TAG = re.compile(r"<[^<>]*>")
 
 
 def _limited(tokens: Iterable[Token]) -> Iterator[Token]:
@@ -32,7 +33,6 @@ class Analyzer:
 
     tokenizer: Tokenizer
     filters: list[TokenFilter]
-    strips_html: bool = False
     is_standard: bool = False
     normalizers: tuple[TokenFilter, ...] = ()
 
@@ -43,8 +43,6 @@ class Analyzer:
         return text
 
     def tokens(self, text: str) -> list[Token]:
-        if self.strips_html:
-            text = _TAG.sub(lambda tag: " " * len(tag[0]), text)
         tokens = self.tokenizer(text)
         for token_filter in self.filters:
             tokens = token_filter(_limited(tokens))
@@ -108,7 +106,7 @@ class Analysis:
             kinds.append(kind)
         normalizers = tuple(each for kind, each in zip(kinds[1:], chain, strict=True) if kind in _NORMALIZERS)
         is_standard = kinds == ["standard", "lowercase"] and not char_filters
-        return Analyzer(split, chain, bool(char_filters), is_standard, normalizers)
+        return Analyzer(partial(strip_html, split) if char_filters else split, chain, is_standard, normalizers)
 
     def _component(self, section: str, reference: Any) -> tuple[str, Options]:
         if isinstance(reference, str):

@@ -3,12 +3,12 @@
 from typing import Any
 
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
+from services.search.mapping.analysis import POSITION_GAP
 from services.search.mapping.mapping import Mapping
 from services.search.options import Options
 
 TOKENS_MAX = 10_000
 TEXT_LENGTH_MAX = 100_000
-POSITION_GAP = 100
 
 
 def analyze(mapping: Mapping, body: Any) -> dict[str, Any]:

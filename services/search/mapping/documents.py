@@ -7,6 +7,7 @@ import msgspec
 
 from runtime.search_index import Entry
 from services.search.errors import ILLEGAL_ARGUMENT, MAPPER_PARSING, SearchError
+from services.search.mapping.analysis import POSITION_GAP
 from services.search.mapping.dates import parse_date
 from services.search.mapping.fields import (
     MARKS,
@@ -232,7 +233,8 @@ def index_entries(mapping: Mapping, document: Document) -> list[Entry]:
                 fields[field.key] = values
             else:
                 with suppress(SearchError):
-                    fields[field.key] = [field.analyzer.terms(value) for value in values]
+                    first, *rest = map(field.analyzer.terms, values)
+                    fields[field.key] = [first, *[[(term, at + POSITION_GAP) for term, at in each] for each in rest]]
         fields[MARKS] = marks
         own_document = document
         if node.parent is not None:

@@ -42,11 +42,16 @@ def _mapped(change: Callable[[str], str]) -> TokenFilter:
 
 def _stop(options: Options) -> TokenFilter:
     words = options.texts("stopwords") if "stopwords" in options.unread else ["_english_"]
-    if len(words) == 1 and (language := words[0].strip("_")) in LANGUAGES and words[0] != language:
-        return _mapped(str if language in _WITHOUT_STOP_WORDS else _native("stopword", language))
-    ignore_case = options.flag("ignore_case")
-    stopped = {word.lower() if ignore_case else word for word in words}
-    return lambda tokens: (t for t in tokens if (t.term.lower() if ignore_case else t.term) not in stopped)
+    named = [
+        _native("stopword", each) for each in LANGUAGES if f"_{each}_" in words and each not in _WITHOUT_STOP_WORDS
+    ]
+    fold: Callable[[str], str] = str.lower if options.flag("ignore_case") else str
+    if len(words) == len(named) == 1 and fold is str:
+        return _mapped(named[0])
+    stopped = set(map(fold, words))
+    return lambda tokens: (
+        t for t in tokens if (term := fold(t.term)) not in stopped and (not named or all(keep(term) for keep in named))
+    )
 
 
 def _stemmer(language: str) -> TokenFilter:

@@ -1,6 +1,8 @@
 """Tokenizers, which split text into tokens with positions and character offsets."""
 
+import html
 import re
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache, partial
 from itertools import groupby
@@ -13,6 +15,11 @@ from services.search.errors import unsupported
 from services.search.options import Options
 
 GRAM_LENGTH_MAX = 255
+_MARKUP = re.compile(
+    r"(?P<inline></?(?:a|abbr|b|cite|code|em|font|i|s|small|span|strong|sub|sup|u)\b[^<>]*>|<!--.*?(?:-->|\Z))"
+    r"|<(?:script|style)\b.*?(?:</(?:script|style)>|\Z)|<[a-z/!?][^<>]*>|(?P<entity>&#?\w{1,32};)",
+    re.IGNORECASE | re.DOTALL,
+)
 
 
 class Token(NamedTuple):
@@ -46,6 +53,21 @@ def _standard(text: str) -> Iterator[Token]:
         start = text.find(term, end)
         end = start + len(term)
         yield Token(term, position, start, end)
+
+
+def strip_html(tokenizer: Tokenizer, text: str) -> Iterator[Token]:
+    """Tokenizes the visible text of HTML. The offsets refer to the HTML."""
+    # The characters from `offsets[n]` on were `shifts[n + 1]` places further right in the HTML.
+    offsets, shifts = list[int](), [0]
+
+    def visible(markup: re.Match[str]) -> str:
+        replacement = html.unescape(markup[0]) if markup["entity"] else "" if markup["inline"] else "\n"
+        shifts.append(shifts[-1] + len(markup[0]) - len(replacement))
+        offsets.append(markup.end() - shifts[-1])
+        return replacement
+
+    for term, position, start, end in tokenizer(_MARKUP.sub(visible, text)):
+        yield Token(term, position, *(at + shifts[bisect_right(offsets, at)] for at in (start, end)))
 
 
 def _runs(accept: Callable[[str], bool], text: str) -> Iterator[Token]:

@@ -145,3 +145,17 @@ async def test_averages_of_integers(load):
     index = await load({"type": "long"}, [[-1, -2, -2], None])
     assert (await hits(index, sort={"v": {"mode": "avg"}}))[0]["sort"] == [-2]
     assert await aggregate(index, avg={"field": "v", "missing": 1.5}) == {"value": -0.875}
+
+
+async def test_a_phrase_with_a_stop_word_does_not_span_two_values(load):
+    index = await load({"type": "text", "analyzer": "english"}, [["king", "Spain"], ["old", "king of Spain"]])
+    assert await matches(index, match_phrase={"v": "king of Spain"}) == [1]
+
+
+def test_html_and_a_mixed_list_of_stop_words():
+    text = "The foo caf&eacute; H<b>e</b>llo<script>x</script> 1 < 2 &amp; 3 > 2<p>z<!-- a > b -->"
+    stop = {"type": "stop", "stopwords": ["_english_", "foo"], "ignore_case": True}
+    body = {"tokenizer": "standard", "char_filter": "html_strip", "filter": stop, "text": text}
+    tokens = analyze(Mapping({}, {}), body)["tokens"]
+    assert [each["token"] for each in tokens] == ["café", "Hello", *"1232z"]
+    assert [text[each["start_offset"] : each["end_offset"]] for each in tokens[:2]] == ["caf&eacute;", "H<b>e</b>llo"]
