@@ -13,7 +13,7 @@ from services.search.catalog import Catalog, ChangeCatalog, Index, ReadCatalog
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import merge_settings
-from services.search.options import Options, glob_matches
+from services.search.options import Options, as_list, glob_matches
 from services.search.permissions import Caller
 from services.search.query.request import compile_search
 
@@ -57,30 +57,30 @@ def alias_definition(name: str, options: Options, mapping: Mapping) -> dict[str,
     return definition
 
 
+def _overlay(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
+    """Combines two valid object mappings. A field or dynamic template of `new` replaces the one with its name."""
+    fields = dict(old.get("properties", {}))
+    for name, field in new.get("properties", {}).items():
+        are_objects = name in fields and {fields[name].get("type"), field.get("type")} <= {None, "object", "nested"}
+        fields[name] = _overlay(fields[name], field) if are_objects else field
+    combined = old | new | {"properties": fields}
+    if all(templates := [as_list(each.get("dynamic_templates")) for each in (old, new)]):
+        combined["dynamic_templates"] = [*{min(each): each for own in templates for each in own}.values()]
+    return combined
+
+
 def build_index(name: str, layers: list[Any]) -> Index:
     """Returns an index without an ID. Each layer has settings, mappings and aliases, and overrides the earlier ones."""
     parts = [Options("index", layer) for layer in layers]
     settings: dict[str, Any] = {}
     for part in parts:
         settings = merge_settings(settings, part.object("settings"))
-    mapping, aliases = Mapping(settings, {}), dict[str, Any]()
+    empty, definition, aliases = Mapping(settings, {}), dict[str, Any](), dict[str, Any]()
     for part in parts:
-        update = part.object("mappings")
-        if isinstance(fields := update.get("properties"), dict):  # A later layer redefines a field of another type.
-            kept = {
-                key: old
-                for key, old in mapping.definition.get("properties", {}).items()
-                if not isinstance(new := fields.get(key), dict) or ("properties" in old and "properties" in new)
-            }
-            mapping = Mapping(
-                settings,
-                mapping.definition | {"properties": kept}
-                if kept
-                else {key: value for key, value in mapping.definition.items() if key != "properties"},
-            )
-        mapping = mapping.merged(update)
+        definition = _overlay(definition, empty.merged(part.object("mappings")).definition)
         aliases |= part.object("aliases")
         part.finish()
+    mapping = empty.merged(definition)
     aliases = {alias.replace("{index}", name): body for alias, body in aliases.items()}
     definitions = {alias: alias_definition(alias, Options(alias, body), mapping) for alias, body in aliases.items()}
     return Index(name, 0, 0, settings, mapping.definition, definitions)

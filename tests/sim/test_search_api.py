@@ -104,6 +104,21 @@ def test_an_update_by_query_preserves_the_bytes_of_the_source():
     run_client(steps)
 
 
+def test_a_new_index_overrides_only_the_parts_of_a_template_that_it_names():
+    def layer(name, kind):
+        template = {name: {"match": name, "mapping": {"type": kind}}}
+        return {"mappings": {"dynamic_templates": [template], "properties": {"o.c": {"type": kind}}}}
+
+    async def steps(call):
+        await succeed(call, "PUT", "/_index_template/t", {"index_patterns": "t", "template": layer("a", "byte")})
+        await succeed(call, "PUT", "/t", layer("b", "short"))
+        await succeed(call, "PUT", "/t/_doc/1", {"o": {"a": 1, "b": 1}})
+        fields = (await succeed(call, "GET", "/t/_mapping"))["t"]["mappings"]["properties"]["o"]["properties"]
+        assert [each["type"] for each in fields.values()] == ["byte", "short", "short"]
+
+    run_client(steps)
+
+
 def test_an_empty_id_fails_only_its_own_bulk_item():
     async def steps(call):
         lines = [{"index": {"_id": ""}}, {}, {"create": {"_id": ""}}, {}, {"index": {"_id": "1"}}, {}]
