@@ -57,19 +57,19 @@ def alias_definition(name: str, options: Options, mapping: Mapping) -> dict[str,
     return definition
 
 
-def _overlay(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
-    """Combines two valid object mappings. A field or dynamic template of `new` replaces the one with its name."""
+def _overlay(old: dict[str, Any], new: dict[str, Any], is_composable: bool = False) -> dict[str, Any]:
+    """Combines two valid object mappings by field. Only a composable template also merges its dynamic templates."""
     fields = dict(old.get("properties", {}))
     for name, field in new.get("properties", {}).items():
         are_objects = name in fields and {fields[name].get("type"), field.get("type")} <= {None, "object", "nested"}
         fields[name] = _overlay(fields[name], field) if are_objects else field
     combined = old | new | {"properties": fields}
-    if all(templates := [as_list(each.get("dynamic_templates")) for each in (old, new)]):
+    if is_composable and all(templates := [as_list(each.get("dynamic_templates")) for each in (old, new)]):
         combined["dynamic_templates"] = [*{min(each): each for own in templates for each in own}.values()]
     return combined
 
 
-def build_index(name: str, layers: list[Any]) -> Index:
+def build_index(name: str, layers: list[Any], is_composable: bool = False) -> Index:
     """Returns an index without an ID. Each layer has settings, mappings and aliases, and overrides the earlier ones."""
     parts = [Options("index", layer) for layer in layers]
     settings: dict[str, Any] = {}
@@ -77,7 +77,7 @@ def build_index(name: str, layers: list[Any]) -> Index:
         settings = merge_settings(settings, part.object("settings"))
     empty, definition, aliases = Mapping(settings, {}), dict[str, Any](), dict[str, Any]()
     for part in parts:
-        definition = _overlay(definition, empty.merged(part.object("mappings")).definition)
+        definition = _overlay(definition, empty.merged(part.object("mappings")).definition, is_composable)
         aliases |= part.object("aliases")
         part.finish()
     mapping = empty.merged(definition)
@@ -86,17 +86,18 @@ def build_index(name: str, layers: list[Any]) -> Index:
     return Index(name, 0, 0, settings, mapping.definition, definitions)
 
 
-def _template_layers(catalog: Catalog, name: str) -> list[Any]:
-    """Returns the composable template with the highest priority, or else all legacy templates in order."""
+def _build_from_templates(catalog: Catalog, name: str, body: Any) -> Index:
+    """Builds an index on the composable template with the highest priority, or else on all legacy templates in order."""
     matching = [
         each
         for _, each in sorted(catalog.templates.items())
         if any(glob_matches(pattern, name) for pattern in each["index_patterns"])
     ]
     if composable := [each for each in matching if "template" in each]:
-        return [max(composable, key=lambda each: each["priority"])["template"]]
+        return build_index(name, [max(composable, key=lambda each: each["priority"])["template"], body], True)
     matching.sort(key=lambda each: each["order"])
-    return [{key: each[key] for key in ("settings", "mappings", "aliases")} for each in matching]
+    layers = [{key: each[key] for key in ("settings", "mappings", "aliases")} for each in matching]
+    return build_index(name, [*layers, body])
 
 
 def _validate(catalog: Catalog) -> None:
@@ -171,7 +172,7 @@ class CatalogStore:
         def edit(catalog: Catalog) -> None:
             if not catalog.named(name):
                 catalog.indexes[name] = replace(
-                    build_index(name, [*_template_layers(catalog, name), body]),
+                    _build_from_templates(catalog, name, body),
                     id=int.from_bytes(self._runtime.random.bytes(8), "big") >> 1,
                     created_ms=int(self._runtime.clock.wall_s() * 1000),
                 )

@@ -38,7 +38,7 @@ class Intervals:
         return start - utc_offset_ms(start - (local - ms), self._zone) + self._offset
 
     def start(self, key: Any) -> Any:
-        """Returns the lowest value in a bucket. With an interval such as 0.1, rounding can make it differ from the key."""
+        """Returns the lowest value in a bucket. With an interval such as 0.1, it can differ from the key."""
         if self._zone is not None or not (self._width % 1 or self._offset % 1):
             return key
         margin = 4 * math.ulp(abs(key) + abs(self._offset))
@@ -57,7 +57,7 @@ class Intervals:
         return following if following > key else key + self._width
 
     def edges(self, first: Any, highest: Any, limit: int) -> list[Any] | None:
-        """Returns the keys from the key `first` to the first one above `highest`, or None if there are more than `limit`."""
+        """Returns the keys from `first` to the first key above `highest`, or None if they exceed `limit`."""
         edges = [first]
         while edges[-1] <= highest:
             if len(edges) > limit:

@@ -95,6 +95,9 @@ class _Parser(msgspec.Struct, gc=False):
         if "." in key:
             key, _, rest = key.partition(".")
             value = {rest: value}
+            outer = self._mapping.objects.get(f"{parent}.{key}" if parent else key)
+            if outer is not None and outer.is_nested and not is_copy:  # Each name would start another nested document.
+                self._reject(f"the name [{key}.{rest}] cannot address the nested object [{key}]; use an object")
         path = f"{parent}.{key}" if parent else key
         if (field := self._mapping.fields.get(path)) is not None:
             self._add(field, value, node, is_copy)

@@ -99,7 +99,7 @@ class _Parser:
         return q.Bool(must if must or should else (q.All(),), (), should, must_not, int(bool(should and not must)))
 
     def _plain_words(self) -> str:
-        """Consumes two or more words without operators, which Lucene analyzes as one text. Returns "" if none follow."""
+        """Consumes and returns a run of two or more plain words, if any. Lucene analyzes it as one text."""
         words, start, end = [], self._at, self._at
         while (word := self._take(_WORD)) and word[0][0] not in "+-!<>" and word[0] not in _KEYWORDS:
             self._take(_SPACE)

@@ -3,7 +3,9 @@
 import pytest
 
 from runtime.real.search_index import TantivyIndexes
+from services.search.errors import SearchError
 from services.search.mapping.analyze_api import analyze
+from services.search.mapping.documents import validate_document
 from services.search.mapping.mapping import Mapping
 from tests.unit.services.search.local_index import LocalIndex
 
@@ -159,3 +161,8 @@ def test_html_and_a_mixed_list_of_stop_words():
     tokens = analyze(Mapping({}, {}), body)["tokens"]
     assert [each["token"] for each in tokens] == ["café", "Hello", *"1232z"]
     assert [text[each["start_offset"] : each["end_offset"]] for each in tokens[:2]] == ["caf&eacute;", "H<b>e</b>llo"]
+
+
+def test_a_dotted_name_cannot_split_a_nested_object():
+    with pytest.raises(SearchError, match="nested object"):
+        validate_document(Mapping({}, {"properties": {"v": {"type": "nested"}}}), b'{"v.a": 1, "v.b": 2}')
