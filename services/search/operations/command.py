@@ -99,6 +99,9 @@ def _load(data_dir: str, options: dict[str, Any], *, as_json: bool) -> int:
         show_status(f"checking {path}")
         if not (total := file.validate()):
             raise OperatorError(f"{path} contains no documents", code=2)
+        show_status("")
+        for warning in file.warnings[:REJECTED_MAX]:
+            print(escape_unprintable(f"warning: {warning}"), file=sys.stderr)
         with path.open("rb") as content:
             id_prefix = hashlib.file_digest(content, "sha256").hexdigest()[:12] + "-"
         for batch in batches(file.documents()):

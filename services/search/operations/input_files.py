@@ -3,6 +3,7 @@
 import codecs
 import csv
 import re
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import chain
@@ -68,6 +69,8 @@ class InputFile:
             "".encode(self._encoding)
         except (LookupError, UnicodeError):
             raise OperatorError(f"unknown encoding {encoding}", code=2) from None
+        self.warnings: list[str] = []
+        """The probable misreadings that `validate` found. Each names its line."""
         self._path = path
         self._delimiter = "\t" if delimiter == "\\t" else delimiter
         if len(self._delimiter) > 1 or self._delimiter in ('"', "\r", "\n"):
@@ -84,18 +87,47 @@ class InputFile:
 
     def validate(self) -> int:
         """Reads the whole file, infers the types of CSV columns, and returns the number of documents."""
-        count, marks = 0, dict[str, str]()
+        count, marks, numbers, texts = 0, dict[str, str](), Counter[str](), Counter[str]()
+        doubts: dict[str, tuple[int, str]] = {}
         for line, fields, _ in self._records():
             count += 1
             self._document_id(line, fields)
-            for name, value in fields.items() if self._is_csv else ():
-                number = None if name == _field_name(self._id_field) else _NUMBER.fullmatch(value)
+            if not self._is_csv:
+                self._check_numbers(line, "", fields)
+                continue
+            for name, value in fields.items():
+                number = None if name == _field_name(self._id_field) else _NUMBER.fullmatch(value.strip())
                 mark = number and number[1]
                 if not number or (mark and (mark not in self._decimal_marks or marks.setdefault(name, mark) != mark)):
                     self._column_types[name] = str
-                elif self._column_types.get(name, int) is int:
+                    texts[name] += 1
+                    doubts.setdefault(name, (line, value[:40]))
+                    continue
+                numbers[name] += 1
+                if self._column_types.get(name, int) is int:
                     self._column_types[name] = float if mark or number[2] else int
+                    if "," in self._decimal_marks and value[-4:-3] == ".":
+                        self._warn(line, f"the dot in {value} in column {name} is read as a decimal point")
+        for name, (line, value) in doubts.items():
+            if numbers[name] >= texts[name]:
+                self._warn(line, f"column {name} is loaded as text, because {value!r} is not a plain number")
         return count
+
+    def _check_numbers(self, line: int, path: str, value: Any) -> None:
+        """Warns about a fraction in a field that dynamic mapping declares an integer because of its first value."""
+        if isinstance(value, dict):
+            for key, each in value.items():
+                self._check_numbers(line, f"{path}.{key}", each)
+        elif isinstance(value, list):
+            for each in value:
+                self._check_numbers(line, path, each)
+        elif type(value) in (int, float) and self._column_types.setdefault(path, type(value)) is int and value % 1:
+            self._column_types[path] = float
+            problem = f"field {path[1:]} starts with an integer, so searches treat {value} as {int(value)}"
+            self._warn(line, f"{problem}, unless the index already maps the field as float or double")
+
+    def _warn(self, line: int, problem: str) -> None:
+        self.warnings.append(str(self._error(line, problem)))
 
     def documents(self) -> Iterator[InputDocument]:
         """Yields the documents in the order of the file."""
@@ -109,8 +141,11 @@ class InputFile:
                 except ValueError:
                     raise self._error(line, "the file changed while it was being loaded") from None
                 yield InputDocument(line, document_id, msgspec.json.encode(typed))
+            elif has_metadata:
+                raw = msgspec.json.decode(source, type=dict[str, msgspec.Raw])  # Decoding would round the numbers.
+                yield InputDocument(line, document_id, msgspec.json.encode({name: raw[name] for name in fields}))
             else:
-                yield InputDocument(line, document_id, msgspec.json.encode(fields) if has_metadata else source)
+                yield InputDocument(line, document_id, source)
 
     def _converted(self, column: str, value: str) -> Any:
         kind = self._column_types.get(column, str)
@@ -195,6 +230,8 @@ class InputFile:
                 self._record_characters = 0
                 if not names:
                     names = [_field_name(name) for name in row]
+                    if "" in names[1:-1] and not self._column_types:
+                        self._warn(line, "the header has unnamed columns; if this line is a title, remove it")
                     if len(set(filter(None, names))) != len(names) - names.count(""):
                         raise self._error(line, "the header has two columns with the same name")
                 elif any(cell.strip() for cell in row):

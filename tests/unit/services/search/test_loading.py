@@ -130,3 +130,24 @@ def test_only_temporary_failures_are_retried_with_the_same_id() -> None:
 def test_a_repeated_id_starts_a_new_batch() -> None:
     documents = [InputDocument(line, name, b"{}") for line, name in enumerate("abac")]
     assert [[each.id for each in batch] for batch in batches(documents)] == [["a", "b"], ["a", "c"]]
+
+
+@pytest.mark.parametrize(
+    ("content", "warning"),
+    [
+        (b"a,b\n1,x\nNA,y\n", "line 3: column a is loaded as text, because 'NA'"),
+        (b"a;b\n999;x\n1.234;y\n", "line 3: the dot in 1.234"),
+        (b"Report,,\na,b,c\n", "line 1: the header has unnamed columns"),
+        (b'{"a": {"b": 10}}\n{"a": [{"b": 9.99}, {"b": 0.5}]}', "line 2: field a.b starts with an integer"),
+        (b"a,b\n1 ,Dune\n2,1984\n3,Emma\n", ""),
+    ],
+)
+def test_a_probable_misreading_causes_a_warning(tmp_path: Path, content: bytes, warning: str) -> None:
+    (path := tmp_path / "export.txt").write_bytes(content)
+    (file := InputFile(path)).validate()
+    assert [warning in each for each in file.warnings] == [True] * bool(warning)
+
+
+def test_removing_the_id_preserves_numbers(tmp_path: Path) -> None:
+    (path := tmp_path / "a.jsonl").write_bytes(b'{"_id": 1, "a": 1.10}')
+    assert [each.source for each in InputFile(path).documents()] == [b'{"a":1.10}']
