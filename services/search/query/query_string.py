@@ -68,7 +68,7 @@ class _Parser:
         if depth > build.DEPTH_MAX:
             raise self._error(f"parentheses are nested more than {build.DEPTH_MAX} levels deep")
         clauses: list[tuple[str, q.Query]] = []
-        default_and, start = self._options.operator == "and", self._at
+        default_and, start, modifier = self._options.operator == "and", self._at, ""
         while True:
             is_first = self._at == start
             self._take(_SPACE)
@@ -94,7 +94,7 @@ class _Parser:
         if not clauses:
             return None
         must, should, must_not = (tuple(each for own, each in clauses if own == sign) for sign in ("+", "", "-"))
-        if len(clauses) == 1 and not must_not:
+        if len(clauses) == 1 and not must_not and not modifier:
             return clauses[0][1]
         return q.Bool(must if must or should else (q.All(),), (), should, must_not, int(bool(should and not must)))
 

@@ -38,6 +38,7 @@ CASES = [
     (parsed("café wi new AND york"), "1"),
     (parsed("the king", fields=["text", "english"], default_operator="and"), "2"),
     (parsed("text:(new york café)", minimum_should_match=2), "1"),
+    (parsed("+text:(new york café)", minimum_should_match="75%"), "01"),
     (parsed("text:yrok~1", minimum_should_match=1), "1"),
     (parsed("text:wi-f*", analyze_wildcard=True), "3"),
     (parsed('_exists_:(ip OR "raw")'), "01234"),
