@@ -3,15 +3,17 @@
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
+from itertools import islice
 from typing import Any
 
 from runtime.search_index import lowercase
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
-from services.search.mapping.token_filters import LANGUAGES, TokenFilter, build_filter
+from services.search.mapping.token_filters import LANGUAGES, Synonyms, TokenFilter, build_filter
 from services.search.mapping.tokenizers import Token, Tokenizer, build_tokenizer, native_standard, strip_html
 from services.search.options import Options, as_list
 
 FILTERS_MAX = 32
+PATHS_MAX = 128
 POSITION_GAP = 100
 """The positions between two values of an array, which keep a phrase from spanning both."""
 TERM_CHARACTERS_MAX = 16_000_000
@@ -53,6 +55,15 @@ class Analyzer:
         if self.is_standard:
             return [(term, position) for position, term in enumerate(native_standard().analyze(lowercase(text)))]
         return [(token.term, token.position) for token in self.tokens(text)]
+
+    def paths(self, text: str) -> Iterator[list[tuple[str, int]]]:
+        """Yields the terms for each choice among the synonyms of several words."""
+        streams = [self.tokenizer(text)]
+        for each in self.filters:
+            found = (each.paths(own) if isinstance(each, Synonyms) else [each(own)] for own in map(_limited, streams))
+            if len(streams := list(islice((path for own in found for path in own), PATHS_MAX + 1))) > PATHS_MAX:
+                raise unsupported(f"a query with more than {PATHS_MAX} combinations of synonyms")
+        return ([(token.term, token.position) for token in _limited(own)] for own in streams)
 
 
 class Analysis:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache, lru_cache
+from itertools import product
 from typing import TypeAlias
 
 import tantivy
@@ -12,6 +13,8 @@ from services.search.mapping.tokenizers import Token, Tokenizer, gram_lengths, g
 from services.search.options import Options
 
 TokenFilter: TypeAlias = Callable[[Iterable[Token]], Iterable[Token]]
+_Replacement: TypeAlias = tuple[Token, Token, list[tuple[str, ...]]]
+"""The first and last token that a synonym rule matches, and the phrases that replace them."""
 
 LANGUAGES = (
     "arabic", "danish", "dutch", "english", "finnish", "french", "german", "greek", "hungarian", "italian",
@@ -77,8 +80,42 @@ def _grams(options: Options, edge: bool) -> TokenFilter:
     return apply
 
 
+class Synonyms:
+    """A filter that replaces words with their synonyms. The words of a replacement take consecutive positions."""
+
+    def __init__(self, rules: dict[tuple[str, ...], list[tuple[str, ...]]]) -> None:
+        self._rules = rules
+        self._longest = max(map(len, rules), default=1)
+
+    def __call__(self, stream: Iterable[Token]) -> Iterator[Token]:
+        return self._replace(self._find(list(stream)))
+
+    def paths(self, stream: Iterable[Token]) -> Iterator[Iterable[Token]]:
+        """Yields one stream for each choice among the synonyms of several words."""
+        choices = (
+            [(first, last, own) for own in ([[each] for each in targets] if max(map(len, targets)) > 1 else [targets])]
+            for first, last, targets in self._find(list(stream))
+        )
+        return map(self._replace, product(*choices))
+
+    def _find(self, tokens: list[Token]) -> Iterator[_Replacement]:
+        at, rules = 0, self._rules
+        while at < len(tokens):
+            window = tuple(token.term for token in tokens[at : at + self._longest])
+            source = next((window[:n] for n in range(len(window), 0, -1) if window[:n] in rules), window[:1])
+            yield tokens[at], tokens[at + len(source) - 1], rules.get(source) or [source]
+            at += len(source)
+
+    def _replace(self, replacements: Iterable[_Replacement]) -> Iterator[Token]:
+        shift = 0
+        for first, last, targets in replacements:
+            for offset, term in sorted({pair for target in targets for pair in enumerate(target)}):
+                yield Token(term, first.position + shift + offset, first.start, last.end)
+            shift += max(map(len, targets)) - 1 - (last.position - first.position)
+
+
 def _synonyms(options: Options, tokenizer: Tokenizer, preceding: list[TokenFilter]) -> TokenFilter:
-    """Returns a filter for rules in Solr's format. The words of a replacement take consecutive positions."""
+    """Returns a filter for rules in Solr's format."""
 
     def phrases(text: str) -> list[tuple[str, ...]]:
         found = []
@@ -100,20 +137,7 @@ def _synonyms(options: Options, tokenizer: Tokenizer, preceding: list[TokenFilte
             raise unsupported(f"a filter with more than {SYNONYMS_MAX} pairs of synonyms")
         for source in sources:
             rules.setdefault(source, []).extend(targets)
-    longest = max(map(len, rules), default=1)
-
-    def apply(stream: Iterable[Token]) -> Iterator[Token]:
-        tokens, at, shift = list(stream), 0, 0
-        while at < len(tokens):
-            window = tuple(token.term for token in tokens[at : at + longest])
-            source = next((window[:n] for n in range(len(window), 0, -1) if window[:n] in rules), window[:1])
-            first, last, targets = tokens[at], tokens[at + len(source) - 1], rules.get(source) or [source]
-            for offset, term in sorted({pair for target in targets for pair in enumerate(target)}):
-                yield Token(term, first.position + shift + offset, first.start, last.end)
-            shift += max(map(len, targets)) - 1 - (last.position - first.position)
-            at += len(source)
-
-    return apply
+    return Synonyms(rules)
 
 
 def _elide(term: str) -> str:

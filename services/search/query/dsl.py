@@ -135,11 +135,12 @@ class QueryCompiler:
         queries = []
         if kind == "cross_fields":
             # Positions are comparable only among the fields that share an analyzer.
-            groups: dict[int, dict[int, list[q.Query]]] = {}
+            groups: dict[tuple[int, int], dict[int, list[q.Query]]] = {}
             for field, boost in fields:
-                for at, terms in leaves.positions(field, text, match).items() if field.type == "text" else ():
-                    group = groups.setdefault(id(match.analyzer or field.search_analyzer), {})
-                    group.setdefault(at, []).extend(build.boosted(leaves.term(field, t), boost) for t in terms)
+                for path, positions in enumerate(leaves.paths(field, text, match)) if field.type == "text" else ():
+                    for at, terms in positions.items():
+                        group = groups.setdefault((id(match.analyzer or field.search_analyzer), path), {})
+                        group.setdefault(at, []).extend(build.boosted(leaves.term(field, t), boost) for t in terms)
             for group in groups.values():
                 clauses = [build.best_of(own, tie_breaker) for own in group.values()]
                 queries.append(build.combine(clauses, match))

@@ -3,6 +3,7 @@
 import ipaddress
 import math
 import re
+from collections.abc import Iterator
 from typing import Any
 
 from msgspec import Struct
@@ -218,8 +219,11 @@ class Leaves:
                 if options.lenient and error.error_type == QUERY_SHARD:
                     return q.NOTHING
                 raise
-        if not (positions := self.positions(field, text, options)):
-            return None
+        paths = self.paths(field, text, options, is_phrase=kind.startswith("phrase"))
+        queries = [self._match_path(field, positions, options, kind) for positions in paths if positions]
+        return best_of(queries, 0.0) if queries else None
+
+    def _match_path(self, field: Field, positions: dict[int, list[str]], options: MatchOptions, kind: str) -> q.Query:
         last_prefix = kind.endswith("prefix")
         if kind.startswith("phrase") and len(positions) > 1:
             return self._phrase(field, positions, options.slop, last_prefix)
@@ -231,15 +235,20 @@ class Leaves:
             clauses.append(own[0] if len(own) == 1 else q.DisMax(tuple(own)))
         return combine(clauses, options)
 
-    def positions(self, field: Field, text: str, options: MatchOptions) -> dict[int, list[str]]:
-        """Returns the terms of a text, grouped by position."""
+    def paths(
+        self, field: Field, text: str, options: MatchOptions, *, is_phrase: bool = False
+    ) -> Iterator[dict[int, list[str]]]:
+        """Yields the terms of a text by position. If several must match, each multi-word synonym has its own path."""
         if len(text) > QUERY_TEXT_LENGTH_MAX:
             raise unsupported(f"a query text of more than {QUERY_TEXT_LENGTH_MAX} characters")
         analyzer = options.analyzer or field.search_analyzer
-        positions: dict[int, list[str]] = {}
-        for term, position in analyzer.terms(text) if analyzer else [(text, 0)]:
-            positions.setdefault(position, []).append(term)
-        return positions
+        assert analyzer is not None
+        splits = not analyzer.is_standard and (is_phrase or options.operator == "and" or options.minimum_should_match)
+        for terms in analyzer.paths(text) if splits else [analyzer.terms(text)]:
+            positions: dict[int, list[str]] = {}
+            for term, position in terms:
+                positions.setdefault(position, []).append(term)
+            yield positions
 
     def _phrase(self, field: Field, positions: dict[int, list[str]], slop: int, prefix: bool) -> q.Query:
         """Returns one phrase for each combination of the alternatives at each position."""

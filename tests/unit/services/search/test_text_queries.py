@@ -15,10 +15,15 @@ FIELDS = {
     "lower": {"type": "keyword", "normalizer": "lowercase"},
     "raw": {"type": "keyword"},
 }
-INDEX = {
-    "settings": {
-        "analysis": {"analyzer": {"folded": {"tokenizer": "standard", "filter": ["lowercase", "asciifolding"]}}}
+ANALYSIS = {
+    "filter": {"cities": {"type": "synonym_graph", "synonyms": ["new york, ny, the big apple"]}},
+    "analyzer": {
+        "folded": {"tokenizer": "standard", "filter": ["lowercase", "asciifolding"]},
+        "cities": {"tokenizer": "standard", "filter": ["lowercase", "cities"]},
     },
+}
+INDEX = {
+    "settings": {"analysis": ANALYSIS},
     "mappings": {"properties": FIELDS | {"parts": {"type": "nested"}, "ip": {"type": "ip"}}},
 }
 TEXTS = ["Café", "New York", "old king of Spain", "wi-fi"]
@@ -44,6 +49,11 @@ CASES = [
     (parsed('_exists_:(ip OR "raw")'), "01234"),
     ({"nested": {"path": "parts", "query": parsed("bolt")}}, "4"),
     (parsed("bolt"), ""),
+    *(
+        ({"multi_match": {"query": text, "type": kind, "analyzer": "cities", "operator": "and"}}, "1")
+        for text in ("ny", "new york")
+        for kind in ("best_fields", "cross_fields", "phrase")
+    ),
     (
         {
             "multi_match": {
