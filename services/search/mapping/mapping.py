@@ -127,7 +127,8 @@ def _merge(path: str, current: dict[str, Any], update: Any, depth: int) -> dict[
     old, new = current.get("type", "object"), options.unread.get("type", "object")
     if current and old != new and (old != "nested" or "type" in options.unread):
         raise SearchError(ILLEGAL_ARGUMENT, f"mapper [{path}] cannot be changed from type [{old}] to [{new}]")
-    merged = dict(current)
+    # A leaf is redefined as a whole, so an omitted parameter returns to its default.
+    merged = {key: value for key, value in current.items() if key not in _UPDATABLE or key == "dynamic"}
     for section in ("properties", "fields"):
         children = dict(current.get(section, {}))
         for key, child in options.object(section).items():

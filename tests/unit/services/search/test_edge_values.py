@@ -166,3 +166,9 @@ def test_html_and_a_mixed_list_of_stop_words():
 def test_a_dotted_name_cannot_split_a_nested_object():
     with pytest.raises(SearchError, match="nested object"):
         validate_document(Mapping({}, {"properties": {"v": {"type": "nested"}}}), b'{"v.a": 1, "v.b": 2}')
+
+
+def test_redefining_a_field_resets_its_omitted_parameters():
+    mapping = Mapping({}, {"dynamic": "strict", "properties": {"v": {"type": "keyword", "ignore_above": 2}}})
+    update = {"properties": {"v": {"type": "keyword"}}}
+    assert mapping.merged(update).definition == {"dynamic": "strict", **update}
