@@ -2,6 +2,7 @@
 
 import argparse
 import hashlib
+import io
 import sys
 import time
 from json import dumps
@@ -47,6 +48,8 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
 
 def run(action: str, data_dir: str, *, json: bool, **options: Any) -> int:
     """Runs a subcommand and returns its exit code. Raises OperatorError."""
+    if isinstance(sys.stdout, io.TextIOWrapper):  # A document can contain characters that the locale lacks.
+        sys.stdout.reconfigure(errors="backslashreplace")
     if action == "load":
         return _load(data_dir, options, as_json=json)
     if action == "query":

@@ -1,5 +1,6 @@
 """`orrery search load` reads files as editors and spreadsheets save them, and retries temporary failures."""
 
+import io
 import json
 import random
 import re
@@ -9,7 +10,7 @@ from typing import Any
 import pytest
 
 from orrery.errors import OperatorError
-from services.search.operations import input_files
+from services.search.operations import command, input_files
 from services.search.operations.input_files import InputDocument, InputFile
 from services.search.operations.loading import RETRY_DELAYS_S, batches, send_batch
 
@@ -151,3 +152,11 @@ def test_a_probable_misreading_causes_a_warning(tmp_path: Path, content: bytes, 
 def test_removing_the_id_preserves_numbers(tmp_path: Path) -> None:
     (path := tmp_path / "a.jsonl").write_bytes(b'{"_id": 1, "a": 1.10}')
     assert [each.source for each in InputFile(path).documents()] == [b'{"a":1.10}']
+
+
+def test_output_is_escaped_in_an_ascii_locale(monkeypatch: pytest.MonkeyPatch) -> None:
+    index = {"name": "café", "documents": 1, "shards": 1, "source_bytes": 1}
+    monkeypatch.setattr(command, "_request", lambda *_: {"indexes": [index]})
+    monkeypatch.setattr("sys.stdout", io.TextIOWrapper(output := io.BytesIO(), "ascii", write_through=True))
+    assert command.run("list", "", json=False) == 0
+    assert b"caf\\xe9" in output.getvalue()
