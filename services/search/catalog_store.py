@@ -87,7 +87,7 @@ def build_index(name: str, layers: list[Any], is_composable: bool = False) -> In
 
 
 def _build_from_templates(catalog: Catalog, name: str, body: Any) -> Index:
-    """Builds an index on the composable template with the highest priority, or else on all legacy templates in order."""
+    """Builds an index on the composable template with the highest priority, or else on all legacy templates."""
     matching = [
         each
         for _, each in sorted(catalog.templates.items())
