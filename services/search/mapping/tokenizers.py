@@ -16,9 +16,11 @@ from services.search.options import Options
 
 GRAM_LENGTH_MAX = 255
 _MARKUP = re.compile(
-    r"(?P<inline></?(?:a|abbr|b|cite|code|em|font|i|s|small|span|strong|sub|sup|u)\b[^<>]*>|<!--.*?(?:-->|\Z))"
-    r"|<(?:script|style)\b.*?(?:</(?:script|style)>|\Z)|<[a-z/!?][^<>]*>|(?P<entity>&#?\w{1,32};)",
-    re.IGNORECASE | re.DOTALL,
+    r"(?P<inline></?(?:a|abbr|b|cite|code|em|font|i|s|small|span|strong|sub|sup|u)\b[^<>]*>"
+    r"|<!--[^-]*(?:-(?!->)[^-]*)*(?:-->)?)"
+    r"|<(?:script|style)\b[^<]*(?:<(?!/script|/style)[^<]*)*"
+    r"|<[a-z/!?][^<>]*>|(?P<entity>&#?\w{1,32};)",
+    re.IGNORECASE,
 )
 
 
