@@ -39,21 +39,21 @@ class _Inode:
     current: bytearray = field(default_factory=bytearray)
     synced: bytearray = field(default_factory=bytearray)
     changes: list[_DataChange] = field(default_factory=list)
-    has_unlisted_changes: bool = False
-    """Whether the two images may also differ outside `changes`, after a failed sync or a flipped bit."""
+    flipped_offsets: list[int] = field(default_factory=list)
+    """The bytes that were corrupted since the last sync. They may lie outside both `synced` and `changes`."""
 
-    def sync(self) -> None:
-        """Makes the synced image equal to the current one. Copies only the changed ranges, as files can be large."""
+    def sync(self, sector_bytes: int) -> None:
+        """Persists the size and the changed sectors. Sectors that a failed sync dropped do not count as changed."""
         current, synced = self.current, self.synced
-        if self.has_unlisted_changes:
-            synced[:] = current
-        else:
-            _truncate(synced, len(current))
-            for change in self.changes:
-                end = None if change.data is None else change.offset + len(change.data)
-                synced[change.offset : end] = current[change.offset : end]
+        _truncate(synced, len(current))
+        for change in self.changes:
+            end = len(current) if change.data is None else change.offset + len(change.data)
+            sectors = slice(change.offset - change.offset % sector_bytes, end + -end % sector_bytes)
+            synced[sectors] = current[sectors]
+        for offset in self.flipped_offsets:
+            synced[offset : offset + 1] = current[offset : offset + 1]
         self.changes.clear()
-        self.has_unlisted_changes = False
+        self.flipped_offsets.clear()
 
 
 @dataclass(slots=True)
@@ -89,7 +89,9 @@ class SimDisk:
         self.lie_about_sync = False
         """If true, syncs succeed without persisting anything."""
         self.fail_syncs = 0
-        """Number of upcoming syncs that fail. Their data may or may not be persisted, and is never retried."""
+        """Number of upcoming syncs that fail. Each persists a random subset of its sectors. As on Linux, the others
+        remain readable until a crash, but no later sync persists them unless they are written again.
+        """
         self.fail_reads = 0
         """Number of upcoming reads that fail with EIO."""
         self.fail_writes = 0
@@ -135,7 +137,7 @@ class SimDisk:
     def flip_bit(self, path: str, bit: int) -> None:
         """Flips one bit of a file to simulate bit rot. Bit 0 is the lowest bit of the first byte."""
         inode = self._lookup_inode(path)
-        inode.has_unlisted_changes = True
+        inode.flipped_offsets.append(bit // 8)
         for image in (inode.current, inode.synced):
             if bit // 8 < len(image):
                 image[bit // 8] ^= 1 << bit % 8
@@ -345,10 +347,9 @@ class SimDisk:
         except SyncFailed:
             # The kernel marks the pages clean: the file still reads as written, and a later sync persists nothing.
             self._persist_random_subset(inode)
-            inode.has_unlisted_changes = True
             raise
         if not self.lie_about_sync:
-            inode.sync()
+            inode.sync(self._sector_bytes)
 
     def _persist_random_subset(self, inode: _Inode) -> None:
         """Makes a random subset of the unsynced changes durable, as a power loss does."""

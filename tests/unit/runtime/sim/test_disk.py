@@ -1,6 +1,5 @@
 """Tests that the simulated disk provides its durability guarantees and no stronger ones."""
 
-import contextlib
 import errno
 import random
 
@@ -31,7 +30,7 @@ async def test_sync_persists_the_contents_after_any_sequence_of_changes() -> Non
         disk.put_file("f", source.randbytes(40))
         file = await disk.open("f")
         for _ in range(8):
-            action = source.choice(("write", "write", "truncate", "flip", "sync", "failed sync"))
+            action = source.choice(("write", "write", "truncate", "flip", "sync"))
             if action == "write":
                 await file.pwrite([source.randbytes(source.randrange(20))], source.randrange(80))
             elif action == "truncate":
@@ -39,13 +38,27 @@ async def test_sync_persists_the_contents_after_any_sequence_of_changes() -> Non
             elif action == "flip":
                 disk.flip_bit("f", source.randrange(8 * 80))
             else:
-                disk.fail_syncs = int(action == "failed sync")
-                with contextlib.suppress(SyncFailed):
-                    await file.sync()
+                await file.sync()
         await file.sync()
         written = disk.content("f")
         disk.crash()
         assert disk.content("f") == written
+
+
+async def test_data_of_a_failed_sync_is_persisted_only_if_its_sector_is_written_again() -> None:
+    seen = set()
+    for seed in range(20):
+        disk = SimDisk(random.Random(seed), sector_bytes=2)
+        disk.put_file("f", b"....")
+        disk.fail_syncs = 1
+        with pytest.raises(SyncFailed):
+            await (await disk.open("f")).pwrite([b"abcd"], 0, sync=True)
+        disk.simulate_process_exit()
+        await (await disk.open("f")).pwrite([b"D"], 3, sync=True)
+        assert disk.content("f") == b"abcD"
+        disk.crash()
+        seen.add(disk.content("f"))
+    assert seen == {b"abcD", b"..cD"}
 
 
 async def test_unsynced_sectors_survive_one_by_one_or_read_as_zeros() -> None:
