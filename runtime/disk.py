@@ -9,6 +9,9 @@ The real and the simulated disk both provide these guarantees, and no others:
 - After a failed sync, the state of all writes since the last successful sync is unknown. The caller must stop, and
   recover from the disk's contents after a restart. Retrying the sync proves nothing, because the kernel may have
   dropped the dirty pages (Rebello et al., "Can Applications Recover from fsync Failures?", USENIX ATC 2020).
+  All concurrent and later syncs of the same open file therefore fail too.
+- The dropped pages can remain readable until the machine reboots. Recovery must call `rewrite_and_sync` for any data
+  that it keeps without proof of a successful sync.
 
 Paths are relative to the disk's root, with `/` as the separator. Errors are `OSError` with the platform's `errno`.
 """
@@ -65,6 +68,11 @@ class File(ReadableFile, Protocol):
 
     async def sync(self) -> None:
         """Makes the file's data and size durable. Raises SyncFailed."""
+
+    async def rewrite_and_sync(self, start: int, end: int) -> None:
+        """Writes the bytes in [start, end) again and syncs the file, so they are durable even if an earlier process
+        failed to sync them. No other write may run concurrently. Raises OSError or SyncFailed.
+        """
 
     async def truncate(self, size: int) -> None:
         """Truncates or zero-extends the file to `size` bytes. Durable after the next sync."""

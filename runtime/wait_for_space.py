@@ -108,5 +108,8 @@ class _WaitForSpaceFile:
     async def pwrite(self, parts: Sequence[bytes], offset: int, *, sync: bool = False, cache: bool = True) -> None:
         await self._disk.retry_while_full(partial(self._file.pwrite, parts, offset, sync=sync, cache=cache))
 
+    async def rewrite_and_sync(self, start: int, end: int) -> None:
+        await self._disk.retry_while_full(partial(self._file.rewrite_and_sync, start, end))
+
     async def truncate(self, size: int) -> None:
         await self._disk.retry_while_full(partial(self._file.truncate, size))

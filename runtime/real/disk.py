@@ -7,7 +7,7 @@ import fcntl
 import os
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TypeVar, TypeVarTuple
@@ -41,6 +41,7 @@ DIRECT_WRITE_BYTES_MIN = 256 << 10
 """The smallest write that may bypass the page cache. For less data, the extra device request outweighs the saving."""
 _PARTS_PER_CALL_MAX = 1024
 """Maximum buffers per pwritev call (IOV_MAX on Linux)."""
+_REWRITE_BYTES_MAX = 1 << 20
 
 
 class RealDisk:
@@ -169,6 +170,8 @@ class RealFile:
         self._mutex = threading.Lock()
         self._users = 0
         self._closed = False
+        self._sync_mutex = threading.Lock()
+        self._sync_error: OSError | None = None
 
     async def pread(self, length: int, offset: int) -> bytes:
         """Reads in a thread, except for small page-cache hits, where the handoff would cost more than the read."""
@@ -187,7 +190,7 @@ class RealFile:
         size = sum(map(len, parts))
         self._disk.quota.charge(size)
         direct = self._disk.direct_writer if not cache and size >= DIRECT_WRITE_BYTES_MIN else None
-        is_in_cache = await self._run_in_pool(self._disk.writers, _pwrite_direct_or_cached, direct, parts, offset, sync)
+        is_in_cache = await self._run_in_pool(self._disk.writers, self._write, direct, parts, offset, sync)
         if is_in_cache and not sync:
             self._record_unsynced_write(offset, size)
 
@@ -199,7 +202,9 @@ class RealFile:
         size = sum(map(len, parts))
         self._disk.quota.charge(size)
         begin_s = time.perf_counter()
-        _pwrite(self._descriptor, parts, offset, sync)
+        _pwrite(self._descriptor, parts, offset)
+        if sync:
+            self._run_sync_call(sync_data, self._descriptor)
         taken_s = time.perf_counter() - begin_s
         if not sync:
             self._record_unsynced_write(offset, size)
@@ -208,7 +213,11 @@ class RealFile:
     async def sync(self) -> None:
         self._disk.write_behind.raise_if_failed(self.path)
         chunks = self._unsynced.pop_unwritten_ranges(self._disk.write_behind.done_bytes)
-        await self._run_in_pool(self._disk.writers, _sync, chunks)
+        await self._run_in_pool(self._disk.writers, self._sync, chunks)
+
+    async def rewrite_and_sync(self, start: int, end: int) -> None:
+        await self._run_in_pool(self._disk.writers, _rewrite, start, end)
+        await self.sync()
 
     async def truncate(self, size: int) -> None:
         await self._run_in_pool(self._disk.writers, _truncate, size)
@@ -224,6 +233,39 @@ class RealFile:
     def close_blocking(self) -> None:
         if self._mark_closed():
             os.close(self._descriptor)
+
+    def _write(
+        self, descriptor: int, direct: DirectWriter | None, parts: Sequence[bytes], offset: int, sync: bool
+    ) -> bool:
+        """Writes with `direct` if possible. Returns True if the data went through the page cache instead."""
+        is_in_cache = direct is None or not direct.try_write(descriptor, parts, offset)
+        if is_in_cache:
+            _pwrite(descriptor, parts, offset)
+        if sync:
+            self._run_sync_call(sync_data, descriptor)
+        return is_in_cache
+
+    def _sync(self, descriptor: int, ranges: Sequence[tuple[int, int]]) -> None:
+        """Writes back the byte ranges in steps, with pauses for other I/O, and then syncs the file."""
+        for start, end in ranges:
+            next_step = partial(next, write_back_in_steps(descriptor, start, end), None)
+            while (took_s := self._run_sync_call(next_step)) is not None:
+                time.sleep(took_s)
+        self._run_sync_call(sync_data, descriptor)
+
+    def _run_sync_call(self, function: Callable[[*Ts], T], *arguments: *Ts) -> T:
+        """Runs a call that reports writeback errors. Raises SyncFailed if this call or an earlier one failed.
+
+        Linux reports an error once per open file. The calls are serialized, because one could otherwise succeed while
+        another thread receives the error for the same data.
+        """
+        with self._sync_mutex:
+            if self._sync_error is None:
+                try:
+                    return function(*arguments)
+                except OSError as error:
+                    self._sync_error = error
+            raise SyncFailed(self._sync_error.errno, f"sync failed: {self._sync_error.strerror}") from self._sync_error
 
     def _record_unsynced_write(self, offset: int, size: int) -> None:
         """Records an unsynced write, and starts background writeback before much dirty data accumulates."""
@@ -296,7 +338,7 @@ def _pread(descriptor: int, length: int, offset: int) -> bytes:
     return b"".join(chunks)
 
 
-def _pwrite(descriptor: int, parts: Sequence[bytes], offset: int, sync: bool) -> None:
+def _pwrite(descriptor: int, parts: Sequence[bytes], offset: int) -> None:
     if len(parts) > _PARTS_PER_CALL_MAX:
         parts = [b"".join(parts)]
     total = sum(map(len, parts))
@@ -306,37 +348,24 @@ def _pwrite(descriptor: int, parts: Sequence[bytes], offset: int, sync: bool) ->
         rest = memoryview(b"".join(parts))
         while written < total:
             written += os.pwrite(descriptor, rest[written:], offset + written)
-    if sync:
-        _sync(descriptor, ())
 
 
-def _pwrite_direct_or_cached(
-    descriptor: int, direct: DirectWriter | None, parts: Sequence[bytes], offset: int, sync: bool
-) -> bool:
-    """Writes with `direct` if possible. Returns True if the data went through the page cache instead."""
-    if direct is None or not direct.try_write(descriptor, parts, offset):
-        _pwrite(descriptor, parts, offset, sync)
-        return True
-    if sync:
-        _sync(descriptor, ())
-    return False
-
-
-def _sync(descriptor: int, pieces: Sequence[tuple[int, int]]) -> None:
-    """Writes back the byte ranges `pieces` in steps, with pauses for other I/O, and then syncs the file."""
-    try:
-        for start, end in pieces:
-            for took_s in write_back_in_steps(descriptor, start, end):
-                time.sleep(took_s)
-        sync_data(descriptor)
-    except OSError as error:
-        raise SyncFailed(error.errno, f"sync failed: {error.strerror}") from error
+def _rewrite(descriptor: int, start: int, end: int) -> None:
+    with _keep_modification_time(descriptor):
+        for offset in range(start, end, _REWRITE_BYTES_MAX):
+            _pwrite(descriptor, [_pread(descriptor, min(_REWRITE_BYTES_MAX, end - offset), offset)], offset)
 
 
 def _truncate(descriptor: int, size: int) -> None:
-    """Truncates a file, and keeps its modification time, which `orrery recover` reports as that of the last write."""
+    with _keep_modification_time(descriptor):
+        os.ftruncate(descriptor, size)
+
+
+@contextlib.contextmanager
+def _keep_modification_time(descriptor: int) -> Iterator[None]:
+    """Restores a file's modification time, which `orrery recover` reports as the time of the last write."""
     before = os.fstat(descriptor)
-    os.ftruncate(descriptor, size)
+    yield
     with contextlib.suppress(OSError):  # Only the file's owner may set the time.
         os.utime(descriptor, ns=(before.st_atime_ns, before.st_mtime_ns))
 

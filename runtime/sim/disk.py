@@ -421,6 +421,7 @@ class SimFile:
         self._inode = inode
         self._generation = disk.generation
         self._closed = False
+        self._has_failed_sync = False
 
     async def pread(self, length: int, offset: int) -> bytes:
         self._disk._end_operation(await self._begin_operation())
@@ -456,13 +457,19 @@ class SimFile:
             took_s += self._disk._sample_latency_s(self._disk.sync_latency_s)
             self._disk.syncs += 1
             self._disk._end_operation(self._begin_operation_blocking())
-            self._disk._sync(self._inode)
+            self._sync()
         return took_s
 
     async def sync(self) -> None:
+        await self.rewrite_and_sync(0, 0)
+
+    async def rewrite_and_sync(self, start: int, end: int) -> None:
         self._disk.syncs += 1
         self._disk._end_operation(await self._begin_operation(self._disk.sync_latency_s))
-        self._disk._sync(self._inode)
+        inode = self._inode
+        if not self._disk.lie_about_sync and (data := bytes(inode.current[start:end])):
+            inode.changes.append(_DataChange(start, data, len(inode.current)))
+        self._sync()
 
     async def truncate(self, size: int) -> None:
         interrupted = await self._begin_operation()
@@ -486,6 +493,15 @@ class SimFile:
     def _begin_operation_blocking(self) -> bool:
         self._check_open()
         return self._disk._count_operation()
+
+    def _sync(self) -> None:
+        if self._has_failed_sync:
+            raise SyncFailed(errno.EIO, "an earlier sync of the file failed")
+        try:
+            self._disk._sync(self._inode)
+        except SyncFailed:
+            self._has_failed_sync = True
+            raise
 
     def _check_open(self) -> None:
         if self._closed:

@@ -19,6 +19,7 @@ from storage.btree.tree_file import (
     create_tree_file,
     read_meta_slots,
     read_space_map,
+    sync_recovered_commit,
     reserved_pages,
     tree_file_exists,
 )
@@ -83,7 +84,8 @@ class BTreeEngine:
         name = operator.name if operator is not None else ""
         if len(name.encode()) > OPERATOR_NAME_BYTES_MAX:
             raise ValueError(f"the merge operator's name is longer than {OPERATOR_NAME_BYTES_MAX} bytes")
-        if not await tree_file_exists(disk, path):
+        is_new = not await tree_file_exists(disk, path)
+        if is_new:
             await create_tree_file(disk, path, page_bytes, name)
         file = await disk.open(f"{path}/{FILE_NAME}")
         try:
@@ -94,6 +96,8 @@ class BTreeEngine:
             engine = BTreeEngine(file, path, meta, cache_bytes_max, operator)
             engine._changed_bytes_max = changed_bytes_max
             engine._load_root_and_space_map(metas.previous)
+            if not is_new:
+                await sync_recovered_commit(disk, path, file, meta)
         except BaseException:
             await file.close()
             raise

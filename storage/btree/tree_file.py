@@ -4,7 +4,15 @@ A new file is written under a temporary name, synced and renamed, so FILE_NAME i
 """
 
 from runtime import Disk, File
-from storage.btree.meta import META_REGION_BYTES, Meta, MetaInvalid, MetaSlots, decode_meta_slots
+from storage.btree.meta import (
+    META_REGION_BYTES,
+    SLOT_BYTES,
+    Meta,
+    MetaInvalid,
+    MetaSlots,
+    decode_meta_slots,
+    slot_offset,
+)
 from storage.btree.nodes import Leaf
 from storage.btree.page import PAGE_BYTES_CHOICES, PageInvalid, encode_leaf
 from storage.btree.pages import PageFile
@@ -54,7 +62,17 @@ async def create_tree_file(disk: Disk, path: str, page_bytes: int, operator: str
     finally:
         await file.close()
     await disk.rename(new, f"{path}/{FILE_NAME}")
-    # Sync all ancestor directories as well.
+    await _sync_directory_and_ancestors(disk, path)
+
+
+async def sync_recovered_commit(disk: Disk, path: str, file: File, meta: Meta) -> None:
+    """Makes the newest commit durable. Its pages are, but the sync of its meta record may not have succeeded."""
+    await file.rewrite_and_sync(slot_offset(meta.commit), slot_offset(meta.commit) + SLOT_BYTES)
+    if meta.commit == FIRST_COMMIT:
+        await _sync_directory_and_ancestors(disk, path)
+
+
+async def _sync_directory_and_ancestors(disk: Disk, path: str) -> None:
     while path:
         await disk.sync_directory(path)
         path = path.rpartition("/")[0]

@@ -62,11 +62,17 @@ async def open_volumes(disk: Disk, directory: str) -> RecoveredStore:
             volume = Volume(int(number), path, header.volume_id, size)
             recovered.volumes[volume.number] = volume
             replaced.update(header.replaced)
+            if size == VOLUME_HEADER_BYTES:
+                # No record proves that the header and the directory entry were synced.
+                await file.rewrite_and_sync(0, size)
+                await disk.sync_directory(directory)
             await _recover_volume(disk, file, volume, recovered)
         finally:
             await file.close()
     for volume in [each for each in recovered.volumes.values() if each.volume_id in replaced]:
-        # The vacuum was interrupted after it had copied all live needles of this volume.
+        # The vacuum was interrupted after it had copied all live needles of this volume. The copy's rename must be
+        # durable before the removal.
+        await disk.sync_directory(directory)
         await remove_volume(disk, directory, volume)
         del recovered.volumes[volume.number]
     await _build_store_index(recovered)
@@ -115,7 +121,7 @@ async def _recover_volume(disk: Disk, file: File, volume: Volume, opened: Recove
         await file.truncate(found.end)
         volume.size_bytes = found.end
     # Sync before any append. Otherwise a later crash could restore parts of the old tail.
-    await file.sync()
+    await file.rewrite_and_sync(found.synced, volume.size_bytes)
 
 
 async def _build_store_index(opened: RecoveredStore) -> None:

@@ -32,6 +32,8 @@ class ScanResult:
 
     end: int
     """The offset in the volume file at which the last valid record ends."""
+    synced: int
+    """The offset up to which the records prove a successful sync."""
     torn: list[tuple[int, int]] = field(default_factory=list)
     """The byte ranges of the volume file that contain only torn writes."""
     damaged: list[tuple[int, int]] = field(default_factory=list)
@@ -75,7 +77,7 @@ async def scan_records(
             add(offset, record)
         else:
             bad.append((offset, offset + record.size_bytes))
-    result = ScanResult(end)
+    result = ScanResult(end, synced)
     for region in sorted(bad):
         (result.damaged if region[0] < synced else result.torn).append(region)
     while result.torn and result.torn[-1][1] == result.end:

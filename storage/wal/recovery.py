@@ -75,6 +75,9 @@ async def find_segments(disk: Disk, directory: str) -> list[Segment]:
         if segments and segments[0].header.log_id != header.log_id:
             raise WalCorrupted(path, 0, "the segment belongs to another log")
         segments.append(Segment(path, header, size))
+    if segments and segments[-1].size == SEGMENT_HEADER_BYTES:
+        # The process that created the segment may have stopped before it synced the directory.
+        await disk.sync_directory(directory)
     return segments
 
 
@@ -144,7 +147,7 @@ class RecoveredWal:
                     await file.truncate(reader.offset)
                     segment.size = reader.offset
                 if segment is last:
-                    await file.sync()
+                    await file.rewrite_and_sync(reader.synced_offset, segment.size)
                     keep = True
                     self._done(file, self.next_lsn)
             finally:
@@ -164,6 +167,8 @@ class _FrameReader:
         self.offset = SEGMENT_HEADER_BYTES
         """The offset of the next frame. All earlier data is valid."""
         self.frame_offset = SEGMENT_HEADER_BYTES
+        self.synced_offset = 0
+        """The offset up to which the frames read so far prove a successful sync."""
 
     async def next_frame(self) -> tuple[FrameHeader, bytes] | None:
         """Returns the next valid frame, or None at the end of the segment or at an invalid frame."""
@@ -176,6 +181,7 @@ class _FrameReader:
         if not body_is_valid(self._segment.header, self.offset, header, body):
             return None
         self.frame_offset = self.offset
+        self.synced_offset = header.synced_offset
         self.offset += FRAME_HEADER_BYTES + header.body_bytes
         return header, body
 

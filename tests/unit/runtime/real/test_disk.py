@@ -5,6 +5,7 @@ import errno
 import os
 import threading
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -255,3 +256,41 @@ async def test_free_bytes_of_directory(disk: RealDisk) -> None:
     assert await disk.free_bytes("d") > 0
     with pytest.raises(FileNotFoundError):
         await disk.free_bytes("nowhere")
+
+
+async def test_sync_fails_if_a_concurrent_sync_gets_the_error(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:
+    has_started, may_return = threading.Event(), threading.Event()
+
+    def report_error_once(descriptor: int) -> None:
+        if not has_started.is_set():
+            has_started.set()
+            may_return.wait(0.05)  # The wait times out unless the second sync overtakes this one.
+            raise OSError(errno.EIO, "Input/output error")
+
+    file = await disk.open("log", create=True)
+    monkeypatch.setattr(os, "fdatasync", report_error_once)
+    background = asyncio.create_task(file.sync())
+    await asyncio.to_thread(has_started.wait, 30)
+    with pytest.raises(SyncFailed):
+        file.pwrite_blocking([b"record"], 0, sync=True)
+    may_return.set()
+    for call in (background, file.sync(), file.pwrite([b"record"], 0, sync=True)):
+        with pytest.raises(SyncFailed):
+            await call
+    await file.close()
+
+
+async def test_rewrite_writes_the_range_and_keeps_contents_and_modification_time(
+    disk: RealDisk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file, path = await disk.open("log", create=True), tmp_path / "data" / "log"
+    await file.pwrite([b"0123456789"], 0)
+    os.utime(path, (1000, 2000))
+    calls = Mock(wraps=os)
+    monkeypatch.setattr(real_disk, "_REWRITE_BYTES_MAX", 4)
+    monkeypatch.setattr(real_disk, "write_vectored", calls.pwritev)
+    monkeypatch.setattr(real_disk, "sync_data", calls.fsync)
+    await file.rewrite_and_sync(2, 9)
+    await file.close()
+    assert [call.args[1:] for call in calls.mock_calls] == [([b"2345"], 2), ([b"678"], 6), ()]
+    assert (path.read_bytes(), path.stat().st_mtime) == (b"0123456789", 2000)

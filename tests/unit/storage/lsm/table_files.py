@@ -42,6 +42,9 @@ class MemoryFile:
     async def sync(self) -> None:
         pass
 
+    async def rewrite_and_sync(self, start: int, end: int) -> None:
+        pass
+
     async def truncate(self, size: int) -> None:
         del self.data[size:]
 
