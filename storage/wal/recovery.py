@@ -193,14 +193,14 @@ class _FrameReader:
         """
         bad = self.offset
         head = b"" if may_be_cut else await self._read_buffered(bad, FRAME_HEADER_BYTES)
-        if len(head) == FRAME_HEADER_BYTES and not has_zeroed_sector(head, bad):
+        if len(head) == FRAME_HEADER_BYTES and await self._is_fully_written(head, bad):
             header = decode_frame_header(self._segment.header, bad, head)
             if header is None:
                 raise WalCorrupted(self._segment.path, bad, "a frame's header is damaged")
             if header.body_bytes > self._frame_bytes_max:
                 raise WalCorrupted(self._segment.path, bad, "a frame is longer than the limit; was it lowered?")
             whole = await self._read_buffered(bad, FRAME_HEADER_BYTES + header.body_bytes)
-            if len(whole) == FRAME_HEADER_BYTES + header.body_bytes and not has_zeroed_sector(whole, bad):
+            if len(whole) == FRAME_HEADER_BYTES + header.body_bytes and await self._is_fully_written(whole, bad):
                 raise WalCorrupted(self._segment.path, bad, "a frame's checksum is wrong")
         # The frame looks torn, unless a later frame records that this offset had already been synced.
         position = bad + FRAME_ALIGNMENT
@@ -218,6 +218,21 @@ class _FrameReader:
                     )
                 found = chunk.find(FRAME_MAGIC, found + 1)
             position += READ_BYTES
+
+    async def _is_fully_written(self, data: bytes, offset: int) -> bool:
+        """Returns whether all of `data`, a frame or a frame header at `offset`, reached the file.
+
+        A power loss drops whole sectors. A short write stops at any byte, and leaves the padding from there to the end
+        of the file, whereas a complete frame ends with a nonzero byte.
+        """
+        if has_zeroed_sector(data, offset):
+            return False
+        if data[-1]:
+            return True
+        for position in range(offset + len(data), self._segment.size, READ_BYTES):
+            if any(await self._read_buffered(position, READ_BYTES)):
+                return True
+        return False
 
     async def _read_buffered(self, offset: int, length: int) -> bytes:
         start = offset - self._buffer_offset

@@ -120,3 +120,19 @@ async def test_the_log_reopens_on_a_disk_that_is_still_full(free_bytes: int) -> 
     disk.simulate_process_exit()
     _, found = await open_wal(disk, segment_bytes_max=SEGMENT_BYTES)
     assert list(found.values()) == ([b"first", b"x" * 1000] if free_bytes > 1000 else [b"first"])
+
+
+@pytest.mark.parametrize("first_bytes", [5, 368])
+async def test_a_short_write_into_the_padding_is_a_torn_tail(first_bytes: int) -> None:
+    """RocksDB issue 1351. The write stops at each byte of the header and the body."""
+    first = b"f" * first_bytes
+    content, frame = await write_into_padding(b"second", first)
+    for end in frame:
+        assert await recover(content[:end].ljust(len(content), b"\0")) == [first]
+
+
+async def test_a_zeroed_end_of_a_frame_is_corruption_if_data_follows() -> None:
+    content, frame = await write_into_padding(b"second")
+    for end in frame[1:]:
+        with pytest.raises(WalCorrupted):
+            await recover(content[:end].ljust(frame.stop, b"\0") + b"x")
