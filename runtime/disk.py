@@ -16,6 +16,7 @@ The real and the simulated disk both provide these guarantees, and no others:
 Paths are relative to the disk's root, with `/` as the separator. Errors are `OSError` with the platform's `errno`.
 """
 
+import errno
 from collections.abc import Sequence
 from typing import Protocol
 
@@ -26,6 +27,11 @@ class SyncFailed(OSError):
 
 class DirectoryInUse(OSError):
     """Another process holds the lock of this data directory."""
+
+
+def is_out_of_space(error: OSError) -> bool:
+    """Returns whether a write failed on a full disk or an exhausted quota, and can be retried. A failed sync cannot."""
+    return error.errno in (errno.ENOSPC, errno.EDQUOT) and not isinstance(error, SyncFailed)
 
 
 class ReadableFile(Protocol):

@@ -5,18 +5,16 @@ the same offset. A process that writes a log, table or snapshot therefore does n
 """
 
 import asyncio
-import errno
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TypeVar
 
-from runtime.disk import Disk, File, SyncFailed
+from runtime.disk import Disk, File, is_out_of_space
 
 T = TypeVar("T")
 
 RETRY_INTERVAL_S = 0.5
-_NO_SPACE_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 _log = logging.getLogger(__name__)
 
@@ -88,7 +86,7 @@ class WaitForSpaceDisk:
             self.waiting -= 1
 
     def _should_retry(self, error: OSError) -> bool:
-        return self._may_wait and error.errno in _NO_SPACE_ERRNOS and not isinstance(error, SyncFailed)
+        return self._may_wait and is_out_of_space(error)
 
 
 class _WaitForSpaceFile:

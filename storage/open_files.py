@@ -6,10 +6,10 @@ that a worker thread is using stays open.
 
 from collections import Counter, OrderedDict
 from collections.abc import Sequence
-from errno import ENOSPC
 from typing import TypeAlias, cast
 
 from runtime import Disk, File
+from runtime.disk import is_out_of_space
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 
@@ -153,6 +153,6 @@ async def _write_blocking_first(file: File, parts: Sequence[bytes], position: in
     try:
         file.pwrite_blocking(parts, position)
     except OSError as error:
-        if error.errno != ENOSPC:
+        if not is_out_of_space(error):
             raise
         await file.pwrite(parts, position)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import cast
 
 from runtime import Clock, Disk, File, Randomness, SyncFailed
+from runtime.disk import is_out_of_space
 from runtime.failpoints import failpoint, register
 from storage.volume.needle import NEEDLE, VOLUME_ID_BYTES, Buffer, NeedleRecord, VolumeHeader
 from storage.volume.volume_index import Volume, VolumeIndex
@@ -217,7 +218,7 @@ class VolumeWriter:
             await file.pwrite(coalesce_buffers(cast(list[bytes], parts)), begin, sync=True)
             failpoint(AFTER_WRITE)
         except OSError as error:
-            if error.errno != errno.ENOSPC or isinstance(error, SyncFailed):
+            if not is_out_of_space(error):
                 raise
             if volume is not None and file is not None:
                 # A partial write must not reappear after a later, shorter record.

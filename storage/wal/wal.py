@@ -3,10 +3,11 @@
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
-from errno import EBADF, ENOSPC
+from errno import EBADF
 from functools import partial
 
 from runtime import Clock, Disk, File, Randomness, SyncFailed
+from runtime.disk import is_out_of_space
 from runtime.failpoints import failpoint, register
 from storage.wal.recovery import RecoveredWal, Segment, find_segments, segment_name
 from storage.wal.segment import (
@@ -258,7 +259,7 @@ class Wal:
             self._poison(error)
             raise
         except OSError as error:
-            if error.errno == ENOSPC:
+            if is_out_of_space(error):
                 # Fall back to `append`, which can wait for free space.
                 self._is_torn = True
                 return False
