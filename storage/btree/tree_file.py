@@ -66,10 +66,9 @@ async def create_tree_file(disk: Disk, path: str, page_bytes: int, operator: str
 
 
 async def sync_recovered_commit(disk: Disk, path: str, file: File, meta: Meta) -> None:
-    """Makes the newest commit durable. Its pages are, but the sync of its meta record may not have succeeded."""
+    """Makes the newest meta record and the directory entries durable, because their syncs may not have succeeded."""
     await file.rewrite_and_sync(slot_offset(meta.commit), slot_offset(meta.commit) + SLOT_BYTES)
-    if meta.commit == FIRST_COMMIT:
-        await _sync_directory_and_ancestors(disk, path)
+    await _sync_directory_and_ancestors(disk, path)
 
 
 async def _sync_directory_and_ancestors(disk: Disk, path: str) -> None:
