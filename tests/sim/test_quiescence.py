@@ -524,3 +524,22 @@ def test_an_idle_leader_reports_only_a_stopped_follower_as_lagging() -> None:
         await cluster.until(lambda: not leader.lagging_members)
 
     simulate(scenario)
+
+
+@pytest.mark.parametrize("ticking", [(), (3,)])
+def test_restarted_followers_serve_reads_and_keep_the_idle_leader(ticking: Collection[int]) -> None:
+    """TiKV issue 12166 and pull requests 6648 and 19219: a restarted follower lacks the leader and its commit index."""
+
+    async def scenario(cluster: IdleCluster) -> None:
+        term = cluster.replica(1, 1).status.term
+        for member in (2, 3):
+            await cluster.write(1, 1, b"%d" % member)
+            await cluster.wait_until_quiescent()
+            cluster.machines[member].crash()
+            cluster.boot(member)
+            await cluster.until(lambda: len(cluster.hosts) == len(MEMBERS))
+            await cluster.machines[member].spawn(cluster.replica(member, 1).read_barrier(timeout_s=2), name="read")
+            assert cluster.journals[member, 1].commands[-1] == b"%d" % member
+        assert cluster.replica(1, 1).status.term == term
+
+    simulate(scenario, ticking=ticking)

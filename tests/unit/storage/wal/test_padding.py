@@ -2,6 +2,7 @@
 
 import random
 from itertools import product
+from unittest.mock import patch
 
 import pytest
 
@@ -136,3 +137,27 @@ async def test_a_zeroed_end_of_a_frame_is_corruption_if_data_follows() -> None:
     for end in frame[1:]:
         with pytest.raises(WalCorrupted):
             await recover(content[:end].ljust(frame.stop, b"\0") + b"x")
+
+
+async def test_a_read_error_during_recovery_is_not_a_torn_tail() -> None:
+    """RocksDB issue 6288. The reads are those of the header, the frames and the padding."""
+    content, _ = await write_into_padding(b"second")
+    for successes in range(3):
+        disk = SimDisk(random.Random(1))
+        disk.put_file(FIRST_SEGMENT, content)
+        results = [None] * successes + [OSError("read error")]
+        with patch.object(disk, "_maybe_fail_read", side_effect=results), pytest.raises(OSError, match="read error"):
+            await open_wal(disk)
+        assert disk.content(FIRST_SEGMENT) == content
+
+
+async def test_closing_syncs_unsynced_records_in_the_padding() -> None:
+    """RocksDB pull request 12556."""
+    for seed in range(10):
+        disk = SimDisk(random.Random(seed))
+        wal, _ = await open_wal(disk)
+        append_inline(wal, b"first")
+        assert wal.try_append_inline([b"unsynced"], sync=False)
+        await wal.close()
+        disk.crash()
+        assert await recover(disk.content(FIRST_SEGMENT)) == [b"first", b"unsynced"]
