@@ -1,10 +1,11 @@
-"""Finds regular expressions that backtrack in superlinear time on some input.
+"""Finds regular expressions that backtrack in superlinear time on some input, or that Python 3.11.2 mismatches.
 
-This happens when repeated text can be matched in two ways and the rest of the pattern can fail. Each expression is
-converted to a Glushkov automaton, whose nodes are character positions and whose edges are their successors. The time is
-superlinear if there are nodes p and q and a text that leads from p to p, from p to q, and from q to q (Weber and Seidl,
-"On the degree of ambiguity of finite automata", 1991). `search` restarts at each character, which adds one such node at
-the start.
+Superlinear time needs repeated text that can be matched in two ways, followed by a pattern that can fail.
+
+Each expression is converted to a Glushkov automaton, whose nodes are character positions and whose edges are their
+successors. The time is superlinear if there are nodes p and q and a text that leads from p to p, from p to q, and from
+q to q (Weber and Seidl, "On the degree of ambiguity of finite automata", 1991). `search` restarts at each character,
+which adds one such node at the start.
 
 Expressions built at run time, such as those of the policy `matcher`, are not checked.
 """
@@ -227,6 +228,25 @@ def _sample_character(characters: int) -> str:
     return chr(next((code for code in (97, 48, 32, *range(33, 127)) if code in codes), codes[0]))
 
 
+def has_unsafe_possessive_group(pattern: str | bytes, flags: int = 0) -> bool:
+    """Returns whether a possessive quantifier repeats anything other than one character or an atomic group.
+
+    Python 3.11.2 does not restore the position after such a group has matched partially. `(?>...)*+` is equivalent to
+    `(?:...)*+`, and works in all versions.
+    """
+
+    def visit(node: Any) -> bool:
+        if not isinstance(node, tuple | list | parser.SubPattern):
+            return False
+        if len(node) == 2 and node[0] is parser.POSSESSIVE_REPEAT:
+            body = node[1][2]
+            if len(body) != 1 or str(body[0][0]) not in ("LITERAL", "NOT_LITERAL", "IN", "ANY", "ATOMIC_GROUP"):
+                return True
+        return any(map(visit, node))
+
+    return visit(parser.parse(pattern, flags))
+
+
 # ---- Scanning the source tree
 
 
@@ -279,16 +299,19 @@ def _evaluate(expression: ast.expr, known: dict[str, Any]) -> object:
 
 
 def main() -> int:
-    """Prints each superlinear expression, and returns 1 if there are any."""
-    slow = 0
+    """Prints each superlinear or unsafe expression, and returns 1 if there are any."""
+    findings = 0
     for file in sorted(each for folder in FOLDERS for each in Path(folder).rglob("*.py")):
         if not re.search(r"\bre\.[a-z]+\(|\bpattern=", file.read_text(encoding="utf-8")):
             continue
         for line, pattern, flags, use in expressions_in(file):
             if (text := find_superlinear_input(pattern, flags, use)) is not None:
-                slow += 1
+                findings += 1
                 print(f"{file}:{line}: {pattern!r} ({use}) takes more than linear time for {text!r} again and again")
-    return int(slow > 0)
+            if has_unsafe_possessive_group(pattern, flags):
+                findings += 1
+                print(f"{file}:{line}: Python 3.11.2 mismatches possessive groups; write (?>...)*+ for (?:...)*+")
+    return int(findings > 0)
 
 
 if __name__ == "__main__":

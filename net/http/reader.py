@@ -77,11 +77,11 @@ _STATUS_LINE = re.compile(rb"HTTP/(1\.[01]) ([0-9]{3})(?: [\t -~\x80-\xff]*+)?\r
 _STATUS_BEGINNING = re.compile(rb"H(?:T(?:T(?:P(?:/[0-9. ]*+(?:[\t -~\x80-\xff]*+\r?)?)?)?)?)?").fullmatch
 _TARGET = re.compile(rb"/[!\x22$-~]*|\*|[A-Za-z]+://[!\x22$-~]*").fullmatch
 _CHUNK = re.compile(
-    rb"\r\n([0-9A-Fa-f]{1,16})(?:;"
+    rb"\r\n([0-9A-Fa-f]{1,16})(?>;"
     + _TOKEN
     + rb"(?:=(?:"
     + _TOKEN
-    + rb'|"(?:[\t !#-\[\]-~\x80-\xff]|\\[\t -~])*+"))?)*+(?=\r\n)'
+    + rb'|"(?>[\t !#-\[\]-~\x80-\xff]|\\[\t -~])*+"))?)*+(?=\r\n)'
 ).match
 """Matches a chunk-size line, including the CRLF that ends the head or the previous chunk."""
 _CHUNK_BEGINNING = re.compile(rb"\r?|\r\n(?:[0-9A-Fa-f]{1,16}(?:;[\t -~\x80-\xff]*+)?\r?)?").fullmatch

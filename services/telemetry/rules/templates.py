@@ -22,7 +22,7 @@ TOKENS_MAX = 64
 _Expression: TypeAlias = Callable[[Mapping[str, str], float], Value]
 
 _WHITESPACE = " \t\r\n"
-_TOKEN = re.compile(r"""\s*+("(?:[^"\\\n]|\\.)*+"|`[^`]*+`|(?<=\s)-\}\}|\}\}|[$.\w+-]++|\S)""")
+_TOKEN = re.compile(r"""\s*+("(?>[^"\\\n]|\\.)*+"|`[^`]*+`|(?<=\s)-\}\}|\}\}|[$.\w+-]++|\S)""")
 _COMMENT_END = re.compile(r"\*/(\s-)?\}\}")
 _NUMBER = re.compile(r"[-+]?[0-9]++(?:\.[0-9]++)?(?:e[-+]?[0-9]++)?")
 _LABEL = re.compile(r"(?:\$labels|\.Labels)\.([^\W\d]\w*+)")

@@ -17,10 +17,10 @@ LINE_BYTES_MAX = 4 * LABEL_BYTES_MAX
 STEP_BYTES = 32 << 10
 """The number of scraped bytes that the parser processes before it yields to the event loop."""
 
-_NAME = re.compile(rb"[ \t]*+([a-zA-Z_:][a-zA-Z0-9_:]*+)?+([ \t]*+\{)?+")
+_NAME = re.compile(rb"[ \t]*+([a-zA-Z_:][a-zA-Z0-9_:]*+)?([ \t]*+\{)?")
 _LABEL = re.compile(
-    rb'[ \t]*+(?:([a-zA-Z_][a-zA-Z0-9_]*+)|"((?:[^"\\]++|\\.)*+)")[ \t]*+'
-    rb'(?:=[ \t]*+"((?:[^"\\]++|\\.)*+)"[ \t]*+)?+(?:,|(?=\}))'
+    rb'[ \t]*+(?:([a-zA-Z_][a-zA-Z0-9_]*+)|"((?>[^"\\]++|\\.)*+)")[ \t]*+'
+    rb'(?>=[ \t]*+"((?>[^"\\]++|\\.)*+)"[ \t]*+)?+(?:,|(?=\}))'
 )
 _END = re.compile(rb"[ \t]*+\}")
 _ESCAPE = re.compile(r'\\([\\"n])')

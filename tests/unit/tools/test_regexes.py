@@ -6,7 +6,7 @@ from time import process_time
 
 import pytest
 
-from tools.regexes import expressions_in, find_superlinear_input
+from tools.regexes import expressions_in, find_superlinear_input, has_unsafe_possessive_group
 
 SLOW = [
     (r"a*a*b", "match"),
@@ -72,3 +72,9 @@ def ask(text):
         (7, "^b$", 0, "search"),
         (9, "xc", 0, "match"),
     ]
+
+
+def test_possessive_groups_must_be_atomic() -> None:
+    assert all(map(has_unsafe_possessive_group, [r"(?:e[0-9]+)?+", r"x|(y(a+b)*+)", r"(?>a(?:b|cd)++)*+"]))
+    assert not any(map(has_unsafe_possessive_group, [r"(?>e[0-9]+)?+", r"a*+[bc]++.?+[^d]*+", r"(?>(?:ab)*)"]))
+    assert re.fullmatch(r"1(?>e[0-9]++)?+", "1e") is None

@@ -24,7 +24,7 @@ TRACE_HEADER_CHARACTERS_MAX = 1024
 _find_non_xml = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]").search
 _is_token = re.compile(r"[!-~]{1,128}").fullmatch
 _is_attribute_name = re.compile(r"[\w.-]{1,256}").fullmatch
-_is_number = re.compile(r"[+-]?+(?:[0-9]++\.?+[0-9]*+|\.[0-9]++)(?:[eE][+-]?+[0-9]++)?+").fullmatch
+_is_number = re.compile(r"[+-]?+(?:[0-9]++\.?+[0-9]*+|\.[0-9]++)(?>[eE][+-]?+[0-9]++)?+").fullmatch
 _WRONG_QUEUE_TYPE = "The request include parameter that is not valid for this queue type."
 
 Attribute = tuple[str, str, bytes]

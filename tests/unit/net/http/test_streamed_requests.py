@@ -226,6 +226,7 @@ def test_handler_sees_disconnect_and_can_clean_up(by: str) -> None:
     ("end", "status"),
     [
         (b"xyz\r\n", 400),
+        (b"3;\r\n", 400),  # a chunk extension without a name
         (b"0\r\nA: b\r\n c\r\n\r\n", 400),  # obsolete line folding
         (b"0\r\n" + b"A: b\r\n" * 100 + b"\r\n", 431),
         (b"0\r\nA: " + b"b" * 100_000, 431),

@@ -68,3 +68,8 @@ async def test_mutated_responses_parse_identically_with_and_without_the_cache() 
                 results.append(str(error))
         assert results[0] == results[1]
     assert 200 < valid < 1800
+
+
+async def test_quoted_label_name_without_a_value_is_invalid() -> None:
+    with pytest.raises(ValueError, match="line 1"):
+        await ExpositionParser((), 100).parse(b'{"x"=} 1\n', is_openmetrics=False)
