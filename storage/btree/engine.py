@@ -19,8 +19,8 @@ from storage.btree.tree_file import (
     create_tree_file,
     read_meta_slots,
     read_space_map,
-    sync_recovered_commit,
     reserved_pages,
+    sync_recovered_commit,
     tree_file_exists,
 )
 from storage.engine import (
