@@ -1,5 +1,6 @@
 """Normalizes URLs, fetches pages, and extracts their text and links."""
 
+import codecs
 import re
 import string
 from contextlib import closing, suppress
@@ -16,7 +17,7 @@ URL_LENGTH_MAX = 1000
 LINKS_MAX = 500
 TIMEOUT_S = 60.0
 _DEFAULT_PORTS = {"http": 80, "https": 443}
-_HIDDEN_TAGS = ("script", "style", "template", "title")
+_HIDDEN_TAGS = ("script", "style", "svg", "template", "title")
 _INLINE_TAGS = ("a", "b", "code", "em", "i", "mark", "small", "span", "strong", "sub", "sup", "u")
 
 
@@ -44,11 +45,16 @@ class Response:
 
     @property
     def text(self) -> str:
+        """The body, decoded by its byte order mark or declared charset, or else as UTF-8 or Windows-1252."""
+        if self.body.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+            return self.body.decode("utf-8-sig" if self.body.startswith(codecs.BOM_UTF8) else "utf-16", "replace")
         declared = re.search(rb"""charset=["']?([\w-]{1,40})""", self.body[:1024])
-        encoding = self.headers.get_content_charset() or (declared[1].decode() if declared else "utf-8")
+        encoding = self.headers.get_content_charset() or (declared[1].decode() if declared else "")
         with suppress(LookupError, ValueError):
             return self.body.decode(encoding, "replace").encode(errors="replace").decode()
-        return self.body.decode(errors="replace")
+        with suppress(ValueError):  # The size limit can cut the last character.
+            return codecs.getincrementaldecoder("utf-8")().decode(self.body, final=len(self.body) < PAGE_BYTES_MAX)
+        return self.body.decode("cp1252", "replace")
 
 
 def fetch(url: str) -> Response:
