@@ -150,7 +150,7 @@ class TantivyIndex:
         for number in range(capacity["f"]):
             schema.add_float_field(f"f{number}", indexed=True, fast=True)
         tantivy.Index(schema.build(), self._path)
-        _set_stored_block_size(self._path)
+        _configure_document_store(self._path)
         self._index = _configured(tantivy.Index.open(self._path))
         self._state = _State(FORMAT_VERSION, capacity, slots, 0)
         self._save_state()
@@ -253,10 +253,14 @@ class TantivyIndex:
             self._estimate_commit()
 
 
-def _set_stored_block_size(path: str) -> None:
-    """Changes the setting in the metadata of an empty index, because the binding has no parameter for it."""
+def _configure_document_store(path: str) -> None:
+    """Changes the settings in the metadata of an empty index, because the binding has no parameters for them.
+
+    The indexing thread compresses the blocks, because waking another thread costs as much as compressing a small block.
+    """
+    settings = b'%d, "docstore_compress_dedicated_thread": false' % STORED_BLOCK_BYTES
     with open(os.path.join(path, "meta.json"), "r+b") as file:
-        changed = re.sub(rb'(?<="docstore_blocksize": )[0-9]+', b"%d" % STORED_BLOCK_BYTES, file.read())
+        changed = re.sub(rb'(?<="docstore_blocksize": )[0-9]+', settings, file.read())
         file.seek(0)
         file.write(changed)
         file.truncate()

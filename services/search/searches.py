@@ -39,9 +39,9 @@ PEER_MARGIN_S = 12.0
 SEARCHES_MAX = 256
 SCROLLS_MAX = 500
 KEEP_ALIVE_S_MAX = 86_400
-INLINE_COST_MAX = 250_000
-"""The most postings that a search on the event loop may read, which takes a few milliseconds."""
-INLINE_TIMEOUT_S = 0.01
+INLINE_COST_MAX = 500_000
+"""The most postings that a search on the event loop may read, which takes up to about 10 ms."""
+INLINE_TIMEOUT_S = 0.02
 TIMEOUT = "timeout_exception"
 
 

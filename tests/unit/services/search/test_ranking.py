@@ -41,6 +41,7 @@ async def test_hits_and_totals_equal_those_of_a_scan(index, deleted):
 def test_an_index_keeps_its_block_size_after_a_commit(index, tmp_path):
     settings = json.loads((tmp_path / "x-0" / "meta.json").read_text())["index_settings"]
     assert settings["docstore_blocksize"] == search_index.STORED_BLOCK_BYTES
+    assert settings["docstore_compress_dedicated_thread"] is False
 
 
 @pytest.mark.parametrize(("total_max", "distances"), [(5, {1}), (DOCUMENTS, {1, 2})])
