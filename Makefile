@@ -57,7 +57,7 @@ down: setup ## stop the local cluster
 WORKERS ?= $(shell expr $$(getconf _NPROCESSORS_ONLN) + 1)
 PYTEST_ON_ALL_CORES = $(BIN)/python -m pytest -q --numprocesses $(if $(filter 1,$(WORKERS)),0,$(WORKERS)) --maxprocesses 8 --dist worksteal
 
-test: setup ## run the fast unit, property and simulation tests on all cores (WORKERS=2)
+test: setup ## run the unit and property tests on all cores (WORKERS=2)
 	@$(BIN)/python -m tests.unit.warm_caches
 	@$(PYTEST_ON_ALL_CORES)
 
@@ -99,8 +99,8 @@ SEEDS ?= 1..4
 DETERMINISM_SEEDS = 1..50
 
 sim: DETERMINISM_SEEDS = 1..10
-sim: setup sim-determinism ## run all simulator scenarios (SEEDS=1..4), the mutation tests and the determinism check
-	@SEEDS=$(SEEDS) $(PYTEST_ON_ALL_CORES) --timeout 400 tests/scenarios
+sim: setup sim-determinism ## run the simulated clusters, all scenarios (SEEDS=1..4), the mutation tests and the determinism check
+	@SEEDS=$(SEEDS) $(PYTEST_ON_ALL_CORES) --timeout 400 tests/scenarios tests/sim
 
 sim-determinism: setup ## check that 50 kv seeds give equal traces in two processes with different hash seeds
 	@$(BIN)/orrery sim determinism --scenario kv --seeds $(DETERMINISM_SEEDS)

@@ -17,7 +17,7 @@ from hypothesis.internal.constants_ast import constants_from_module
 
 ROOT = Path(__file__).parents[2]
 SOURCE_DIRECTORIES = ("structures", "runtime", "storage", "net", "cluster", "services", "lab", "orrery", "clients")
-TEST_DIRECTORIES = ("tests/unit", "tests/sim")
+TEST_DIRECTORIES = ("tests/unit",)
 
 
 def cache_source(path: Path) -> None:
