@@ -100,7 +100,10 @@ class EngineDirectory:
         if current is None:
             await _remove_files(disk, f"{directory}/{folder}")
             await replace_file(disk, f"{directory}/CURRENT", folder.encode())
-        await _remove_files(disk, f"{directory}/{_alternate_directory(folder)}")
+        if await disk.exists(inactive := f"{directory}/{_alternate_directory(folder)}"):
+            # The previous process may have stopped after it replaced CURRENT, and before it synced the directory.
+            await disk.sync_directory(directory)
+            await _remove_files(disk, inactive)
         engine = await open_engine(f"{directory}/{folder}")
         return EngineDirectory(disk, directory, open_engine, folder, engine)
 

@@ -1,11 +1,13 @@
 """Tests that replacing a storage engine is atomic under power loss."""
 
 import random
+from unittest.mock import AsyncMock
 
 import pytest
 
 from cluster.replica.engine_directory import EngineDirectory
 from runtime.sim import SimDisk
+from storage.atomic_file import replace_file
 from storage.btree import BTreeEngine
 from storage.engine import DurableEngine
 
@@ -94,3 +96,22 @@ async def test_invalid_current_file_is_named_in_error() -> None:
     disk.put_file("state/CURRENT", b"../elsewhere")
     with pytest.raises(ValueError, match="state/CURRENT"):
         await open_directory(disk)
+
+
+@pytest.mark.parametrize("seed", range(8))
+async def test_old_engine_is_kept_until_the_switch_of_a_killed_process_is_durable(seed: int) -> None:
+    disk = await disk_with_engine(seed)
+    home = await open_directory(disk)
+    staging = await home.create_staging()
+    for key, value in REPLACED:
+        staging.put(key, value)
+    await staging.flush()
+    await home.close()
+    await replace_file(disk, "state/CURRENT.new", b"1")
+    await disk.rename("state/CURRENT.new", "state/CURRENT")  # The process is killed before it syncs the directory.
+    with pytest.raises(OSError, match="power loss"):
+        await EngineDirectory.open(disk, "state", AsyncMock(side_effect=OSError("power loss")))
+    disk.crash()
+    home = await open_directory(disk)
+    assert list(home.engine.scan()) in (CONTENT, REPLACED)
+    await home.close()
