@@ -98,7 +98,7 @@ async def test_invalid_current_file_is_named_in_error() -> None:
         await open_directory(disk)
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(32))
 async def test_old_engine_is_kept_until_the_switch_of_a_killed_process_is_durable(seed: int) -> None:
     disk = await disk_with_engine(seed)
     home = await open_directory(disk)
