@@ -1,6 +1,6 @@
 """A simulated rate limit across two gateways holds while one gateway, and then kv, is down.
 
-`SEEDS=50` runs more seeds than the default of one.
+`ORRERY_LIMIT_SEEDS=50` runs more seeds than the default of one.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ rate_limits = [{quota = 10, by = "route"}]
 """
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("SEEDS", "1"))))
+@pytest.mark.parametrize("seed", range(int(os.environ.get("ORRERY_LIMIT_SEEDS", "1"))))
 def test_shared_rate_limit_is_accurate_within_5_percent(seed: int, tmp_path: Path) -> None:
     (tmp_path / "routes.toml").write_text(ROUTES)
     settings = {"gateway": {"gateway.routes_file": str(tmp_path / "routes.toml")}}
