@@ -75,7 +75,11 @@ async def _fail_over(cluster: SchedulerCluster) -> None:
     await asyncio.sleep(STEADY_S)
     for service in [*cluster.services.values()]:
         host = cluster.world.host(service.config.node)
-        await host.spawn(service.durable_states[0].persist(), name="persist")
+        state = service.durable_states[0]
+        # Installing a snapshot closes the old engine, so a flush must wait for it.
+        while getattr(state, "staging", None) is not None:  # noqa: ASYNC110 - an installation has no event
+            await asyncio.sleep(0.01)
+        await host.spawn(state.persist(), name="persist")
     for host in cluster.members:
         host.crash()
     await asyncio.sleep(1)
