@@ -75,8 +75,9 @@ async def find_segments(disk: Disk, directory: str) -> list[Segment]:
         if segments and segments[0].header.log_id != header.log_id:
             raise WalCorrupted(path, 0, "the segment belongs to another log")
         segments.append(Segment(path, header, size))
-    if segments and segments[-1].size == SEGMENT_HEADER_BYTES:
-        # The process that created the segment may have stopped before it synced the directory.
+    if segments and (segments[-1].size == SEGMENT_HEADER_BYTES or segments[0].header.first_lsn > 1):
+        # The previous process may have stopped between creating or removing a segment and syncing the directory. A
+        # removed segment that reappeared after the next removal would leave a gap.
         await disk.sync_directory(directory)
     return segments
 

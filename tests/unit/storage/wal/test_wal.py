@@ -506,3 +506,20 @@ async def test_power_loss_after_a_partial_write_is_not_corruption() -> None:
         wal, found = await open_wal(disk)
         assert list(found.values()) in ([b"first"], [b"first", b"x" * 2000, b"y" * 900], [b"first", b"x" * 2000])
         await wal.close()
+
+
+@pytest.mark.parametrize("seed", range(40))
+async def test_unsynced_removals_by_two_processes_leave_no_gap(seed: int) -> None:
+    disk = SimDisk(random.Random(seed))
+    wal, _ = await open_wal(disk)
+    for _ in range(8):
+        await wal.append([b"r" * 3000])
+    await wal.close()
+    for _ in range(2):
+        await open_wal(disk)
+        await disk.remove(min(disk.paths()))  # The process is killed in `drop_before`, before the directory sync.
+        disk.simulate_process_exit()
+    disk.crash()
+    wal, found = await open_wal(disk)
+    assert list(found) == list(range(wal.first_lsn, 9))
+    await wal.close()
