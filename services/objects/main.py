@@ -34,6 +34,7 @@ from services.objects.data.drive_discovery import DriveDiscovery
 from services.objects.data.drive_set import DriveSet
 from services.objects.data.interface import Redundancy
 from services.objects.drives.interface import FragmentName
+from services.objects.drives.local import LocalDrive
 from services.objects.drives.remote import drive_handlers
 from services.objects.errors import S3Error
 from services.objects.expirer import LifecycleExpirer
@@ -84,7 +85,7 @@ class ObjectsService(ShardedService[ObjectsConfig]):
         self._scanners: list[RepairScanner] = []
         # A full drive must fail instead of waiting for space, so that other drives are used.
         runtime = replace(process.runtime, disk=process.disk)
-        self._roster = DriveDiscovery(self.drives, runtime, process.inner_net, self.identity)
+        self._roster = DriveDiscovery(self.drives, runtime, process.inner_net, self.identity, config.objects.zone)
         handlers = drive_handlers(
             self._roster.local, self._roster.directories, self._roster.numbered, self._find_unreferenced_fragments
         )
@@ -108,8 +109,7 @@ class ObjectsService(ShardedService[ObjectsConfig]):
             serve_state(self.internal_port.server, NAME, ShardState, self._replicas)
         else:
             self._metadata = RemoteMetadata(NAME, self.channel, [member.id for member in members])
-        section = self.config.objects
-        await self._roster.open(section.drives, section.zone, f"{self.identity.cluster_id:016x}")
+        await self._roster.open(self.config.objects.drives)
         admin = ObjectsAdmin(
             self._metadata, self.drives, self.process.runtime.clock, self.identity, self._roster.directory
         )
@@ -124,13 +124,19 @@ class ObjectsService(ShardedService[ObjectsConfig]):
         scope.spawn(self._reports.run(self._metadata), name="reports of missing shards")
         section, runtime = self.config.objects, self.process.runtime
         scrubbers: list[Scrubber] = []
-        for drive in self._roster.open_drives():
+
+        def start_drive_tasks(drive: LocalDrive) -> None:
             scope.spawn(drive.run(), name="space of deleted shards")
             scrubber = Scrubber(
                 drive, runtime.disk, section.scrub_bytes_per_s, section.check_interval_s, self._reports.add
             )
             scope.spawn(scrubber.run(), name="scrubber")
             scrubbers.append(scrubber)
+
+        for drive in self._roster.open_drives():
+            start_drive_tasks(drive)
+        if self._roster.open_errors:
+            scope.spawn(self._roster.retry_failed_opens(start_drive_tasks), name="drive open retries")
         self._start_repair_tasks(scrubbers, scope)
         if section.root_secret_key:
             root = ensure_root_user(
@@ -288,6 +294,7 @@ class ObjectsService(ShardedService[ObjectsConfig]):
         return [
             *super().notices(),
             *unused,
+            *(f"{directory} cannot be opened: {error}" for directory, error in self._roster.open_errors.items()),
             *(f"{directory} rejects writes: {reason}" for directory, reason in failing),
             *endangered,
             *([f"{failed} blobs could not be repaired: see the log"] if failed else []),

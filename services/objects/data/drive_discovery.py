@@ -11,7 +11,7 @@ from runtime.timers import aligned_delay_s
 from services.objects.data.drive_set import DriveSet
 from services.objects.drives.interface import DriveUnavailable, FragmentDrive
 from services.objects.drives.local import LocalDrive
-from services.objects.drives.opening import LABEL, last_drive_id, open_drive
+from services.objects.drives.opening import LABEL, InvalidDriveError, last_drive_id, open_drive
 from services.objects.drives.remote import RemoteDrive
 from services.objects.errors import S3Error
 from services.objects.metadata.cluster import ListDrives, RegisterDrive
@@ -20,6 +20,8 @@ from services.objects.records import Drive
 
 POLL_INTERVAL_S = 0.5
 """Seconds between polls of the metadata for new drives and drive state changes."""
+OPEN_BACKOFF_S_MIN = 1.0
+OPEN_BACKOFF_S_MAX = 10.0
 
 _log = logging.getLogger(__name__)
 
@@ -27,7 +29,9 @@ _log = logging.getLogger(__name__)
 class DriveDiscovery:
     """Registers this process's drives in the metadata, and keeps a `DriveSet` of all drives up to date."""
 
-    def __init__(self, drives: DriveSet, runtime: Runtime, inner_net: Net, identity: ClusterIdentity) -> None:
+    def __init__(
+        self, drives: DriveSet, runtime: Runtime, inner_net: Net, identity: ClusterIdentity, zone: str
+    ) -> None:
         """Creates the discovery for `drives`. `identity` provides the internal addresses of all nodes."""
         self.local: dict[int, FragmentDrive] = {}
         """This process's drives by number, for serving remote requests."""
@@ -35,18 +39,21 @@ class DriveDiscovery:
         """An event that is set once all drives of this process have their numbers and are in `local`."""
         self.directories: dict[int, str] = {}
         """Current or former paths of this process's drives, by number."""
+        self.open_errors: dict[str, OSError] = {}
+        """The last error of each directory whose drive could not be opened."""
         self._paths_by_id: dict[bytes, str] = {}
         self._drives = drives
         self._runtime = runtime
         self._net = inner_net
         self._identity = identity
+        self._zone = zone or identity.member.name
         self._opened: list[tuple[Drive, LocalDrive]] = []
         """This process's open drives and their records, before the cluster assigns drive numbers."""
         self._remote_drives_by_number: dict[int, RemoteDrive] = {}
         self._remotes: dict[tuple[int, str], RemoteDrive] = {}
         """Remote drive connections by drive number and address, because a disk can move to another node."""
 
-    async def open(self, count: int, zone: str, cluster: str) -> None:
+    async def open(self, count: int) -> None:
         """Opens the directories `drives/0`, `drives/1`, ..., each of which can be a separate disk. An unreadable drive
         is skipped; its data is recoverable from the others.
         """
@@ -54,24 +61,41 @@ class DriveDiscovery:
         while await self._runtime.disk.exists(f"drives/{count}/{LABEL}"):
             count += 1
         for number in range(count):
-            directory = f"drives/{number}"
-            address = self._runtime.disk.shared_file_path(directory) or directory
-            try:
-                opened = await open_drive(self._runtime, directory, cluster)
-            except OSError as error:
+            await self._try_open(f"drives/{number}")
+
+    async def retry_failed_opens(self, on_opened: Callable[[LocalDrive], None]) -> None:
+        """Retries the drives that `open` skipped because of an I/O error, until none is left.
+
+        An invalid drive is not retried, because an operator may be mounting a disk or copying files there.
+        """
+        delay_s = OPEN_BACKOFF_S_MIN
+        while failed := [path for path, error in self.open_errors.items() if not isinstance(error, InvalidDriveError)]:
+            await asyncio.sleep(delay_s)
+            delay_s = min(2 * delay_s, OPEN_BACKOFF_S_MAX)
+            for directory in failed:
+                if (drive := await self._try_open(directory)) is not None:
+                    _log.warning("a drive was opened after an earlier failure", extra={"directory": directory})
+                    on_opened(drive)
+
+    async def _try_open(self, directory: str) -> LocalDrive | None:
+        """Opens a drive, or records the error in `open_errors` and returns None."""
+        address = self._runtime.disk.shared_file_path(directory) or directory
+        try:
+            opened = await open_drive(self._runtime, directory, f"{self._identity.cluster_id:016x}")
+        except OSError as error:
+            is_first_attempt = directory not in self.open_errors
+            self.open_errors[directory] = error
+            if is_first_attempt:
                 _log.error("a drive cannot be opened", extra={"directory": directory, "reason": str(error)})
                 if lost := await last_drive_id(self._runtime.disk, directory):
                     self._paths_by_id[lost] = address
-                continue
-            self._paths_by_id[opened.id] = address
-            record = Drive(
-                number=0,
-                id=opened.id,
-                node=self._identity.member.name,
-                zone=zone or self._identity.member.name,
-                capacity_bytes=opened.capacity_bytes,
-            )
-            self._opened.append((record, opened.drive))
+            return None
+        self.open_errors.pop(directory, None)
+        self._paths_by_id[opened.id] = address
+        node = self._identity.member.name
+        record = Drive(number=0, id=opened.id, node=node, zone=self._zone, capacity_bytes=opened.capacity_bytes)
+        self._opened.append((record, opened.drive))
+        return opened.drive
 
     def open_drives(self) -> list[LocalDrive]:
         return [drive for _, drive in self._opened]
@@ -83,7 +107,7 @@ class DriveDiscovery:
         """
         seen = None
         while True:
-            current = version(), tuple(self._identity.members)
+            current = version(), tuple(self._identity.members), len(self._opened)
             if current[0] is None or current != seen:
                 try:
                     await self._register_and_update(metadata)

@@ -1,14 +1,17 @@
 """Tests that processes discover each other's drives, and rediscover them after an outage."""
 
 import asyncio
+import errno
 from pathlib import Path
 
 import pytest
 
+from runtime import SyncFailed
 from services.objects.data.drive_discovery import DriveDiscovery
 from services.objects.data.interface import Redundancy
 from services.objects.errors import S3Error
 from services.objects.records import Blob
+from storage.volume import VolumeStore
 from tests.unit.services.objects.data.test_blobs import body, random_bytes
 from tests.unit.services.objects.local_cluster import Cluster, running_cluster
 from tests.waiting import until
@@ -85,3 +88,23 @@ async def test_disk_moved_to_another_node_is_discovered(tmp_path: Path) -> None:
         await running.wait_for_drives(7)
         await until(lambda: can_read(running, first, blob))
         assert await read(running, first, blob) == content
+
+
+async def test_drive_with_io_error_at_startup_is_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fail(*_: object, **__: object) -> None:
+        raise SyncFailed(errno.EIO, "sync failed")
+
+    async with running_cluster(tmp_path) as running:
+        first, _, third = running.services
+        content = random_bytes(3_000_000)
+        blob = await running.services[first].data.write(body(content), None, Redundancy(6, 0))
+        await running.stop(third)
+        with monkeypatch.context() as patch:
+            patch.setattr(VolumeStore, "open", fail)
+            running.start(third)
+            await until(lambda: third in running.services and running.services[third].drives.drive_records)
+            assert "drives/1 cannot be opened: [Errno 5] sync failed" in running.services[third].notices()
+            assert not await can_read(running, first, blob)
+        await until(lambda: can_read(running, first, blob))
+        assert await read(running, first, blob) == await read(running, third, blob) == content
+        assert not any("cannot be opened" in notice for notice in running.services[third].notices())
