@@ -78,11 +78,11 @@ class DelayedAppends:
         held[group] = message
         return True
 
-    def merge_with_delayed(self, target: int, messages: Sequence[GroupMessage]) -> list[GroupMessage]:
+    def merge_with_delayed(self, target: int, messages: Sequence[GroupMessage]) -> Sequence[GroupMessage]:
         """Returns `messages` merged with the delayed Raft messages for the member `target`."""
         held = self._held.pop(target, None)
         if held is None:
-            return list(messages)
+            return messages
         del self._due_s[target]
         batch: list[GroupMessage] = []
         for item in messages:
@@ -101,7 +101,7 @@ class DelayedAppends:
         """The time at which the oldest delayed message must be sent, or None."""
         return min(self._due_s.values(), default=None)
 
-    def take_due(self, now_s: float) -> dict[int, list[GroupMessage]]:
+    def take_due(self, now_s: float) -> dict[int, Sequence[GroupMessage]]:
         due = [target for target, due_s in self._due_s.items() if due_s <= now_s]
         return {target: self.merge_with_delayed(target, ()) for target in due}
 

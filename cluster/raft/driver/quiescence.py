@@ -21,13 +21,13 @@ from cluster.raft.core import Raft
 from cluster.raft.core.types import REPLY_OPTIONAL, MessageKind, RaftMessage, Role
 from cluster.raft.driver.group import RaftGroup
 from cluster.raft.driver.options import HostOptions
-from cluster.raft.driver.transport import GroupMessage
+from cluster.raft.driver.transport import GroupMessage, RepeatedBatch
 from runtime.timers import aligned_delay_s
 
 KNOWN_BATCHES_MAX = 4
 """The number of different batches that are remembered per leader. An idle leader sends two."""
 
-Batches = dict[int, list[GroupMessage]]
+Batches = dict[int, RepeatedBatch]
 """Messages by target member."""
 
 
@@ -70,9 +70,9 @@ class QuiescentGroups:
             if core.role is Role.LEADER and len(core.progress) > 1:
                 self._led.append(core)
                 for message in core.make_heartbeats():
-                    self.heartbeats.setdefault(message.target, []).append(GroupMessage(group_id, message))
+                    self.heartbeats.setdefault(message.target, RepeatedBatch()).append(GroupMessage(group_id, message))
                     optional = GroupMessage(group_id, replace(message, reject_hint=REPLY_OPTIONAL))
-                    self._heartbeats_without_reply.setdefault(message.target, []).append(optional)
+                    self._heartbeats_without_reply.setdefault(message.target, RepeatedBatch()).append(optional)
         self._last_skippable: dict[int, int] = {}
         """The highest value of `ticks` that the groups of each leader allow."""
         for leader_id in self._by_leader:
@@ -153,7 +153,7 @@ class QuiescentGroups:
                 break
             handled += 1
             if replies:
-                batches.setdefault(message.source, []).append(GroupMessage(group_id, replies.pop()))
+                batches.setdefault(message.source, RepeatedBatch()).append(GroupMessage(group_id, replies.pop()))
         for leader_id in changed:
             self._update_skippable(leader_id)
         return batches, messages[handled:]

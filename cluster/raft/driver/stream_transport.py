@@ -22,7 +22,14 @@ from cluster.raft.driver.busy_peers import is_marked_busy
 from cluster.raft.driver.peer_streams import ReceivingStream, SendingStream
 from cluster.raft.driver.snapshots import OpenSnapshotFile
 from cluster.raft.driver.transfer import stream_snapshot
-from cluster.raft.driver.transport import GroupMessage, PeerCounters, Receiver, SnapshotChunk, SnapshotReceipt
+from cluster.raft.driver.transport import (
+    GroupMessage,
+    PeerCounters,
+    Receiver,
+    RepeatedBatch,
+    SnapshotChunk,
+    SnapshotReceipt,
+)
 from net.http.address import split_address
 from net.resilience import Backoff
 from net.rpc.factories import create_channel
@@ -233,6 +240,13 @@ class _Peer:
 
     def enqueue(self, messages: Sequence[GroupMessage]) -> None:
         """Queues messages, drops and counts those that do not fit, and sends as much as the stream accepts."""
+        if self.heartbeat_sent_s is None:
+            for _, message in messages:
+                if message.kind is MessageKind.HEARTBEAT and message.reject_hint != REPLY_OPTIONAL:
+                    self.heartbeat_sent_s = asyncio.get_running_loop().time()
+                    break
+        if not self._queue and self._try_send_directly(messages):
+            return
         for item in messages:
             message = item.message
             size = sum([len(entry[3]) for entry in message.entries]) if message.entries else 0
@@ -240,9 +254,6 @@ class _Peer:
                 self._counters.dropped_queue_full += 1
                 self._transport.report_unreachable(self._target)
                 continue
-            is_heartbeat = message.kind is MessageKind.HEARTBEAT
-            if is_heartbeat and message.reject_hint != REPLY_OPTIONAL and self.heartbeat_sent_s is None:
-                self.heartbeat_sent_s = asyncio.get_running_loop().time()
             self._queue.append((item, size))
             self._bytes += size
         self._drain_queue()
@@ -256,6 +267,24 @@ class _Peer:
         """Keeps the stream open although the peer, which is busy, does not answer its pings."""
         if self._stream is not None:
             self._stream.record_peer_activity(0)
+
+    def _try_send_directly(self, messages: Sequence[GroupMessage]) -> bool:
+        """Writes a batch that never needs to be split, if the stream accepts data. The queue must be empty."""
+        stream = self._stream
+        if stream is None or stream.full or self._is_sending:
+            return False
+        if isinstance(messages, RepeatedBatch):
+            encoded = messages.encoded = messages.encoded or wire.encode(messages)
+        elif len(messages) == 1:
+            encoded = wire.encode(messages)
+        else:
+            return False
+        self._is_sending = True
+        stream.write(encoded)
+        self._is_sending = False
+        if self._queue:  # The signal handler queued heartbeats during the write.
+            self._drain_queue()
+        return True
 
     def _drain_queue(self) -> None:
         if self._is_sending:

@@ -19,6 +19,13 @@ class GroupMessage(NamedTuple):
     message: RaftMessage
 
 
+class RepeatedBatch(list[GroupMessage]):
+    """Heartbeats or replies that an idle host sends many times. It must not be modified after it was first sent."""
+
+    encoded: list[bytes] | None = None
+    """The wire format of the messages, which a transport may store here."""
+
+
 class SnapshotChunk(NamedTuple):
     """One chunk of a snapshot stream. The first chunk carries the SNAPSHOT message, and may have no data."""
 

@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import AsyncIterator, Container, Iterator, Sequence
 from pathlib import Path
+from types import SimpleNamespace
 
 import grpc
 import grpc.aio
@@ -16,6 +17,7 @@ from cluster.raft.driver import GroupMessage, HostOptions, SnapshotChunk, Snapsh
 from cluster.raft.driver import stream_transport as module
 from cluster.raft.driver.peer_streams import SendingStream
 from cluster.raft.driver.stream_transport import StreamTransport
+from cluster.raft.driver.transport import RepeatedBatch
 from cluster.replica import Replica, ReplicaHost
 from net.rpc.factories import create_server, listen
 from net.rpc.http2.traffic import Http2Traffic
@@ -181,6 +183,29 @@ async def test_full_queue_drops_and_counts_messages(monkeypatch: pytest.MonkeyPa
     assert len(losses.members) > 4
     run.cancel()
     await asyncio.wait([run])
+
+
+async def test_direct_sends_keep_their_order_and_respect_backpressure() -> None:
+    first, second, third = (GroupMessage(group, RaftMessage(MessageKind.HEARTBEAT, 1, 2)) for group in (1, 2, 3))
+    batch, written, interrupts = RepeatedBatch([first, second]), [], [[third]]
+
+    def write(buffers):
+        if interrupts:
+            peer.enqueue(interrupts.pop())  # The signal handler of a busy host sends in the middle of a write.
+        written.extend(buffers)
+
+    peer = module._Peer(2, SimpleNamespace(counters={2: None}))
+    stream = peer._stream = SimpleNamespace(full=False, write=write)
+    peer.enqueue(batch)
+    assert peer.heartbeat_sent_s is not None
+    stream.full = True
+    peer.enqueue(batch)
+    assert b"".join(written) == b"".join(wire.encode([*batch, third]))
+    stream.full = False
+    peer.enqueue([third])
+    peer.enqueue(batch)
+    assert b"".join(written) == b"".join(wire.encode([*batch, third, *batch, third, *batch]))
+    assert written[-1] is written[0], "the batch is encoded once"
 
 
 class ByteCountingReceiver(UnreachableRecorder):
