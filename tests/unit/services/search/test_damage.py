@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 
+from runtime.real import search_index
 from runtime.real.search_index import TantivyIndexes
 from runtime.search_index import Entry
 from runtime.search_query import All, Term
@@ -61,3 +62,9 @@ async def test_a_damaged_index_is_discarded(indexes, tmp_path):
 async def test_a_crash_between_a_commit_and_its_watermark_needs_no_rebuild(indexes, tmp_path):
     shutil.copy(tmp_path / "previous/state.json", tmp_path / "intact")
     assert (await indexes.open("intact")).snapshot.watermark == 20
+
+
+@pytest.mark.parametrize("difference", [-1, 1])
+async def test_an_index_of_another_format_version_is_discarded(indexes, monkeypatch, difference):
+    monkeypatch.setattr(search_index, "FORMAT_VERSION", search_index.FORMAT_VERSION + difference)
+    assert contents((await indexes.open("intact")).snapshot) == (0, 0, 0, [])
