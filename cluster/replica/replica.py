@@ -9,9 +9,7 @@ each leader change or timeout; the envelope ensures that it is applied only once
 import asyncio
 import logging
 import struct
-from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Generic, NamedTuple, TypeVar, cast
 
 from cluster.raft.core import ProposalDropped
@@ -25,7 +23,6 @@ from cluster.replica.interface import (
     DurableState,
     Leadership,
     NoLeader,
-    Overloaded,
     ProposalTimeout,
     ReadTimeout,
     ReplicaStopped,
@@ -35,6 +32,7 @@ from cluster.replica.interface import (
 from cluster.replica.leadership_log import LeadershipLogger
 from cluster.replica.member_table import CODEC, MemberTable
 from cluster.replica.proposal_spans import ProposalSpans
+from cluster.replica.proposals import ProposalQueue
 from cluster.replica.reads import WAITERS_MAX, ReadIndexRounds
 from cluster.replica.sessions import ENVELOPE, ENVELOPE_BYTES, ENVELOPE_VERSION, MEMBERS_VERSION, DeduplicationTable
 from net.rpc.trace_context import current_trace
@@ -44,28 +42,7 @@ _log = logging.getLogger(__name__)
 
 ResultT = TypeVar("ResultT")
 
-PENDING_COUNT_MAX = 16_384
-"""Maximum number of pending commands of this replica. Further ones are rejected."""
-PENDING_BYTES_MAX = 64 << 20
-"""The maximum total bytes of this replica's pending commands. Further commands are rejected."""
 COMMAND_BYTES_MAX = 16 << 20
-PROPOSE_BYTES_MAX = 4 << 20
-"""Maximum bytes of commands proposed in one event loop iteration; the rest are proposed later. A follower forwards them
-in one message, which must fit the RPC size limit.
-"""
-REPROPOSE_TICKS = 12
-"""Ticks without a result after which a command is proposed again. The interval doubles each time."""
-
-
-@dataclass(slots=True, eq=False)
-class _PendingProposal(Generic[ResultT]):
-    """A command whose outcome is not yet known."""
-
-    command: bytes
-    future: "asyncio.Future[ResultT]"
-    timer: asyncio.TimerHandle
-    attempts: int = 0
-    due_tick: int = 0
 
 
 class _UnappliedBatchTail(NamedTuple, Generic[ResultT]):
@@ -102,12 +79,7 @@ class Replica(Generic[ResultT]):
         self.on_members: Callable[[], None] = lambda: None
         self._member_id = host.member_id
         self._incarnation = host.incarnation
-        self._sequence = 0
-        self._pending: OrderedDict[int, _PendingProposal[ResultT]] = OrderedDict()
-        self._pending_bytes = 0
-        self._waiting: list[int] = []
-        self._taken: list[int] = []
-        self._ticks = 0
+        self._proposals: ProposalQueue[ResultT] = ProposalQueue(self._is_being_applied)
         self._reads = ReadIndexRounds(host.incarnation)
         self._leadership = Leadership(0, NO_NODE, False)
         self._leadership_log = leadership_log
@@ -120,7 +92,6 @@ class Replica(Generic[ResultT]):
         self._batch_complete.set()
         self._saving = asyncio.Lock()
         """The lock that prevents persisting a partly applied state, or changing a state that is being persisted."""
-        self.reproposals = 0
         self.duplicates = 0
         """The number of committed commands skipped as duplicates."""
         self.malformed = 0
@@ -143,6 +114,10 @@ class Replica(Generic[ResultT]):
     def durable(self) -> DurableState | None:
         return self._durable
 
+    @property
+    def reproposals(self) -> int:
+        return self._proposals.reproposals
+
     def on_removed(self) -> None:
         """Reports that the group has no leader any more, which ends the service's leader-only work."""
         self._leadership = Leadership(self._leadership.term, NO_NODE, False)
@@ -158,25 +133,16 @@ class Replica(Generic[ResultT]):
         self._check_serving()
         if len(command) > COMMAND_BYTES_MAX:
             raise ValueError(f"a command of {len(command)} bytes; the limit is {COMMAND_BYTES_MAX}")
-        pending_map = self._pending
-        if len(pending_map) >= PENDING_COUNT_MAX or self._pending_bytes + len(command) > PENDING_BYTES_MAX:
-            raise Overloaded(f"{len(pending_map)} commands, {self._pending_bytes} bytes, are not applied yet")
-        loop = asyncio.get_running_loop()
-        self._sequence = sequence = self._sequence + 1
-        future: asyncio.Future[ResultT] = loop.create_future()
-        timer = loop.call_later(timeout_s, self._on_proposal_timeout, sequence, timeout_s)
-        pending_map[sequence] = _PendingProposal(command, future, timer)
-        self._pending_bytes += len(command)
-        self._waiting.append(sequence)
+        sequence, future = self._proposals.add(command, timeout_s)
         self._host.schedule(self.group)
         try:
             if isinstance(current_trace(), Span):
                 return await self._wait_for_traced_proposal(sequence, future)
             return await future
         finally:
-            if sequence in pending_map:
+            if sequence in self._proposals.pending:
                 # The caller was cancelled.
-                self._remove_proposal(sequence)
+                self._proposals.remove(sequence)
 
     async def _wait_for_traced_proposal(self, sequence: int, future: "asyncio.Future[ResultT]") -> ResultT:
         """Waits for the result of a proposal, and records its stages as children of the current span."""
@@ -275,10 +241,7 @@ class Replica(Generic[ResultT]):
         """Appends a command directly after the leader's last log entry, and never proposes it again. The command may be
         lost, and its result is not returned. Leader only. Raises ProposalDropped.
         """
-        self._sequence = sequence = self._sequence + 1
-        lowest = next(iter(self._pending), sequence)
-        envelope = ENVELOPE.pack(ENVELOPE_VERSION, self._member_id, self._incarnation, sequence, lowest)
-        self.group.core.propose((envelope + command,))
+        self.group.core.propose((self._proposals.wrap_untracked(command, self._member_id, self._incarnation),))
         self._host.schedule(self.group)
 
     def on_leadership(self, callback: Callable[[Leadership], None]) -> None:
@@ -297,8 +260,8 @@ class Replica(Generic[ResultT]):
         self._reject_reason = reason
         if reason:
             self._reads.fail_all(ReadTimeout, reason)
-            for sequence, pending in list(self._pending.items()):
-                self._fail_proposal(sequence, (ProposalTimeout if pending.attempts else NoLeader)(reason))
+            for sequence, pending in list(self._proposals.pending.items()):
+                self._proposals.fail(sequence, (ProposalTimeout if pending.attempts else NoLeader)(reason))
 
     def campaign(self) -> None:
         """Starts an election without waiting for the election timeout, unless this member cannot campaign."""
@@ -318,41 +281,16 @@ class Replica(Generic[ResultT]):
 
     def take_proposals(self) -> list[bytes]:
         """Dequeues the unproposed commands and adds deduplication headers. Returns none if no leader is known."""
-        if not self._waiting or self.group.core.leader == NO_NODE:
+        if not self._proposals.waiting or self.group.core.leader == NO_NODE:
             return []
-        waiting, self._waiting = self._waiting, []
-        pending_map = self._pending
-        if not pending_map:
-            return []
-        lowest = next(iter(pending_map))
-        pack, origin, incarnation = ENVELOPE.pack, self._member_id, self._incarnation
-        now = self._ticks
-        envelopes: list[bytes] = []
-        taken: list[int] = []
-        size = 0
-        for position, sequence in enumerate(waiting):
-            pending = pending_map.get(sequence)
-            if pending is not None:
-                size += len(pending.command)
-                if size > PROPOSE_BYTES_MAX and taken:
-                    self._waiting = waiting[position:]
-                    self._host.schedule(self.group)
-                    break
-                envelopes.append(pack(ENVELOPE_VERSION, origin, incarnation, sequence, lowest) + pending.command)
-                pending.due_tick = now + (REPROPOSE_TICKS << min(pending.attempts, 6))
-                pending.attempts += 1
-                taken.append(sequence)
-        self._taken = taken
+        envelopes = self._proposals.take(self._member_id, self._incarnation)
+        if self._proposals.waiting:
+            self._host.schedule(self.group)
         return envelopes
 
     def on_proposals_dropped(self, dropped: ProposalDropped) -> None:
         """Requeues the commands that the Raft core rejected, to retry at the next tick or leader change."""
-        for sequence in self._taken:
-            pending = self._pending.get(sequence)
-            if pending is not None:
-                pending.attempts -= 1
-        self._waiting = self._taken + self._waiting
-        self._taken = []
+        self._proposals.requeue_taken()
 
     def take_read_index_requests(self) -> list[bytes]:
         """Returns the request IDs of the ReadIndex requests that are due, or none if no leader is known."""
@@ -392,7 +330,7 @@ class Replica(Generic[ResultT]):
                 )
                 continue
             if admit(origin, proposed_in, sequence, lowest):
-                if origin == own and proposed_in == incarnation and sequence in self._pending:
+                if origin == own and proposed_in == incarnation and sequence in self._proposals.pending:
                     owners[index] = sequence
                 source = cast(bytes, memoryview(data)) if self._passes_views else data
                 commands.append((index, source[ENVELOPE_BYTES:]))
@@ -416,16 +354,8 @@ class Replica(Generic[ResultT]):
         if owners:
             for (index, _), result in zip(commands, results, strict=False):
                 if index in owners and not isinstance(result, DeferredCommandResult):
-                    self._complete_proposal(owners[index], result)
+                    self._proposals.complete(owners[index], result)
         return self._remaining is None
-
-    def _complete_proposal(self, sequence: int, result: ResultT) -> None:
-        pending = self._pending.pop(sequence, None)
-        if pending is not None:
-            pending.timer.cancel()
-            self._pending_bytes -= len(pending.command)
-            if not pending.future.done():
-                pending.future.set_result(result)
 
     async def _finish_applying_batch(self) -> None:
         async with self._saving:
@@ -438,7 +368,7 @@ class Replica(Generic[ResultT]):
                 elif self._durable is not None:
                     self._durable.record_applied(index, self._encode_metadata)
                 if index in rest.owners:
-                    self._complete_proposal(rest.owners[index], result)
+                    self._proposals.complete(rest.owners[index], result)
             self._batch_complete.set()
 
     def snapshot(self) -> Iterator[bytes]:
@@ -465,9 +395,9 @@ class Replica(Generic[ResultT]):
         self.on_members()
         if self._durable is not None:
             await self._durable.commit_restore(index, self._encode_metadata())
-        for sequence, pending in list(self._pending.items()):
+        for sequence, pending in list(self._proposals.pending.items()):
             if pending.attempts and table.is_applied(self._member_id, self._incarnation, sequence):
-                self._fail_proposal(
+                self._proposals.fail(
                     sequence, ProposalTimeout("applied, but the result came only as part of a snapshot")
                 )
         if table.latest_incarnation(self._member_id) > self._incarnation:
@@ -530,30 +460,19 @@ class Replica(Generic[ResultT]):
         for callback in self._callbacks:
             loop.call_soon(callback, leadership)
         if core.leader != NO_NODE:
-            self._repropose(list(self._pending))
+            self._proposals.retry_all()
             self._reads.retry_all()
             self._host.schedule(self.group)
 
     @property
     def needs_ticks(self) -> bool:
-        return bool(self._pending or self._waiting) or self._reads.needs_ticks or self._leadership_log.needs_ticks
+        has_proposals = bool(self._proposals.pending or self._proposals.waiting)
+        return has_proposals or self._reads.needs_ticks or self._leadership_log.needs_ticks
 
     def on_tick(self) -> None:
-        self._ticks += 1
+        self._proposals.tick()
         self._leadership_log.on_tick(asyncio.get_running_loop().time())
-        if self._reads.tick() or self._waiting:
-            self._host.schedule(self.group)
-        due = []
-        for sequence, pending in self._pending.items():
-            if pending.attempts == 0:
-                continue
-            if pending.due_tick <= self._ticks:
-                due.append(sequence)
-            elif pending.attempts == 1:
-                # Sequence numbers increase over time, so later commands with one attempt are not due either.
-                break
-        if due:
-            self._repropose(sorted({*due, *self._waiting}))
+        if self._reads.tick() or self._proposals.waiting:
             self._host.schedule(self.group)
 
     def on_stopped(self) -> None:
@@ -562,8 +481,8 @@ class Replica(Generic[ResultT]):
             return
         self._stopped = True
         self._reads.fail_all(ReplicaStopped, "the replica is stopped")
-        for sequence in list(self._pending):
-            self._fail_proposal(sequence, ReplicaStopped("the replica is stopped"))
+        for sequence in list(self._proposals.pending):
+            self._proposals.fail(sequence, ReplicaStopped("the replica is stopped"))
 
     # Internals
 
@@ -584,39 +503,11 @@ class Replica(Generic[ResultT]):
         would never be applied.
         """
         self._incarnation = self._sessions.latest_incarnation(self._member_id) + 1
-        self._repropose(list(self._pending))
+        self._proposals.retry_all()
         self._host.schedule(self.group)
 
-    def _repropose(self, sequences: list[int]) -> None:
-        self.reproposals += sum(
-            self._pending[sequence].attempts > 0 for sequence in sequences if sequence in self._pending
-        )
-        self._waiting = sequences
-
-    def _remove_proposal(self, sequence: int) -> _PendingProposal[ResultT]:
-        pending = self._pending.pop(sequence)
-        pending.timer.cancel()
-        self._pending_bytes -= len(pending.command)
-        return pending
-
-    def _fail_proposal(self, sequence: int, error: Exception) -> None:
-        pending = self._remove_proposal(sequence)
-        if not pending.future.done():
-            pending.future.set_exception(error)
-
-    def _on_proposal_timeout(self, sequence: int, timeout_s: float) -> None:
-        pending = self._pending.get(sequence)
-        if pending is None:
-            return
-        if self._remaining is not None and self._remaining.owners.get(self._remaining.commands[0][0]) == sequence:
-            # The command is being applied, so its outcome is not unknown: extend the timeout.
-            pending.timer = asyncio.get_running_loop().call_later(
-                timeout_s, self._on_proposal_timeout, sequence, timeout_s
-            )
-        elif pending.attempts:
-            self._fail_proposal(sequence, ProposalTimeout(f"the outcome was not known within {timeout_s} s"))
-        else:
-            self._fail_proposal(sequence, NoLeader(f"no leader accepted the command within {timeout_s} s"))
+    def _is_being_applied(self, sequence: int) -> bool:
+        return self._remaining is not None and self._remaining.owners.get(self._remaining.commands[0][0]) == sequence
 
 
 def _decode_metadata(note: bytes) -> tuple[MemberTable, DeduplicationTable]:

@@ -12,7 +12,7 @@ import pytest
 
 from cluster.membership.core import Status
 from cluster.raft.driver import records, snapshots
-from cluster.replica import replica
+from cluster.replica import proposals, replica
 from lab.sim.single_run import run_seed
 from runtime import Runtime
 from runtime.process import StopSignal
@@ -123,7 +123,7 @@ def test_primary_step_down_lets_workers_record_popped_jobs() -> None:
 def test_value_may_exceed_raft_pending_bytes_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     # All limits on the value's path shrink by the same factor, which preserves the relations between them.
     for module, name in (
-        (replica, "PENDING_BYTES_MAX"),
+        (proposals, "PENDING_BYTES_MAX"),
         (replica, "COMMAND_BYTES_MAX"),
         (records, "ENTRY_BYTES_MAX"),
         (snapshots, "CHUNK_BYTES_MAX"),
@@ -134,8 +134,8 @@ def test_value_may_exceed_raft_pending_bytes_limit(monkeypatch: pytest.MonkeyPat
         monkeypatch.setattr(module, name, getattr(module, name) // 16)
 
     async def scenario(world: World) -> None:
-        value = bytes(replica.PENDING_BYTES_MAX + 1)
-        cluster = CacheCluster(world, {"cache.snapshot_log_bytes": replica.PENDING_BYTES_MAX})
+        value = bytes(proposals.PENDING_BYTES_MAX + 1)
+        cluster = CacheCluster(world, {"cache.snapshot_log_bytes": proposals.PENDING_BYTES_MAX})
 
         async def ask(*words: str | bytes, runtime: Runtime) -> object:
             client = await Client.connect(runtime, NODES[0])

@@ -15,7 +15,7 @@ import pytest
 from cluster.raft.core.types import EntryKind, LogEntry, MessageKind, RaftMessage
 from cluster.raft.driver import GroupMessage, HostOptions, ReplicaCorrupted
 from cluster.replica import Leadership, NoLeader, Overloaded, ProposalTimeout, ReadTimeout, ReplicaStopped, Replicated
-from cluster.replica import replica as replica_module
+from cluster.replica import proposals as proposals_module
 from cluster.replica.interface import DeferredCommandResult
 from runtime import Runtime, SyncFailed
 from runtime.real import EventLoopNet, SystemClock
@@ -201,7 +201,7 @@ async def test_errors_distinguish_definite_and_indefinite_failures(
     await cluster.until(lambda: replica.leadership.leader == 0)
     with pytest.raises(NoLeader):
         await replica.propose(b"never", timeout_s=0.01)
-    monkeypatch.setattr(replica_module, "PENDING_BYTES_MAX", 10)
+    monkeypatch.setattr(proposals_module, "PENDING_BYTES_MAX", 10)
     with pytest.raises(Overloaded):
         await replica.propose(b"far too long", timeout_s=1)
     proposing = asyncio.create_task(replica.propose(b"short", timeout_s=60))
@@ -273,7 +273,7 @@ async def test_large_forwarded_batch_is_split(cluster: Cluster) -> None:
 
     await cluster.drive(all_of_them())
     assert len(await cluster.converge()) == 20
-    assert max(sizes) < replica_module.PROPOSE_BYTES_MAX + 10_000
+    assert max(sizes) < proposals_module.PROPOSE_BYTES_MAX + 10_000
 
 
 SMALL = HostOptions(snapshot_log_bytes=2_000, snapshot_size_factor=0.1, trailing_entries=5)
@@ -525,8 +525,8 @@ async def test_proposal_being_applied_does_not_time_out() -> None:
     replica = cluster.replica(await cluster.leader())
     asked = asyncio.create_task(replica.propose(b"slow", timeout_s=60))
     await cluster.until(lambda: BlockingJournal.applying == 3)
-    (sequence,) = replica._pending
-    replica._on_proposal_timeout(sequence, 60)
+    (sequence,) = replica._proposals.pending
+    replica._proposals._on_timeout(sequence, 60)
     BlockingJournal.may_go_on.set()
     assert await asked == 1
     await cluster.stop()
