@@ -152,6 +152,7 @@ BENCHMARKS = {
         "--seconds 2",
         "--seconds 0.2",
         (needs.ETCD,),
+        readme_rows=1,
     ),
     "registry": Benchmark(
         "Registry",
@@ -161,6 +162,7 @@ BENCHMARKS = {
         "--instances 5000 --queries 2000",
         "--instances 100 --queries 50",
         (needs.ETCD,),
+        readme_rows=1,
     ),
     "registry-dns": Benchmark(
         "Registry DNS",
