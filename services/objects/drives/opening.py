@@ -5,7 +5,8 @@ records that a disk was mounted there. Without it, a failed mount would look lik
 rebuilt on the process's own data disk.
 """
 
-from typing import NamedTuple
+import logging
+from typing import Annotated, NamedTuple
 
 import msgspec
 
@@ -19,6 +20,8 @@ LABEL = "drive.json"
 MOUNT_MARKER_SUFFIX = ".mounted"
 ID_SUFFIX = ".id"
 """Suffix of the file that holds a drive's ID. It is outside the drive, which may become unreadable."""
+
+_log = logging.getLogger(__name__)
 
 
 class InvalidDriveError(OSError):
@@ -36,7 +39,7 @@ class OpenedDrive(NamedTuple):
 
 
 class _DriveLabel(msgspec.Struct, frozen=True):
-    id: str
+    id: Annotated[str, msgspec.Meta(pattern="^[0-9a-fA-F]{32}$")]
     """The drive's id in hex."""
     capacity_bytes: int
     cluster: str
@@ -56,16 +59,25 @@ async def open_drive(runtime: Runtime, directory: str, cluster: str) -> OpenedDr
     if label.cluster != cluster:
         raise InvalidDriveError(f"the drive in {directory} belongs to cluster {label.cluster}, not to {cluster}")
     if await last_drive_id(disk, directory) != bytes.fromhex(label.id):
-        await replace_file(disk, directory + ID_SUFFIX, label.id.encode())
+        try:
+            await replace_file(disk, directory + ID_SUFFIX, label.id.encode())
+        except OSError as error:  # The file may be on another disk, and the drive works without it.
+            _log.warning("a drive's ID file cannot be written", extra={"directory": directory, "reason": str(error)})
     store = await VolumeStore.open(disk, directory, clock=runtime.clock, random=runtime.random)
     return OpenedDrive(bytes.fromhex(label.id), label.capacity_bytes, LocalDrive(store))
 
 
 async def last_drive_id(disk: Disk, directory: str) -> bytes | None:
-    """Returns the ID of the drive last opened in a directory, even if its disk has failed. Raises OSError."""
+    """Returns the ID of the drive last opened in a directory, even if its disk has failed.
+
+    Returns None if the ID file is missing, unreadable or corrupt.
+    """
     path = directory + ID_SUFFIX
-    text = await disk.read(path) if await disk.exists(path) else b""
-    return bytes.fromhex(text.decode()) if text else None
+    try:
+        text = await disk.read(path) if await disk.exists(path) else b""
+        return bytes.fromhex(text.decode()) or None
+    except (OSError, ValueError):
+        return None
 
 
 async def _read_or_create_label(disk: Disk, directory: str, new_id: bytes, cluster: str) -> _DriveLabel:

@@ -6,7 +6,7 @@ from runtime import Runtime
 from runtime.real import EventLoopNet, SystemClock
 from runtime.sim import SeededRandomness, SimDisk
 from services.objects.drives.interface import FragmentName
-from services.objects.drives.opening import InvalidDriveError, OpenedDrive, open_drive
+from services.objects.drives.opening import InvalidDriveError, OpenedDrive, last_drive_id, open_drive
 
 NAME = FragmentName(bytes(16), 0)
 
@@ -57,3 +57,30 @@ async def test_failed_mount_is_not_treated_as_empty_disk() -> None:
         await opened(disk)
     await disk.remove("drives/0.mounted")
     await opened(disk)
+
+
+@pytest.mark.parametrize("content", [b"\xff" * 32, bytes(32), b"abc"])
+async def test_damaged_id_file_is_rewritten(content: bytes) -> None:
+    disk = SimDisk(random.Random(1))
+    first = await opened(disk)
+    disk.put_file("drives/0.id", content)
+    assert (await opened(disk)).id == first.id == await last_drive_id(disk, "drives/0")
+
+
+async def test_io_error_on_id_file_does_not_affect_the_drive() -> None:
+    disk = SimDisk(random.Random(1))
+    first = await opened(disk)
+    disk.fail_reads = 1
+    assert await last_drive_id(disk, "drives/0") is None
+    await disk.remove("drives/0.id")
+    disk.capacity_bytes = disk.used_bytes
+    assert (await opened(disk)).id == first.id
+
+
+@pytest.mark.parametrize("damaged", [b"x" * 32, b"abc", b"ab", b""])
+async def test_label_with_invalid_id_is_rejected(damaged: bytes) -> None:
+    disk = SimDisk(random.Random(1))
+    original = (await opened(disk)).id.hex().encode()
+    disk.put_file("drives/0/drive.json", disk.content("drives/0/drive.json").replace(original, damaged))
+    with pytest.raises(InvalidDriveError, match="cannot be read"):
+        await opened(disk)
