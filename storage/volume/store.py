@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import suppress
 from itertools import islice, takewhile
 from typing import NamedTuple
 
@@ -81,6 +82,9 @@ class VolumeStore:
             # Any ancestor directory may be new, and its entry is stored in its parent.
             parent = parent.rpartition("/")[0]
             await disk.sync_directory(parent or ".")
+        # The previous process may have left a removal unsynced. If that volume reappeared after the vacuum had dropped
+        # the tombstones for it, its deleted needles would be restored.
+        await disk.sync_directory(directory)
         opened = await open_volumes(disk, directory)
         store = VolumeStore(disk, directory, opened, options, clock, random)
         open_ended = [each for each in store._volumes.values() if not is_full(each, options)]
@@ -92,8 +96,13 @@ class VolumeStore:
                     store._on_volume_sealed(volume)
                 else:
                     volume.contents = None
-        for place in opened.shadowed:
-            await _wait_for_appends(store._append_tombstones(place))
+        try:
+            for place in opened.shadowed:
+                await _wait_for_appends(store._append_tombstones(place))
+        except BaseException:
+            with suppress(OSError):
+                await store.close()
+            raise
         return store
 
     def __len__(self) -> int:
