@@ -64,6 +64,14 @@ def _has_only_values(family: Metric) -> bool:
     return list(map(_annotations, family.samples)).count((None, None, None)) == len(family.samples)
 
 
+def _negotiate_format(accept: str) -> tuple[Encoder, str]:
+    """Returns the encoder and the content type for an Accept header, whose parameter values may be quoted."""
+    try:
+        return choose_encoder(accept.replace('"', ""))
+    except TypeError:  # prometheus_client cannot compare a version that is not numeric.
+        return choose_encoder("")
+
+
 class MetricsPage:
     """Renders the metrics of a process.
 
@@ -80,7 +88,7 @@ class MetricsPage:
         """The templates of each content type's latest response, by the family's serialized metadata and series."""
 
     async def __call__(self, request: Request) -> Response:
-        encode, content_type = choose_encoder(request.headers.get("accept") or "")
+        encode, content_type = _negotiate_format(request.headers.get("accept") or "")
         rendering = self._rendering.get(content_type)
         if rendering is None:
             rendering = self._rendering[content_type] = asyncio.create_task(self._render(encode, content_type))

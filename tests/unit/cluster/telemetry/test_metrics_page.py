@@ -71,3 +71,18 @@ async def test_scrapers_with_different_formats_do_not_evict_each_other(monkeypat
         response = await page(Request("GET", "/metrics", Headers([("accept", accept)]), b"", "1.1"))
         assert response.body == choose_encoder(accept)[0](registry)
     assert len(encoded) == 2
+
+
+@pytest.mark.parametrize(
+    ("accept", "expected"),
+    [
+        ('application/openmetrics-text; version="1.0.0"', "application/openmetrics-text; version=1.0.0"),
+        ('text/plain; version="0.0.4"', "text/plain; version=0.0.4"),
+        ("application/openmetrics-text; version=1.x", "text/plain; version=0.0.4"),
+    ],
+)
+async def test_quoted_or_invalid_version_is_accepted(accept: str, expected: str) -> None:
+    registry = CollectorRegistry()
+    Counter("calls", "Calls.", registry=registry)
+    response = await MetricsPage(registry)(Request("GET", "/metrics", Headers([("accept", accept)]), b"", "1.1"))
+    assert response.body == choose_encoder(expected)[0](registry)
