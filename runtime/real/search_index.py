@@ -15,6 +15,7 @@ import zlib
 from collections import Counter
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from itertools import islice
 from typing import TypeVar
 
@@ -163,7 +164,13 @@ class TantivyIndex:
         # A merge between this read and the reload can only remove deleted documents.
         deleted = sum(each.deletes.num_deleted_docs for each in read_metadata(self._path).segments if each.deletes)
         index.reload()
-        return TantivySnapshot(index, dict(self._state.slots), self._state.watermark, deleted=deleted)
+        return TantivySnapshot(
+            index,
+            dict(self._state.slots),
+            self._state.watermark,
+            deleted=deleted,
+            position_bytes=_position_bytes(self._path),
+        )
 
     def _estimate_commit(self) -> None:
         # The commit writes the buffered documents, and a merge can copy them.
@@ -251,6 +258,16 @@ class TantivyIndex:
             writer.wait_merging_threads()
             release_free_memory()
             self._estimate_commit()
+
+
+def _position_bytes(path: str) -> int:
+    """Returns the size of an index's term positions, including the output of a running merge."""
+    total = 0
+    for name in os.listdir(path):
+        if name.endswith(".pos"):
+            with suppress(FileNotFoundError):  # A merge has just finished.
+                total += os.path.getsize(os.path.join(path, name))
+    return total
 
 
 def _configure_document_store(path: str) -> None:

@@ -20,6 +20,10 @@ BUCKETS_MAX = 65_000
 ESTIMATED_CLAUSES_MAX = 16
 PHRASE_COST_FACTOR = 4
 """The cost of a posting with its positions, relative to the cost of a posting alone."""
+SHORT_DOCUMENT_POSITION_BYTES = 256
+"""The bytes of positions per document that `PHRASE_COST_FACTOR` covers, which is about 250 words."""
+POSITION_BYTE_COST = 0.25
+"""The additional cost of a posting for each further byte. It assumes that the term fills much of the document."""
 _KEY_AND_COUNT = itemgetter("key", "doc_count")
 
 
@@ -31,15 +35,20 @@ def _regex(characters: Iterable[str | None]) -> str:
 class TantivySnapshot:
     """The `Snapshot` of a tantivy index. `slots` maps field names to the fields of the fixed schema.
 
-    `deleted` is at least the number of deleted documents that the segments still contain.
+    `deleted` is at least the number of deleted documents that the segments still contain. `position_bytes` is the
+    size of the segments' term positions.
     """
 
-    def __init__(self, index: tantivy.Index, slots: dict[str, str], watermark: int, *, deleted: int) -> None:
+    def __init__(
+        self, index: tantivy.Index, slots: dict[str, str], watermark: int, *, deleted: int, position_bytes: int
+    ) -> None:
         self.watermark = watermark
         self._deleted = deleted
         self._schema = index.schema
         self._searcher: Any = index.searcher()
         self._documents = int(self._searcher.num_docs)
+        excess_bytes = position_bytes / max(1, self._documents + deleted) - SHORT_DOCUMENT_POSITION_BYTES
+        self._phrase_cost = PHRASE_COST_FACTOR + int(POSITION_BYTE_COST * max(0, excess_bytes))
         self._slots = slots
         self._dictionaries: dict[str, list[str]] = {}
         self._last_frequency: tuple[str, q.Value, int] = ("", "", 0)
@@ -52,7 +61,7 @@ class TantivySnapshot:
                 case q.Term():
                     total += self._frequency(each.field, each.value)
                 case q.Phrase(prefix=False, slop=0) if len(each.terms) <= ESTIMATED_CLAUSES_MAX:
-                    total += PHRASE_COST_FACTOR * sum(self._frequency(each.field, term) for _, term in each.terms)
+                    total += self._phrase_cost * sum(self._frequency(each.field, term) for _, term in each.terms)
                 case q.Terms() if len(each.values) <= ESTIMATED_CLAUSES_MAX:
                     total += sum(self._frequency(each.field, value) for value in each.values)
                 case q.Boost():

@@ -18,6 +18,7 @@ from services.search.mapping.documents import Document, index_entries, validate_
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.tokenizers import native_standard
 from services.search.query.request import compile_search
+from services.search.searches import INLINE_COST_MAX
 from tests.unit.services.search.local_index import LocalIndex
 
 MAPPINGS = {"mappings": {"properties": {"text": {"type": "text"}, "tag": {"type": "keyword"}}}}
@@ -108,6 +109,13 @@ async def test_only_a_search_of_bounded_work_has_a_finite_cost(indexes):
     assert cost(query={"match": {"text": " ".join(map(str, range(100)))}}) == inf
     assert cost(aggs={"tags": {"cardinality": {"field": "tag"}}}) == inf
     assert cost(size=1000) == cost(sort=["tag"]) == inf
+
+
+@pytest.mark.parametrize(("words", "is_inline"), [(100, True), (10_000, False)])
+async def test_phrase_in_long_documents_does_not_run_on_the_event_loop(indexes, words, is_inline):
+    index = await LocalIndex(indexes, "x", MAPPINGS).load([{"text": "0 1 " * (words // 2)}] * 100)
+    plan = compile_search("x", index.mapping, {"query": {"match_phrase": {"text": "0 1 " * 8}}}, 0)
+    assert (ShardSearch(index.shards[0].snapshot, index.mapping, plan).cost() <= INLINE_COST_MAX) == is_inline
 
 
 async def test_inline_searches_share_a_time_limit_per_loop_iteration(indexes, monkeypatch):
