@@ -294,6 +294,7 @@ class ObjectsService(ShardedService[ObjectsConfig]):
         return [
             *super().notices(),
             *unused,
+            *(f"drive {each.number} is also on {each.node}: remove one copy" for each in self._roster.duplicates),
             *(f"{directory} cannot be opened: {error}" for directory, error in self._roster.open_errors.items()),
             *(f"{directory} rejects writes: {reason}" for directory, reason in failing),
             *endangered,

@@ -41,6 +41,9 @@ class DriveDiscovery:
         """Current or former paths of this process's drives, by number."""
         self.open_errors: dict[str, OSError] = {}
         """The last error of each directory whose drive could not be opened."""
+        self.duplicates: list[Drive] = []
+        """This process's drives of which another node has since registered a copy. This process does not use them."""
+        self._registered_ids: set[bytes] = set()
         self._paths_by_id: dict[bytes, str] = {}
         self._drives = drives
         self._runtime = runtime
@@ -150,16 +153,30 @@ class DriveDiscovery:
     def _unregistered_drives(self, drives: Sequence[Drive]) -> list[Drive]:
         """Returns the local drives that are missing from the metadata or recorded with another node or zone."""
         known = {(drive.id, drive.node, drive.zone) for drive in drives}
-        return [record for record, _ in self._opened if (record.id, record.node, record.zone) not in known]
+        duplicates = {drive.id for drive in self._find_duplicates(drives)}
+        return [
+            record
+            for record, _ in self._opened
+            if (record.id, record.node, record.zone) not in known and record.id not in duplicates
+        ]
+
+    def _find_duplicates(self, drives: Sequence[Drive]) -> list[Drive]:
+        return [each for each in drives if each.id in self._registered_ids and each.node != self._identity.member.name]
 
     def _update_drive_set(self, drives: Sequence[Drive]) -> None:
         mine = {record.id: drive for record, drive in self._opened}
         addresses = {member.name: member.peer_address for member in self._identity.members}
+        self.duplicates = self._find_duplicates(drives)
+        for drive in self.duplicates:
+            del mine[drive.id]
+            self.local.pop(drive.number, None)
         for drive in drives:
             number = drive.number
             if drive.id in self._paths_by_id:
                 self.directories[number] = self._paths_by_id[drive.id]
             if drive.id in mine:
+                if drive.node == self._identity.member.name:
+                    self._registered_ids.add(drive.id)
                 self._drives.put(drive, self.local.setdefault(number, mine[drive.id]), is_local=True)
                 continue
             if drive.node in addresses:

@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import shutil
 from pathlib import Path
 
 import pytest
@@ -108,3 +109,18 @@ async def test_drive_with_io_error_at_startup_is_retried(tmp_path: Path, monkeyp
         await until(lambda: can_read(running, first, blob))
         assert await read(running, first, blob) == await read(running, third, blob) == content
         assert not any("cannot be opened" in notice for notice in running.services[third].notices())
+
+
+async def test_only_one_copy_of_a_drive_is_used(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path) as running:
+        first, second, third = running.services
+        await running.stop(second)
+        shutil.copytree(tmp_path / third / "drives/1", tmp_path / second / "drives/2")
+        running.start(second)
+        await until(lambda: any(f"is also on {second}" in notice for notice in running.services[third].notices()))
+        await running.wait_for_drives(6)
+        content = random_bytes(3_000_000)
+        blob = await running.services[third].data.write(body(content), None, Redundancy(6, 0))
+        assert await read(running, second, blob) == content
+        await until(lambda: can_read(running, first, blob))
+        assert not list((tmp_path / third / "drives/1").glob("*.volume"))
