@@ -26,8 +26,8 @@ INTRODUCTION = """\
 
 Orrery, its peers and the load generator share one machine and communicate over loopback. Each system starts with empty
 storage. A ratio above 1 means that Orrery is faster or smaller. The systems do not always give the same guarantees, so
-read a benchmark's section before you compare them. On a virtual machine with a shared host, rates can differ by a factor
-of two between runs. Ratios also vary, so repeat a benchmark before you rely on a small difference."""
+read a benchmark's section before you compare them. On a virtual machine with a shared host, rates can differ by a
+factor of two between runs. Ratios also vary, so repeat a benchmark before you rely on a small difference."""
 INSTRUCTIONS = f"""\
 ## Running the benchmarks
 
