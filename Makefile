@@ -68,7 +68,7 @@ UP ?=
 COMMA := ,
 UP_WORDS = $(subst =, ,$(subst $(COMMA), ,$(UP)))
 UP_HAS_GATEWAY = $(if $(filter --services,$(UP_WORDS)),$(filter gateway all,$(UP_WORDS)),yes)
-EXAMPLE_ROUTES = $(if $(UP_HAS_GATEWAY),--set gateway.routes_file=$(CURDIR)/examples/routes.toml)
+EXAMPLE_ROUTES = $(if $(UP_HAS_GATEWAY),--set gateway.routes_file="$$PWD/examples/routes.toml")
 
 # The programs that `make example` runs: the orders example calls three others.
 PROGRAMS = $(NAME) $(if $(filter orders,$(NAME)),events rides notify)
@@ -217,7 +217,7 @@ aws-sdk-tests: setup clients ## test the AWS APIs with the AWS CLI, boto3 and th
 
 build/iceberg/.stamp: tests/conformance/tables/pom.xml
 	@command -v mvn >/dev/null || { echo "iceberg-peer: mvn not found: apt-get install maven" >&2; exit 1; }
-	@mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/build/iceberg/lib
+	@mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DoutputDirectory="$$PWD/build/iceberg/lib"
 	@touch $@
 
 iceberg-peer: build/iceberg/.stamp ## fetch Iceberg's compatibility kit and reference REST servlet (needs Maven and Java)
@@ -327,7 +327,7 @@ bench-registry-dns: setup ## compare one registry node's DNS throughput with dns
 
 build/kafka/.stamp: bench/broker/pom.xml
 	@command -v mvn >/dev/null || { echo "kafka-peer: mvn not found: apt-get install maven" >&2; exit 1; }
-	@mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/build/kafka/lib
+	@mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DoutputDirectory="$$PWD/build/kafka/lib"
 	@touch $@
 
 kafka-peer: build/kafka/.stamp ## fetch Apache Kafka, for bench-broker (needs Maven and Java)
@@ -337,7 +337,7 @@ bench-broker: setup clients kafka-peer ## compare three brokers with Apache Kafk
 
 build/seaweedfs/bin/weed:
 	@command -v micromamba >/dev/null || { echo "seaweedfs-peer: micromamba not found; install it first" >&2; exit 1; }
-	@micromamba create --yes --quiet --prefix $(CURDIR)/build/seaweedfs --channel conda-forge seaweedfs=4.18
+	@micromamba create --yes --quiet --prefix "$$PWD/build/seaweedfs" --channel conda-forge seaweedfs=4.18
 
 seaweedfs-peer: build/seaweedfs/bin/weed ## install SeaweedFS from conda-forge, for bench-objects (needs micromamba)
 
@@ -346,7 +346,7 @@ bench-objects: setup seaweedfs-peer ## compare the object store with SeaweedFS a
 
 build/jaeger/bin/jaeger-all-in-one:
 	@command -v micromamba >/dev/null || { echo "jaeger-peer: micromamba not found; install it first" >&2; exit 1; }
-	@micromamba create --yes --quiet --prefix $(CURDIR)/build/jaeger --channel conda-forge jaeger-all-in-one=1.31
+	@micromamba create --yes --quiet --prefix "$$PWD/build/jaeger" --channel conda-forge jaeger-all-in-one=1.31
 
 jaeger-peer: build/jaeger/bin/jaeger-all-in-one ## install Jaeger from conda-forge, for bench-telemetry (needs micromamba)
 
@@ -362,7 +362,7 @@ bench-scheduler: setup ## measure the throughput, delay and memory of the schedu
 
 build/elasticmq/.stamp: bench/sqs/pom.xml
 	@command -v mvn >/dev/null || { echo "elasticmq-peer: mvn not found: apt-get install maven" >&2; exit 1; }
-	@mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/build/elasticmq/lib
+	@mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DoutputDirectory="$$PWD/build/elasticmq/lib"
 	@touch $@
 
 elasticmq-peer: build/elasticmq/.stamp ## fetch ElasticMQ, for bench-sqs (needs Maven and Java)
@@ -383,7 +383,7 @@ bench-documents: setup $(if $(ITEMS),,dynalite-peer) ## compare the documents se
 
 build/opensearch/libexec/opensearch/bin/opensearch:
 	@command -v micromamba >/dev/null || { echo "opensearch-peer: micromamba not found; install it first" >&2; exit 1; }
-	@micromamba create --yes --quiet --prefix $(CURDIR)/build/opensearch --channel conda-forge opensearch=3.5.0
+	@micromamba create --yes --quiet --prefix "$$PWD/build/opensearch" --channel conda-forge opensearch=3.5.0
 
 opensearch-peer: build/opensearch/libexec/opensearch/bin/opensearch ## install OpenSearch from conda-forge, for bench-search (needs micromamba)
 

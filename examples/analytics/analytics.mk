@@ -3,7 +3,8 @@
 .PHONY: analytics-orders analytics-ingest analytics-spark analytics-flink analytics-airflow analytics-engines
 
 ANALYTICS := examples/analytics
-ENGINES := $(CURDIR)/build/analytics
+# Targets have relative paths, because make splits a name at white space. Recipes use "$$PWD" for an absolute path.
+ENGINES := build/analytics
 ORDERS ?= 1000
 
 # Exports the cluster's addresses and keys, and stops the recipe if the cluster lacks a service.
@@ -14,7 +15,7 @@ WITH_CLUSTER = unset ORRERY_KAFKA_BOOTSTRAP PYICEBERG_CATALOG__DEFAULT__URI; eva
 
 # These options shorten the start of a JVM. Remove them for large data.
 JVM_OPTIONS := -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
-COPY_JARS = MAVEN_OPTS="$(JVM_OPTIONS)" mvn --quiet --batch-mode --file $(ANALYTICS)/pom.xml -Dtarget=$(@D)
+COPY_JARS = MAVEN_OPTS="$(JVM_OPTIONS)" mvn --quiet --batch-mode --file $(ANALYTICS)/pom.xml -Dtarget="$$PWD/$(@D)"
 INSTALL_LOCKED = rm -rf $(@D) && $(BIN)/uv venv --quiet --python $(BIN)/python $(@D) \
 	&& $(BIN)/uv pip install --quiet --python $(@D) --require-hashes --requirement $<
 
@@ -28,11 +29,11 @@ $(ENGINES)/flink/.stamp: requirements/flink.lock $(ANALYTICS)/pom.xml | setup
 	@echo "analytics: installing Flink (needs Java 17 and Maven)"
 	@$(INSTALL_LOCKED)
 	@$(COPY_JARS) dependency:copy@flink dependency:copy@flink-s3
-	@ln -s $(@D)/lib/python*/site-packages/pyflink/lib/*.jar $(@D)/jars
+	@ln -s "$$PWD/$(@D)"/lib/python*/site-packages/pyflink/lib/*.jar $(@D)/jars
 	@touch $@
 
 # `airflow dags test` starts no server. The DAG runs `make`, so it needs no Spark provider.
-AIRFLOW = AIRFLOW_HOME=$(ENGINES)/airflow/home AIRFLOW__CORE__DAGS_FOLDER=$(CURDIR)/$(ANALYTICS) \
+AIRFLOW = AIRFLOW_HOME="$$PWD/$(ENGINES)/airflow/home" AIRFLOW__CORE__DAGS_FOLDER="$$PWD/$(ANALYTICS)" \
 	AIRFLOW__CORE__LOAD_EXAMPLES=false AIRFLOW__METRICS__STATSD_ON=false AIRFLOW__METRICS__OTEL_ON=false \
 	AIRFLOW__TRACES__OTEL_ON=false AIRFLOW__SENTRY__SENTRY_ON=false SCARF_ANALYTICS=false DO_NOT_TRACK=1 \
 	$(ENGINES)/airflow/bin/airflow
@@ -45,8 +46,8 @@ $(ENGINES)/airflow/.stamp: requirements/airflow.lock | setup
 
 analytics-engines: $(ENGINES)/spark/.stamp $(ENGINES)/flink/.stamp $(ENGINES)/airflow/.stamp
 
-SPARK_SUBMIT = PATH="$(ENGINES)/spark/bin:$$PATH" SPARK_CONF_DIR=$(ANALYTICS)/conf SPARK_LOCAL_IP=127.0.0.1 \
-	spark-submit --driver-class-path "$(ENGINES)/spark/jars/*" --driver-java-options "$(JVM_OPTIONS)"
+SPARK_SUBMIT = PATH="$$PWD/$(ENGINES)/spark/bin:$$PATH" SPARK_CONF_DIR=$(ANALYTICS)/conf SPARK_LOCAL_IP=127.0.0.1 \
+	spark-submit --driver-class-path "$$PWD/$(ENGINES)/spark/jars/*" --driver-java-options "$(JVM_OPTIONS)"
 
 analytics-orders: setup ## write sample orders for examples/analytics (ORDERS=1000; after make up SERVICES=broker,tables)
 	@$(WITH_CLUSTER) $(BIN)/python $(ANALYTICS)/orders.py $(ORDERS)
@@ -58,7 +59,7 @@ analytics-spark: $(ENGINES)/spark/.stamp ## join and aggregate Iceberg tables wi
 	@$(WITH_CLUSTER) $(SPARK_SUBMIT) $(ANALYTICS)/spark_jobs.py report
 
 analytics-flink: $(ENGINES)/flink/.stamp ## aggregate orders in event-time windows with Flink, until Ctrl-C
-	@$(WITH_CLUSTER) FLINK_CONF_DIR=$(ANALYTICS)/conf FLINK_PLUGINS_DIR=$(ENGINES)/flink/plugins \
+	@$(WITH_CLUSTER) FLINK_CONF_DIR=$(ANALYTICS)/conf FLINK_PLUGINS_DIR="$$PWD/$(ENGINES)/flink/plugins" \
 		java $(JVM_OPTIONS) $(foreach package,lang nio util,--add-opens java.base/java.$(package)=ALL-UNNAMED) \
 		-Dlog4j.configurationFile=$(ANALYTICS)/conf/log4j2.properties \
 		-cp "$(ENGINES)/flink/jars/*" $(ANALYTICS)/Windows.java $(ANALYTICS)/windows.sql
