@@ -121,7 +121,7 @@ class ServiceSpec:
     stable_urls: Mapping[str, tuple[str, str]] = field(default_factory=dict)
     """The settings that hold the stable address of a required service in a local cluster, as (service, endpoint)."""
     refers_to: tuple[str, ...] = ()
-    """The services whose data this service's data refers to. A backup reads them later than this service."""
+    """The services to which this service refers or delivers data. A backup reads them later than this service."""
     secret_files: tuple[str, ...] = ()
     """The settings (without the `_file` suffix) that name secret files that `orrery` commands modify."""
     local_settings: tuple[str, ...] = ()

@@ -17,7 +17,7 @@ from orrery.backup.lock import LOCK_FILE, RepositoryLock
 from orrery.backup.manifest import DamagedBackup, Manifest
 from orrery.backup.repository import FOLDERS, Repository
 from orrery.backup.secret_files import read_secrets
-from orrery.backup.service import report_backup_time, service_backup
+from orrery.backup.service import USER_STORE, report_backup_time, service_backup
 from orrery.backup.source import PeerClient
 from orrery.backup.storage import BucketStorage, Storage
 from orrery.backup.transaction import begin_backup
@@ -52,6 +52,8 @@ async def create_backup(
     Fails without committing anything unless it can read all data of every service.
     """
     available = cluster.record.services
+    if wanted and cluster.record.has_users and USER_STORE in available:
+        wanted = [*wanted, USER_STORE]
     services = _stateful_services(available, wanted)
     covered = [service for service in available if set(_stateful_services(available, [service])) <= set(services)]
     record = replace(cluster.record, services=covered)
@@ -140,5 +142,11 @@ def _stateful_services(available: Sequence[str], wanted: Sequence[str]) -> list[
         if service not in available:
             raise OperatorError(f"the cluster has no service {service}; it has: {', '.join(available)}", code=2)
     found = [service for service in services_with_dependencies(wanted or available) if SERVICES[service].has_members]
-    # A reference is written after its target, so reading the references first leaves none of them dangling.
-    return sorted(found, key=lambda service: not SERVICES[service].refers_to)
+    # A reference is written after its target, and a delivery is recorded after the target has accepted it. Reading the
+    # target later therefore leaves no reference dangling and loses no delivery. Any service's data can name a user.
+    return sorted(found, key=lambda service: (service == USER_STORE, -_reference_depth(service)))
+
+
+def _reference_depth(service: str) -> int:
+    """Returns the length of the longest chain of references that starts at a service."""
+    return max((1 + _reference_depth(target) for target in SERVICES[service].refers_to), default=0)

@@ -10,7 +10,7 @@ from cluster.service.members import cluster_id, member_id
 from orrery.backup.manifest import DamagedBackup, Manifest
 from orrery.backup.repository import Repository
 from orrery.backup.secret_files import restore_secrets
-from orrery.backup.service import RestoredMember, service_backup
+from orrery.backup.service import USER_STORE, RestoredMember, service_backup
 from orrery.backup.settings import secret_file_settings
 from orrery.backup.staging import conflicting_file_names, staged_directory
 from orrery.errors import OperatorError
@@ -19,7 +19,7 @@ from orrery.state import ClusterDirectory, ClusterState
 from orrery.supervisor import Supervisor
 from runtime.config import iter_values
 from runtime.real import RealDisk, real_runtime
-from runtime.terminal import show_status
+from runtime.terminal import print_error, show_status
 from services.deployment.catalogue import SERVICES, config_class, services_with_module
 
 HOST = "127.0.0.1"
@@ -43,6 +43,10 @@ async def restore(
             raise OperatorError(
                 f"{manifest.name} has no {', '.join(missing)}; it has {', '.join(old.services)}", code=2
             )
+        if old.has_users and USER_STORE in manifest.services:
+            wanted = [USER_STORE, *wanted]
+        elif old.has_users:
+            print_error(f"warning: {manifest.name} has no {USER_STORE}, so the users and their grants are not restored")
         settings = {
             service: values
             for service in services_with_dependencies(wanted)

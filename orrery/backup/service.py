@@ -26,6 +26,8 @@ from runtime import Disk, Runtime
 from services.deployment.catalogue import import_service_module, services_with_module
 
 REPORT_S = 2.0
+USER_STORE = "kv"
+"""The service that stores the users of all services."""
 
 StateChunks = Callable[[], AsyncGenerator[bytes, None]]
 """A function that yields a Raft group's state machine snapshot as chunks of bytes."""
@@ -146,8 +148,13 @@ class ServiceBackup:
         self, backup: BackupReader, group: int, record: GroupRecord, scratch: Disk
     ) -> tuple[SnapshotMeta, StateChunks]:
         """Copies a group's snapshot to `scratch`, and returns its log position and its state."""
-        store, path = SnapshotStore(scratch, self.service), f"{self.service}-{group}"
+        path = f"{self.service}-{group}"
         await backup.copy_to_disk(record.file, scratch, path)
+        return await self.open_snapshot_file(scratch, path, group)
+
+    async def open_snapshot_file(self, scratch: Disk, path: str, group: int) -> tuple[SnapshotMeta, StateChunks]:
+        """Returns the log position and the state of a group's snapshot file on `scratch`."""
+        store = SnapshotStore(scratch, self.service)
         _, meta = await store.read_header(path)
         return meta, partial(_read_state_chunks, store, path, group, meta)
 

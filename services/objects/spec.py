@@ -21,6 +21,7 @@ SPEC = ServiceSpec(
         "grpc": PortSpec("objects.grpc_listen", 4, 9004, is_inner=True),
     },
     has_members=True,
+    refers_to=("broker",),
     local_settings=("objects.zone", "objects.metadata_nodes"),
     fixed_settings=("objects.shards", "objects.metadata_nodes"),
     environment=(

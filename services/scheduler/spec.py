@@ -16,6 +16,7 @@ SPEC = ServiceSpec(
     },
     has_members=True,
     needs={"scheduler.brokers": ("broker", "grpc")},
+    refers_to=("broker",),
     environment=(
         EnvironmentVariable("ORRERY_SCHEDULER_ENDPOINTS", "scheduler"),
         EnvironmentVariable("AWS_ENDPOINT_URL_SCHEDULER", "eventbridge", takes_all=False),

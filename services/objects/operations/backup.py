@@ -75,14 +75,16 @@ class ObjectsBackup(ServiceBackup):
         self, source: PeerClient, backup: BackupWriter, scratch: Disk
     ) -> dict[int, GroupRecord]:
         excluded = backup.excluded
-        if excluded is None:
-            return await super().back_up(source, backup, scratch)
 
-        async def add_filtered(name: str, pieces: AsyncIterator[bytes]) -> None:
-            await write_stream_to_disk(pieces, scratch, "unfiltered")
-            await backup.add_file(name, filter_snapshot(scratch, "unfiltered", excluded))
+        async def store(name: str, pieces: AsyncIterator[bytes]) -> None:
+            if excluded is not None:
+                await write_stream_to_disk(pieces, scratch, "unfiltered")
+                pieces = filter_snapshot(scratch, "unfiltered", excluded)
+            await backup.add_file(name, pieces)
 
-        return {group: await self.back_up_group(source, group, add_filtered) for group in await source.list_groups()}
+        # The first shard is read last, because it has the drives and the users to which the others refer.
+        groups = sorted(await source.list_groups(), reverse=True)
+        return dict(sorted({group: await self.back_up_group(source, group, store) for group in groups}.items()))
 
     async def find_object_etag(self, source: PeerClient, bucket: str, key: str) -> str | None:
         channels = [member.channel for member in source.members]
