@@ -62,6 +62,7 @@ from services.broker.shard.shard import DataShard, Shard, ShardState
 from services.broker.topics.creation import min_isr_error
 from services.broker.topics.placement import REPLICAS_MIN
 from services.broker.transactions.coordinator import TransactionCoordinator
+from services.broker.transfer_marker import TransferMarker
 from storage.log import Segment
 
 _log = logging.getLogger(__name__)
@@ -137,7 +138,9 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         local_shards = [each for group, each in self._local_shards.items() if group != CATALOG_GROUP]
         records = self._records = SegmentReconciler(node, local_shards, self.channel)
         disks = {group: each.disk for group, each in self._local_shards.items()}
-        segments = SegmentServer(disks, transactions.pause_decisions, records.report_stored_logs)
+        segments = SegmentServer(
+            disks, transactions.hold_for_backup, TransferMarker(node).read, records.report_stored_logs
+        )
         add_SegmentsServicer_to_server(segments, self.internal_port.server)
         FEATURES.register_rpc(self.internal_port.server)
         group_settings = GroupSettings(

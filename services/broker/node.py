@@ -10,6 +10,7 @@ from cluster.replica import ReplicaError
 from cluster.replica.commands import Command
 from cluster.replica.leadership_balance import PreferredLeader
 from runtime import Clock, Randomness
+from services.broker.backup_hold import BackupHold
 from services.broker.catalog import ERROR_MESSAGES, AddPartitions, BrokerRecord, Catalog, CreateTopic, Topic
 from services.broker.errors import ErrorAndMessage, ErrorCode
 from services.broker.shard.partitions import Partition
@@ -43,6 +44,7 @@ class BrokerNode:
     """A callback that returns why a full disk blocks new records and topics, or an empty string."""
     copying: dict[int, Collection[str]] = field(default_factory=dict)
     """The logs that each broker is still copying, by broker ID. May be a few seconds stale."""
+    backup_hold: BackupHold = field(default_factory=BackupHold)
 
     @property
     def _all_shards(self) -> list[Shard]:

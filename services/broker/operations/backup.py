@@ -1,11 +1,11 @@
 """Backs up the broker's shards and the segments of their partitions. `restore_fixups.py` describes what restore
 changes.
 
-The shards are read one after another. Transaction decisions are paused meanwhile, so that each transaction has ended in
-all shards or in none. The catalog is read last, so that it has the topics of all records.
+The shards are read one after another. Transaction decisions and moves between queues are held meanwhile, so that each
+transaction has ended in all shards or in none, and each message is in a queue. The catalog is read last, so that it has
+the topics of all records.
 """
 
-import asyncio
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from functools import partial
 
@@ -24,15 +24,15 @@ from orrery.backup.service import RestoredMember, ServiceBackup, StateChunks
 from orrery.backup.source import PeerClient, PeerReplicaHost
 from orrery.errors import OperatorError
 from runtime import Disk
+from services.broker.operations.backup_hold import ClusterHold
 from services.broker.operations.restore_fixups import fix_up_restored_shards
 from services.broker.shard.checkpoint import ShardDisk, Snapshot
 from storage.log import Segment
 
 PAUSE_MS = 10_000
-"""The initial milliseconds for which a backup pauses transaction decisions; doubled if too short."""
-PAUSE_CALL_TIMEOUT_S = 15.0
+"""The initial milliseconds after which the brokers resume if the backup process dies; doubled for each attempt."""
 ATTEMPTS_MAX = 5
-"""Maximum backup attempts. An attempt fails if the transaction pause expires or a segment is deleted."""
+"""Maximum backup attempts. An attempt fails if something passes between the shards or a segment is deleted."""
 CHUNK_BYTES = 1 << 20
 
 
@@ -60,22 +60,22 @@ class BrokerBackup(ServiceBackup):
         # The catalog is the first group.
         groups = sorted(await source.list_groups(), reverse=True)
         for attempt in range(ATTEMPTS_MAX):
-            held_ms, began_s = PAUSE_MS << attempt, source.clock.monotonic_s()
-            await _pause_transactions(source, held_ms)
-            try:
+            hold = ClusterHold(source.members, source.clock, PAUSE_MS << attempt)
+            async with hold.held():
                 # The snapshots go to the local disk first, so that a slow repository does not prolong the pause.
                 records = {
                     group: await self.back_up_group(source, group, partial(_download_snapshot, scratch, group))
                     for group in groups
                 }
-                was_held = source.clock.monotonic_s() - began_s < held_ms / 1000
-            finally:
-                await _pause_transactions(source, 0)
+                was_held = await hold.is_intact()
             if was_held:
                 for group, record in records.items():
                     await backup.add_file(record.file, read_stream_from_disk(scratch, f"shard-{group}"))
                 return records
-        raise OperatorError("the broker's shards cannot be read while its transactions are paused; try again")
+        raise OperatorError(
+            "a broker keeps ending transactions or moving messages during the backup; check that all brokers are"
+            " reachable and run this release, and try again"
+        )
 
     async def _back_up_segment(
         self, source: PeerClient, backup: BackupWriter, group: int, log: str, segment: Segment
@@ -137,19 +137,6 @@ class BrokerBackup(ServiceBackup):
         disk.partitions.load(shard.partitions)
         disk.save_sections = lambda: shard.sections
         await disk.commit_restore(seed.meta.index, DeduplicationTable().encode())
-
-
-async def _pause_transactions(source: PeerClient, for_ms: int) -> None:
-    """Pauses transaction commits and aborts on all brokers. Ignores brokers that are down."""
-    calls = (
-        SegmentsStub(member.channel).HoldTransactions(
-            pb.HoldTransactionsRequest(for_ms=for_ms), timeout=PAUSE_CALL_TIMEOUT_S
-        )
-        for member in source.members
-    )
-    for error in await asyncio.gather(*calls, return_exceptions=True):
-        if isinstance(error, BaseException) and not isinstance(error, grpc.aio.AioRpcError):
-            raise error
 
 
 async def _download_snapshot(scratch: Disk, group: int, name: str, pieces: AsyncIterator[bytes]) -> None:

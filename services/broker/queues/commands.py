@@ -55,6 +55,8 @@ class Queues:
         """The next timer deadline of each queue."""
         self.changed: Callable[[str], None] = lambda name: None
         """A local callback that receives the name of each changed queue. It must not modify the state."""
+        self.transfers = 0
+        """A local counter for `TransferMarker`. It rises whenever moved messages may have left their source queue."""
         self._codec = StateCodec(Queues)
 
     def apply(self, command: memoryview) -> object:
@@ -66,6 +68,7 @@ class Queues:
     def load(self, saved: bytes) -> None:
         """Replaces all queues with the output of `save`. Raises msgspec.MsgspecError."""
         records = msgspec.msgpack.decode(saved, type=_QueuesSnapshot).queues
+        self.transfers += 1
         gone = self.queues.keys() - records.keys()
         self.queues = {name: Queue(record) for name, record in records.items()}
         self.deadlines.clear()
@@ -366,6 +369,7 @@ class RemoveDeadLetters(QueueInstanceCommand[None], tag="RemoveDeadLetters"):
     numbers: list[int]
 
     def apply_to_queue(self, queue: Queue, state: Queues) -> None:
+        state.transfers += 1
         queue.remove_dead_letters(self.numbers)
 
 
@@ -401,6 +405,7 @@ class UpdateMove(QueueCommand[MoveTask], tag="UpdateMove"):
         task = next((each for each in queue.record.move_tasks if each.id == self.task_id), None)
         if task is None:
             raise CommandRefused("NO_MOVE", self.name)
+        state.transfers += bool(self.copied)
         task.moved += sum(queue.acknowledge(each.number, each.lease, self.now_ms) for each in self.copied)
         if task.status is MoveStatus.RUNNING:
             task.status = MoveStatus.COMPLETED if task.moved >= task.total else self.status

@@ -16,6 +16,7 @@ import msgspec
 
 from cluster.pb.orrery.broker.v1 import segments_pb2 as pb
 from cluster.pb.orrery.broker.v1.segments_pb2_grpc import SegmentsServicer, SegmentsStub
+from cluster.replica import ReplicaError
 from runtime import SyncFailed
 from runtime.decode_errors import DECODE_ERRORS
 from services.broker.shard.checkpoint import ShardDisk
@@ -49,13 +50,15 @@ class SegmentServer(SegmentsServicer):
         self,
         disks: Mapping[int, ShardDisk],
         hold: Callable[[float], Awaitable[None]],
+        marker: Callable[[], Awaitable[bytes]],
         kept: Callable[[pb.KeptRequest], Awaitable[pb.KeptAnswer]],
     ) -> None:
-        """Creates the servicer. `disks` maps Raft groups to shard storage. `hold` pauses transaction commits and aborts
-        for the given seconds, and `kept` reports which logs this broker stores.
+        """Creates the servicer. `disks` maps Raft groups to shard storage. `hold` defers transfers between shards for
+        the given seconds, `marker` reads the transfer marker, and `kept` reports which logs this broker stores.
         """
         self._disks = disks
         self._hold = hold
+        self._marker = marker
         self._kept = kept
 
     async def Kept(self, request: pb.KeptRequest, context: CallContext) -> pb.KeptAnswer:  # noqa: N802
@@ -66,6 +69,15 @@ class SegmentServer(SegmentsServicer):
     ) -> pb.HoldTransactionsAnswer:
         await self._hold(request.for_ms / 1000)
         return pb.HoldTransactionsAnswer()
+
+    async def ReadTransferMarker(  # noqa: N802
+        self, request: pb.ReadTransferMarkerRequest, context: CallContext
+    ) -> pb.TransferMarker:
+        try:
+            return pb.TransferMarker(value=await self._marker())
+        except ReplicaError as error:
+            await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
+            raise
 
     async def Read(  # noqa: N802
         self, request: pb.ReadSegmentRequest, context: CallContext

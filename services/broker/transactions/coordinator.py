@@ -7,7 +7,7 @@ completes unfinished transactions, so after a crash at any step a transaction en
 import asyncio
 import logging
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from cluster.replica import ReplicaError
 from cluster.replica.commands import ResultT
@@ -67,10 +67,6 @@ class TransactionCoordinator:
         self._endings: dict[tuple[str, int], asyncio.Task[None]] = {}
         self._first_seen_s: dict[tuple[str, int], float] = {}
         """Time at which this broker first saw each unfinished transaction that it coordinates."""
-        self._may_decide = asyncio.Event()
-        self._may_decide.set()
-        self._resume_timer: asyncio.TimerHandle | None = None
-        self._decisions_in_flight: set[asyncio.Future[Any]] = set()
 
     async def run(self) -> None:
         async with self._scope:
@@ -82,16 +78,11 @@ class TransactionCoordinator:
                     await self._expire_unused_ids()
                 await asyncio.sleep(aligned_delay_s(SWEEP_INTERVAL_S))
 
-    async def pause_decisions(self, for_s: float) -> None:
-        """Defers new commits and aborts for `for_s` seconds (0 resumes), and waits for those in progress."""
-        if self._resume_timer is not None:
-            self._resume_timer.cancel()
+    async def hold_for_backup(self, for_s: float) -> None:
+        """Holds this broker for `for_s` seconds (0 ends the hold), and waits for its decided transactions."""
+        await self._node.backup_hold.hold(for_s)
         if not for_s:
-            self._may_decide.set()
             return
-        self._may_decide.clear()
-        self._resume_timer = asyncio.get_running_loop().call_later(for_s, self._may_decide.set)
-        await asyncio.gather(*self._decisions_in_flight, return_exceptions=True)
         await asyncio.gather(
             *(
                 self._wait_for_completion(name)
@@ -101,12 +92,9 @@ class TransactionCoordinator:
         )
 
     async def _propose_decision(self, name: str, command: TransactionsCommand[ResultT]) -> ResultT:
-        """Proposes a command that may commit or abort a transaction. Waits while `pause_decisions` is active."""
-        await self._may_decide.wait()
-        decision = asyncio.ensure_future(self._node.shard_for_key(name).propose(command))
-        self._decisions_in_flight.add(decision)
-        decision.add_done_callback(self._decisions_in_flight.discard)
-        return await decision
+        """Proposes a command that may commit or abort a transaction. Waits while a backup holds this broker."""
+        async with self._node.backup_hold.transfer():
+            return await self._node.shard_for_key(name).propose(command)
 
     async def _new_producer_id(self) -> int:
         async with self._taking_ids:
