@@ -1,19 +1,118 @@
-"""The backup of the search service. The full-text indexes are not included, because a restored node rebuilds them."""
+"""The backup of the search service. The full-text indexes are not included, because a restored node rebuilds them.
 
-from typing import Any
+An alias is written after its documents, and a mapping before them. The catalog is therefore read twice: the backup has
+the indexes and aliases from before the documents were read, with the mappings from afterwards.
+"""
 
+from collections.abc import AsyncIterator, Mapping
+from contextlib import aclosing
+from functools import partial
+
+import msgspec
+from msgspec.structs import replace
+
+from cluster.raft.driver.snapshots import SnapshotStore
+from cluster.replica.command_machine import StructStateMachine
+from cluster.replica.record_machine import decode_snapshot_records
+from cluster.replica.sessions import DeduplicationTable
+from orrery.backup.concurrency import run_concurrently
+from orrery.backup.files import BackupWriter, read_stream_from_disk, write_stream_to_disk
+from orrery.backup.manifest import GroupRecord
 from orrery.backup.service import ServiceBackup
+from orrery.backup.source import PeerClient
+from orrery.errors import OperatorError
+from runtime import Disk
+from services.search.catalog import Catalog, Index
+from services.search.records import Header
 
 CATALOG_GROUP = 1
+ATTEMPTS_MAX = 5
+"""Maximum backup attempts. An attempt fails if the documents of a deleted index are dropped before it has read them."""
+_CATALOG_FILE = "search-catalog"
 
 
 class SearchBackup(ServiceBackup):
-    """Reads the catalog last, so that it has the mapping of every document in the backup."""
+    """Backs up the catalog and the documents, so that every index has its documents and every document its mapping."""
 
-    async def back_up(self, source: Any, backup: Any, scratch: Any) -> dict[int, Any]:
-        groups = sorted(await source.list_groups(), key=lambda group: group == CATALOG_GROUP)
-        records = {group: await self.back_up_group(source, group, backup.add_file) for group in groups}
+    async def back_up(self, source: PeerClient, backup: BackupWriter, scratch: Disk) -> dict[int, GroupRecord]:
+        for _ in range(ATTEMPTS_MAX):
+            backup.begin_service()
+            groups = [group for group in await source.list_groups() if group != CATALOG_GROUP]
+            first, before = await self._read_catalog(source, scratch)
+            records = await self._back_up_documents(source, backup, groups)
+            last, after = await self._read_catalog(source, scratch)
+            remaining = {index.id: index for index in after.indexes.values()}
+            deleted = [index for index in before.indexes.values() if index.id not in remaining]
+            if deleted and not _are_complete(deleted, await self._read_headers(backup, records, scratch)):
+                continue
+            indexes = {
+                name: replace(remaining.get(index.id, index), aliases=index.aliases, is_closed=index.is_closed)
+                for name, index in before.indexes.items()
+            }
+            await backup.add_file(last.file, _snapshot_file(scratch, Catalog(after.version, indexes, before.templates)))
+            return {CATALOG_GROUP: replace(last, taken_ms=(first.taken_ms[0], last.taken_ms[1])), **records}
+        raise OperatorError("search indexes keep being deleted before the backup can read them; try again")
+
+    async def _back_up_documents(
+        self, source: PeerClient, backup: BackupWriter, groups: list[int]
+    ) -> dict[int, GroupRecord]:
+        """Reads the groups concurrently, so that all snapshots begin right after the catalog's, however large."""
+        records: dict[int, GroupRecord] = {}
+
+        async def read(group: int) -> None:
+            records[group] = await self.back_up_group(source, group, backup.add_file)
+
+        await run_concurrently(map(read, groups))
         return dict(sorted(records.items()))
+
+    async def _read_catalog(self, source: PeerClient, scratch: Disk) -> tuple[GroupRecord, Catalog]:
+        record = await self.back_up_group(source, CATALOG_GROUP, partial(_download_catalog, scratch))
+        _, state = await self.open_snapshot_file(scratch, _CATALOG_FILE, CATALOG_GROUP)
+        return record, msgspec.msgpack.decode(b"".join([chunk async for chunk in state()]), type=Catalog)
+
+    async def _read_headers(
+        self, backup: BackupWriter, records: Mapping[int, GroupRecord], scratch: Disk
+    ) -> dict[bytes, Header]:
+        """Returns the header of each shard in the backup, by shard key."""
+        headers: dict[bytes, Header] = {}
+        for group, record in records.items():
+            _, state = await self.read_group_snapshot(backup, group, record, scratch)
+            async with aclosing(state()) as chunks:
+                async for chunk in chunks:
+                    for key, value in decode_snapshot_records(chunk):
+                        if key.startswith(b"h"):
+                            headers[key[1:]] = msgspec.msgpack.decode(value, type=Header)
+        return headers
+
+
+def _are_complete(indexes: list[Index], headers: Mapping[bytes, Header]) -> bool:
+    """Returns whether all shards of the indexes still existed, and had only documents that these entries map.
+
+    A shard that was never written cannot be distinguished from a dropped one.
+    """
+    return all(
+        key in headers and headers[key].mapping_version <= index.version
+        for index in indexes
+        for key in index.shard_keys
+    )
+
+
+async def _download_catalog(scratch: Disk, name: str, pieces: AsyncIterator[bytes]) -> None:
+    await write_stream_to_disk(pieces, scratch, _CATALOG_FILE)
+
+
+async def _snapshot_file(scratch: Disk, catalog: Catalog) -> AsyncIterator[bytes]:
+    """Yields a snapshot file of `catalog`, with the log position of the catalog that was downloaded last."""
+    store = SnapshotStore(scratch, "search-merged")
+    group, meta = await store.read_header(_CATALOG_FILE)
+    await scratch.make_directory(f"search-merged/{group}")
+    async with store.writer(group, meta) as writer:
+        await writer.add(DeduplicationTable().encode())
+        for chunk in StructStateMachine(catalog).snapshot():
+            await writer.add(chunk)
+    async for piece in read_stream_from_disk(scratch, store.path(group, meta)):
+        yield piece
+    await store.remove(group, meta)
 
 
 BACKUP = SearchBackup
