@@ -59,6 +59,11 @@ class Principal:
         return None if self.expires_s and self.expires_s <= access.clock.wall_s() else self._policy
 
     @property
+    def access(self) -> "AccessControl":
+        """The users of the service that has authenticated this client."""
+        return self._access
+
+    @property
     def holds_cluster_key(self) -> bool:
         """Whether this is the operator or one of the cluster's processes."""
         return not self.user_id and self.name != ANONYMOUS and not self.role

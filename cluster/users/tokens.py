@@ -9,7 +9,9 @@ from typing import NamedTuple
 
 ROOT, INTERNAL = "root", "orrery-internal"
 """The names of the operator and of the cluster's own processes. Both have all permissions."""
-SIGNED_PREFIX = "ors_"
+SIGNED_PREFIX, CLUSTER_PREFIX = "ors_", "ork_"
+TOKEN_PREFIXES = ("ort_", SIGNED_PREFIX, CLUSTER_PREFIX)
+"""The prefixes of stored, signed and cluster tokens."""
 
 
 def derive_secret(key: bytes, purpose: str) -> str:
@@ -19,7 +21,7 @@ def derive_secret(key: bytes, purpose: str) -> str:
 
 def cluster_token(key: bytes, name: str) -> str:
     """Returns the token of ROOT or INTERNAL."""
-    return f"ork_{derive_secret(key, f'token of {name}')}"
+    return f"{CLUSTER_PREFIX}{derive_secret(key, f'token of {name}')}"
 
 
 def read_root_token(keys_file: str) -> str:

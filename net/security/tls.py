@@ -93,6 +93,12 @@ class TlsFiles:
                 ) from error
 
 
+def peer_common_name(transport: asyncio.BaseTransport) -> str:
+    """Returns the common name of the peer's verified certificate, or an empty string."""
+    subject = (transport.get_extra_info("peercert") or {}).get("subject", ())
+    return next((value for part in subject for key, value in part if key == "commonName"), "")
+
+
 def _empty_password_callback() -> str:
     """Returns an empty password, so that OpenSSL does not prompt on the terminal."""
     return ""

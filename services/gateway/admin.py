@@ -19,7 +19,7 @@ class AdminPages:
         self._reloader = reloader
 
     async def routes(self, request: Request) -> Response:
-        """Returns the active routes, their request counts and times, and the last reload error."""
+        """Returns the active routes with their request counts and times, the last reload error, and rejected tags."""
         chains = self._proxy.routing.chains
         routes = [
             {
@@ -29,7 +29,11 @@ class AdminPages:
             }
             for chain in chains
         ]
-        return _json_response({"file": self._reloader.file, "fault": self._reloader.fault, "routes": routes})
+        reloader = self._reloader
+        rejected = [each._asdict() for each in reloader.rejected_tags]
+        return _json_response(
+            {"file": reloader.file, "fault": reloader.fault, "routes": routes, "rejected_tags": rejected}
+        )
 
     async def get_active_route_file(self, request: Request) -> Response:
         """Returns the active route file, which differs from the one on disk if that is invalid."""

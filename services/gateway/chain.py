@@ -79,6 +79,8 @@ class ChainContext:
     trust: AuthProviders
     limiters: LimiterRegistry = field(default_factory=LimiterRegistry)
     replies: ResponseStore = field(default_factory=lambda: ResponseStore(0))
+    verifies_certificates: bool = False
+    """Whether clients present certificates."""
 
 
 def build_route_chains(
@@ -136,6 +138,13 @@ def _make_chain(
     if (route.request_headers, route.reply_headers) != (HeaderEdits(), HeaderEdits()):
         # After `auth`, so that a route can edit the headers that it sets.
         filters.append(HeaderFilter(route.request_headers, route.reply_headers))
+    if (users := context.trust.users) is not None:
+        # After `auth` and `request_headers`, whose credentials take precedence. Only a cluster with users loads this.
+        from services.gateway.auth.cluster_credentials import create_credential_filter
+
+        credentials = create_credential_filter(route, file, users, has_tls=context.verifies_certificates)
+        if credentials is not None:
+            filters.append(credentials)
     if route.maps_paths:
         # After `reply_headers`, whose edits to the response must be applied last.
         balancings = [file.upstreams[name].balancing for _, name in route.upstreams()]

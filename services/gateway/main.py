@@ -9,6 +9,7 @@ from cluster.discovery.kv_peers import KvPeerSource
 from cluster.membership.config import membership_keys
 from cluster.service import Process, Service
 from cluster.telemetry import Check
+from net.http.address import split_address
 from net.resilience import LoadShedder
 from runtime.real.tcp_memory import tcp_memory_fraction
 from runtime.real.text_file import append_bytes, read_text
@@ -32,7 +33,10 @@ from services.gateway.route_tag_watcher import RouteTagWatcher
 from services.gateway.routing.defaults import default_routes
 from services.gateway.routing.document import BYTES_MAX
 from services.gateway.routing.route import UpstreamSpec
+from services.gateway.routing.tags import RouteTags
 
+TAG_NOTICES_MAX = 5
+"""Maximum number of rejected route tags in `orrery status`. The admin page `/routes` lists more."""
 REGISTRY_WAIT_S_MAX = 10.0
 """Maximum seconds that a gateway waits for the registry at startup before it reports ready anyway."""
 
@@ -78,7 +82,10 @@ class GatewayService(Service[GatewayConfig]):
             process.runtime.net, clock, section.api_keys_file, membership_keys(config.membership), process.users
         )
         replies = ResponseStore(section.cache_bytes, counts_use=section.cache_eviction == "lfu")
-        context = ChainContext(clock, process.runtime.random, self._auth_providers, limiters, replies)
+        context = ChainContext(
+            clock, process.runtime.random, self._auth_providers, limiters, replies, certificates_required
+        )
+        advertised_host = split_address(section.advertise or section.listen)[0].lower()
         self._reloader = RouteReloader(
             self._proxy,
             section.routes_file,
@@ -87,9 +94,10 @@ class GatewayService(Service[GatewayConfig]):
             context,
             default_routes(section.console),
             keeps_defaults=config.appends_default_routes,
+            tags=RouteTags(protects_apis=process.users is not None, advertised_host=advertised_host),
         )
         self._tags = RouteTagWatcher(
-            self._registry_addresses, self._reloader.set_registry_routes, process.cluster_net, process.runtime.random
+            self._registry_addresses, self._reloader.set_route_tags, process.cluster_net, process.runtime.random
         )
         process.ports.append(self._proxy)
         GatewayMetrics(process.metrics, self._proxy, self._reloader, replies)
@@ -133,6 +141,7 @@ class GatewayService(Service[GatewayConfig]):
         fault = self._reloader.fault
         routes = [f"the route file has changed and cannot be used: {fault}"] if fault else []
         routes += [f"{each}; keeping its previous servers, if any" for each in self._reloader.faults]
+        routes += map(str, self._reloader.rejected_tags[:TAG_NOTICES_MAX])
         unheard = self._quotas.fault if self._quotas is not None else ""
         limits = [f"cannot update the shared rate limits; keeping the current shares: {unheard}"] if unheard else []
         return [*routes, *limits, *self._auth_providers.load_errors()]

@@ -2,8 +2,8 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import KW_ONLY, dataclass, field
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial
 
 from runtime.timers import aligned_delay_s
@@ -15,6 +15,7 @@ from services.gateway.route_files import Stamps, UpstreamFiles, file_change_stam
 from services.gateway.routing.defaults import DEFAULTS
 from services.gateway.routing.route import UpstreamSpec
 from services.gateway.routing.table import RouteTable
+from services.gateway.routing.tags import RejectedTag, RouteTags
 
 POLL_INTERVAL_S = 0.8
 DEBOUNCE_S = 0.1
@@ -35,13 +36,14 @@ class RouteReloader:
     defaults: str = DEFAULTS
     _: KW_ONLY
     keeps_defaults: bool = False
+    tags: RouteTags = field(default_factory=RouteTags)
+    """The route tags in the registry, which extend the default routes."""
     _text = ""
     _files: dict[str, UpstreamFiles] = field(default_factory=dict, init=False)
     """The loaded files (such as TLS certificates) with which each upstream was built, by upstream name."""
     _stamps: Stamps = field(default_factory=dict, init=False)
     """The change-detection stamps of the files that the most recently read route file references."""
-    _tagged = ""
-    """The routes generated from service tags in the registry, which extend the default routes."""
+    rejected_tags: Sequence[RejectedTag] = field(default=(), init=False)
     _loading: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
     in_use = ""
     """The text of the active route file."""
@@ -79,14 +81,15 @@ class RouteReloader:
                 self.fault = str(error)
                 _log.error("the route file cannot be used; keeping the last valid one", extra={"reason": self.fault})
 
-    async def set_registry_routes(self, routes: str) -> None:
-        """Combines the route file in use with `routes`, built from registry tags. Logs and ignores invalid routes."""
+    async def set_route_tags(self, by_service: Mapping[str, Sequence[str]]) -> None:
+        """Combines the route file in use with the route tags of the registry's services."""
         async with self._loading:
-            previous, self._tagged, fault, stamps = self._tagged, routes, self.fault, self._stamps
+            previous, fault, stamps = self.tags, self.fault, self._stamps
+            self.tags = replace(previous, by_service=by_service)
             try:
                 await self._load(self.in_use)
             except (OSError, ValueError) as error:
-                self._tagged = previous
+                self.tags = previous
                 _log.error("cannot use the routes from the registry's tags", extra={"reason": str(error)})
             if fault:
                 self.fault, self._stamps = fault, stamps
@@ -99,11 +102,12 @@ class RouteReloader:
     async def _load(self, text: str) -> None:
         load = partial(
             load_routes,
-            text if self.file else text + self._tagged,
+            text,
             self.file,
             self._files,
-            self.defaults + self._tagged if self.file else "",
+            self.defaults if self.file else "",
             keeps_defaults=self.keeps_defaults,
+            tags=self.tags,
         )
         loop = asyncio.get_running_loop()
         loaded = await loop.run_in_executor(None, load)
@@ -120,7 +124,7 @@ class RouteReloader:
                 upstreams[name], files[name] = self.make(name, spec, needed), needed
         apis = {name: each.apis for name, each in files.items() if each.apis is not None}
         chains = build_route_chains(found, upstreams, self.context, apis)
-        table = await loop.run_in_executor(None, _build_route_table, chains, loaded.own)
+        table = await loop.run_in_executor(None, _build_route_table, chains, loaded.tiers)
         # Nothing below can fail.
         for name, upstream in upstreams.items():
             if upstream is not before.get(name):
@@ -128,6 +132,9 @@ class RouteReloader:
         self.proxy.routing = CompiledRoutes(table, chains, upstreams, token_parameter_pattern(found))
         self._files = files
         self.in_use, self.fault, self.faults = text, "", loaded.upstream_errors
+        for each in sorted({*loaded.rejected_tags} - {*self.rejected_tags}):
+            _log.warning("rejected a route tag", extra={"application": each.service, "reason": str(each)})
+        self.rejected_tags = loaded.rejected_tags
         self.loads += 1
         _log.info("routes are in use", extra={"routes": len(found.routes), "upstreams": len(upstreams)})
         for name, upstream in before.items():
@@ -135,10 +142,12 @@ class RouteReloader:
                 await upstream.close()
 
 
-def _build_route_table(chains: Sequence[RouteChain], own: int) -> RouteTable[RouteChain]:
-    """Builds the route table. The first `own` chains come from the file; the rest are fallback defaults."""
-    behind = RouteTable((chain.route, chain) for chain in chains[own:])
-    table = RouteTable(((chain.route, chain) for chain in chains[:own]), behind)
+def _build_route_table(chains: Sequence[RouteChain], tiers: Sequence[int]) -> RouteTable[RouteChain]:
+    """Builds a table for each tier, with the next tier as its fallback. Returns the first."""
+    table: RouteTable[RouteChain] | None = None
+    for tier in sorted({*tiers}, reverse=True):
+        table = RouteTable(((each.route, each) for each, its in zip(chains, tiers, strict=True) if its == tier), table)
+    table = table or RouteTable(())
     # Compute the cached properties now, so that no request waits for them.
     _ = table.leniently_normalized_table, table.literal_segments
     return table

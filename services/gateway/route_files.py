@@ -1,7 +1,7 @@
 """Loads a route file and the files that it references, for the gateway and for `orrery gateway check`."""
 
 import ssl
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from runtime.real.text_file import FileStamp, file_stamp, read_bytes_blocking
@@ -9,9 +9,15 @@ from services.gateway.json_transcoding import JsonApis
 from services.gateway.routing.defaults import append_default_routes
 from services.gateway.routing.document import parse_routes
 from services.gateway.routing.route import RouteFile, UpstreamSpec
+from services.gateway.routing.tags import RejectedTag, RouteTags
 from services.gateway.upstreams.tls import UpstreamTls
 
 DESCRIPTORS_BYTES_MAX = 64 * 1024 * 1024
+REJECTIONS_MAX = 1000
+"""Maximum number of rejected route tags that the gateway reports."""
+_FILE_TIER, _API_TIER, _LAST_TIER = range(3)
+_PAGES = ("/", "/openapi.json")
+"""The default routes that an application may replace on the gateway's own hosts. They take no credentials."""
 Stamps = Mapping[str, FileStamp]
 
 
@@ -33,10 +39,11 @@ class LoadedRoutes:
     """A parsed route file and the files that it references, ready to replace the active routes."""
 
     file: RouteFile
-    """The file's routes, followed by the default routes if they apply."""
-    own: int
-    """The number of routes that the file itself defines, excluding the default routes."""
+    """The file's routes, followed by the default and tagged routes if they apply."""
+    tiers: Sequence[int]
+    """The tier of each route. A request reaches a route only if no route of a lower tier matches."""
     files: Mapping[str, UpstreamFiles]
+    rejected_tags: Sequence[RejectedTag]
 
     @property
     def upstream_errors(self) -> list[str]:
@@ -50,20 +57,30 @@ def load_routes(
     defaults: str = "",
     *,
     keeps_defaults: bool = False,
+    tags: RouteTags | None = None,
 ) -> LoadedRoutes:
     """Parses a route file and loads the files that it references, reusing unchanged `known` ones.
 
-    Blocks, so use a worker thread. `keeps_defaults` appends `defaults` unless the file specifies otherwise. Raises
-    InvalidRouteFile.
+    Blocks, so use a worker thread. `keeps_defaults` appends `defaults` unless the file specifies otherwise. Without a
+    `file`, `text` has the default routes. `tags` apply only with the default routes. Raises InvalidRouteFile.
     """
     found = parse_routes(text, file)
-    own = len(found.routes)
-    if defaults and (keeps_defaults if found.defaults is None else found.defaults):
+    own, tags, known = found.routes if file else (), tags or RouteTags(), known or {}
+    appends_defaults = bool(defaults) and (keeps_defaults if found.defaults is None else found.defaults)
+    if appends_defaults:
         found = append_default_routes(found, parse_routes(defaults))
-    known = known or {}
-    return LoadedRoutes(
-        found, own, {name: _load_upstream_files(spec, known.get(name)) for name, spec in found.upstreams.items()}
-    )
+    builtin = found.routes[len(own) :]
+    tiers = [_FILE_TIER] * len(own)
+    tiers += [_LAST_TIER if tags.protects_apis and route.path in _PAGES else _API_TIER for route in builtin]
+    if appends_defaults or not file:
+        tagged, rejected = tags.resolve(own, builtin)
+        found = append_default_routes(found, tagged)
+        tiers += [_LAST_TIER if tags.yields_to_apis(route) else _API_TIER for route in found.routes[len(tiers) :]]
+    else:
+        reason = "the routes file needs `defaults = true`"
+        rejected = [RejectedTag(name, tag, reason) for name, each in sorted(tags.by_service.items()) for tag in each]
+    files = {name: _load_upstream_files(spec, known.get(name)) for name, spec in found.upstreams.items()}
+    return LoadedRoutes(found, tiers, files, rejected[:REJECTIONS_MAX])
 
 
 def file_change_stamps(files: Iterable[str]) -> Stamps:

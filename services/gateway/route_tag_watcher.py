@@ -2,16 +2,16 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import count
 
 import grpc.aio
 
+from cluster.discovery.route_tags import TAG
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
 from cluster.pb.orrery.registry.v1.registry_pb2_grpc import RegistryStub
 from net.rpc.factories import create_channel
 from runtime import Net, Randomness
-from services.gateway.routing.tags import TAG, render_tagged_routes
 
 BLOCK_S = 5.0
 """Duration of one blocking query. It also bounds how long a frozen registry node delays a change."""
@@ -29,7 +29,7 @@ class RouteTagWatcher:
     def __init__(
         self,
         registries: Callable[[], Sequence[str]],
-        apply: Callable[[str], Awaitable[None]],
+        apply: Callable[[Mapping[str, Sequence[str]]], Awaitable[None]],
         net: Net,
         random: Randomness,
     ) -> None:
@@ -65,6 +65,6 @@ class RouteTagWatcher:
                 }
                 tags = {service: found for service, found in tags.items() if found}
                 if tags != self._tags:
-                    await self._apply(render_tagged_routes(tags))
+                    await self._apply(tags)
                 self._tags, self.is_known, index = tags, True, response.freshness.index
                 await asyncio.sleep(CHANGE_INTERVAL_S)

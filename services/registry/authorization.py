@@ -15,6 +15,7 @@ from services.registry.domain import Instance, fold_case
 from services.registry.interface import Endpoint, HealthCheck, NodeView, PermissionDenied
 from services.registry.records import CheckRecord, Key, KeyKind
 from services.registry.registrar import CatalogueRegistrar
+from services.registry.route_ownership import authorize_route_tags
 from services.registry.write_plans import WritePlan
 
 if TYPE_CHECKING:
@@ -102,6 +103,8 @@ class _WriteAuthorizer:
                     self._require_service(record.service)
                 elif isinstance(record, CheckRecord):
                     self._require_owner(key.name, record.definition.instance_id)
+            if isinstance(records[1], Instance):
+                authorize_route_tags(self._principal, records[1], self._catalogue.services)
             # The first registration creates the shared node.
             if key.kind is KeyKind.NODE and write is not None and records != (None, self._shared):
                 self._require_node(key.name)

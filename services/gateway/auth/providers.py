@@ -47,7 +47,7 @@ class AuthProviders:
         self._cookie_keys = cluster_keys
         self._logins: dict[str, RelyingParty] = {}
         self._changed = asyncio.Event()
-        self._users = users
+        self.users = users
 
     def update(self, issuers: Mapping[str, IssuerOptions], *, takes_api_keys: bool) -> None:
         """Applies the token issuers of a new route file. Unchanged issuers keep their verification keys."""
@@ -65,7 +65,7 @@ class AuthProviders:
             return AuthFilter(options, issuers, self._api_keys, self._clock)
         from services.gateway.auth.user_filter import UserFilter  # Only a gateway with such a route needs this code.
 
-        return UserFilter(options, issuers, self._api_keys, self._clock, users=self._users, cors=cors)
+        return UserFilter(options, issuers, self._api_keys, self._clock, users=self.users, cors=cors)
 
     def update_logins(self, logins: Mapping[str, LoginOptions], random: Randomness) -> None:
         """Applies the logins of a new route file. Unchanged logins keep their provider's cached configuration."""

@@ -1,4 +1,4 @@
-"""The filter that accepts the passwords and tokens of the cluster's user store."""
+"""The filter that accepts the passwords, tokens and certificates of the cluster's user store."""
 
 import asyncio
 from collections.abc import Sequence
@@ -10,6 +10,7 @@ from cluster.users.access import LoginFailed, Principal
 from cluster.users.audit import DENIED
 from cluster.users.guard import parse_basic
 from cluster.users.logins import LoginThrottled
+from cluster.users.tokens import TOKEN_PREFIXES
 from runtime import Clock
 from services.gateway.auth.api_keys import ApiKey
 from services.gateway.auth.browser_tokens import is_unsafe_cross_origin, trusted_origins
@@ -21,7 +22,6 @@ from services.gateway.proxy.exchange import Exchange, GatewayResponse
 if TYPE_CHECKING:
     from cluster.users.process_users import ProcessUsers
 
-_TOKEN_PREFIXES = ("ort_", "ors_", "ork_")
 _CHALLENGES = [("www-authenticate", 'Basic realm="orrery", charset="UTF-8"'), ("www-authenticate", "Bearer")]
 
 
@@ -52,7 +52,7 @@ class UserFilter(AuthFilter):
         if not authorization:
             if super().has_credential(exchange):
                 return super().on_request(exchange)
-            return GatewayResponse(401, "credentials are required", _CHALLENGES)
+            return self._admit_certificate(exchange)
         users = self._users
         if users is None:
             return GatewayResponse(503, "this route requires users, but the cluster runs without --users")
@@ -69,10 +69,20 @@ class UserFilter(AuthFilter):
             return self._admit(users, exchange, principal, peer)
         return asyncio.ensure_future(self._login(users, exchange, basic, peer))
 
+    def _admit_certificate(self, exchange: Exchange) -> GatewayResponse | None:
+        users, name = self._users, exchange.certificate_name
+        principal = users.access.find_certificate(name) if users is not None and name else None
+        # Browsers import the operator's certificate to connect at all, so it does not log in to an application.
+        if users is None or principal is None or principal.holds_cluster_key:
+            return GatewayResponse(401, "credentials are required", _CHALLENGES)
+        if is_unsafe_cross_origin(exchange, self._trusted_origins):
+            return GatewayResponse(403, "certificate authentication is not allowed for cross-origin requests")
+        return self._admit(users, exchange, principal, f"{exchange.original_client.address}:0")
+
     def _user_authorization(self, exchange: Exchange) -> str:
         """Returns the Authorization header if it is meant for the user store, otherwise an empty string."""
         value = (exchange.header(b"authorization") or b"").decode("latin-1")
-        is_token = value[:7].lower() == "bearer " and (not self._takes_bearer or value[7:].startswith(_TOKEN_PREFIXES))
+        is_token = value[:7].lower() == "bearer " and (not self._takes_bearer or value[7:].startswith(TOKEN_PREFIXES))
         return value if is_token or value[:6].lower() == "basic " else ""
 
     async def _login(

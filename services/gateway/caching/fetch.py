@@ -18,7 +18,7 @@ from services.gateway.caching.store import ResponseStore
 from services.gateway.caching.stored import StoredResponse, split_into_chunks
 from services.gateway.caching.variants import selecting_header_values
 from services.gateway.proxy.exchange import Exchange, Handler, ObservingHandler, Responder
-from services.gateway.proxy.heads import Fields, ResponseHead
+from services.gateway.proxy.heads import CREDENTIAL_HEADERS, Fields, ResponseHead
 from services.gateway.upstreams.request_copy import ExchangeCopy
 
 FAILURES = frozenset({500, 502, 503, 504})
@@ -27,9 +27,6 @@ REVALIDATION_BACKOFF_S = 1.0
 """Seconds after an upstream failure during which the stale response is served without revalidation. Otherwise every
 client would wait for the upstream to fail again.
 """
-
-_CREDENTIAL_HEADERS = frozenset({b"authorization", b"x-consul-token", b"token", b"grpc-metadata-token"})
-"""The request headers in which Orrery's own services accept credentials."""
 
 
 class FetchClient(Responder):
@@ -132,9 +129,7 @@ class Fetch:
         self._has_ended = False
         self._begun_s = self._at_s = cache.clock.monotonic_s()
         self._timer: asyncio.TimerHandle | None = None
-        self._is_authenticated = bool(asked.principal) or any(
-            name in _CREDENTIAL_HEADERS for name, _ in asked.head.fields
-        )
+        self._is_authenticated = bool(asked.principal) or asked.head.has_any(CREDENTIAL_HEADERS)
         self._has_cookie = asked.header(b"cookie") is not None
         self._exchange = self._build_upstream_request(asked)
 

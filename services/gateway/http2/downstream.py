@@ -13,6 +13,7 @@ from net.http.reader import LINGER_S
 from net.rpc.grpc.transport import DRAIN_PING, QUEUE_HIGH_BYTES, Http2Protocol
 from net.rpc.http2 import HeaderBlock, Http2ErrorCode, Http2Limits, Stream, encode_headers
 from net.rpc.http2.events import DataReceived, HeadersReceived, Http2Event, PingAcknowledged, StreamDrained, StreamEnded
+from net.security.tls import peer_common_name
 from services.gateway.http2.grpc import CONNECTION_LOST_TRAILERS
 from services.gateway.http2.heads import Http2Request, encode_request_id, encode_response_head, forwardable_trailers
 from services.gateway.http2.websocket import to_connect_response
@@ -40,6 +41,7 @@ class ClientStream:
         "_http2",
         "_stream",
         "_touched_s",
+        "certificate_name",
         "host",
         "is_body_paused",
         "is_congested",
@@ -51,6 +53,7 @@ class ClientStream:
         self.proxy = connection.proxy
         self.host = connection.host
         self.is_trusted = connection.is_trusted
+        self.certificate_name = connection.certificate_name
         self.is_congested = False
         self._connection = connection
         self._http2 = connection.http2
@@ -315,6 +318,7 @@ class Http2DownstreamConnection(Http2Protocol):
         self.proxy = proxy
         self.host = ""
         self.is_trusted = False
+        self.certificate_name = ""
         self._busy_s = proxy.now_s
         """The last time, in seconds, at which the connection had an open request."""
         self.streams_with_data: dict[ClientStream, None] = {}
@@ -360,6 +364,7 @@ class Http2DownstreamConnection(Http2Protocol):
             self.host = str(peer[0])
             self.is_trusted = self.proxy.is_trusted_proxy(self.host)
             self.http2.address_reset_limiter = self.proxy.addresses.reset_limiter_for(self.host)
+        self.certificate_name = peer_common_name(transport)
         super().connection_made(transport)
         if self.proxy.is_draining:
             self.drain()

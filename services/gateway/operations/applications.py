@@ -1,11 +1,13 @@
 """`orrery gateway apps`: registers an application and routes to it in one step."""
 
 import time
+from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
 import msgspec
 
+from cluster.discovery.route_tags import TAG
 from net.http.address import check_address, split_address
 from orrery.admin_client import Unreachable, admin_get
 from orrery.errors import OperatorError
@@ -13,11 +15,12 @@ from orrery.layout import cluster_nodes
 from orrery.service_api import request_blocking
 from orrery.state import ClusterDirectory
 from orrery.status import client_environment
-from runtime.terminal import print_rows
+from runtime.terminal import print_error, print_rows
 from services.deployment.catalogue import SERVICES
+from services.deployment.topology import Node
 from services.gateway.routing.defaults import DEFAULTS
 from services.gateway.routing.document import parse_routes
-from services.gateway.routing.tags import TAG, parse_route_tag, upstream_name
+from services.gateway.routing.tags import RejectedTag, parse_route_tag, upstream_name
 
 REGISTRY = "registry"
 CHECK_INTERVAL_MS = 2000
@@ -39,6 +42,8 @@ def manage_apps(
     elif verb != "list" or name:
         raise OperatorError("usage: orrery gateway apps [list | add NAME ADDRESS | remove NAME [ADDRESS]]", code=2)
     print_rows(_application_rows(directory), as_json=json, heads=("NAME", "ADDRESS", "HEALTH", "URL"))
+    for rejected in _rejected_tags(directory):
+        print_error(f"warning: {rejected}")
     return 0
 
 
@@ -68,7 +73,7 @@ def _add_application(directory: ClusterDirectory, name: str, address: str, targe
     host, port = split_address(address)
     instance = {"service": name, "id": f"{name}-{host}-{port}", "address": host, "port": port, "tags": [TAG + target]}
     _call_registry(directory, "instances", {**instance, "checks": [{**check, "initial": "PASSING"}]})
-    _wait_for_gateways(directory, name, route.path)
+    _wait_for_gateways(directory, name, TAG + target, route.path)
 
 
 def _remove_application(directory: ClusterDirectory, name: str, address: str | None) -> None:
@@ -81,21 +86,19 @@ def _remove_application(directory: ClusterDirectory, name: str, address: str | N
         _call_registry(directory, f"instances/{quote(instance['id'], safe='')}{query}", method="DELETE")
 
 
-def _wait_for_gateways(directory: ClusterDirectory, name: str, path: str) -> None:
+def _wait_for_gateways(directory: ClusterDirectory, name: str, tag: str, path: str) -> None:
     """Returns when every running gateway has the route and has resolved its upstream. Raises OperatorError."""
     state, upstream = directory.require_state(), upstream_name(name)
     deadline_s = time.monotonic() + APPLIED_S_MAX
     for node in cluster_nodes(state):
         while node.service.name == "gateway" and state.nodes[node.name].is_active:
             try:
-                routes, upstreams = (
-                    msgspec.json.decode(
-                        admin_get(
-                            node.host, node.ports["admin"], page, tls=node.client_certificate, token=node.token
-                        ).body
-                    )
-                    for page in ("/routes", "/upstreams")
-                )
+                routes, upstreams = _get_admin_page(node, "/routes"), _get_admin_page(node, "/upstreams")
+                for each in routes.get("rejected_tags", ()):
+                    if (each["service"], each["tag"]) == (name, tag):
+                        raise OperatorError(
+                            f"{name} is registered, but {node.name} rejects its route: {each['reason']}"
+                        )
                 has_route = any((each["path"], each.get("upstream")) == (path, upstream) for each in routes["routes"])
                 if has_route and upstreams.get(upstream, {}).get("known"):
                     break
@@ -107,6 +110,20 @@ def _wait_for_gateways(directory: ClusterDirectory, name: str, path: str) -> Non
                     "If the gateway has a routes file, it needs `defaults = true`."
                 )
             time.sleep(POLL_S)
+
+
+def _rejected_tags(directory: ClusterDirectory) -> list[RejectedTag]:
+    """Returns the tags that the first reachable gateway rejects."""
+    for node in cluster_nodes(directory.require_state()):
+        if node.service.name == "gateway":
+            with suppress(Unreachable, ValueError):
+                return [RejectedTag(**each) for each in _get_admin_page(node, "/routes").get("rejected_tags", ())]
+    return []
+
+
+def _get_admin_page(node: Node, page: str) -> Any:
+    response = admin_get(node.host, node.ports["admin"], page, tls=node.client_certificate, token=node.token)
+    return msgspec.json.decode(response.body)
 
 
 def _application_rows(directory: ClusterDirectory) -> list[dict[str, object]]:

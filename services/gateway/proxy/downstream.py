@@ -9,6 +9,7 @@ from net.http.fields import add_to_cache
 from net.http.message import HttpError
 from net.http.reader import COMPLETE, HEAD, IDLE, LINGER_S, LINGER_S_MAX, IncomingRequest, MessageEnd, RequestReader
 from net.rpc.grpc.transport import FULL_READ_BYTES
+from net.security.tls import peer_common_name
 from services.gateway.http2.downstream import TUNNEL_IDLE_S_MAX, Http2DownstreamConnection
 from services.gateway.proxy.exchange import Exchange, GatewayResponse, ProxyInterface
 from services.gateway.proxy.fast_path import REQUEST_LINE
@@ -38,6 +39,7 @@ class DownstreamConnection(asyncio.Protocol):
         self.proxy = proxy
         self.host = ""
         self.is_trusted = False
+        self.certificate_name = ""
         self.is_body_paused = False
         self.is_congested = False
         self._limits = proxy.limits
@@ -70,6 +72,7 @@ class DownstreamConnection(asyncio.Protocol):
         if isinstance(peer, tuple) and len(peer) >= 2:
             self.host = str(peer[0])
             self.is_trusted = self.proxy.is_trusted_proxy(self.host)
+        self.certificate_name = peer_common_name(transport)
         tls = transport.get_extra_info("ssl_object")
         if tls is not None and tls.selected_alpn_protocol() == "h2":
             self._switch_to_http2()

@@ -112,6 +112,8 @@ class Downstream(ResponseSink, Protocol):
     """The peer's address."""
     is_trusted: bool
     """Whether the peer is a trusted proxy."""
+    certificate_name: str = ""
+    """The common name of the peer's verified certificate, or an empty string."""
     is_congested: bool
     """Whether the client is slow to read the response. The `Responder` is also notified when this changes."""
 
@@ -237,7 +239,7 @@ class Exchange:
         self.is_disconnected = False
         self.principal = ""
         self.has_session = False
-        """Whether a single sign-on cookie or a stored user's credentials, which upstreams do not see, were accepted."""
+        """Whether credentials that the cache cannot see upstream were accepted: a login cookie, or a stored user's."""
         self.credential_expiry_s = 0.0
         """Wall-clock expiration time of the request's credential; 0 if it does not expire."""
         self.upstream_target = b""
@@ -292,6 +294,11 @@ class Exchange:
                 sender = client_from_peer_address(client.host, self.host, proxy.scheme, self.version)
             self.cached_original_client = sender
         return sender
+
+    @property
+    def certificate_name(self) -> str:
+        """The common name that identifies the client. A trusted proxy's certificate does not identify its clients."""
+        return "" if self.client.is_trusted else self.client.certificate_name
 
     def is_current_attempt(self, attempt: int) -> bool:
         """Returns whether `attempt` is still the current attempt and the request still awaits a response."""

@@ -40,6 +40,8 @@ _HOP_BY_HOP = frozenset(
 DESTINATION = b"destination"
 """The name of the header that gives the destination URL of a WebDAV COPY or MOVE request."""
 REQUEST_ID = b"x-request-id"
+CREDENTIAL_HEADERS = frozenset({b"authorization", b"x-consul-token", b"token", b"grpc-metadata-token"})
+"""The request headers in which Orrery's own services accept credentials."""
 FORWARDED = frozenset(
     (
         b"forwarded front-end-https true-client-ip x-client-ip x-cluster-client-ip x-forwarded-for x-forwarded-host"

@@ -85,6 +85,10 @@ class Route(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     """Weight of this route in the upstream's `bulkhead` queue: the number of a client's requests admitted per round."""
     auth: AuthOptions | None = None
     """The route's authentication and authorization settings, or None to allow all clients."""
+    forwards_credentials: bool | None = None
+    """Whether the upstream receives the tokens and passwords of the cluster's users. None: Orrery's own services and
+    fixed `addresses` do, and other services in the registry do not.
+    """
     networks: NetworkOptions | None = None
     """Allowed and denied client networks. None: no restriction."""
     cors: CorsOptions | None = None

@@ -1,32 +1,42 @@
-"""Routes that services request with a tag in the registry: `route=/shop` or `route=shop.localhost/`."""
+"""Routes that services request with a tag in the registry: `route=/shop` or `route=shop.localhost/`.
 
-import json
-import logging
+The result depends only on the tags and the configuration, so it is the same on every gateway and after a restart.
+"""
+
 import re
-import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from hashlib import sha256
+from typing import NamedTuple
 
-from services.gateway.routing.route import Route
+from cluster.discovery.route_tags import TAG, host_covers, is_gateway_host, parse_route_target
+from services.gateway.routing.route import Route, RouteFile, UpstreamSpec
 
-TAG = "route="
 ROUTES_MAX = 1000
-TAG_CHARACTERS_MAX = 256
 _PLAIN_NAME = re.compile(r"[a-z0-9-]{1,50}")
 
-_log = logging.getLogger(__name__)
+
+class RejectedTag(NamedTuple):
+    """A route tag that receives no requests."""
+
+    service: str
+    tag: str
+    reason: str
+
+    def __str__(self) -> str:
+        return f"the tag {self.tag!r} of {self.service!r} is rejected: {self.reason}"
 
 
 def upstream_name(service: str) -> str:
-    """Returns the name of the upstream for a service's tagged routes."""
-    return f"app-{service}" if _PLAIN_NAME.fullmatch(service) else f"app--{zlib.crc32(service.encode()):08x}"
+    """Returns the name of the upstream for a service's tagged routes. No two services have the same name."""
+    if _PLAIN_NAME.fullmatch(service) and not service.startswith("-"):
+        return f"app-{service}"
+    return f"app--{sha256(service.encode()).hexdigest()[:32]}"
 
 
 def parse_route_tag(service: str, target: str) -> Route:
     """Returns the route for `[HOST]/PREFIX`, which strips the prefix from requests. Raises ValueError."""
-    host, slash, prefix = target.partition("/")
-    if not slash or len(target) > TAG_CHARACTERS_MAX or not target.isprintable():
-        raise ValueError(f"{target!r} is not a route; use /PREFIX, HOST/ or HOST/PREFIX")
-    prefix = prefix.removesuffix("*").removesuffix("/")
+    host, prefix = parse_route_target(target)
     return Route(
         path=f"/{prefix}/*" if prefix else "/*",
         hosts=(host,) if host else (),
@@ -36,24 +46,65 @@ def parse_route_tag(service: str, target: str) -> Route:
     )
 
 
-def render_tagged_routes(tags_by_service: Mapping[str, Iterable[str]]) -> str:
-    """Returns the text of a routes file for the route tags of registered services. Logs and skips invalid tags."""
-    upstreams: dict[str, str] = {}
-    routes: list[str] = []
-    wanted = sorted((name, tag) for name, tags in tags_by_service.items() for tag in tags if tag.startswith(TAG))
-    if len(wanted) > ROUTES_MAX:
-        _log.warning("too many route tags; ignoring the rest", extra={"limit": ROUTES_MAX})
-    for service, tag in wanted[:ROUTES_MAX]:
-        try:
-            route = parse_route_tag(service, tag.removeprefix(TAG))
-        except ValueError as error:
-            _log.warning("ignoring an invalid route tag", extra={"application": service, "reason": str(error)})
-            continue
-        upstreams[route.upstream] = (
-            f"\n[upstreams.{route.upstream}]\nservice = {json.dumps(service, ensure_ascii=False)}\n"
+@dataclass(frozen=True, slots=True)
+class RouteTags:
+    """The tags in the registry, and the settings that decide their precedence."""
+
+    by_service: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    protects_apis: bool = False
+    """Whether the cluster's APIs precede more specific tags. It is set in a cluster with users."""
+    advertised_host: str = ""
+
+    def yields_to_apis(self, route: Route) -> bool:
+        """Returns whether a tagged route gets only the requests that match none of the cluster's APIs."""
+        return self.protects_apis and all(
+            is_gateway_host(host) or host_covers(host, self.advertised_host) for host in route.hosts
         )
-        routes.append(
-            f"\n[[routes]]\nhosts = {json.dumps(route.hosts)}\npath = {json.dumps(route.path)}\n"
-            f'rewrite = "/*"\nmaps_paths = true\nupstream = "{route.upstream}"\n'
+
+    def resolve(self, own: Sequence[Route], defaults: Sequence[Route]) -> tuple[RouteFile, list[RejectedTag]]:
+        """Returns the routes of the accepted tags, and the rejected tags. `own` are the routes of the routes file."""
+        holders: dict[tuple[tuple[str, ...], str], str] = {}
+        routes: list[Route] = []
+        upstreams: dict[str, UpstreamSpec] = {}
+        rejected: list[RejectedTag] = []
+        for service, tag in self._within_limit(rejected):
+            try:
+                route = parse_route_tag(service, tag.removeprefix(TAG))
+                self._check_reachable(route, own, defaults)
+                if (holder := holders.setdefault((route.hosts, route.path), service)) != service:
+                    raise ValueError(f"the service {holder!r} has the same route")
+            except ValueError as error:
+                rejected.append(RejectedTag(service, tag, str(error)))
+                continue
+            routes.append(route)
+            upstreams[route.upstream] = UpstreamSpec(service=service)
+        return RouteFile(tuple(routes), upstreams), sorted(rejected)
+
+    def _within_limit(self, rejected: list[RejectedTag]) -> list[tuple[str, str]]:
+        """Returns up to ROUTES_MAX services and tags. Every service gets one route before any gets a second one."""
+        ranked = sorted(
+            (rank, service, tag)
+            for service, tags in self.by_service.items()
+            for rank, tag in enumerate(sorted(each for each in tags if each.startswith(TAG)))
         )
-    return "".join([*upstreams.values(), *routes])
+        reason = f"the gateway accepts at most {ROUTES_MAX} route tags"
+        rejected += [RejectedTag(service, tag, reason) for _, service, tag in ranked[ROUTES_MAX:]]
+        return sorted((service, tag) for _, service, tag in ranked[:ROUTES_MAX])
+
+    def _check_reachable(self, route: Route, own: Iterable[Route], defaults: Iterable[Route]) -> None:
+        """Raises ValueError if another route takes all requests of a tagged route."""
+        for other in own:
+            if _covers(other, route):
+                raise ValueError(f"the route {other.path} of the routes file takes all its requests")
+        yields = self.yields_to_apis(route)
+        for other in defaults:
+            if _covers(other, route) and (yields or other.match_criteria == route.match_criteria):
+                raise ValueError(f"the gateway itself uses {''.join(other.hosts[:1])}{other.path}")
+
+
+def _covers(outer: Route, inner: Route) -> bool:
+    """Returns whether `outer` matches all requests of `inner`, which has one host at most."""
+    if not outer.path.endswith("*") or not inner.path.startswith(outer.path[:-1]):
+        return False
+    has_host = not outer.hosts or any(host_covers(pattern, host) for pattern in outer.hosts for host in inner.hosts)
+    return has_host and not (outer.methods or outer.headers or outer.aws_service)

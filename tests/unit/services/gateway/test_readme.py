@@ -34,6 +34,6 @@ def test_there_are_examples() -> None:
 def test_example_loads_without_warnings(example: str) -> None:
     text = complete_example(example)
     found = load_routes(text, "README.md")
-    assert found.own
+    assert found.file.routes
     assert all(isinstance(each.fault, FileNotFoundError | None) for each in found.files.values())
     assert route_warnings(found.file, text, "README.md") == []

@@ -1,0 +1,131 @@
+"""The filters that carry a client's identity to Orrery's own services, and keep its credentials from applications."""
+
+import asyncio
+from hashlib import sha256
+from typing import TYPE_CHECKING
+
+from cluster.users.access import LoginFailed
+from cluster.users.guard import parse_basic
+from cluster.users.logins import LoginThrottled
+from cluster.users.tokens import TOKEN_PREFIXES
+from services.deployment.catalogue import SERVICES
+from services.gateway.auth.browser_tokens import is_unsafe_cross_origin, trusted_origins
+from services.gateway.cors import CorsOptions
+from services.gateway.proxy.exchange import Exchange, Filter, GatewayResponse
+from services.gateway.proxy.heads import CREDENTIAL_HEADERS, parse_header_lines
+from services.gateway.routing.defaults import AWS_VARIABLE
+from services.gateway.routing.route import Route, RouteFile, UpstreamSpec
+from structures.lru_cache import LruCache
+
+if TYPE_CHECKING:
+    from cluster.users.process_users import ProcessUsers
+
+CERTIFICATE_TOKEN_S = 24 * 3600
+"""The lifetime of the token that represents a certificate. A stream must outlive it, so it is not short. Revoking the
+certificate ends it at once.
+"""
+FOREIGN_PASSWORDS_MAX = 4096
+
+
+def create_credential_filter(route: Route, file: RouteFile, users: "ProcessUsers", *, has_tls: bool) -> Filter | None:
+    """Returns the filter that a route needs in a cluster with users, or None."""
+    if not route.upstream:
+        return None
+    service = file.upstreams[route.upstream].service
+    is_application = bool(service) and service not in SERVICES
+    if route.forwards_credentials is False or (route.forwards_credentials is None and is_application):
+        return CredentialStrippingFilter(users)
+    if has_tls and all(_accepts_tokens(file.upstreams[name]) for _, name in route.upstreams()):
+        return CertificateFilter(users, route.cors)
+    return None
+
+
+def _accepts_tokens(upstream: UpstreamSpec) -> bool:
+    """Returns whether an upstream is a port of Orrery that accepts bearer tokens. The AWS APIs require signatures."""
+    spec = SERVICES.get(upstream.service)
+    if spec is None:
+        return False
+    is_grpc_port = upstream.endpoint == "grpc" or (upstream.protocol == "h2" and not upstream.endpoint)
+    return is_grpc_port or not any(each.name.startswith(AWS_VARIABLE) for each in spec.environment)
+
+
+class CertificateFilter(Filter):
+    """Sends a token of the client certificate's owner, because the service sees only the gateway's certificate."""
+
+    def __init__(self, users: "ProcessUsers", cors: CorsOptions | None) -> None:
+        self._access = users.access
+        self._trusted_origins = trusted_origins(cors)
+
+    def on_request(self, exchange: Exchange) -> None:
+        name = exchange.certificate_name
+        # Other credentials take precedence, as on the services' own ports.
+        if not name or exchange.principal or exchange.head.has_any(CREDENTIAL_HEADERS):
+            return
+        # Browsers present a certificate in requests from any site.
+        if is_unsafe_cross_origin(exchange, self._trusted_origins):
+            return
+        if (principal := self._access.find_certificate(name)) is None:
+            return
+        if any(header in CREDENTIAL_HEADERS for header, _ in parse_header_lines(exchange.lines)):
+            return  # The route's `request_headers` has set credentials.
+        token = self._access.sign_token(principal, CERTIFICATE_TOKEN_S, for_all_services=True)
+        exchange.lines += b"authorization: Bearer %b\r\n" % token.encode()
+        exchange.principal = f"user:{principal.name}"
+        exchange.has_session = True
+
+
+class CredentialStrippingFilter(Filter):
+    """Strips the cluster's tokens and passwords from a request. An application's own credentials pass through."""
+
+    def __init__(self, users: "ProcessUsers") -> None:
+        self._users = users
+        self._foreign: LruCache[tuple[int, bytes], bool] = LruCache(FOREIGN_PASSWORDS_MAX)
+        """The Basic credentials that have a user's name but not its password, by epoch and hash."""
+
+    def on_request(self, exchange: Exchange) -> "asyncio.Future[GatewayResponse | None] | None":
+        if not exchange.head.has_any(CREDENTIAL_HEADERS):
+            return None
+        unverified: list[tuple[bytes, bytes, tuple[str, bytes]]] = []
+        # Only the client's headers count: the route's `request_headers` may set a token on purpose.
+        for header, value in exchange.head.fields:
+            if header not in CREDENTIAL_HEADERS:
+                continue
+            text = value.decode("latin-1")
+            basic = parse_basic(text)
+            token = text.rpartition(" ")[2] if basic is None else basic[1].decode("latin-1")
+            if token.startswith(TOKEN_PREFIXES) or self._users.access.find_token(token) is not None:
+                _strip(exchange, header, value)
+            elif basic is not None and self._users.access.find_user(basic[0]) is not None:
+                if self._users.logins.find_cached(*basic, _peer(exchange)) is not None:
+                    _strip(exchange, header, value)
+                elif not self._foreign.get(self._foreign_key(value)):
+                    unverified.append((header, value, basic))
+        return asyncio.ensure_future(self._strip_passwords(exchange, unverified)) if unverified else None
+
+    async def _strip_passwords(
+        self, exchange: Exchange, candidates: list[tuple[bytes, bytes, tuple[str, bytes]]]
+    ) -> GatewayResponse | None:
+        """Verifies passwords as logins, with their limits, because the application can observe the result."""
+        for header, value, basic in candidates:
+            key = self._foreign_key(value)
+            try:
+                await self._users.logins.login(*basic, _peer(exchange))
+            except LoginThrottled as error:
+                return GatewayResponse(429, str(error), [("retry-after", "2")])
+            except LoginFailed:
+                self._foreign.put(key, True)
+            else:
+                _strip(exchange, header, value)
+        return None
+
+    def _foreign_key(self, value: bytes) -> tuple[int, bytes]:
+        return self._users.access.epoch, sha256(value).digest()
+
+
+def _peer(exchange: Exchange) -> str:
+    return f"{exchange.original_client.address}:0"
+
+
+def _strip(exchange: Exchange, header: bytes, value: bytes) -> None:
+    lines = exchange.lines.splitlines(keepends=True)
+    exchange.lines = b"".join(line for line in lines if parse_header_lines(line) != [(header, value.strip())])

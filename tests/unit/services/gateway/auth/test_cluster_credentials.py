@@ -1,0 +1,38 @@
+"""The cluster's credentials at applications, through a running proxy."""
+
+from base64 import b64encode
+from functools import partial
+
+import pytest
+
+from net.http import HttpLimits
+from runtime.real import SystemClock
+from services.gateway.auth.providers import AuthProviders
+from services.gateway.routing.route import Route
+from tests.unit.cluster.users.local_users import LocalUsers
+from tests.unit.services.gateway.proxy import local_proxy
+
+
+def basic(credentials: str) -> str:
+    return f"Authorization: Basic {b64encode(credentials.encode()).decode()}"
+
+
+@pytest.mark.parametrize(
+    ("service", "forwards", "is_forwarded"),
+    [("shop", None, False), ("shop", True, True), ("registry", None, True), ("", None, True), ("", False, False)],
+)
+async def test_applications_receive_only_their_own_credentials(
+    monkeypatch: pytest.MonkeyPatch, service: str, forwards: bool | None, is_forwarded: bool
+) -> None:
+    users, heads = LocalUsers("gateway", SystemClock()), list[bytes]()
+    users.set_user("ann")
+    token = users.commit(lambda change: change.add_token("ann"))[1]
+    monkeypatch.setattr(local_proxy, "AuthProviders", partial(AuthProviders, users=users))  # type: ignore[arg-type]
+    serve = local_proxy.respond_with(b"HTTP/1.1 204 No Content\r\n\r\n", heads)
+    route = Route(path="/*", upstream="u", forwards_credentials=forwards)
+    ours = f"Authorization: Bearer {token}", f"X-Consul-Token:  {token} ", basic(f"ann:{token}"), basic("ann:secret")
+    theirs = "Authorization: Bearer a.b.c", basic("ann:password of the shop"), basic("bob:secret"), "Token: 1"
+    async with local_proxy.running_proxy(serve, route, service=service, limits=HttpLimits()) as proxy:
+        for header in (*ours, *theirs) * 2:
+            await proxy.request(f"GET / HTTP/1.1\r\nhost: localhost\r\n{header}\r\nconnection: close\r\n\r\n".encode())
+            assert (header.split()[-1].encode() in heads.pop()) == (is_forwarded or header in theirs), header
