@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from cluster.aws.protocols import AwsError
+from cluster.users.audit import DENIED
 from net.http import Request
 from net.s3.xml_documents import Content
 
@@ -23,10 +24,10 @@ def is_sts_request(request: Request) -> bool:
     return "/sts/aws4_request" in request.headers.get("authorization", "")
 
 
-def caller_identity(user: str) -> Content:
-    """Returns the result of GetCallerIdentity for a user name."""
+def caller_identity(user: str, user_id: str) -> Content:
+    """Returns the result of GetCallerIdentity for a user."""
     resource = "root" if user == "root" else f"user/{user}"
-    return [("Arn", f"arn:aws:iam::{ACCOUNT_ID}:{resource}"), ("UserId", user), ("Account", ACCOUNT_ID)]
+    return [("Arn", f"arn:aws:iam::{ACCOUNT_ID}:{resource}"), ("UserId", user_id), ("Account", ACCOUNT_ID)]
 
 
 def sts_result(
@@ -38,8 +39,9 @@ def sts_result(
         raise AwsError("InvalidAction", f"The action {action[:64]!r} is not supported.")
     if action == "GetCallerIdentity":
         if principal is None or not principal.role:
-            return caller_identity(user)
-        return [("Arn", _role_arn(principal.role, user)), ("UserId", user), ("Account", ACCOUNT_ID)]
+            return caller_identity(user, (principal.user_id if principal is not None else "") or user)
+        role = principal.role
+        return [("Arn", assumed_role_arn(role, user)), ("UserId", f"{role}:{user}"), ("Account", ACCOUNT_ID)]
     if access is None or principal is None:
         raise AwsError("AccessDenied", "Session credentials require a user of `orrery users`, or root.", 403)
     # Ignoring a session policy would give the session more permissions than the caller intends.
@@ -49,14 +51,16 @@ def sts_result(
         return [("Credentials", _credentials(access, principal, _duration_s(parameters, 43_200, 129_600)))]
     role = parameters.get("RoleArn", "").partition(":role/")[2]
     if (assumed := access.assume_role(principal, role)) is None:
+        access.audit.record(DENIED, principal.name, "", f"AssumeRole {role!r}")
         raise AwsError("AccessDenied", f"User {user} is not authorized to assume this role.", 403)
     return [
         ("Credentials", _credentials(access, assumed, _duration_s(parameters, 3600, 43_200))),
-        ("AssumedRoleUser", [("AssumedRoleId", f"{role}:{user}"), ("Arn", _role_arn(role, user))]),
+        ("AssumedRoleUser", [("AssumedRoleId", f"{role}:{user}"), ("Arn", assumed_role_arn(role, user))]),
     ]
 
 
-def _role_arn(role: str, user: str) -> str:
+def assumed_role_arn(role: str, user: str) -> str:
+    """Returns the ARN of a user's session in a role."""
     return f"arn:aws:sts::{ACCOUNT_ID}:assumed-role/{role}/{user}"
 
 

@@ -77,8 +77,19 @@ class Principal:
         """Returns the result of `allows`, and records a denial in the audit log."""
         if self.allows(action, resource, kind):
             return True
-        self._access.audit.record(DENIED, self.name, peer, f"{action} {kind or 'resource'} {resource!r}")
+        self.audit_denial(f"{action} {kind or 'resource'} {resource!r}", peer)
         return False
+
+    def denies(self, action: str, resource: str | tuple[bytes, bytes], kind: str = "") -> bool:
+        """Returns whether a denial applies to any part of a resource.
+
+        It checks the further names of a resource, such as an alias, for which a client needs no allowance.
+        """
+        return (policy := self.policy) is None or policy.denies(action, resource, kind)
+
+    def audit_denial(self, detail: str, peer: str = "") -> None:
+        """Records a denied request of this client in the audit log."""
+        self._access.audit.record(DENIED, self.name, peer, detail)
 
 
 class AccessControl:

@@ -55,4 +55,15 @@ class Directory:
             holders += [role for role in acl_roles if role is not None and role.scope == service]
             for holder in holders:
                 if holder.scope in ("", service):
-                    yield from (grant for grant in holder.grants if grant.service in (ALL, service))
+                    own = (grant for grant in holder.grants if grant.service in (ALL, service))
+                    yield from own if holder.scope else map(_expand_wildcard, own)
+
+
+def _expand_wildcard(grant: Grant) -> Grant:
+    """Returns a denial of the name or prefix `TEXT*` as one of the prefix `TEXT`, which is how it is displayed.
+
+    `orrery users` rejects such a denial, but a store can contain one. Records with a scope come from a protocol's own
+    commands, in which names are literal.
+    """
+    is_pattern = grant.deny and grant.start.endswith(b"*") and (grant.is_for_name or grant.is_for_prefix)
+    return grant.for_prefix(grant.start.rstrip(b"*")) if is_pattern else grant

@@ -87,12 +87,12 @@ class Policy:
         allowed, denied = self._compiled.get((action, "")) or self._compile(action, "")
         return list(zip(allowed.starts, allowed.ends, strict=True)), list(zip(denied.starts, denied.ends, strict=True))
 
-    def denies(self, action: str, resource: str | tuple[bytes, bytes]) -> bool:
+    def denies(self, action: str, resource: str | tuple[bytes, bytes], kind: str = "") -> bool:
         """Returns whether a denial applies to the action on any part of `resource`."""
         if isinstance(resource, str):
             start = resource.encode(errors="surrogatepass")
             resource = start, start + b"\0"
-        return (self._compiled.get((action, "")) or self._compile(action, ""))[1].overlaps(*resource)
+        return (self._compiled.get((action, kind)) or self._compile(action, kind))[1].overlaps(*resource)
 
     def allows_part(self, action: str, resource: tuple[bytes, bytes]) -> bool:
         """Returns whether a grant allows the action on part of a range, and the range is not denied as a whole."""

@@ -32,12 +32,22 @@ class Grant(Struct, frozen=True, omit_defaults=True):
         """Returns this grant for all resources whose names start with `prefix`."""
         return msgspec.structs.replace(self, start=prefix, end=prefix_end(prefix) if prefix.strip(b"\xff") else b"")
 
+    @property
+    def is_for_name(self) -> bool:
+        """Whether the grant is for exactly one resource."""
+        return self.end == self.start + b"\0"
+
+    @property
+    def is_for_prefix(self) -> bool:
+        """Whether the grant is for all resources whose names start with `start`."""
+        return self == self.for_prefix(self.start)
+
     def describe_resources(self) -> str:
         """Returns the resources as a name, `PREFIX*` or `[START, END)`."""
         start, end = (each.decode(errors="backslashreplace") for each in (self.start, self.end))
-        if self == self.for_name(self.start):
+        if self.is_for_name:
             return start
-        return f"{start}*" if self == self.for_prefix(self.start) else f"[{start}, {end})"
+        return f"{start}*" if self.is_for_prefix else f"[{start}, {end})"
 
 
 class Verifier(Struct, frozen=True):

@@ -9,10 +9,11 @@ from typing import Any
 from cluster.users.changes import Change
 from cluster.users.directory import Directory
 from cluster.users.passwords import CREDENTIAL_BYTES_MAX, make_verifiers
-from cluster.users.records import ALL, Grant
+from cluster.users.records import ALL, Grant, Role
 from orrery.errors import OperatorError
-from orrery.users.grant_validation import validate_grant
+from orrery.users.grant_validation import find_problem, validate_grant
 from runtime import Randomness
+from runtime.terminal import print_error
 from services.deployment.catalogue import SERVICES
 
 Row = dict[str, Any]
@@ -57,7 +58,7 @@ def edit(options: Namespace, change: Change) -> Row:
         case "grants":
             grant, grants = _parse_grant(options), change.role(options.role).grants
             if options.verb == "add":
-                validate_grant(grant, options.resource or options.prefix or "".join(options.range or ()))
+                validate_grant(grant)
             elif grant not in grants:
                 raise OperatorError(f"the role has no such grant; see `orrery users grants list {options.role}`")
             others = tuple(each for each in grants if each != grant)
@@ -121,6 +122,8 @@ def list_rows(options: Namespace, directory: Directory) -> list[Row]:
             for each in directory.users.values()
         ]
     if options.action == "roles":
+        for role in directory.roles.values():
+            _warn_of_invalid_grants(role)
         return [
             {"name": each.name, "grants": len(each.grants), "scope": each.scope or ALL}
             for each in directory.roles.values()
@@ -128,6 +131,7 @@ def list_rows(options: Namespace, directory: Directory) -> list[Row]:
     if options.action == "grants":
         if options.role not in directory.roles:
             raise OperatorError(f"there is no role {options.role!r}")
+        _warn_of_invalid_grants(directory.roles[options.role])
         return [_grant_row(grant) for grant in directory.roles[options.role].grants]
     if options.name not in directory.users:
         raise OperatorError(f"there is no user {options.name!r}")
@@ -135,6 +139,13 @@ def list_rows(options: Namespace, directory: Directory) -> list[Row]:
     if options.action == "tokens":
         return [{"id": token.id, "expires_s": token.expires_s or None} for token in user.tokens]
     return [{"id": getattr(each, "id", each)} for each in getattr(user, CREDENTIAL_FIELDS[options.action])]
+
+
+def _warn_of_invalid_grants(role: Role) -> None:
+    for grant in () if role.scope else role.grants:
+        if problem := find_problem(grant):
+            resources = f"{grant.service} {grant.describe_resources()!r}"
+            print_error(f"warning: the role {role.name} has an invalid grant on {resources}: {problem}")
 
 
 def _grant_row(grant: Grant) -> Row:

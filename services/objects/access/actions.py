@@ -20,11 +20,26 @@ _ADMIN = """
     PutEncryptionConfiguration PutLifecycleConfiguration PutObjectAcl PutObjectLegalHold PutObjectRetention
     PutObjectVersionAcl PutReplicationConfiguration
 """
+_UNIMPLEMENTED = """
+    CreateAccessPoint CreateJob DeleteAccessPoint DeleteAccessPointPolicy DeleteBucketWebsite GetAccessPoint
+    GetAccessPointPolicy GetAccountPublicAccessBlock GetAnalyticsConfiguration GetIntelligentTieringConfiguration
+    GetInventoryConfiguration GetMetricsConfiguration GetObjectTorrent GetObjectVersionForReplication
+    GetObjectVersionTorrent InitiateReplication ListAccessPoints ListJobs ObjectOwnerOverrideToBucketOwner
+    PutAccessPointPolicy PutAccountPublicAccessBlock PutAnalyticsConfiguration PutIntelligentTieringConfiguration
+    PutInventoryConfiguration PutMetricsConfiguration ReplicateDelete ReplicateObject ReplicateTags RestoreObject
+"""
 
 REQUIRED_GRANTS = {
     f"s3:{action}": grant
     for grant, actions in (("read", _READ), ("write", _WRITE), ("admin", _ADMIN))
     for action in actions.split()
 }
+UNIMPLEMENTED_ACTIONS = frozenset(f"s3:{action}" for action in _UNIMPLEMENTED.split())
+"""Actions of Amazon S3 that no operation here requires. A policy may deny them."""
+OBJECT_ACTIONS = frozenset(
+    {action for action in REQUIRED_GRANTS if "Object" in action and "Bucket" not in action}
+    | {"s3:AbortMultipartUpload", "s3:BypassGovernanceRetention", "s3:ListMultipartUploadParts"}
+)
+"""Actions whose resource is an object. The resource of all others is a bucket."""
 LIST_ACTIONS = frozenset({"s3:ListBucket", "s3:ListBucketVersions", "s3:ListBucketMultipartUploads"})
 """Actions that concern only the keys under the request's `prefix`."""

@@ -7,8 +7,9 @@ grants, ownership, a policy or an ACL may allow the request; everything else is 
 from msgspec.structs import replace
 
 from services.objects.access.acl import Permission, decode
+from services.objects.access.denials import parse_stored_policy
 from services.objects.access.ownership import Ownership, ownership_of
-from services.objects.access.policy import PolicyVerdict, parse_policy
+from services.objects.access.policy import PolicyVerdict
 from services.objects.access.public_access import public_access_block_of
 from services.objects.access.request import AccessRequest
 from services.objects.access.shared_users import SharedUser
@@ -82,7 +83,7 @@ def is_allowed(request: AccessRequest) -> bool:
     owner = _resource_owner(request)
     is_owner = user is not None and user.id == owner
     if document is not None and not (is_owner and request.action in _POLICY_ACTIONS):
-        policy = parse_policy(document, bucket.name)
+        policy = parse_stored_policy(document, bucket.name)
         verdict = policy.evaluate(request)
         if verdict is PolicyVerdict.DENIED:
             return False
@@ -91,6 +92,17 @@ def is_allowed(request: AccessRequest) -> bool:
         if is_given and not (policy.is_public and public_access_block_of(bucket).restrict_public_buckets):
             return True
     return is_owner or granted is PolicyVerdict.ALLOWED or _is_granted_by_acl(request, owner)
+
+
+def is_explicitly_denied(request: AccessRequest) -> bool:
+    """Returns whether a denial in a grant, a user policy or the bucket's policy applies to a request."""
+    user, bucket = request.user, request.bucket
+    if user is not None and user.is_root:
+        return False
+    if isinstance(user, SharedUser) and user.evaluate(request) is PolicyVerdict.DENIED:
+        return True
+    document = bucket.settings.get(POLICY)
+    return document is not None and parse_stored_policy(document, bucket.name).evaluate(request) is PolicyVerdict.DENIED
 
 
 def can_reveal_missing_key(request: AccessRequest) -> bool:

@@ -11,7 +11,7 @@ from ipaddress import ip_address, ip_network
 from typing import TypeAlias
 
 from services.objects.access.patterns import compile_wildcard, escape_wildcards
-from services.objects.access.request import AccessRequest
+from services.objects.access.request import IDENTITY_KEYS, AccessRequest
 from services.objects.times import parse_iso_time
 
 ValuePredicate: TypeAlias = Callable[[str], object]
@@ -26,6 +26,10 @@ class NullCondition:
 
     key: str
     is_expected: bool
+
+    @property
+    def holds_without_key(self) -> bool:
+        return not self.is_expected
 
     def evaluate(self, request: AccessRequest) -> bool:
         return (request.condition_values(self.key) is not None) == self.is_expected
@@ -46,15 +50,19 @@ class ComparisonCondition:
     tests: tuple[ValuePredicate, ...] | None
     """The precompiled predicates for the condition's values, or None if they contain policy variables."""
 
+    @property
+    def holds_without_key(self) -> bool:
+        return self.quantifier == "ForAllValues" if self.quantifier else self.is_optional or self.is_negated
+
     def evaluate(self, request: AccessRequest) -> bool:
         found = request.condition_values(self.key)
         if found is None:
-            if self.quantifier:
-                return self.quantifier == "ForAllValues"
-            return self.is_optional or self.is_negated
+            return self.holds_without_key
         tests = self.tests
         if tests is None:
             tests = tuple(self._make_predicate(substitute_variables(value, request)) for value in self.values)
+        if self.key.lower() in IDENTITY_KEYS:
+            return any(_matches_or_false(test, value) for test in tests for value in found) != self.is_negated
         matches = (any(_matches_or_false(test, value) for test in tests) != self.is_negated for value in found)
         return any(matches) if self.quantifier == "ForAnyValue" else all(matches)
 

@@ -12,11 +12,12 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
+from cluster.aws.sts import ACCOUNT_ID
 from services.objects.access.conditions import ComparisonCondition, NullCondition, parse_condition, substitute_variables
+from services.objects.access.identity import principal_names
 from services.objects.access.patterns import compile_wildcard
 from services.objects.access.request import AccessRequest
 from services.objects.errors import ErrorCode, S3Error
-from services.objects.records import User
 
 POLICY_BYTES_MAX = 20 * 1024
 
@@ -53,16 +54,24 @@ class PolicyVerdict(Enum):
 
 @dataclass(frozen=True, slots=True)
 class _Principals:
-    """The principals of a statement. Each user is treated as its own account."""
+    """The principals of a statement."""
 
     everybody: bool
-    names: frozenset[str]
-    """The user IDs and `user/NAME` names that the policy statement lists."""
+    names: tuple[tuple[str, str], ...]
+    """The account, which may be empty, and the ID or the ARN's resource part of each principal."""
 
-    def matches(self, user: User | None) -> bool:
-        if self.everybody:
-            return True
-        return user is not None and not self.names.isdisjoint((user.id, f"user/{user.id}", f"user/{user.name}"))
+    def matches(self, request: AccessRequest, *, is_denied: bool) -> bool:
+        """Returns whether the sender is listed. `is_denied` is true for the `Principal` of a Deny.
+
+        As in IAM, a denial for the account applies to all its users, but an allowance gives them nothing. A denial also
+        ignores the account in an ARN: new policies cannot name another account, and stored ones must keep denying.
+        """
+        if self.everybody or (user := request.user) is None:
+            return self.everybody
+        own = principal_names(user, request.session)
+        if is_denied:
+            return any(name in own or name in (ACCOUNT_ID, user.name) for _, name in self.names)
+        return any(name in own and account in ("", ACCOUNT_ID, user.id) for account, name in self.names)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +81,7 @@ class Statement:
     allows: bool
     principals: _Principals
     excludes_principals: bool
+    action_patterns: tuple[str, ...]
     actions: tuple[Callable[[str], object], ...]
     excludes_actions: bool
     resources: tuple[str, ...]
@@ -80,9 +90,10 @@ class Statement:
     conditions: tuple[NullCondition | ComparisonCondition, ...]
 
     def applies_to(self, request: AccessRequest) -> bool:
+        is_denied = not self.allows and not self.excludes_principals
         return (
             any(matches(request.action) for matches in self.actions) != self.excludes_actions
-            and self.principals.matches(request.user) != self.excludes_principals
+            and self.principals.matches(request, is_denied=is_denied) != self.excludes_principals
             and self._matches_resource(request) != self.excludes_resources
             and all(condition.evaluate(request) for condition in self.conditions)
         )
@@ -201,7 +212,7 @@ def _parse_statement(read: _StatementDocument, bucket: str | None) -> Statement:
     if allows and read.not_principal:
         raise _malformed_policy_error("Allow with NotPrincipal is not allowed")
     actions = _as_list(read.action or read.not_action)
-    if not all(action == "*" or action.lower().startswith("s3:") for action in actions):
+    if not all(_is_valid_action(action, bucket) for action in actions):
         raise _malformed_policy_error("Policy has invalid action")
     try:
         conditions = tuple(
@@ -211,16 +222,25 @@ def _parse_statement(read: _StatementDocument, bucket: str | None) -> Statement:
         )
     except ValueError as error:
         raise _malformed_policy_error("Policy has an invalid condition") from error
+    resources = (_parse_resource(resource, bucket) for resource in _as_list(read.resource or read.not_resource))
     return Statement(
         allows=allows,
         principals=_parse_principals(read.principal or read.not_principal),
         excludes_principals=bool(read.not_principal),
+        action_patterns=tuple(actions),
         actions=tuple(compile_wildcard(action, ignores_case=True) for action in actions),
         excludes_actions=bool(read.not_action),
-        resources=tuple(_parse_resource(resource, bucket) for resource in _as_list(read.resource or read.not_resource)),
+        resources=tuple(resource for resource in resources if resource is not None),
         excludes_resources=bool(read.not_resource),
         conditions=conditions,
     )
+
+
+def _is_valid_action(action: str, bucket: str | None) -> bool:
+    """Returns whether a policy may name an action. A user policy may name those of any service."""
+    service, colon, name = action.lower().partition(":")
+    is_foreign = bucket is None and service.replace("-", "").isalnum() and bool(name)
+    return action == "*" or (service == "s3" and bool(colon)) or is_foreign
 
 
 def _as_list(texts: _Texts | None) -> list[str]:
@@ -237,26 +257,29 @@ def _parse_principals(named: str | dict[str, _Texts] | None) -> _Principals:
     and federated principals never match.
     """
     if named == "*":
-        return _Principals(everybody=True, names=frozenset())
+        return _Principals(everybody=True, names=())
     if not isinstance(named, dict) or not named.keys() <= {"AWS", "CanonicalUser", "Service", "Federated"}:
         raise _malformed_policy_error("Invalid principal in policy")
     names = [text for kind in ("AWS", "CanonicalUser") for text in _as_list(named.get(kind))]
-    return _Principals(everybody="*" in names, names=frozenset(map(_parse_principal_name, names)))
+    return _Principals(everybody="*" in names, names=tuple(map(_parse_principal_name, names)))
 
 
-def _parse_principal_name(name: str) -> str:
+def _parse_principal_name(name: str) -> tuple[str, str]:
     if not name.startswith("arn:"):
-        return name
+        return "", name
     parts = name.split(":", 5)
     if len(parts) != 6 or parts[2] not in ("iam", "sts"):
         raise _malformed_policy_error("Invalid principal in policy")
-    return parts[4] if parts[5] == "root" else parts[5]
+    return ("", parts[4]) if parts[5] == "root" else (parts[4], parts[5])
 
 
-def _parse_resource(text: str, bucket: str | None) -> str:
+def _parse_resource(text: str, bucket: str | None) -> str | None:
+    """Returns the pattern of an S3 resource, or None for a resource of another service in a user policy."""
     parts = text.split(":", 5)
     if text == "*":
         return text
+    if bucket is None and len(parts) == 6 and parts[0] == "arn" and parts[2] != "s3":
+        return parts[5] if compile_wildcard(parts[2])("s3") else None
     if len(parts) != 6 or parts[0] != "arn" or parts[2] != "s3":
         raise _malformed_policy_error("Policy has invalid resource")
     name = parts[5].partition("/")[0]

@@ -1,10 +1,13 @@
 """The input to authorization: principal, action, resource and condition keys."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from urllib.parse import unquote_plus
 
 import msgspec
 
+from cluster.aws.sts import ACCOUNT_ID
+from services.objects.access.identity import RoleSession, principal_arns, user_ids
+from services.objects.access.root import ROOT
 from services.objects.records import Bucket, User, Version
 from services.objects.rules.tagging import parse_tagging_header
 from services.objects.times import format_iso_time
@@ -15,6 +18,7 @@ class AccessRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     user: User | None
     """The user who makes the request, or None for an anonymous request."""
+    session: RoleSession | None = None
     action: str
     """The action as policies name it, such as `s3:GetObject`."""
     bucket: Bucket
@@ -28,6 +32,7 @@ class AccessRequest(msgspec.Struct, frozen=True, kw_only=True):
     source_address: str = ""
     is_secure: bool = False
     now_ms: int = 0
+    is_head_bucket: bool = False
 
     @property
     def resource(self) -> str:
@@ -61,36 +66,69 @@ class AccessRequest(msgspec.Struct, frozen=True, kw_only=True):
             value = self.query.get(_IN_QUERY[prefix])
         elif prefix in _IN_HEADERS:
             value = self.headers.get(_IN_HEADERS[prefix])
+        elif prefix in IDENTITY_KEYS:
+            return self._identity_values(prefix)
         else:
-            value = self._derived_condition_value(prefix)
+            value = _DERIVED[prefix](self) if prefix in _DERIVED else None
         return None if value is None else [value]
 
-    def _derived_condition_value(self, name: str) -> str | None:
-        match name:
-            case "aws:sourceip":
-                return self.source_address or None
-            case "aws:securetransport":
-                return str(self.is_secure).lower()
-            case "aws:currenttime":
-                return format_iso_time(self.now_ms)
-            case "aws:epochtime":
-                return str(self.now_ms // 1000)
-            case "aws:principaltype":
-                return "Anonymous" if self.user is None else "User"
-            case "aws:username":
-                return None if self.user is None else self.user.name
-            case "aws:userid" | "aws:principalaccount":
-                return None if self.user is None else self.user.id
-            case "aws:principalarn":
-                return None if self.user is None else f"arn:aws:iam:::user/{self.user.name}"
-            case "s3:resourceaccount" | "aws:resourceaccount":
-                return self.bucket.owner
-            case "s3:authtype":
-                if self.user is not None:
-                    return "REST-QUERY-STRING" if "X-Amz-Signature" in self.query else "REST-HEADER"
+    def _identity_values(self, name: str) -> list[str] | None:
+        if name.endswith(":resourceaccount"):
+            owner = self.bucket.owner
+            return [ACCOUNT_ID, owner] if owner == ROOT.id else [owner, ACCOUNT_ID]
+        if self.user is None:
+            return None
+        if name == "aws:principalaccount":
+            return [ACCOUNT_ID, self.user.id]
+        return (principal_arns if name == "aws:principalarn" else user_ids)(self.user, self.session)
+
+
+def is_supported_condition_key(name: str) -> bool:
+    """Returns whether some request can have a value for a condition key."""
+    prefix, slash, _ = name.lower().partition("/")
+    if slash:
+        return prefix in ("s3:requestobjecttag", "s3:existingobjecttag")
+    known = (*_IN_QUERY, *_IN_HEADERS, *IDENTITY_KEYS, *_DERIVED, "s3:requestobjecttagkeys")
+    return prefix in known or prefix.startswith("s3:x-amz-")
+
+
+def _principal_type(request: AccessRequest) -> str:
+    if request.user is None:
+        return "Anonymous"
+    return "User" if request.session is None else "AssumedRole"
+
+
+def _authentication_type(request: AccessRequest) -> str | None:
+    if request.user is None:
         return None
+    return "REST-QUERY-STRING" if "X-Amz-Signature" in request.query else "REST-HEADER"
 
 
+def _signature_version(request: AccessRequest) -> str | None:
+    if request.user is None:
+        return None
+    is_v2 = request.headers.get("authorization", "").startswith("AWS ") or "awsaccesskeyid" in request.headers
+    return "AWS" if is_v2 or "AWSAccessKeyId" in request.query else "AWS4-HMAC-SHA256"
+
+
+IDENTITY_KEYS = frozenset(
+    {"aws:principalaccount", "aws:principalarn", "aws:resourceaccount", "aws:userid", "s3:resourceaccount"}
+)
+"""Condition keys whose values are equivalent spellings of one value. See `identity.py`."""
+_DERIVED: dict[str, Callable[[AccessRequest], str | None]] = {
+    "aws:currenttime": lambda request: format_iso_time(request.now_ms),
+    "aws:epochtime": lambda request: str(request.now_ms // 1000),
+    "aws:principalisawsservice": lambda request: None if request.user is None else "false",
+    "aws:principaltype": _principal_type,
+    "aws:securetransport": lambda request: str(request.is_secure).lower(),
+    "aws:sourceip": lambda request: request.source_address or None,
+    "aws:username": lambda request: None if request.user is None else request.user.name,
+    "aws:viaawsservice": lambda _: "false",
+    "s3:authtype": _authentication_type,
+    "s3:signatureversion": _signature_version,
+    # The lowest version that the port accepts.
+    "s3:tlsversion": lambda request: "1.2" if request.is_secure else None,
+}
 _IN_QUERY = {"s3:prefix": "prefix", "s3:delimiter": "delimiter", "s3:max-keys": "max-keys", "s3:versionid": "versionId"}
 _IN_HEADERS = {
     "aws:referer": "referer",

@@ -3,7 +3,9 @@
 from typing import TYPE_CHECKING
 
 from services.objects.access.actions import LIST_ACTIONS, REQUIRED_GRANTS
-from services.objects.access.policy import Policy, PolicyVerdict, parse_policy
+from services.objects.access.denials import parse_stored_policy
+from services.objects.access.identity import RoleSession
+from services.objects.access.policy import Policy, PolicyVerdict
 from services.objects.access.request import AccessRequest
 from services.objects.access.root import ROOT
 from services.objects.records import AccessKey, User
@@ -26,6 +28,7 @@ class SharedUser(User, frozen=True, kw_only=True):
     grants: "grant_policy.Policy"
     policies: tuple[Policy, ...] = ()
     is_imported: bool = False
+    session: RoleSession | None = None
 
     def evaluate(self, request: AccessRequest) -> PolicyVerdict:
         """Returns the combined result of the user's grants and IAM policies."""
@@ -33,7 +36,13 @@ class SharedUser(User, frozen=True, kw_only=True):
         if not self.policies and self.grants.allows(action, resource):
             return PolicyVerdict.ALLOWED
         verdicts = [policy.evaluate(request) for policy in self.policies]
-        if PolicyVerdict.DENIED in verdicts or self.grants.denies(action, resource):
+        if PolicyVerdict.DENIED in verdicts:
+            return PolicyVerdict.DENIED
+        # SDKs locate a bucket before they use a folder in it.
+        is_lookup = request.is_head_bucket or request.action == "s3:GetBucketLocation"
+        if is_lookup and any(self._allows_part(each, request.bucket.name) for each in ("read", "write")):
+            return PolicyVerdict.ALLOWED
+        if self.grants.denies(action, resource):
             return PolicyVerdict.DENIED
         if self.grants.allows(action, resource) or (PolicyVerdict.ALLOWED in verdicts and not self.principal.role):
             return PolicyVerdict.ALLOWED
@@ -41,7 +50,10 @@ class SharedUser(User, frozen=True, kw_only=True):
 
     def can_read_part_of(self, bucket: str) -> bool:
         """Returns whether the user has a `read` grant for any key in a bucket."""
-        return self.grants.allows_part("read", _prefix_range(f"{bucket}/"))
+        return self._allows_part("read", bucket)
+
+    def _allows_part(self, action: str, bucket: str) -> bool:
+        return self.grants.allows_part(action, _prefix_range(f"{bucket}/"))
 
 
 def owns_new_resources(user: User) -> bool:
@@ -85,14 +97,20 @@ class SharedUsers:
         grants = principal.policy if self.access.is_required else self.access.granted_policy(principal)
         if grants is None:
             return None
+        grants = _with_bucket_denials(grants)
         stored = self.access.find_user(principal.name) if principal.user_id else None
         attributes = stored.attributes if stored is not None else {}
         policies = tuple(
-            parse_policy(text.encode(), None) for name, text in attributes.items() if name.startswith(POLICY_PREFIX)
+            parse_stored_policy(text.encode(), None)
+            for name, text in attributes.items()
+            if name.startswith(POLICY_PREFIX)
         )
         if principal.role:
             name = f"role/{principal.role}"
-            return SharedUser(id=name, name=name, principal=principal, grants=grants, policies=policies)
+            session = RoleSession(principal.role, principal.name)
+            return SharedUser(
+                id=name, name=name, principal=principal, grants=grants, policies=policies, session=session
+            )
         return SharedUser(
             id=principal.user_id or ROOT.id,
             name=principal.name,
@@ -102,6 +120,16 @@ class SharedUsers:
             policies=policies,
             is_imported=IMPORTED in attributes,
         )
+
+
+def _with_bucket_denials(grants: "grant_policy.Policy") -> "grant_policy.Policy":
+    """Extends each denial of the name `BUCKET` or `BUCKET/`, which no object has, to the whole bucket."""
+    denials = [
+        grant.for_prefix(bucket + b"/")
+        for grant in grants.grants
+        if grant.deny and grant.is_for_name and b"/" not in (bucket := grant.start.removesuffix(b"/"))
+    ]
+    return type(grants)([*grants.grants, *denials]) if denials else grants
 
 
 def _grant_resource(request: AccessRequest) -> str | tuple[bytes, bytes]:

@@ -8,8 +8,10 @@ from cluster.users.changes import Change
 from cluster.users.directory import Directory
 from cluster.users.records import Grant
 from orrery.errors import OperatorError
-from orrery.users.edits import edit
-from runtime.real import SystemRandomness
+from orrery.users.edits import edit, list_rows
+from orrery.users.grant_validation import validate_grant
+from runtime.real import SystemClock, SystemRandomness
+from tests.unit.cluster.users.local_users import LocalUsers
 
 
 @pytest.fixture
@@ -34,6 +36,19 @@ def deny(change, service, actions, kind="", name=None, verb="add"):
         (("cache", "execute", "", "eval"), "requires --kind command"),
         (("cache", "execute", "command", "EVAL"), "lowercase"),
         (("registry", "write", "", "Web"), "lowercase"),
+        (("objects", "read", "", "photos"), "use --prefix photos/$"),
+        (("objects", "read", "", "photos/2024/"), "use --prefix photos/2024/$"),
+        (("objects", "read", "", "/photos/a"), "BUCKET/KEY"),
+        (("search", "read", "", "logs-*"), "not patterns"),
+        (("search", "read", "", "a,b"), "no search name contains ','"),
+        (("cache", "read", "", "secret:*"), "not patterns"),
+        (("cache", "read", "command", "get"), "actions on a command"),
+        (("cache", "execute", "command", "config set"), "no command 'config set'"),
+        (("broker", "delete", "queue", "jobs"), "actions on a queue"),
+        (("broker", "read", "", "arn:aws:sqs:us-east-1:000000000000:jobs"), "not its ARN"),
+        (("documents", "read", "", "orders/index/by-day"), "no documents name contains '/'"),
+        (("scheduler", "write", "", "default/nightly"), "default group"),
+        (("kv", "read", "", ""), "name is empty"),
     ],
 )
 def test_a_grant_that_cannot_match_is_rejected(change, arguments, message):
@@ -53,6 +68,24 @@ def test_an_invalid_grant_can_be_removed(change):
     change.update_role("app", grants=(Grant("cache", ("wirte",), deny=True),))
     deny(change, "cache", "wirte", verb="remove")
     assert change.role("app").grants == ()
+
+
+def test_an_empty_range_is_rejected():
+    with pytest.raises(OperatorError, match="range is empty"):
+        validate_grant(Grant("kv", ("read",), b"b", b"a", deny=True))
+
+
+def test_a_stored_pattern_denies_its_prefix_and_is_reported(capsys):
+    users = LocalUsers("search", SystemClock())
+    grants = Grant("*", ("read",)), Grant("search", ("read",), deny=True).for_name(b"pay-*")
+    users.set_user("ann")
+    users.commit(lambda change: (change.add_role("app"), change.update_role("app", grants=grants)))
+    users.commit(lambda change: change.update_user("ann", roles=("app",)))
+    ann = users.access.principal(users.directory.users["ann"])
+    assert ann.allows("read", "payroll")
+    assert not ann.allows("read", "pay-2024")
+    list_rows(Namespace(action="roles"), users.directory)
+    assert "the role app has an invalid grant on search 'pay-*'" in capsys.readouterr().err
 
 
 def test_the_audit_entry_names_the_grant(change):

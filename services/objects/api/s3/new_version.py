@@ -2,11 +2,13 @@
 
 from collections.abc import Mapping
 
+from services.objects.access.authorization import is_explicitly_denied
 from services.objects.access.ownership import owner_of_new_object
 from services.objects.access.shared_users import owns_new_resources
 from services.objects.api.s3.acls import acl_from_request, authorize_initial_acl
 from services.objects.api.s3.object_headers import stored_headers
 from services.objects.api.s3.operation import ObjectStore, S3Request
+from services.objects.errors import ErrorCode, S3Error
 from services.objects.metadata.cluster import GetSecret, PutSecretIfAbsent
 from services.objects.records import EncryptionParameters, Version
 from services.objects.rules.encryption import (
@@ -21,12 +23,21 @@ from services.objects.rules.encryption import (
 from services.objects.rules.locking import LOCK_PREFIX, resolve_version_lock
 from services.objects.rules.tagging import parse_tagging_header
 
+_IMPLIED_ACTIONS = {
+    "x-amz-object-lock-legal-hold": "s3:PutObjectLegalHold",
+    "x-amz-tagging": "s3:PutObjectTagging",
+}
+"""The action that an upload performs with each header. A denial of the action rejects the upload."""
+
 
 async def new_version(call: S3Request) -> Version:
     """Returns an object version without data, from request headers and bucket settings. Raises S3Error."""
     headers, bucket, now_ms = call.headers, await call.find_bucket(), call.store.now_ms()
     if any(name.startswith(LOCK_PREFIX) for name in headers):
         await call.authorize("s3:PutObjectRetention", call.bucket, call.key)
+    for header, action in _IMPLIED_ACTIONS.items():
+        if header in headers and is_explicitly_denied(call.access_request(action, bucket, call.key)):
+            raise S3Error(ErrorCode.ACCESS_DENIED)
     # Uploads of anonymous clients, root and shared users belong to the bucket owner, so that it can manage them.
     writer = call.user.id if call.user is not None and owns_new_resources(call.user) else bucket.owner
     owner = owner_of_new_object(bucket, writer, headers)

@@ -10,7 +10,7 @@ from cluster.delivery import Target, TargetSender
 from net.http import Request
 from net.s3.signature import ChunkSignatureVerifier
 from runtime import Clock, Randomness
-from services.objects.access.authorization import BUCKET_ACL_ACTIONS, authorize
+from services.objects.access.authorization import BUCKET_ACL_ACTIONS, authorize, is_explicitly_denied
 from services.objects.access.policy import PolicyVerdict
 from services.objects.access.request import AccessRequest
 from services.objects.access.shared_users import SharedUser, SharedUsers
@@ -199,8 +199,9 @@ class S3Request:
     def require_grant(self, action: str) -> None:
         """Raises S3Error (AccessDenied) if a shared user may not perform `action` on the resource that it creates."""
         if isinstance(self.user, SharedUser) and not self.user.is_root:
-            bucket = Bucket(name=self.bucket, number=0, owner="", created_ms=0)
-            if self.user.evaluate(self.access_request(action, bucket, self.key)) is not PolicyVerdict.ALLOWED:
+            bucket = self._cached_bucket or Bucket(name=self.bucket, number=0, owner="", created_ms=0)
+            request = self.access_request(action, bucket, self.key)
+            if self.user.evaluate(request) is not PolicyVerdict.ALLOWED or is_explicitly_denied(request):
                 raise S3Error(ErrorCode.ACCESS_DENIED)
 
     def access_request(
@@ -209,6 +210,7 @@ class S3Request:
         """Returns the input to authorization for an action of this request."""
         return AccessRequest(
             user=self.user,
+            session=self.user.session if isinstance(self.user, SharedUser) else None,
             action=action,
             bucket=record,
             key=key or None,
@@ -218,6 +220,7 @@ class S3Request:
             source_address=self.request.peer.rpartition(":")[0].strip("[]"),
             is_secure=self.store.scheme == "https",
             now_ms=self.store.now_ms(),
+            is_head_bucket=self.method == "HEAD" and not self.key,
         )
 
     def check_owner(self, bucket: Bucket, header: str) -> None:

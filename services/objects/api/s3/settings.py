@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from services.objects.access.acl import decode
 from services.objects.access.authorization import ACL, POLICY
+from services.objects.access.denials import parse_new_policy
 from services.objects.access.ownership import SETTING as OWNERSHIP
 from services.objects.access.ownership import Ownership, check_acls_can_be_disabled, parse_ownership
 from services.objects.access.policy import parse_policy
@@ -78,7 +79,7 @@ def _make_document_validator(check: Callable[[bytes], object]) -> Callable[[Buck
 
 
 def _validate_policy(bucket: Bucket, document: bytes) -> bytes:
-    if parse_policy(document, bucket.name).is_public and public_access_block_of(bucket).block_public_policy:
+    if parse_new_policy(document, bucket.name).is_public and public_access_block_of(bucket).block_public_policy:
         raise S3Error(ErrorCode.ACCESS_DENIED)
     return document
 

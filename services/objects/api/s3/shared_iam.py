@@ -11,7 +11,7 @@ from cluster.clients.kv import KvError
 from cluster.users.changes import Change, ChangeRejected
 from cluster.users.records import AccessKey, User
 from services.objects import records
-from services.objects.access.policy import parse_policy
+from services.objects.access.denials import parse_new_policy
 from services.objects.access.shared_users import IMPORTED, POLICY_PREFIX
 from services.objects.api.s3.operation import S3Request
 from services.objects.errors import S3Error
@@ -139,7 +139,7 @@ def _validate_policy(user: User, name: str, document: str) -> None:
     if len({name, *_policy_names(user)}) > POLICIES_MAX:
         raise ChangeRejected("limit", f"A user can have at most {POLICIES_MAX} policies.")
     try:
-        parse_policy(document.encode(), None)
+        parse_new_policy(document.encode(), None)
     except S3Error as error:
         raise AwsError("MalformedPolicyDocument", error.message) from error
 

@@ -82,6 +82,13 @@ async def test_bucket_policy_allows_and_denies(ann: S3Client, bob: S3Client, nob
     assert (await bob("GET", "/anns/a")).status == 403
 
 
+async def test_denial_of_tagging_applies_to_uploads(ann: S3Client, bucket: str) -> None:
+    assert (await ann("PUT", "/anns?policy", policy("s3:PutObjectTagging", "anns/*", Effect="Deny"))).status == 204
+    assert (await ann("PUT", "/anns/b", x_amz_tagging="a=1")).code == "AccessDenied"
+    assert (await ann("PUT", "/anns/b")).status == 200
+    assert (await ann("PUT", "/anns?policy", policy("s3:PutObject", "anns", Effect="Deny"))).code == "MalformedPolicy"
+
+
 async def test_policy_matches_existing_object_tags(ann: S3Client, bob: S3Client, bucket: str) -> None:
     condition = {"StringEquals": {"s3:ExistingObjectTag/security": "public"}}
     await ann("PUT", "/anns?policy", policy("s3:GetObject", "anns/*", Condition=condition))

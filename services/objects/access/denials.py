@@ -1,0 +1,79 @@
+"""Finds the parts of a policy's Deny statements that can never match a request, and would silently deny nothing."""
+
+import logging
+from functools import lru_cache
+
+from cluster.aws.sts import ACCOUNT_ID
+from services.objects.access.actions import OBJECT_ACTIONS, REQUIRED_GRANTS, UNIMPLEMENTED_ACTIONS
+from services.objects.access.patterns import compile_wildcard
+from services.objects.access.policy import Policy, Statement, parse_policy
+from services.objects.access.request import is_supported_condition_key
+from services.objects.errors import ErrorCode, S3Error
+
+_NAMED_PRINCIPAL_TYPES = {"user": 1, "role": 1, "assumed-role": 2}
+"""The number of slashes in the resource part of each type of principal ARN."""
+
+_log = logging.getLogger(__name__)
+
+
+def parse_new_policy(document: bytes, bucket: str | None) -> Policy:
+    """Returns the result of `parse_policy`. Raises S3Error (MalformedPolicy) also for an ineffective denial."""
+    policy = parse_policy(document, bucket)
+    if problem := _find_problem(policy):
+        raise S3Error(ErrorCode.MALFORMED_POLICY, problem)
+    return policy
+
+
+@lru_cache(maxsize=1024)
+def parse_stored_policy(document: bytes, bucket: str | None) -> Policy:
+    """Returns the result of `parse_policy`, and logs an ineffective denial. The policy's other parts must apply."""
+    policy = parse_policy(document, bucket)
+    if problem := _find_problem(policy):
+        _log.warning("a stored policy has an invalid denial", extra={"bucket": bucket or "", "reason": problem})
+    return policy
+
+
+def _find_problem(policy: Policy) -> str:
+    denials = (statement for statement in policy.statements if not statement.allows)
+    problems = (check(each) for each in denials for check in (_check_principals, _check_actions, _check_conditions))
+    return next(filter(None, problems), "")
+
+
+def _check_principals(statement: Statement) -> str:
+    principals = statement.principals
+    if statement.excludes_principals or principals.everybody:
+        return ""
+    if not principals.names:
+        return "Invalid principal in policy: a Deny must name a user, a role or the account"
+    for account, name in principals.names:
+        if any(len(each) == len(ACCOUNT_ID) and each.isdigit() and each != ACCOUNT_ID for each in (account, name)):
+            return f"Invalid principal in policy: the cluster's only account is {ACCOUNT_ID}"
+        kind, slash, _ = name.partition("/")
+        if not name or "*" in name or (slash and name.count("/") != _NAMED_PRINCIPAL_TYPES.get(kind)):
+            return f"Invalid principal in policy: {name!r} is not a user, a role or a role session"
+    return ""
+
+
+def _check_actions(statement: Statement) -> str:
+    if statement.excludes_actions:
+        return ""
+    resources = ("*",) if statement.excludes_resources else statement.resources
+    names_bucket = any("/" not in each or "${" in each for each in resources)
+    names_object = any(not {"/", "*", "$"}.isdisjoint(each) for each in resources)
+    for pattern in statement.action_patterns:
+        if not pattern.lower().startswith("s3:"):
+            continue
+        matches = compile_wildcard(pattern, ignores_case=True)
+        if actions := [action for action in REQUIRED_GRANTS if matches(action)]:
+            if not any(names_object if action in OBJECT_ACTIONS else names_bucket for action in actions):
+                return f"Action does not apply to any resource(s) in statement: {pattern}"
+        elif not any(map(matches, UNIMPLEMENTED_ACTIONS)):
+            return f"Policy has invalid action: {pattern}"
+    return ""
+
+
+def _check_conditions(statement: Statement) -> str:
+    for condition in statement.conditions:
+        if not is_supported_condition_key(condition.key) and not condition.holds_without_key:
+            return f"Policy has an invalid condition key: no request has {condition.key}, so the Deny cannot apply"
+    return ""
