@@ -30,6 +30,7 @@ from services.deployment.topology import Node, client_certificate
 
 CONCURRENT_REQUESTS_MAX = 16
 CONSOLE_VARIABLE = "ORRERY_CONSOLE_URL"
+VOTING_ROLES = ("leader", "follower")
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +50,8 @@ class ProcessInfo(msgspec.Struct, frozen=True):
     uptime_s: float = 0.0
     data_dir: str = ""
     notices: list[str] = []
+    replicas: list[str] = []
+    missing_replicas: list[str] = []
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,6 +81,10 @@ class StatusRow:
     """Warnings from a process that may still be ready, one sentence each."""
     majority: bool | None = None
     """Whether the service has a quorum and a leader, which writes require. None for a service without Raft members."""
+    replicas: list[str] = field(default_factory=list)
+    """The nodes that should hold the service's Raft replicas. Empty if it has none, or if no member responds."""
+    missing_replicas: list[str] = field(default_factory=list)
+    """The nodes in `replicas` that do not count in a quorum: they are down, are catching up, or have been removed."""
     faults: InjectedFaults
     pending_settings: dict[str, Value] = field(default_factory=dict)
     """Settings from `orrery up --set` that the running process gets at its next start."""
@@ -106,7 +113,9 @@ def collect_status(directory: ClusterDirectory, state: ClusterState) -> StatusRe
 
 
 def with_health_and_quorum(rows: list[StatusRow], registry: RegistryHealth) -> StatusReport:
-    """Adds the registry's health status and each service's quorum status to the rows."""
+    """Adds the registry's health status and each service's quorum and replica status to the rows."""
+    replicas = {service: _service_replicas(service, rows) for service in {row.service for row in rows}}
+    rows = [replace(row, replicas=replicas[row.service][0], missing_replicas=replicas[row.service][1]) for row in rows]
     majorities = {row.service: _has_majority(row.service, rows) for row in rows if SERVICES[row.service].has_members}
     age_s = round(registry.age_s, 1)
     rows = [
@@ -150,6 +159,8 @@ def _status_row(directory: ClusterDirectory, state: ClusterState, node: Node) ->
         uptime_s=round(max(0.0, time.time() - known.started_wall_s), 1) if alive else 0.0,
         problem=problem,
         notices=info.notices,
+        replicas=info.replicas,
+        missing_replicas=info.missing_replicas,
         faults=InjectedFaults(paused, [target for source, target in state.cuts if source == node.name]),
         pending_settings=pending_settings(directory, state, node.name) if alive else {},
     )
@@ -159,8 +170,25 @@ def _has_majority(service: str, rows: list[StatusRow]) -> bool:
     return has_quorum(service, rows) and any(row.role == "leader" for row in rows if row.service == service)
 
 
+def _service_replicas(service: str, rows: list[StatusRow]) -> tuple[list[str], list[str]]:
+    """Returns the nodes that should hold a service's replicas and the missing ones, from its members' reports."""
+    rows = [row for row in rows if row.service == service]
+    reports = [row for row in rows if row.replicas]
+    if not reports:
+        return [], []
+    # A follower or a partitioned member may not know the latest membership change.
+    report = max(reports, key=lambda row: (row.state == "running", row.role == "leader"))
+    voting = {row.node for row in rows if row.role in VOTING_ROLES}.difference(report.missing_replicas)
+    return report.replicas, [node for node in report.replicas if node not in voting]
+
+
+def _replica_roles(service: str, rows: list[StatusRow]) -> list[str]:
+    """Returns the roles of a service's nodes, except those that hold no replica."""
+    return [row.role for row in rows if row.service == service and (row.node in row.replicas or not row.replicas)]
+
+
 def _count_participating_members(roles: list[str]) -> int:
-    return sum(role in ("leader", "follower") for role in roles)
+    return sum(role in VOTING_ROLES for role in roles)
 
 
 def fetch_process_info(node: Node) -> ProcessInfo:
@@ -179,6 +207,8 @@ def format_status(report: StatusReport) -> str:
     troubles += [f"{row.node}: {notice}" for row in report.rows for notice in row.notices]
     services = {row.service: row.majority for row in report.rows if row.state != "stopped"}
     troubles += [_no_majority_message(name, report.rows) for name, majority in services.items() if majority is False]
+    degraded = {row.service: row for row in report.rows if row.missing_replicas}
+    troubles += [_missing_replicas_message(row, report.rows) for row in degraded.values()]
     troubles += [
         f"{row.node} does not reach {', '.join(row.faults.cut_to)}; `orrery heal` restores the links"
         for row in report.rows
@@ -208,12 +238,12 @@ def format_status(report: StatusReport) -> str:
 
 def has_quorum(service: str, rows: list[StatusRow]) -> bool:
     """Returns whether enough members are participating to elect a leader."""
-    roles = [row.role for row in rows if row.service == service]
+    roles = _replica_roles(service, rows)
     return _count_participating_members(roles) > len(roles) // 2
 
 
 def _no_majority_message(service: str, rows: list[StatusRow]) -> str:
-    roles = [row.role for row in rows if row.service == service]
+    roles = _replica_roles(service, rows)
     there, needed = _count_participating_members(roles), len(roles) // 2 + 1
     if there >= needed:
         return f"{service} has no leader now and rejects writes: its members are electing one or are partitioned."
@@ -222,6 +252,16 @@ def _no_majority_message(service: str, rows: list[StatusRow]) -> str:
         f"{service} has no majority: {there} of {len(roles)} members are available, {needed} required. "
         f"It rejects writes{follows}."
     )
+
+
+def _missing_replicas_message(row: StatusRow, rows: list[StatusRow]) -> str:
+    states = {each.node: "not voting yet" if each.state == "running" else each.state for each in rows}
+    missing = ", ".join(f"{node} ({states.get(node, 'removed')})" for node in row.missing_replicas)
+    available = len(row.replicas) - len(row.missing_replicas)
+    message = f"{row.service} has {available} of {len(row.replicas)} replicas; missing: {missing}."
+    if not states.keys() >= set(row.missing_replicas):
+        message += " To regain the replicas of a removed node, restore a backup into a new cluster."
+    return message
 
 
 def _format_table(rows: list[StatusRow]) -> str:

@@ -240,6 +240,10 @@ class Service(Generic[ConfigT]):
         """Returns warnings that do not affect readiness, one sentence each, for `orrery status`."""
         return []
 
+    def info_sections(self) -> Mapping[str, object]:
+        """Returns additional top-level fields for `/info`."""
+        return {}
+
     def stays_member_after_stop(self) -> bool:
         """Returns whether the cluster still expects this process after it stops. If so, it stays in the registry."""
         return False
@@ -302,7 +306,9 @@ async def serve(
 
     def process_info() -> Info:
         role, leader = service.role() if is_open else ("starting", "")
-        parts: Mapping[str, object] = process.presence.info_sections() if is_open else {"start": process.progress.text}
+        parts: Mapping[str, object] = {"start": process.progress.text}
+        if is_open:
+            parts = {**process.presence.info_sections(), **service.info_sections()}
         notices = service.notices() if is_open else []
         return Info(kind.name, config.node, role, leader, config.endpoints, config.data_dir, notices, parts)
 

@@ -23,6 +23,7 @@ from cluster.raft.core.types import RecoveryStage, Role
 from cluster.raft.driver import HostOptions
 from cluster.raft.driver.stream_transport import StreamTransport
 from cluster.replica.command_machine import StructStateMachine, StructT
+from cluster.replica.commands import CommandRefused
 from cluster.replica.host import ReplicaHost
 from cluster.replica.interface import DurableState
 from cluster.replica.member_table import MemberTable
@@ -161,7 +162,7 @@ class ReplicatedService(Service[ConfigT]):
         self.host.on_replica_removed.append(self._on_replica_removed)
         self.host.raft.disk_full_members = self.full_disks.members
         if self.has_member_table:
-            members = MemberService(self.name, self.identity, self._own_replicas, self.channel, self.still_needed)
+            members = MemberService(self.name, self.identity, self._own_replicas, self.channel, self._check_removal)
             members.has_unopened_groups = self.has_unopened_groups
             serve_state(self.internal_port.server, member_table_service_name(self.name), MemberTable, members)
         groups = Gauge(
@@ -253,6 +254,17 @@ class ReplicatedService(Service[ConfigT]):
             if any(replica.leadership.is_self for replica in replicas):
                 await self.resume_leading()
 
+    async def _check_removal(self, member: Member) -> str:
+        """Returns the result of `still_needed`. Raises CommandRefused if no other member could take over a replica."""
+        if any(member.name in nodes for nodes in self.replica_nodes.values()):
+            raise CommandRefused(
+                "FixedReplica",
+                f"{member.name} cannot be removed: the settings of {self.name} assign replicas to it by name, and no"
+                " other node would take them over. To replace its disk or machine, stop it and start a node with the"
+                " same name and an empty data directory",
+            )
+        return await self.still_needed(member)
+
     async def still_needed(self, member: Member) -> str:
         """Returns the reason that a member cannot be removed yet, or an empty string. It is called repeatedly, and may
         start the work that unblocks the removal.
@@ -312,6 +324,18 @@ class ReplicatedService(Service[ConfigT]):
                 " to rejoin members that were not, start it with an empty data directory"
             )
         return notices
+
+    def info_sections(self) -> Mapping[str, object]:
+        """Returns the nodes that should hold replicas, and those of them that are not voters of all their groups."""
+        expected: set[str] = set()
+        missing: set[str] = set()
+        members = self.identity.members
+        for group, replica in self._own_replicas.items():
+            if voters := replica.configuration.voters:  # Empty until a new member has received the log.
+                nodes = set(self.replica_nodes.get(group) or (member.name for member in members))
+                expected |= nodes
+                missing |= nodes - {member.name for member in members if member.id in voters}
+        return {"replicas": sorted(expected), "missing_replicas": sorted(missing)}
 
     def stays_member_after_stop(self) -> bool:
         return not self.identity.is_removed

@@ -99,5 +99,7 @@ def _status_row(node: Node) -> StatusRow:
         uptime_s=info.uptime_s,
         problem=problem,
         notices=info.notices,
+        replicas=info.replicas,
+        missing_replicas=info.missing_replicas,
         faults=InjectedFaults(paused=False, cut_to=[]),
     )

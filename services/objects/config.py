@@ -74,7 +74,7 @@ class ObjectsSection(ReplicationSection, frozen=True, forbid_unknown_fields=True
     """Length in seconds of a day in lifecycle rules. Shorten it only to test rules: objects then expire early."""
     metadata_nodes: tuple[str, ...] = ()
     """Names of at least three members that replicate the metadata; other members forward requests to them. Must be the
-    same on every process and must never change. Empty: all members.
+    same on every process and must never change, and these members cannot be removed. Empty: all members.
     """
     brokers: tuple[str, ...] = ()
     """host:port of the brokers' gRPC ports, for notifications to queues and topics. Empty: the cluster's brokers."""

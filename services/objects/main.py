@@ -108,6 +108,8 @@ class ObjectsService(ShardedService[ObjectsConfig]):
             self._metadata = self._replicas = await self._open_replicas()
             serve_state(self.internal_port.server, NAME, ShardState, self._replicas)
         else:
+            # This node must also reject the removal of a metadata node, before it drains that node's drives.
+            self.replica_nodes[FIRST_GROUP] = self.config.objects.metadata_nodes
             self._metadata = RemoteMetadata(NAME, self.channel, [member.id for member in members])
         await self._roster.open(self.config.objects.drives)
         admin = ObjectsAdmin(

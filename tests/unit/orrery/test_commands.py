@@ -65,6 +65,8 @@ def test_status_json_schema(cluster: Cluster, capsys: Capture) -> None:
         "notices": [],
         "pending_settings": {},
         "majority": True,
+        "replicas": [],
+        "missing_replicas": [],
         "faults": {"paused": False, "cut_to": []},
     }
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 import pytest
 
 from cluster.replica.commands import CommandRefused
-from cluster.replica.member_table import AddMember, ListMembers, MemberTable
+from cluster.replica.member_table import AddMember, ListMembers, MemberTable, RemoveMember
 from cluster.replica.remote import RemoteStateClient
 from cluster.replica.state import ReplicatedState
 from cluster.service.config import ReplicatedConfig, ReplicationSection
@@ -25,6 +25,7 @@ from tests.waiting import until
 
 SEEN: dict[str, list[str]] = {}
 """The final query result of each process."""
+STARTED: dict[str, "SeatsService"] = {}
 
 
 class SeatsSection(ReplicationSection, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -43,10 +44,12 @@ class SeatsConfig(ReplicatedConfig, frozen=True, forbid_unknown_fields=True, kw_
 class SeatsService(ReplicatedService[SeatsConfig]):
     name = "seats"
     seats: ReplicatedState[Seats]
+    nodes: tuple[str, ...] = ("seats-1", "seats-2", "seats-4")
 
     async def open(self) -> None:
         await super().open()
-        self.seats = await self.replicate(1, Seats(), nodes=("seats-1", "seats-2", "seats-4"))
+        self.seats = await self.replicate(1, Seats(), nodes=self.nodes)
+        STARTED[self.config.node] = self
 
     def start_tasks(self, scope: TaskScope) -> None:
         super().start_tasks(scope)
@@ -113,6 +116,7 @@ def service(monkeypatch: pytest.MonkeyPatch) -> None:
     )
     monkeypatch.setitem(SERVICES, "seats", spec)
     SEEN.clear()
+    STARTED.clear()
 
 
 def test_all_processes_share_a_state() -> None:
@@ -121,5 +125,28 @@ def test_all_processes_share_a_state() -> None:
     assert dict.fromkeys(names, names) == SEEN
 
 
-def test_new_member_replaces_initial_member() -> None:
+def test_member_with_a_replica_by_name_cannot_be_removed() -> None:
+    async def scenario(world: World) -> None:
+        cluster = SimCluster(world, {"seats": 3}, ["operator"])
+        cluster.boot_all()
+
+        async def remove(runtime: Runtime) -> None:
+            await until(lambda: len(SEEN) == 3)
+            for asked in ("seats-2", "seats-3"):  # With and without a replica.
+                members = MemberClient("seats", [cluster.channel(runtime, asked, "peer")], runtime.random)
+                with pytest.raises(CommandRefused, match=r"seats-1 cannot be removed.*same name and an empty data"):
+                    await members.table.propose(RemoveMember(member_id("simulated", "seats-1")))
+            await MemberClient("seats", [cluster.channel(runtime, "seats-2", "peer")], runtime.random).remove("seats-3")
+            assert STARTED["seats-2"].info_sections() == {
+                "replicas": ["seats-1", "seats-2", "seats-4"],
+                "missing_replicas": ["seats-4"],
+            }
+
+        await world.host("operator").boot(remove)
+
+    run(1, scenario, options=SwarmOptions())
+
+
+def test_new_member_replaces_initial_member(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(SeatsService, "nodes", ())
     run(1, _replace_member_scenario, options=SwarmOptions())
