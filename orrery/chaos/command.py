@@ -15,7 +15,8 @@ def add_arguments(chaos: argparse.ArgumentParser) -> None:
     add_data_dir(chaos, "the cluster's directory")
     chaos.description = (
         "Injects faults into the cluster in --data-dir (a temporary cluster if none is running) while clients write and"
-        " read, heals each fault, and checks the client histories. Test data has unique names and is removed"
+        " read, heals each fault, and checks the client histories. It also takes a backup during the faults, and checks"
+        " a temporary cluster that is restored from it. Test data has unique names and is removed"
         " afterwards, or by retention if the service cannot delete data."
     )
     known = ", ".join(services_with_module("operations.traffic"))
@@ -31,14 +32,31 @@ def add_arguments(chaos: argparse.ArgumentParser) -> None:
     chaos.add_argument("--duration", metavar="S", type=float, default=60.0, help="total seconds (default: %(default)g)")
     chaos.add_argument("--hold", metavar="S", type=float, default=5.0, help="seconds per fault (default: %(default)g)")
     chaos.add_argument("--seed", metavar="N", type=int, help="seed of the fault schedule (default: random)")
+    chaos.add_argument("--no-backup", action="store_true", help="do not back up and restore the cluster")
     chaos.add_argument("--json", action="store_true", help="print JSON; progress goes to stderr")
 
 
 def run(
-    data_dir: str, services: Sequence[str], faults: str, duration: float, hold: float, seed: int | None, json: bool
+    data_dir: str,
+    services: Sequence[str],
+    faults: str,
+    duration: float,
+    hold: float,
+    seed: int | None,
+    json: bool,
+    no_backup: bool = False,
 ) -> int:
     """Runs the chaos test and returns the exit code."""
     from orrery.chaos.run import run as run_chaos
 
     names = [name for name in faults.split(",") if name]
-    return run_chaos(data_dir, services, names, duration_s=duration, hold_s=hold, seed=seed, as_json=json)
+    return run_chaos(
+        data_dir,
+        services,
+        names,
+        duration_s=duration,
+        hold_s=hold,
+        seed=seed,
+        as_json=json,
+        checks_backup=not no_backup,
+    )

@@ -9,10 +9,12 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, replace
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import uvloop
 
@@ -20,6 +22,7 @@ from cluster.users.tokens import read_root_token
 from lab.checkers.verdict import EXIT_CODES
 from net.bearer import with_token
 from net.security.tls import TlsFiles, TlsNet, TlsSection
+from orrery.chaos.backup import BackupCheck
 from orrery.chaos.plan import DESTRUCTIVE_FAULTS, FAULTS
 from orrery.chaos.runner import ChaosOutcome, ChaosRun, unready_reasons
 from orrery.chaos.traffic import ClusterAccess, client_addresses
@@ -50,6 +53,7 @@ def run(
     hold_s: float,
     seed: int | None,
     as_json: bool,
+    checks_backup: bool = True,
 ) -> int:
     """Runs the chaos test and returns the exit code. Raises OperatorError if the run cannot start."""
     with_traffic = services_with_module("operations.traffic")
@@ -64,7 +68,10 @@ def run(
         print(line, file=stream, flush=True)
 
     home = ClusterDirectory(data_dir)
-    with _target_cluster(home, services, names, print_line) as directory:
+    with (
+        _target_cluster(home, services, names, print_line) as directory,
+        tempfile.TemporaryDirectory(prefix="orrery-chaos-backup-") as scratch,
+    ):
         # Connections fail constantly during a run, so logging would be noise.
         logging.disable(logging.CRITICAL)
         state = directory.require_state()
@@ -76,7 +83,9 @@ def run(
         print_line(f"{', '.join(chosen)} in {directory.root}; --seed {seed}")
         site = local_cluster_access(directory, state, name)
         playing = ChaosRun(directory, site, chosen, histories, print_line)
-        if not _run_interruptible(playing, names, duration_s, hold_s, seed):
+        backed_up = chosen if checks_backup and "wipe" not in names else ()
+        backup = BackupCheck(directory, site, backed_up, Path(scratch), playing.log_progress)
+        if not _run_interruptible(playing, backup, partial(playing.inject_faults, names, duration_s, hold_s, seed)):
             print_line("Interrupted; everything is healed.")
             return INTERRUPTED
         outcome = playing.check_histories()
@@ -93,7 +102,9 @@ def _require_known_names(named: Sequence[str], known: Collection[str], what: str
             raise OperatorError(f"there is no {what} {name!r}; there are: {', '.join(known)}", code=2)
 
 
-def _run_interruptible(playing: ChaosRun, names: Sequence[str], duration_s: float, hold_s: float, seed: int) -> bool:
+def _run_interruptible(
+    playing: ChaosRun, backup: BackupCheck, inject_faults: Callable[[], Coroutine[Any, Any, None]]
+) -> bool:
     """Runs the chaos test. Returns False if a signal interrupted it, after healing all faults."""
 
     async def main() -> None:
@@ -101,7 +112,14 @@ def _run_interruptible(playing: ChaosRun, names: Sequence[str], duration_s: floa
         assert task is not None
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             asyncio.get_running_loop().add_signal_handler(number, task.cancel)
-        await playing.run_under_traffic(lambda: playing.inject_faults(names, duration_s, hold_s, seed))
+        try:
+            await playing.run_under_traffic(partial(backup.back_up_during, inject_faults))
+        finally:
+            await backup.clean_up()
+        try:
+            playing.outcome.restored = await backup.restore_and_verify(local_cluster_access)
+        except OperatorError as error:
+            playing.outcome.problem = playing.outcome.problem or str(error)
 
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
@@ -191,6 +209,9 @@ def _format_outcome(outcome: ChaosOutcome) -> str:
     for service, judged in outcome.services.items():
         answer = colourize(judged.verdict, COLOURS[judged.verdict], sys.stdout)
         parts.append(f"{service}: {answer}: {judged.summary} ({judged.writes} writes acknowledged)\n  {judged.history}")
+    for service, result in outcome.restored.items():
+        answer = colourize(result.verdict, COLOURS[result.verdict], sys.stdout)
+        parts.append(f"restored {service}: {answer}: {result.summary}")
     if outcome.problem:
         parts.append(outcome.problem)
     parts.append(f"Verdict: {colourize(outcome.verdict, COLOURS[outcome.verdict], sys.stdout)}")

@@ -64,6 +64,14 @@ class ServiceCheckResult:
 
 
 @dataclass(slots=True)
+class RestoreResult:
+    """The result of one service in the cluster that was restored from the run's backup."""
+
+    verdict: Validity
+    summary: str
+
+
+@dataclass(slots=True)
 class ChaosOutcome:
     """The result of a chaos run."""
 
@@ -73,11 +81,12 @@ class ChaosOutcome:
     """The reason why the run ended early, if it did."""
     is_steady: bool = False
     """Whether all services acknowledged writes before the first fault. If not, the run proves nothing."""
+    restored: dict[str, RestoreResult] = field(default_factory=dict)
 
     @property
     def verdict(self) -> Validity:
         """The overall result: no if a check failed or the cluster did not recover, yes if all passed, else unknown."""
-        answers = {each.verdict for each in self.services.values()}
+        answers = {each.verdict for each in self.services.values()} | {each.verdict for each in self.restored.values()}
         if "no" in answers or (self.problem and self.is_steady):
             return "no"
         return "yes" if answers == {"yes"} and not self.problem else "unknown"
@@ -134,11 +143,11 @@ class ChaosRun:
             try:
                 await self._wait_for_writes(STEADY_S_MAX)
                 self.outcome.is_steady = True
-                self._log_progress("traffic is steady")
+                self.log_progress("traffic is steady")
                 await work()
             except RecoveryFailed as error:
                 self.outcome.problem = str(error)
-                self._log_progress(f"aborted: {error}")
+                self.log_progress(f"aborted: {error}")
             for each in self.traffic:
                 each.stop()
             await self._finish_and_audit()
@@ -158,7 +167,7 @@ class ChaosRun:
             await work
         except InvariantViolation as error:
             self._first_violations.setdefault(traffic.service, str(error))
-            self._log_progress(f"{traffic.service}: {error}")
+            self.log_progress(f"{traffic.service}: {error}")
 
     async def inject_faults(self, names: Sequence[str], duration_s: float, hold_s: float, seed: int) -> None:
         """Injects faults one at a time for `duration_s`, and each named fault at least once."""
@@ -176,7 +185,7 @@ class ChaosRun:
             nodes = [node for node, known in state.nodes.items() if known.service == service]
             hit = list(choose_targets(nodes, leaders, kinds[name], source))
             leads = " (leader)" if hit[0] in leaders and len(hit) == 1 else ""
-            self._log_progress(f"{name} {' '.join(hit)}{leads}")
+            self.log_progress(f"{name} {' '.join(hit)}{leads}")
             await self.inject_and_heal(name, kinds[name], hit, hold_s)
 
     async def inject_and_heal(self, name: str, fault: Fault, nodes: list[str], hold_s: float) -> None:
@@ -201,7 +210,7 @@ class ChaosRun:
                 each.service: round(each.history.longest_write_gap_s(began_ns, now_ns), 2) for each in self.traffic
             }
         unserved = ", ".join(f"{service} {gap_s:.1f} s" for service, gap_s in episode.unserved_s.items())
-        self._log_progress(
+        self.log_progress(
             f"recovered {episode.whole_s - episode.healed_s:.1f} s after healing; time without writes: {unserved}"
         )
 
@@ -248,7 +257,7 @@ class ChaosRun:
             self.outcome.problem = f"{len(late)} clients are still waiting for a response after {AUDIT_S_MAX:g} s"
         if self.outcome.problem:
             return
-        self._log_progress("running the final writes and reading all data back")
+        self.log_progress("running the final writes and reading all data back")
         await asyncio.gather(*(self._audit_stored_data(each) for each in self.traffic))
 
     async def _clean_up_traffic(self, traffic: Traffic) -> None:
@@ -267,7 +276,7 @@ class ChaosRun:
     def check_histories(self) -> ChaosOutcome:
         for each in self.traffic:
             each.history.close()
-            self._log_progress(f"checking the history of {each.service}")
+            self.log_progress(f"checking the history of {each.service}")
             path = each.history.path
             found = check_history(each.model, read_history(path), CheckLimits(seconds_max=CHECK_S_MAX))
             answer, summary = found.answer, found.summary
@@ -283,7 +292,7 @@ class ChaosRun:
     def _now_s(self) -> float:
         return round(time.monotonic() - self._began_s, 1)
 
-    def _log_progress(self, what: str) -> None:
+    def log_progress(self, what: str) -> None:
         self._print_line(f"{self._now_s():6.1f} s  {what}")
 
 

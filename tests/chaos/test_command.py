@@ -32,6 +32,7 @@ def test_existing_cluster_passes_and_is_left_healthy(tmp_path: Path) -> None:
         assert (code, report["verdict"]) == (0, "yes"), report
         assert {each["fault"] for each in report["episodes"]} == set(faults.split(","))
         assert set(report["services"]) == {"kv", "lock", "registry", "broker", "objects"}
+        assert set(report["restored"]) == set(report["services"])
         assert all(row["state"] == "running" for row in cluster.status())
         assert not any(row["faults"]["paused"] or row["faults"]["cut_to"] for row in cluster.status())
     finally:
@@ -53,6 +54,6 @@ def test_cache_with_delegated_shards_passes(tmp_path: Path) -> None:
 
 
 def test_membership_changes_and_restarts_pass(tmp_path: Path) -> None:
-    code, report = chaos(tmp_path, "cache", "--faults", "members,restarts", "--duration", "1")
+    code, report = chaos(tmp_path, "cache", "--faults", "members,restarts", "--duration", "1", "--no-backup")
     assert (code, report["verdict"]) == (0, "yes"), report
     assert {each["fault"] for each in report["episodes"]} == {"members", "restarts"}

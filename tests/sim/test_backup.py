@@ -50,39 +50,44 @@ async def boot_idle_runtime(host: SimHost) -> Runtime:
     return await booted
 
 
-async def back_up_wipe_and_restore(cluster: SimCluster, service: str, meanwhile: Callable[[], Awaitable[None]]) -> None:
-    """Backs up a service with one member down, runs `meanwhile`, wipes all members, and restores the backup."""
-    chunks, backup = ChunkStore(MemoryStorage(), Cipher()), service_backup(service)
-    cluster.members[0].kill()
+async def back_up_wipe_and_restore(
+    cluster: SimCluster, services: str, meanwhile: Callable[[], Awaitable[None]], *, kills_member: bool = True
+) -> None:
+    """Backs up comma-separated services in order, runs `meanwhile`, wipes all members, and restores the backup."""
+    chunks = ChunkStore(MemoryStorage(), Cipher())
+    if kills_member:
+        cluster.members[0].kill()
     operator = cluster.world.host("operator")
     runtime = await boot_idle_runtime(operator)
 
     async def take_backup() -> ChunkedReader:
-        addresses = {name: cluster.address(name, "peer") for name in cluster.nodes}
         net = wrap_with_cluster_auth(MEMBERSHIP, runtime.net, runtime.random)
-        source = PeerClient(service, addresses, net, runtime.clock, runtime.random)
-        writer = BackupWriter(chunks, {}, None)
-        groups.update(await backup.back_up(source, writer, runtime.disk))
-        index, _ = await writer.write_index()
+        writer, indexes = BackupWriter(chunks, {}, None), {}
+        for service in services.split(","):
+            addresses = {host.name: cluster.address(host.name, "peer") for host in cluster.hosts_of_service(service)}
+            source = PeerClient(service, addresses, net, runtime.clock, runtime.random)
+            writer.begin_service()
+            groups[service] = await service_backup(service).back_up(source, writer, runtime.disk)
+            indexes[service], _ = await writer.write_index()
+            await source.close()
         writer.close()
-        await source.close()
-        return ChunkedReader(chunks, {service: index}, None)
+        return ChunkedReader(chunks, indexes, None)
 
-    groups: dict[int, GroupRecord] = {}
+    groups: dict[str, dict[int, GroupRecord]] = {}
     reader = await operator.spawn(take_backup(), name="copies")
     await meanwhile()
     for member in cluster.members:
         member.kill()
         member.wipe()
-    ids = {name: member_id(CLUSTER, name) for name in cluster.nodes}
-    new = [
-        RestoredMember(name, ids[name], cluster_id(CLUSTER), await boot_idle_runtime(cluster.world.host(name)))
-        for name in cluster.nodes
-    ]
-    # Restore each member separately, as containers do.
-    for made in new:
-        alone = [each if each is made else each._replace(runtime=None) for each in new]
-        await operator.spawn(backup.restore(reader, groups, alone, runtime.disk), name="restores")
+    for service, records in groups.items():
+        new = [
+            RestoredMember(host.name, member_id(CLUSTER, host.name), cluster_id(CLUSTER), await boot_idle_runtime(host))
+            for host in cluster.hosts_of_service(service)
+        ]
+        # Restore each member separately, as containers do.
+        for made in new:
+            alone = [each if each is made else each._replace(runtime=None) for each in new]
+            await operator.spawn(service_backup(service).restore(reader, records, alone, runtime.disk), name="restores")
     reader.close()
     for member in cluster.members:
         member.kill()

@@ -1,0 +1,40 @@
+"""The workload with which `orrery chaos` checks a backup of the cache."""
+
+from contextlib import closing
+
+from orrery.chaos.restore_check import CALL_S_MAX, RestoreCheck, describe_missing
+from services.cache.protocol.client import Client, NoReply, Reply
+
+KEYS = 16
+"""The number of sets, over which consecutive numbers are spread."""
+
+
+class CacheRestoreCheck(RestoreCheck):
+    """Adds each number to one of several sets. The restored sets are those of one moment, so they have no gap."""
+
+    errors = (NoReply,)
+
+    async def write(self, number: int) -> None:
+        if not isinstance(reply := await self._execute("SADD", self._keys[number % KEYS], number), int):
+            raise NoReply(str(reply))
+
+    async def find_problem(self) -> str:
+        if not isinstance(reply := await self._execute("SUNION", *self._keys), list):
+            raise NoReply(str(reply))
+        restored = {int(member) for member in reply if isinstance(member, bytes)}
+        earlier = range(max(restored, default=0))
+        return self.missing_writes(restored) or describe_missing("members before the last restored", earlier, restored)
+
+    async def clean_up(self) -> None:
+        await self._execute("UNLINK", *self._keys)
+
+    @property
+    def _keys(self) -> list[str]:
+        return [f"{self.name}-{number}" for number in range(KEYS)]
+
+    async def _execute(self, *command: str | int) -> Reply:
+        with closing(await Client.connect(self.site.runtime, self.address("cache"))) as client:
+            return await client.execute(command, within_s=CALL_S_MAX)
+
+
+RESTORE_CHECK = CacheRestoreCheck
