@@ -3,7 +3,9 @@
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Mapping
+from functools import partial
 
+from cluster.jobs import Work, spawn_job
 from cluster.membership.core import Status
 from cluster.pb.orrery.broker.v1 import broker_pb2
 from cluster.pb.orrery.broker.v1.broker_pb2_grpc import (
@@ -52,7 +54,7 @@ from services.broker.metrics import GroupMetrics, RequestMetrics, TransactionMet
 from services.broker.node import BrokerNode
 from services.broker.permissions import PERMISSIONS
 from services.broker.queues.commands import Queues
-from services.broker.queues.service import QUEUE_POLICIES, QueueService
+from services.broker.queues.service import QUEUE_POLICIES, RESTORE_DEAD_LETTERS, QueueService
 from services.broker.shard.checkpoint import DamagedCheckpoint, PersistentShardMachine, ShardDisk
 from services.broker.shard.machine import ShardSection, ShardSectionId, StructStateSection
 from services.broker.shard.repair import SegmentRepairer
@@ -72,7 +74,7 @@ CATALOG_GROUP = 1
 RETRY_S = 0.5
 BARRIER_S = 10.0
 SERVICE, METHOD = "orrery.broker.v1.Features", "List"
-FEATURES = Features(SERVICE, METHOD, (QUEUE_POLICIES,))
+FEATURES = Features(SERVICE, METHOD, (QUEUE_POLICIES, RESTORE_DEAD_LETTERS))
 
 
 class BrokerService(ReplicatedService[BrokerConfig]):
@@ -88,6 +90,8 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         super().__init__(process, config)
         self._local_shards: dict[int, LocalShardStorage] = {}
         self._tasks: dict[str, Callable[[], Coroutine[None, None, None]]] = {}
+        """The tasks whose failure stops the process."""
+        self._jobs: dict[str, Work] = {}
         self._copy_limiter = CopyRateLimiter(config.broker.copy_bytes_per_s)
 
     async def open(self) -> None:
@@ -154,13 +158,12 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         TransactionMetrics(self.process.metrics, transactions)
         if self.config.broker.auto_leader_rebalance:
             balancer = LeadershipBalancer(node.leader_preferences, node.clock, self.full_disks.members)
-            self._tasks["balance"] = balancer.run
+            self._jobs["leader balancing"] = balancer.run
+        self._jobs |= {"log cleaner": Cleaner(node, records.query_incomplete_logs).run, "stall detection": stalls.run}
         self._tasks |= {
-            "cleaner": Cleaner(node, records.query_incomplete_logs).run,
             "groups": groups.run,
             "holdings": records.run,
             "queues": queue_service.run,
-            "stalls": stalls.run,
             "transactions": transactions.run,
         }
         produce = ProduceApi(node)
@@ -241,7 +244,9 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         if self._node is not None:
             for name, task in self._tasks.items():
                 scope.spawn(task(), name=name)
-            scope.spawn(self._register_broker(self._node), name="register")
+            for name, job in self._jobs.items():
+                spawn_job(scope, name, job)
+            spawn_job(scope, "broker registration", partial(self._register_broker, self._node))
 
     async def _register_broker(self, node: BrokerNode) -> None:
         """Registers this broker's advertised addresses in the catalog, retrying until it succeeds."""

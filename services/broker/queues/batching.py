@@ -12,13 +12,12 @@ from typing import Generic, TypeVar
 import msgspec
 
 from cluster.replica import NoLeader, Overloaded, ProposalTimeout
+from cluster.replica.batching import pop_batch
 
 KeyT = TypeVar("KeyT", bound=Hashable)
 ItemT = TypeVar("ItemT")
 ResultT = TypeVar("ResultT")
 
-BATCH_BYTES_MAX = 1 << 20
-"""The maximum size of a batch, unless it consists of one larger request."""
 BATCH_REQUESTS_MAX = 128
 PENDING_REQUESTS_MAX = 4096
 
@@ -71,14 +70,11 @@ class QueueBatcher(Generic[KeyT, ItemT, ResultT]):
 
 
 def _take_batch(pending: deque[_PendingRequest[ItemT, ResultT]]) -> list[_PendingRequest[ItemT, ResultT]]:
-    batch: list[_PendingRequest[ItemT, ResultT]] = []
-    size = 0
-    while pending and len(batch) < BATCH_REQUESTS_MAX and not (batch and size + pending[0].size > BATCH_BYTES_MAX):
-        request = pending.popleft()
-        if not request.result.done():
-            batch.append(request)
-            size += request.size
-    return batch
+    """Removes the next batch, without the requests whose callers were cancelled."""
+    while batch := pop_batch(pending, items_max=BATCH_REQUESTS_MAX, size=lambda each: each.size):
+        if waiting := [each for each in batch if not each.result.done()]:
+            return waiting
+    return []
 
 
 def _fail(requests: Sequence[_PendingRequest[ItemT, ResultT]], error: Exception) -> None:

@@ -411,3 +411,16 @@ class UpdateMove(QueueCommand[MoveTask], tag="UpdateMove"):
             task.status = MoveStatus.COMPLETED if task.moved >= task.total else self.status
             task.failure = self.failure
         return task
+
+
+# ---- The command below requires the feature `restore-dead-letters` on all brokers.
+
+
+class RestoreDeadLetters(QueueInstanceCommand[None], tag="RestoreDeadLetters"):
+    """Makes messages that reached `deliveries_max` receivable again, because the dead-letter queue does not exist."""
+
+    numbers: list[int]
+    now_ms: int
+
+    def apply_to_queue(self, queue: Queue, state: Queues) -> None:
+        queue.restore_dead_letters(self.numbers, self.now_ms)

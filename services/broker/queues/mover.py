@@ -4,37 +4,63 @@ The two queues can be in different shards, so a move has two steps. The leader o
 messages under deduplication IDs, and then removes them from the source. After a failure between the steps, the next
 leader repeats the copy and the destination drops it. A message is never lost. It is duplicated only if the repetition
 comes later than the destination's deduplication window.
+
+While a dead-letter queue does not exist, the messages that reached the delivery limit return to their own queue. A
+message that cannot be copied stays in its queue and is reported, and the others continue.
 """
 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from itertools import takewhile
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 
+from cluster.jobs import job_item, run_job
 from cluster.replica import ReplicaError
+from cluster.replica.batching import BATCH_BYTES_MAX, encoded_size, first_batch
 from cluster.replica.commands import CommandRefused, ResultT
+from cluster.replica.replica import COMMAND_BYTES_MAX
 from runtime.tasks import TaskScope, wait_for_event
 from services.broker.node import BrokerNode
 from services.broker.queues.commands import QueueCommand, ReceiptHandle, ReleaseMessages, RemoveDeadLetters, UpdateMove
 from services.broker.queues.envelope import decode_envelope, encode_envelope, message_id
 from services.broker.queues.queue import Queue
-from services.broker.queues.records import DeliveredMessage, MoveStatus, MoveTask, SendOptions
+from services.broker.queues.records import DeliveredMessage, Delivery, MoveStatus, SendOptions
 from services.broker.wire.records import KafkaRecord
 from storage.log import LogCorrupted
 
 MOVE_MESSAGES_MAX = 100
+RESTORE_MESSAGES_MAX = 1000
 MOVE_LEASE_MS = 30_000
 RETRY_S = 1.0
 """The seconds before a failed step is repeated, and between checks of whether this broker has become a leader."""
+SET_ASIDE_S = 60.0
+"""The seconds between attempts to forward the dead letters that could not be copied."""
+COPY_BYTES_MAX = COMMAND_BYTES_MAX - 4096
+"""The maximum size of one copy, which leaves room for the other fields of its command."""
+JOB = "message mover"
 NO_DESTINATION, NO_SOURCE = "NonExistentQueue", "CouldNotDetermineMessageSource"
 """The reasons for which a move task fails."""
 
 _log = logging.getLogger(__name__)
 
 Step = Callable[[str, Queue], Awaitable[None]]
+
+
+class _Copy(NamedTuple):
+    """A message in the form in which it is sent to another queue."""
+
+    delivery: Delivery
+    destination: str
+    record: KafkaRecord
+    options: SendOptions
+
+    @property
+    def size(self) -> int:
+        return encoded_size((self.record, self.options))
 
 
 class QueueAccess(Protocol):
@@ -50,6 +76,10 @@ class QueueAccess(Protocol):
 
     async def dead_letters(self, name: str, first: int, count: int) -> list[DeliveredMessage]: ...
 
+    async def restore_dead_letters(self, name: str, queue_id: bytes, numbers: list[int]) -> None: ...
+
+    def mean_message_bytes(self, name: str, queue: Queue) -> int: ...
+
 
 class MessageMover:
     """Runs one worker for each queue of a locally led shard that has dead letters to forward or a move task."""
@@ -60,6 +90,8 @@ class MessageMover:
         self._candidates: dict[str, None] = {}
         """The queues that had messages to move when they last changed, in all shards."""
         self._workers: set[tuple[str, Step]] = set()
+        self._set_aside: dict[str, dict[int, float]] = {}
+        """For each queue, the dead letters that could not be copied, with the time of the next attempt."""
         self._changed = asyncio.Event()
 
     def on_queue_changed(self, name: str, queue: Queue | None) -> None:
@@ -68,6 +100,7 @@ class MessageMover:
             self._changed.set()
         else:
             self._candidates.pop(name, None)
+            self._set_aside.pop(name, None)
 
     async def run(self) -> None:
         """Starts workers until cancelled."""
@@ -89,30 +122,61 @@ class MessageMover:
 
     async def _work(self, name: str, step: Step, is_needed: Callable[[Queue], bool]) -> None:
         try:
-            while (queue := self._led_queue(name)) is not None and is_needed(queue):
-                try:
-                    async with self._node.backup_hold.transfer():
-                        if self._led_queue(name) is queue and is_needed(queue):
-                            await step(name, queue)
-                except (ReplicaError, CommandRefused, LogCorrupted) as error:
-                    _log.debug("moving messages failed; retrying", extra={"queue": name, "why": str(error)})
-                    await asyncio.sleep(RETRY_S)
+            await run_job(JOB, partial(self._repeat, name, step, is_needed), name)
         finally:
             self._workers.discard((name, step))
+
+    async def _repeat(self, name: str, step: Step, is_needed: Callable[[Queue], bool]) -> None:
+        while (queue := self._led_queue(name)) is not None and is_needed(queue):
+            try:
+                await step(name, queue)
+            except (ReplicaError, CommandRefused, LogCorrupted) as error:
+                _log.debug("moving messages failed; retrying", extra={"queue": name, "why": str(error)})
+                await asyncio.sleep(RETRY_S)
+
+    def _read_count(self, name: str, queue: Queue) -> int:
+        """Returns the number of messages to read at once, so that few are read that do not fit into the batch."""
+        return max(1, min(MOVE_MESSAGES_MAX, BATCH_BYTES_MAX // max(1, self._queues.mean_message_bytes(name, queue))))
+
+    async def _find_queue(self, name: str) -> Queue | None:
+        try:
+            return await self._queues.get_queue(name)
+        except CommandRefused:
+            return None
 
     async def _forward_dead_letters(self, name: str, queue: Queue) -> None:
         record = queue.record
         destination = record.policy.dead_letter_queue
-        count = _batch_size(await self._queues.get_queue(destination))
-        letters = await self._queues.dead_letters(name, 0, count)
+        if (target := await self._find_queue(destination)) is None:
+            await self._restore_dead_letters(name, queue)
+            return
+        letters = await self._next_dead_letters(name, queue, min(_free_slots(target), self._read_count(name, queue)))
         if not letters or self._led_queue(name) is not queue:
             await asyncio.sleep(RETRY_S)
             return
-        # The deadline distinguishes a message that was redriven and then dead-lettered again.
-        options = [_copy_options(record.id, each, f"dead:{each.delivery.deadline_ms}") for each in letters]
-        copies = [_as_dead_letter(name, record.id, each) for each in letters]
-        removal = RemoveDeadLetters(name, record.id, [each.delivery.number for each in letters])
-        await self._copy_then_remove(destination, copies, options, removal)
+        copies = _make_copies(name, letters, partial(_as_dead_letter, name, record.id, destination))
+        for number in {each.delivery.number for each in letters} - {each.delivery.number for each in copies}:
+            self._set_aside.setdefault(name, {})[number] = self._node.clock.monotonic_s() + SET_ASIDE_S
+        if batch := first_batch(copies, size=lambda each: each.size):
+            removal = RemoveDeadLetters(name, record.id, [each.delivery.number for each in batch])
+            await self._copy_then_remove(
+                destination, [each.record for each in batch], [each.options for each in batch], removal
+            )
+
+    async def _next_dead_letters(self, name: str, queue: Queue, count: int) -> list[DeliveredMessage]:
+        """Returns up to `count` of the oldest dead letters that are not set aside."""
+        now_s = self._node.clock.monotonic_s()
+        skipped = {number for number, retry_s in self._set_aside.get(name, {}).items() if retry_s > now_s}
+        first = next((number for number in queue.dead if number not in skipped), None)
+        letters = [] if first is None else await self._queues.dead_letters(name, first, count)
+        return [each for each in letters if each.delivery.number not in skipped]
+
+    async def _restore_dead_letters(self, name: str, queue: Queue) -> None:
+        """Requeues the messages that reached the delivery limit. Rejected and expired ones remain dead letters."""
+        if batch := first_batch(filter(queue.is_exhausted, queue.dead), items_max=RESTORE_MESSAGES_MAX):
+            await self._queues.restore_dead_letters(name, queue.record.id, batch)
+        else:
+            await asyncio.sleep(RETRY_S)
 
     async def _copy_then_remove(
         self, destination: str, copies: list[KafkaRecord], options: list[SendOptions], removal: RemoveDeadLetters
@@ -127,17 +191,19 @@ class MessageMover:
         if task.moved >= task.total or len(queue.live) == len(queue.dead):
             await self._queues.propose(UpdateMove(name, task.id, [], MoveStatus.COMPLETED, "", now_ms()))
             return
-        count = min(task.rate or MOVE_MESSAGES_MAX, MOVE_MESSAGES_MAX, task.total - task.moved)
+        count = min(task.rate or MOVE_MESSAGES_MAX, self._read_count(name, queue), task.total - task.moved)
         messages = await self._queues.receive(name, count, lease_ms=MOVE_LEASE_MS, wait_s=RETRY_S)
-        receipts = [ReceiptHandle(each.delivery.number, each.delivery.lease) for each in messages]
+        # A message that cannot be copied stays leased, which sets it aside until the lease ends.
+        copies = _make_copies(name, messages, partial(_as_new_message, queue.record.id, task.destination, now_ms()))
+        receipts = [ReceiptHandle(each.delivery.number, each.delivery.lease) for each in copies]
         copied, failure = 0, ""
         try:
-            while copied < len(messages) and not failure:
-                count, failure = await self._copy_run(queue.record.id, task, messages[copied:])
+            while copied < len(copies) and not failure:
+                count, failure = await self._copy_run(copies[copied:])
                 copied += count
         finally:
             current = asyncio.current_task()
-            if messages and current is not None and not current.cancelling():
+            if copies and current is not None and not current.cancelling():
                 status = MoveStatus.FAILED if failure else MoveStatus.RUNNING
                 await self._queues.propose(UpdateMove(name, task.id, receipts[:copied], status, failure, now_ms()))
                 if rest := receipts[copied:]:
@@ -145,25 +211,17 @@ class MessageMover:
         if task.rate:
             await asyncio.sleep(copied / task.rate)
 
-    async def _copy_run(
-        self, source_id: bytes, task: MoveTask, messages: Sequence[DeliveredMessage]
-    ) -> tuple[int, str]:
-        """Copies the first messages that have the same destination. Returns their count, or 0 and a failure reason."""
-
-        def destination_of(message: DeliveredMessage) -> str:
-            return task.destination or decode_envelope(message.record.key).source_queue
-
-        destination = destination_of(messages[0])
+    async def _copy_run(self, copies: Sequence[_Copy]) -> tuple[int, str]:
+        """Sends the first copies that have the same destination. Returns their count, or 0 and a failure reason."""
+        destination = copies[0].destination
         if not destination:
             return 0, NO_SOURCE
-        try:
-            count = _batch_size(await self._queues.get_queue(destination))
-        except CommandRefused:
+        if (target := await self._find_queue(destination)) is None:
             return 0, NO_DESTINATION
-        run = list(takewhile(lambda each: destination_of(each) == destination, messages[:count]))
-        copies = [_as_new_message(each.record, self._node.now_ms()) for each in run]
-        await self._queues.send(destination, copies, [_copy_options(source_id, each, "move") for each in run])
-        return len(run), ""
+        run = takewhile(lambda each: each.destination == destination, copies)
+        batch = first_batch(run, items_max=_free_slots(target), size=lambda each: each.size)
+        await self._queues.send(destination, [each.record for each in batch], [each.options for each in batch])
+        return len(batch), ""
 
 
 def _has_dead_letters_to_forward(queue: Queue) -> bool:
@@ -174,11 +232,25 @@ def _has_running_move(queue: Queue) -> bool:
     return queue.record.running_move is not None
 
 
-def _batch_size(destination: Queue) -> int:
+def _free_slots(destination: Queue) -> int:
     """Returns the number of messages to copy at once, which fits into the destination unless it is full."""
     limit = destination.record.settings.messages_max
     free = limit - len(destination.live) + len(destination.dead) if limit else MOVE_MESSAGES_MAX
     return max(1, min(free, MOVE_MESSAGES_MAX))
+
+
+def _make_copies(
+    name: str, messages: Sequence[DeliveredMessage], convert: Callable[[DeliveredMessage], _Copy]
+) -> list[_Copy]:
+    """Converts the messages of queue `name`. Reports and omits those that cannot be sent."""
+    copies = []
+    for message in messages:
+        with job_item(JOB, f"message {message.delivery.number} of queue {name}"):
+            copy = convert(message)
+            if (size := copy.size) > COPY_BYTES_MAX:
+                raise ValueError(f"the copy has {size} bytes; the limit is {COPY_BYTES_MAX}")
+            copies.append(copy)
+    return copies
 
 
 def _copy_options(source_id: bytes, message: DeliveredMessage, purpose: str) -> SendOptions:
@@ -186,7 +258,7 @@ def _copy_options(source_id: bytes, message: DeliveredMessage, purpose: str) -> 
     return SendOptions(group=message.delivery.group, dedup=dedup)
 
 
-def _as_dead_letter(source: str, source_id: bytes, message: DeliveredMessage) -> KafkaRecord:
+def _as_dead_letter(source: str, source_id: bytes, destination: str, message: DeliveredMessage) -> _Copy:
     """Returns a copy of a message that keeps its ID, its send time and its delivery history."""
     delivery, envelope = message.delivery, decode_envelope(message.record.key)
     envelope = replace(
@@ -196,10 +268,14 @@ def _as_dead_letter(source: str, source_id: bytes, message: DeliveredMessage) ->
         deliveries=envelope.deliveries + delivery.deliveries,
         first_received_ms=envelope.first_received_ms or delivery.first_received_ms,
     )
-    return message.record._replace(key=encode_envelope(envelope))
+    # The deadline distinguishes a message that was redriven and then dead-lettered again.
+    options = _copy_options(source_id, message, f"dead:{delivery.deadline_ms}")
+    return _Copy(delivery, destination, message.record._replace(key=encode_envelope(envelope)), options)
 
 
-def _as_new_message(record: KafkaRecord, now_ms: int) -> KafkaRecord:
-    """Returns a copy of a message without its delivery history."""
-    envelope = replace(decode_envelope(record.key), source_queue="", message_id=b"", deliveries=0, first_received_ms=0)
-    return record._replace(key=encode_envelope(envelope), timestamp=now_ms)
+def _as_new_message(source_id: bytes, destination: str, now_ms: int, message: DeliveredMessage) -> _Copy:
+    """Returns a copy of a message without its delivery history. An empty `destination` selects its source queue."""
+    old = decode_envelope(message.record.key)
+    envelope = replace(old, source_queue="", message_id=b"", deliveries=0, first_received_ms=0)
+    record = message.record._replace(key=encode_envelope(envelope), timestamp=now_ms)
+    return _Copy(message.delivery, destination or old.source_queue, record, _copy_options(source_id, message, "move"))

@@ -251,7 +251,7 @@ class Queue:
     def _requeue_or_dead_letter(self, number: int, message: MessageRecord, delay_ms: int, now_ms: int) -> None:
         record = self.record
         if 0 < record.settings.deliveries_max <= message.deliveries:
-            self._dead_letter_and_unblock(number, message, f"delivered {message.deliveries} times", now_ms)
+            self._dead_letter_and_unblock(number, message, _exhausted_reason(message), now_ms)
         elif number in record.predecessors:
             self._set_state(number, message, MessageState.BEHIND, now_ms + delay_ms if delay_ms else 0)
         else:
@@ -282,6 +282,21 @@ class Queue:
                 self._enqueue(number, message, now_ms)
                 count += 1
         return count
+
+    def is_exhausted(self, number: int) -> bool:
+        """Returns whether a message is a dead letter because it reached `deliveries_max`."""
+        message = self.record.messages.get(number)
+        return message is not None and number in self.dead and message.reason == _exhausted_reason(message)
+
+    def restore_dead_letters(self, numbers: Iterable[int], now_ms: int) -> None:
+        """Requeues exhausted dead letters. They keep their delivery count and their expiry."""
+        for number in filter(self.is_exhausted, numbers):
+            message = self.record.messages[number]
+            message.reason = ""
+            self._set_state(number, message, MessageState.BEHIND, 0)
+            # The message rejoins its group at the end, where a receipt for the earlier position must not delete it.
+            message.lease = message.lease if message.group is None else 0
+            self._enqueue(number, message, now_ms)
 
     def remove_dead_letters(self, numbers: Iterable[int]) -> None:
         """Deletes those of the given messages that are dead letters."""
@@ -555,6 +570,10 @@ class Queue:
             self._counts[MessageState.DEAD],
             min(sent if plain is None else [*sent, self._send_time_ms(plain)], default=0),
         )
+
+
+def _exhausted_reason(message: MessageRecord) -> str:
+    return f"delivered {message.deliveries} times"
 
 
 def _first_message_number(mark: tuple[int, int]) -> int:

@@ -12,7 +12,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from itertools import chain, islice
 from typing import TypeVar
 
+from cluster.jobs import spawn_job
 from cluster.replica import ReplicaError
+from cluster.replica.batching import encoded_size, split_batches
 from cluster.replica.commands import CommandRefused, ResultT
 from runtime.tasks import TaskScope, wait_for_event
 from runtime.timers import aligned_delay_s
@@ -33,6 +35,7 @@ from services.broker.queues.commands import (
     RedriveDeadLetters,
     ReleaseMessages,
     RelocateMessageBodies,
+    RestoreDeadLetters,
     SendMessages,
     StartMove,
     UpdateLeases,
@@ -63,9 +66,9 @@ IDLE_WAIT_S_MIN = 0.5
 DEADLINE_CHECK_S_MAX = 1.0
 """The maximum seconds between checks of queue deadlines, so that a new leader soon starts enforcing them."""
 READ_BYTES = 256 << 10
-RESPONSE_BYTES_MAX = 3 << 20
-"""Maximum body bytes per response; the first message is always returned. gRPC clients reject more than 4 MiB by
-default.
+RESPONSE_BYTES_MAX = 3 * ((1 << 20) + 1024)
+"""Maximum bytes of bodies and headers per response: three of the largest messages. The first message is always
+returned. gRPC clients reject more than 4 MiB by default.
 """
 COPY_BATCH_MESSAGES = 500
 COPY_BATCH_BYTES = 2 << 20
@@ -77,6 +80,8 @@ SPARSE_RATIO = 4
 """The ratio of records to live messages at which a queue log is compacted by copying bodies to its end."""
 QUEUE_POLICIES = "queue-policies"
 """The name of the feature that comprises `QueuePolicy`, unlimited deliveries and the commands that SQS uses."""
+RESTORE_DEAD_LETTERS = "restore-dead-letters"
+"""The name of the feature that comprises the command `RestoreDeadLetters`."""
 
 ItemT = TypeVar("ItemT")
 
@@ -91,6 +96,8 @@ class QueueService:
         """Creates the service. `is_supported` returns whether the other brokers, if any, support a feature."""
         self._node = node
         self._is_supported = is_supported
+        self._features: set[str] = set()
+        """The features that all brokers are known to support."""
         self._mover = MessageMover(node, self)
         self._sends = QueueBatcher(self._commit_sends)
         self._receives = QueueBatcher(self._commit_receives)
@@ -105,9 +112,9 @@ class QueueService:
     async def run(self) -> None:
         """Runs the timers of the queues whose shards this broker leads, until cancelled."""
         async with TaskScope("queues") as scope:
-            scope.spawn(self._mover.run(), name="mover")
-            for shard, maintainer in zip(self._node.shards, self._maintainers, strict=True):
-                scope.spawn(maintainer.run(), name=f"shard-{shard.number}")
+            spawn_job(scope, "message mover", self._mover.run)
+            for maintainer in self._maintainers:
+                spawn_job(scope, "queue maintenance", maintainer.run)
 
     # ---- queues. All methods raise CommandRefused and ReplicaError.
 
@@ -118,10 +125,13 @@ class QueueService:
 
     async def require_policies(self) -> None:
         """Raises CommandRefused (UPGRADING) while a broker of an older release runs, because it would skip commands."""
-        if self._is_supported is not None:
-            if not await self._is_supported(QUEUE_POLICIES):
+        await self._require_feature(QUEUE_POLICIES)
+
+    async def _require_feature(self, feature: str) -> None:
+        if self._is_supported is not None and feature not in self._features:
+            if not await self._is_supported(feature):
                 raise CommandRefused("UPGRADING")
-            self._is_supported = None
+            self._features.add(feature)
 
     async def define(self, name: str, definition: QueueDefinition) -> Queue:
         """Creates a queue unless one of that name exists. Returns the queue, whose definition may therefore differ."""
@@ -244,11 +254,14 @@ class QueueService:
         await self.require_policies()
 
         def lease(queue: Queue) -> Awaitable[list[DeliveredMessage]]:
-            log = self._shard_queues(name).body_log(queue)
-            mean_bytes = log.size_bytes // max(1, log.end - log.start) if log is not None else 0
-            return self._receives.submit(name, (count, lease_ms), count * mean_bytes)
+            return self._receives.submit(name, (count, lease_ms), count * self.mean_message_bytes(name, queue))
 
         return await self._poll(name, wait_s, lease)
+
+    def mean_message_bytes(self, name: str, queue: Queue) -> int:
+        """Returns the mean size of the messages in a queue's log, or 0 if it has none."""
+        log = self._shard_queues(name).body_log(queue)
+        return log.size_bytes // max(1, log.end - log.start) if log is not None else 0
 
     async def _commit_receives(self, name: str, requests: list[tuple[int, int]]) -> list[list[DeliveredMessage]]:
         results = await self.propose(ReceiveMessages(name, requests, self._node.now_ms()))
@@ -275,9 +288,15 @@ class QueueService:
 
     async def redrive(self, name: str, numbers: Sequence[int]) -> int:
         """Requeues the given dead letters, or all if `numbers` is empty. Returns their count."""
-        return await self.propose(
-            RedriveDeadLetters(name, list(numbers or (await self.get_queue(name)).dead), self._node.now_ms())
-        )
+        count = 0
+        for batch in split_batches(list(numbers or (await self.get_queue(name)).dead)):
+            count += await self.propose(RedriveDeadLetters(name, batch, self._node.now_ms()))
+        return count
+
+    async def restore_dead_letters(self, name: str, queue_id: bytes, numbers: list[int]) -> None:
+        """Requeues dead letters that reached `deliveries_max`, and keeps their delivery counts."""
+        await self._require_feature(RESTORE_DEAD_LETTERS)
+        await self.propose(RestoreDeadLetters(name, queue_id, numbers, self._node.now_ms()))
 
     async def _load_bodies(self, name: str, deliveries: Sequence[Delivery]) -> list[DeliveredMessage]:
         records = await _read_records(
@@ -295,7 +314,7 @@ class QueueService:
             record = records.get(delivery.offset)
             if record is None:
                 continue
-            size += len(record.value or b"")
+            size += len(record.value or b"") + (encoded_size(record.headers) if record.headers else 0)
             if found and size > RESPONSE_BYTES_MAX:
                 rest = [ReceiptHandle(each.number, each.lease) for each in deliveries[position:] if each.lease]
                 await self.propose(ReleaseMessages(name, rest, 0, unseen=True, now_ms=self._node.now_ms()))

@@ -132,9 +132,10 @@ def test_dead_letter_moves_to_its_queue_and_back(is_created_late):
             await queues.receive_batched("source", 1, 0, 0)
             await asyncio.sleep(5)
             dead = await queues.create("dead", QueueSettings())
+            assert len(await queues.receive_batched("source", 1, 0, 0)) == is_created_late
             ((_, record),) = await queues.receive_batched("dead", 10, 0, 5)
             envelope = decode_envelope(record.key)
-            assert (record.timestamp, envelope.source_queue, envelope.deliveries) == (7, "source", 1)
+            assert (record.timestamp, envelope.source_queue, envelope.deliveries) == (7, "source", 1 + is_created_late)
             assert envelope.message_id == message_id(source.record.id, 0)
             task = await queues.start_move("dead", "", 0)
             await asyncio.sleep(5)
