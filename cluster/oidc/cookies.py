@@ -54,10 +54,10 @@ class CookieCipher:
         cipher = AESGCM(hmac.digest(self._keys[0], header, "sha256"))
         return encode_base64url(header + cipher.encrypt(_NONCE, plaintext, name.encode()))
 
-    def open(self, name: str, value: str) -> bytes | None:
+    def open(self, name: str, value: str, bytes_max: int = COOKIE_BYTES_MAX) -> bytes | None:
         """Returns the plaintext, or None unless `seal` produced the value for this name."""
         try:
-            data = decode_base64url(value) if len(value) <= COOKIE_BYTES_MAX else b""
+            data = decode_base64url(value) if len(value) <= bytes_max else b""
         except ValueError:
             return None
         header, ciphertext = data[: 1 + _SALT_BYTES], data[1 + _SALT_BYTES :]

@@ -39,6 +39,10 @@ class Issuer:
         )
 
 
+class ResponseTooLarge(FetchFailed):
+    """An issuer's response exceeds BYTES_MAX."""
+
+
 def key_ttl_s(cache_control: str | None) -> float:
     """Returns the seconds to cache keys: the Cache-Control max-age, clamped to KEY_TTL_S_MIN..KEY_TTL_S_MAX."""
     found = _MAX_AGE.search(cache_control or "")
@@ -72,7 +76,7 @@ async def http_request(url: str, net: Net, headers: Sequence[tuple[str, str]] = 
     target = parse_url(url)
     reply = await fetch(
         net,
-        prepare_request(target, "POST" if body else "GET", headers, body),
+        prepare_request(target, "POST" if body else "GET", headers, body, header_bytes_max=BYTES_MAX),
         within_s=FETCH_S_MAX,
         limits=FetchLimits(body_bytes_max=BYTES_MAX),
         tls=_default_tls_context() if target.scheme == "https" else None,
@@ -80,7 +84,7 @@ async def http_request(url: str, net: Net, headers: Sequence[tuple[str, str]] = 
     if reply.status != 200:
         raise FetchFailed(f"{url} responded with {reply.status}{_describe_error(reply.body)}")
     if reply.is_cut:
-        raise FetchFailed(f"{url} responded with more than {BYTES_MAX} bytes")
+        raise ResponseTooLarge(f"{url} responded with more than {BYTES_MAX} bytes")
     return reply
 
 

@@ -15,10 +15,11 @@ from urllib.parse import parse_qsl, urlencode
 import msgspec
 
 from cluster.oidc.claims import claim_strings, get_claim
-from cluster.oidc.cookies import COOKIE_BYTES_MAX, CookieCipher, encode_base64url, find_cookie_values, find_cookies
-from cluster.oidc.issuers import ERROR_CODE
+from cluster.oidc.cookies import COOKIE_BYTES_MAX, CookieCipher, encode_base64url, find_cookies
+from cluster.oidc.issuers import BYTES_MAX, ERROR_CODE, ResponseTooLarge
 from cluster.oidc.options import COOKIE_PREFIX, LoginOptions
 from cluster.oidc.provider import ProviderClient
+from cluster.oidc.session_cookies import SessionCookies, SessionTooLarge
 from cluster.users.audit import LOGIN_FAILED
 from net.http.fetch import FetchFailed
 from net.http.url import parse_url
@@ -90,6 +91,7 @@ class RelyingParty:
         self._cookie_attributes = "Path=/; HttpOnly; SameSite=Lax" + "; Secure" * is_secure
         # A session contains roles, so it must not outlive the options that granted them.
         self._cipher = CookieCipher(keys, msgspec.json.encode(options, order="sorted"), random)
+        self._session_cookies = SessionCookies(self._cookie_name, self._cipher)
         self._provider = ProviderClient(options, net, clock)
         self._clock = clock
         self._random = random
@@ -97,11 +99,10 @@ class RelyingParty:
 
     def find_session(self, cookies: str) -> Session | None:
         """Returns the request's session, or None if it has no valid one."""
-        for value in find_cookie_values(cookies, self._cookie_name):
-            if (data := self._cipher.open(self._cookie_name, value)) is not None:
-                session = msgspec.json.decode(data, type=Session)
-                if self._clock.wall_s() < session.expires_s:
-                    return session
+        for data in self._session_cookies.decode(cookies):
+            session = msgspec.json.decode(data, type=Session)
+            if self._clock.wall_s() < session.expires_s:
+                return session
         return None
 
     async def handle(self, method: str, path: str, query: str, cookies: str) -> LoginResponse:
@@ -110,7 +111,10 @@ class RelyingParty:
         if method != allowed:
             return LoginResponse(405, f"this endpoint requires {allowed}", [("allow", allowed)])
         if path == self.logout_path:
-            headers = [*_NO_STORE, self._set_cookie(self._cookie_name, "", 0)]
+            headers = [
+                *_NO_STORE,
+                *(self._set_cookie(name, "", 0) for name in self._session_cookies.names_to_delete(cookies)),
+            ]
             if self.options.logout_redirect_url:
                 return LoginResponse(303, "logged out", [*headers, ("location", self.options.logout_redirect_url)])
             return LoginResponse(200, "logged out", headers)
@@ -176,7 +180,12 @@ class RelyingParty:
             return LoginResponse(503, "too many logins are in progress; reload this page")
         self._callbacks += 1
         try:
-            response = await self._create_session(attempt, parameters)
+            response = await self._create_session(attempt, parameters, cookies)
+        except SessionTooLarge as error:
+            response = self._failure(502, str(error))
+        except ResponseTooLarge as error:
+            text = f"the identity provider's response exceeds {BYTES_MAX} bytes; configure it to send fewer groups"
+            response = self._failure(502, text, error)
         except (FetchFailed, OSError, ValueError) as error:
             response = self._failure(502, "the login could not be completed; the server's log has the cause", error)
         finally:
@@ -184,7 +193,7 @@ class RelyingParty:
         expired = self._set_cookie(self._attempt_cookie_name(attempt.state), "", 0)
         return response._replace(headers=[*response.headers, expired])
 
-    async def _create_session(self, attempt: _Attempt, parameters: Mapping[str, str]) -> LoginResponse:
+    async def _create_session(self, attempt: _Attempt, parameters: Mapping[str, str], cookies: str) -> LoginResponse:
         options = self.options
         sends_issuer = (await self._provider.metadata()).authorization_response_iss_parameter_supported
         if parameters.get("iss", None if sends_issuer else options.issuer) != options.issuer:
@@ -203,13 +212,14 @@ class RelyingParty:
         )
         kept = {name: value for name in options.claims if (value := get_claim(claims, name)) is not None}
         session = Session(str(claims["sub"]), roles, kept, int(self._clock.wall_s()) + options.session_s)
-        value = self._cipher.seal(self._cookie_name, msgspec.json.encode(session))
-        if len(self._cookie_name) + len(value) > COOKIE_BYTES_MAX:
-            raise ValueError("the session does not fit in a cookie; remove large claims from `claims` and use `roles`")
+        values = self._session_cookies.encode(msgspec.json.encode(session))
+        outdated = [name for name in self._session_cookies.names_to_delete(cookies) if name not in values]
         _log.info("user logged in", extra={"issuer": options.issuer, "subject": session.subject, "roles": roles})
         # The URL is absolute because the path comes from a client.
         return _redirect(
-            self._origin + attempt.return_to, self._set_cookie(self._cookie_name, value, options.session_s)
+            self._origin + attempt.return_to,
+            *(self._set_cookie(name, value, options.session_s) for name, value in values.items()),
+            *(self._set_cookie(name, "", 0) for name in outdated),
         )
 
     def _find_attempt(self, state: str, cookies: str) -> _Attempt | None:

@@ -6,7 +6,8 @@ from cluster.oidc.key_set import KeySet
 from cluster.oidc.options import IssuerOptions
 from cluster.oidc.strict_json import decode_base64url, decode_object
 
-BYTES_MAX = 16 * 1024
+BYTES_MAX = 256 * 1024
+"""Maximum size of a token. One with several hundred groups takes tens of KiB."""
 
 
 class BadToken(ValueError):

@@ -61,7 +61,12 @@ class PreparedRequest:
 
 
 def prepare_request(
-    url: Url, method: str = "GET", headers: Sequence[tuple[str, str]] = (), body: bytes = b""
+    url: Url,
+    method: str = "GET",
+    headers: Sequence[tuple[str, str]] = (),
+    body: bytes = b"",
+    *,
+    header_bytes_max: int = HEADER_BYTES_MAX,
 ) -> PreparedRequest:
     """Validates and encodes a request. Raises ValueError if it cannot be sent.
 
@@ -74,8 +79,8 @@ def prepare_request(
     names = {name.lower() for name, _ in headers}
     defaults = [field for field in _DEFAULTS if field[0].lower() not in names]
     head = encode_request_head(method, url, [*defaults, *headers], length=len(body), close=True)
-    if len(head) > HEADER_BYTES_MAX:
-        raise ValueError(f"the headers take more than {HEADER_BYTES_MAX} bytes")
+    if len(head) > header_bytes_max:
+        raise ValueError(f"the headers take more than {header_bytes_max} bytes")
     return PreparedRequest(url, method, head, body)
 
 

@@ -58,6 +58,7 @@ class FakeProvider:
         self.userinfo: dict[str, object] = {}
         self.signing_key = self.published_key = 0
         self.is_down = False
+        self.access_token = "opaque"
         self.requests: list[PreparedRequest] = []
         self._codes: dict[str, dict[str, str]] = {}
 
@@ -101,8 +102,9 @@ class FakeProvider:
                 if grant.get("code_challenge") != encode(sha256(form["code_verifier"].encode()).digest()).decode():
                     return FetchResponse(400, Headers(), json.dumps(INVALID_GRANT).encode(), is_cut=False)
                 id_token = token("ES256", "a", self.signing_key, **{"nonce": grant["nonce"], **self.claims})
-                document = {"id_token": id_token.decode(), "access_token": "opaque"}
+                document = {"id_token": id_token.decode(), "access_token": self.access_token}
             case _:
                 document = {f"{name}_endpoint": f"{ISSUER}/{name}" for name in ("authorization", "token", "userinfo")}
                 document |= {"issuer": ISSUER, "jwks_uri": f"{ISSUER}/jwks"}
-        return FetchResponse(200, Headers(), json.dumps(document).encode(), is_cut=False)
+        body = json.dumps(document).encode()
+        return FetchResponse(200, Headers(), body, is_cut=len(body) > issuers.BYTES_MAX)

@@ -5,11 +5,12 @@ import subprocess
 import sys
 from base64 import b64encode
 from pathlib import Path
+from uuid import UUID
 
 import msgspec
 import pytest
 
-from cluster.oidc.cookies import COOKIES_MAX
+from cluster.oidc.cookies import COOKIE_BYTES_MAX, COOKIES_MAX
 from cluster.oidc.login import ATTEMPT_S_MAX, ATTEMPTS_MAX
 from cluster.oidc.options import LoginOptions
 from cluster.oidc.refreshed_document import RETRY_S
@@ -55,13 +56,45 @@ async def test_session_lasts_until_expiry_or_logout(provider: FakeProvider) -> N
         ({"sub": "a\r\nb"}, 502),
         ({"exp": NOW_S - 30}, 502),
         ({"exp": NOW_S - 29, "nbf": NOW_S + 29}, 303),
-        ({"name": "x" * 4000}, 502),
+        ({"name": "x" * 4000}, 303),
     ],
 )
 async def test_id_token_validation(provider: FakeProvider, claims: dict[str, object], status: int) -> None:
     provider.claims, jar = claims, CookieJar()
     assert (await provider.log_in(provider.relying_party(), jar)).status == status
     assert len(jar) == (status == 303)
+
+
+def random_groups(count: int) -> list[str]:
+    draw = random.Random(count)
+    return ["operators", *(str(UUID(int=draw.getrandbits(128))) for _ in range(count))]
+
+
+async def test_login_with_hundreds_of_groups(provider: FakeProvider) -> None:
+    party, jar = provider.relying_party(claims=("groups",), userinfo=True), CookieJar()
+    provider.userinfo, provider.access_token = {"sub": "alice"}, "x" * 30_000
+    for count, cookies in (400, 3), (1, 1), (500, 4), (200, 2):
+        provider.claims = {"groups": random_groups(count)}
+        assert (await provider.log_in(party, jar)).status == 303
+        session = party.find_session(str(jar))
+        assert session is not None
+        assert (session.roles, session.claims, len(jar)) == (("admin", "read"), provider.claims, cookies)
+        assert all(len(name + value) <= COOKIE_BYTES_MAX for name, value in jar.items())
+    assert party.find_session(str(jar).partition(";")[0]) is None
+    assert party.find_session(str(jar).partition(";")[2]) is None
+    jar.store((await party.handle("POST", party.logout_path, "", str(jar))).headers)
+    assert not jar
+
+
+@pytest.mark.parametrize(
+    ("count", "claims", "text"),
+    [(4000, (), "redirecting"), (1000, ("groups",), "map groups to `roles`"), (6000, (), "exceeds 262144 bytes")],
+)
+async def test_errors_name_the_size_limit(
+    provider: FakeProvider, count: int, claims: tuple[str, ...], text: str
+) -> None:
+    provider.claims = {"groups": random_groups(count)}
+    assert text in (await provider.log_in(provider.relying_party(claims=claims), CookieJar())).text
 
 
 async def test_callback_is_bound_to_browser_issuer_and_time(provider: FakeProvider) -> None:
