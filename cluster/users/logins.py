@@ -2,6 +2,9 @@
 
 Password hashing runs in the executor, two at a time. An address has a few logins in progress at most, and logins are
 delayed after repeated failures of their address or name. No account is ever locked. Unknown names take the same path.
+
+Many users can share an address. Repeated failures of one name therefore count once against the address, and its delayed
+logins have their own limit, so that clients with an outdated password do not affect other users.
 """
 
 import asyncio
@@ -22,6 +25,8 @@ HASHING_MAX = 2
 PENDING_MAX, PENDING_PER_ADDRESS_MAX = 1024, 16
 FAILURES_BURST = 10
 """The number of failures of an address or name after which logins are delayed. One is forgotten each second."""
+REPEATED_FAILURE_S = 10.0
+"""The period in seconds within which the failures of one name count once against their address."""
 DELAY_S = 2.0
 CACHED_LOGINS_MAX = 16_384
 
@@ -39,9 +44,11 @@ class PasswordLogins:
         self._cache_key = random.bytes(32)
         self._verified: LruCache[bytes, Principal] = LruCache(CACHED_LOGINS_MAX)
         self._in_progress: dict[bytes, asyncio.Event] = {}
-        self._pending: Counter[str] = Counter()
+        self._pending: Counter[tuple[str, bool]] = Counter()
+        """The logins in progress, by address and by whether their name has failed repeatedly."""
         self._hashing = asyncio.Semaphore(HASHING_MAX)
         self._failures: TokenBucketLimiter[tuple[str, str]] = TokenBucketLimiter(1, 1.0, FAILURES_BURST)
+        self._first_failures: TokenBucketLimiter[tuple[str, str]] = TokenBucketLimiter(1, REPEATED_FAILURE_S, 1)
 
     def find_cached(self, name: str, password: bytes, peer: str) -> Principal | None:
         """Returns the principal if this address has already logged in with these credentials, or None."""
@@ -99,24 +106,30 @@ class PasswordLogins:
 
     @asynccontextmanager
     async def _admitted(self, name: str, peer: str) -> AsyncIterator[None]:
-        address = _host(peer)
-        if self._pending[address] >= PENDING_PER_ADDRESS_MAX or self._pending.total() >= PENDING_MAX:
+        now_s = self._access.clock.monotonic_s()
+        is_address_failing, is_name_failing = (
+            self._failures.used_burst_tokens(key, now_s) > FAILURES_BURST - 2 for key in _keys(name, peer)
+        )
+        group = _host(peer), is_name_failing
+        if self._pending[group] >= PENDING_PER_ADDRESS_MAX or self._pending.total() >= PENDING_MAX:
             self._access.audit.record(LOGIN_FAILED, "", peer, "too many logins")
             raise LoginThrottled("too many logins are in progress; retry later")
-        self._pending[address] += 1
+        self._pending[group] += 1
         try:
-            now_s = self._access.clock.monotonic_s()
-            if any(self._failures.used_burst_tokens(key, now_s) > FAILURES_BURST - 2 for key in _keys(name, peer)):
+            if is_address_failing or is_name_failing:
                 await asyncio.sleep(DELAY_S)
             yield
         finally:
-            self._pending[address] -= 1
-            if not self._pending[address]:
-                del self._pending[address]
+            self._pending[group] -= 1
+            if not self._pending[group]:
+                del self._pending[group]
 
     def _failure(self, name: str, peer: str, mechanism: str) -> LoginFailed:
-        for key in _keys(name, peer):
-            self._failures.try_acquire(key, self._access.clock.monotonic_s())
+        now_s = self._access.clock.monotonic_s()
+        address_key, name_key = _keys(name, peer)
+        self._failures.try_acquire(name_key, now_s)
+        if self._first_failures.try_acquire((address_key[1], name_key[1]), now_s).is_admitted:
+            self._failures.try_acquire(address_key, now_s)
         return self._access.failure(name, peer, mechanism)
 
     def _find_verifier(self, name: str, algorithm: str) -> Verifier:
