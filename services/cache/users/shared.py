@@ -69,8 +69,12 @@ class SharedUsers:
         return text in (ROOT, INTERNAL) or self._access.find_user(text) is not None
 
     def is_disabled(self, user: User) -> bool:
-        """Returns whether `user` is the default user without a password while the cache requires a login."""
-        return user is self._local.default and not user.needs_password and self._access.is_required
+        """Returns whether `user` is the default user without a password while the cache requires a login, or another
+        ACL user whose name a shared user has taken.
+        """
+        if user is self._local.default:
+            return not user.needs_password and self._access.is_required
+        return not user.is_shared and self._access.find_user(user.name.decode("latin-1")) is not None
 
     def initial_user(self) -> User | None:
         """Returns the user of a new client connection, or None if the client must log in."""

@@ -226,3 +226,13 @@ async def test_the_acl_log_omits_unknown_user_names(cache: Cache) -> None:
     client = await cache.log_in("ann", Grant("cache", ("admin",)))
     assert await Client(cache)("AUTH secret ann") == await Client(cache)("AUTH ann wrong") == "WRONGPASS"
     assert [entry[entry.index(b"username") + 1] for entry in await client("ACL LOG")] == [b"ann", b"(unknown)"]
+
+
+async def test_shared_user_disables_the_acl_user_with_its_name(cache: Cache) -> None:
+    admin, old = await cache.log_in("admin", Grant("cache", ("*",))), Client(cache)
+    assert await admin("ACL SETUSER worker on >old ~* +@all") == b"OK"
+    assert await old("AUTH worker old") == b"OK"
+    shared = await cache.log_in("worker", OWN)
+    assert await old.reply() is CLOSED
+    assert await Client(cache)("AUTH worker old") == "WRONGPASS"
+    assert await shared("SET b:1 x") == "NOPERM"
