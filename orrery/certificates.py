@@ -64,6 +64,18 @@ class CertificateAuthority:
         wanted = _subject_alt_names(hosts)
         if made.certificate.exists() and made.key.exists() and _is_certificate_reusable(made.certificate, wanted):
             return made
+        self._write(made, name, [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH], wanted)
+        return made
+
+    def issue_for_client(self, name: str, directory: Path) -> Certificate:
+        """Writes a new certificate and key to `directory`. No server can present the certificate."""
+        made = Certificate(directory / f"{name}.crt", directory / f"{name}.key")
+        self._write(made, name, [ExtendedKeyUsageOID.CLIENT_AUTH], [])
+        return made
+
+    def _write(
+        self, made: Certificate, name: str, usages: list[x509.ObjectIdentifier], wanted: list[x509.GeneralName]
+    ) -> None:
         authority = x509.load_pem_x509_certificate(self.certificate.read_bytes())
         authority_key = serialization.load_pem_private_key(self._key_file.read_bytes(), None)
         assert isinstance(authority_key, ec.EllipticCurvePrivateKey)
@@ -71,10 +83,7 @@ class CertificateAuthority:
         builder = (
             _certificate_builder(_x509_name(name), authority.subject, key.public_key(), CERTIFICATE_DAYS)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(
-                x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]),
-                critical=False,
-            )
+            .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         )
         if wanted:
             builder = builder.add_extension(x509.SubjectAlternativeName(wanted), critical=False)
@@ -82,7 +91,6 @@ class CertificateAuthority:
         write_atomically(
             made.certificate, builder.sign(authority_key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
         )
-        return made
 
     def write_pkcs12_bundle(self, name: str) -> Path:
         """Writes the certificate and key of `name` as a PKCS #12 file for browsers, and returns its path."""

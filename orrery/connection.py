@@ -6,10 +6,9 @@ from collections.abc import Sequence
 from cluster.membership.config import MembershipSection
 from cluster.membership.internal_net import wrap_with_cluster_auth
 from cluster.spec import CERTIFICATE_VARIABLES as FILES
-from cluster.users.tokens import read_root_token
 from net.bearer import with_token
 from net.security.tls import TlsFiles, TlsNet, TlsSection
-from orrery.container_credentials import KEYS_FILE, token_from_environment
+from orrery.container_credentials import KEYS_FILE, local_cluster_token, token_from_environment
 from orrery.errors import OperatorError
 from orrery.state import ClusterDirectory
 from orrery.status import client_environment
@@ -33,7 +32,7 @@ def resolve_service(
         raise OperatorError(f"the cluster in {data_dir} has no {service}; use {option} to reach another cluster")
     if state is not None and given in (None, own):
         files: tuple[str, ...] = client_certificate(state.certificates) or ()
-        token = read_root_token(state.users_keys_file)
+        token = local_cluster_token(state.users_keys_file)
     else:
         token = token_from_environment()
         files = tuple(os.environ[name] for name in FILES if name in os.environ)

@@ -28,6 +28,8 @@ COMMANDS = {
     "completion": ("orrery.completion", "print the completion script for bash, zsh or fish"),
 }
 """Commands whose own module declares their arguments and runs them, with their summaries."""
+OPERATOR_COMMANDS = ("users", "backup", "restore", "recover", "chaos", "add", "remove")
+"""The commands that read or change a cluster's data with its key, regardless of ORRERY_TOKEN."""
 SERVICE_GROUP = "Use the services"
 GROUPS = {
     "Run a local cluster": ("up", "env", "status", "logs", "down", "reset"),
@@ -99,6 +101,10 @@ def _run_command(command: str, options: dict[str, object]) -> int:
     from orrery.errors import OperatorError
     from runtime.terminal import print_error
 
+    if command in OPERATOR_COMMANDS:
+        from orrery.container_credentials import warn_if_user_token_is_ignored
+
+        warn_if_user_token_is_ignored()
     try:
         if command == "config":
             from orrery.reference import config

@@ -8,10 +8,10 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from cluster.users.tokens import read_root_token
 from net.bearer import with_token
 from net.http import BadResponse, HttpClient, HttpError, Url
 from net.security.tls import TlsFiles, TlsSection
+from orrery.container_credentials import local_cluster_token
 from orrery.errors import OperatorError
 from orrery.layout import cluster_nodes
 from orrery.processes import is_alive, is_process_suspended
@@ -136,7 +136,7 @@ def request_blocking(
 
     async def send_request() -> Any:
         tls = files and TlsFiles(TlsSection(files.certificate, files.key, files.ca)).client_context("http/1.1")
-        http = HttpClient(with_token(EventLoopNet(), read_root_token(state.users_keys_file)), tls=tls)
+        http = HttpClient(with_token(EventLoopNet(), local_cluster_token(state.users_keys_file)), tls=tls)
         client = ServiceApiClient(service, directory, http)
         client.rank = lambda node: node != first_node
         try:

@@ -20,6 +20,9 @@ LINES_MAX = 29
 """Maximum number of lines in the cluster summary. In the foreground, `orrery up` prints one more."""
 LOG_INTERVAL_S = 20.0
 """Interval in seconds at which a slow start logs its progress to stderr when there is no terminal."""
+_KAFKA_LOGIN = (
+    '-X security.protocol=sasl_plaintext -X sasl.mechanism=PLAIN -X sasl.username=root -X "sasl.password=$ORRERY_TOKEN"'
+)
 
 
 class StartProgress:
@@ -124,9 +127,16 @@ def _example_commands(state: ClusterState, stable: Sequence[Node], count: int) -
     chosen = [*ranked, metrics][: max(0, count)]
     commands = [command for group in (*groups, [metrics]) for command in group if command in chosen]
     if state.users_keys_file:
-        # The JSON APIs under /v1/ need root's token. etcdctl reads its credentials from the environment.
-        login = 'curl -u "root:$ORRERY_TOKEN" '
-        commands = [command.replace("curl ", login) if "/v1/" in command else command for command in commands]
+        # etcdctl and aws read their credentials from the environment, and Kafka accepts root's certificate.
+        logins = {
+            "curl": '-u "root:$ORRERY_TOKEN"',
+            "redis-cli": '--user root --pass "$ORRERY_TOKEN" --no-auth-warning',
+            **({} if state.certificates else {"kcat": _KAFKA_LOGIN}),
+        }
+        for program, added in logins.items():
+            commands = [
+                each if each == metrics else each.replace(f"{program} ", f"{program} {added} ") for each in commands
+            ]
         # DNS clients are anonymous, so they see no services by default.
         commands = [command for command in commands if not command.startswith("dig ")]
     if (files := client_certificate(state.certificates)) is None:

@@ -65,6 +65,8 @@ def add_arguments(command: ArgumentParser) -> None:
             new.add_argument("--ttl", metavar="S", type=int, help="seconds until the token expires (default: never)")
         elif name == "certificates":
             new.add_argument("id", metavar="COMMON_NAME")
+            issue = add(credentials, "issue", "create a client certificate and key for a user", "name")
+            issue.add_argument("--out", metavar="DIR", help="the directory of the files (default: in the cluster's)")
 
     require = add(actions, "require", "make a service require authentication", "service")
     require.add_argument("--off", action="store_true", help="admit all clients instead")

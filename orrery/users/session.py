@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 from argparse import Namespace
+from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -11,7 +12,7 @@ from typing import Any
 
 from cluster.clients.kv import KvClient, KvError
 from cluster.spec import CERTIFICATE_VARIABLES
-from cluster.users.changes import ChangeRejected
+from cluster.users.changes import Change, ChangeRejected
 from cluster.users.store import APPLIED_PREFIX, UserStore
 from cluster.users.tokens import ROOT
 from orrery.connection import create_authenticated_net, create_client_net
@@ -20,6 +21,7 @@ from orrery.layout import cluster_nodes
 from orrery.logs import last_lines, parse_log_record
 from orrery.processes import is_alive
 from orrery.state import ClusterDirectory, ClusterState
+from orrery.users.certificates import assign_certificate, check_common_name, issue_certificate
 from orrery.users.edits import Row, edit, list_rows, prepare_password
 from orrery.users.prometheus_token import ensure_token_file
 from runtime.real import SystemClock, SystemRandomness
@@ -68,6 +70,9 @@ async def _connect_and_run(options: Namespace) -> None:
             print(f"{options.file} has a {'new' if is_new else 'valid'} token.")
         elif options.action == "audit":
             print_rows(await _audit_rows(store, directory, state, max(1, options.lines)), as_json=options.json)
+        elif options.verb == "issue":
+            with issue_certificate(directory, state, options.name, options.out, random) as fields:
+                await _commit(partial(assign_certificate, fields), store, state, as_json=options.json)
         else:
             await _change(options, store, state)
     finally:
@@ -82,8 +87,17 @@ async def _change(options: Namespace, store: UserStore, state: ClusterState | No
             raise OperatorError(f"there is no service {options.service!r}; there are: {', '.join(SERVICES)}", code=2)
         if state is not None and not state.users_keys_file:
             raise OperatorError("the processes do not read the users; run `orrery down` and `orrery up --users`")
+    if options.action == "certificates" and options.verb == "add":
+        check_common_name(options.id)
+    await _commit(partial(edit, options), store, state, as_json=options.json)
+
+
+async def _commit(
+    apply: Callable[[Change], Row], store: UserStore, state: ClusterState | None, *, as_json: bool
+) -> None:
+    """Commits a change, prints its fields, and waits until the nodes have applied it."""
     try:
-        fields, version = await store.commit(partial(edit, options), actor=ROOT)
+        fields, version = await store.commit(apply, actor=ROOT)
     except KvError as error:
         if error.definite:
             raise
@@ -91,7 +105,7 @@ async def _change(options: Namespace, store: UserStore, state: ClusterState | No
             f"kv, which stores the users, is unavailable: {error.message}. The change may still take effect; "
             "check `orrery users audit` when kv responds again"
         ) from error
-    lines = [json.dumps(fields)] if options.json else [f"{name}: {value}" for name, value in fields.items()]
+    lines = [json.dumps(fields)] if as_json else [f"{name}: {value}" for name, value in fields.items()]
     print(*lines or ["Done."], sep="\n", flush=True)
     if state is None:
         nodes = [name.decode() for name in (await store.read(APPLIED_PREFIX))[0]]

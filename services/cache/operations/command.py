@@ -64,6 +64,7 @@ def run(
 
 
 def _cluster_environment(data_dir: str) -> dict[str, str]:
+    from orrery.container_credentials import warn_if_user_token_is_ignored
     from orrery.errors import OperatorError
     from orrery.state import ClusterDirectory
     from orrery.status import client_variables_with_secrets
@@ -72,4 +73,5 @@ def _cluster_environment(data_dir: str) -> dict[str, str]:
     variables = client_variables_with_secrets(directory, directory.require_state())
     if "REDIS_URL" not in variables:
         raise OperatorError(f"the cluster in {data_dir} has no cache; start it with `orrery up --services cache`")
+    warn_if_user_token_is_ignored()
     return variables

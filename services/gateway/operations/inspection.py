@@ -8,6 +8,7 @@ import msgspec
 
 from cluster.oidc.key_set import parse_key_set
 from orrery.admin_client import Unreachable, admin_get
+from orrery.container_credentials import warn_if_user_token_is_ignored
 from orrery.errors import OperatorError
 from orrery.layout import cluster_nodes
 from orrery.state import ClusterDirectory
@@ -159,6 +160,7 @@ def fetch_gateway_pages(data_dir: str, page: str) -> Iterator[tuple[Node, bytes]
     ]
     if not nodes:
         raise OperatorError(f"the cluster in {data_dir} has no gateway")
+    warn_if_user_token_is_ignored()
     for node in nodes:
         try:
             yield (

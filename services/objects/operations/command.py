@@ -62,10 +62,12 @@ def _run_admin_action(action: str, json: bool, endpoints: str | None, data_dir: 
     from cluster.pb.orrery.objects.v1.objects_pb2_grpc import AdminStub
     from net.rpc.factories import create_channel
     from orrery.connection import create_authenticated_net, resolve_service
+    from orrery.container_credentials import warn_if_user_token_is_ignored
     from orrery.errors import OperatorError
     from runtime.real import SystemRandomness
     from services.objects.operations import actions
 
+    warn_if_user_token_is_ignored()
     work_on: Callable[..., Coroutine[None, None, int]] = getattr(actions, action)
 
     async def call_any_endpoint() -> int:

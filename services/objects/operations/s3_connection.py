@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from cluster.clients.objects import S3Failure
 from cluster.clients.objects.environment import create_http_client
 from net.http import HttpClient
+from orrery.container_credentials import warn_if_user_token_is_ignored
 from orrery.errors import OperatorError
 from orrery.state import ClusterDirectory
 from orrery.status import client_environment, secret_env_variables
@@ -18,6 +19,7 @@ def cluster_s3_variables(data_dir: str) -> Mapping[str, str]:
     """Returns the shell's `AWS_...` variables if they set an endpoint, otherwise those of the cluster in `data_dir`.
     Raises OperatorError.
     """
+    warn_if_user_token_is_ignored()
     if os.environ.get("AWS_ENDPOINT_URL"):
         return os.environ
     directory = ClusterDirectory(data_dir)

@@ -24,7 +24,7 @@ async def test_an_unknown_outcome_is_reported(definite: bool, error: type[Except
 
     store: Any = SimpleNamespace(commit=commit)
     with pytest.raises(error, match=text):
-        await session._change(Namespace(action="remove"), store, None)
+        await session._change(Namespace(action="remove", json=False), store, None)
 
 
 @pytest.mark.parametrize(("keys_file", "version"), [("", 1), ("membership.keys", 2)])
