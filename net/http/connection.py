@@ -25,6 +25,7 @@ from net.http.reader import END, IDLE, LINGER_S, LINGER_S_MAX, IncomingRequest, 
 from net.http.writer import CONTINUE, encode_head, encode_short_response, has_no_body
 from net.rpc.response_budget import ResponseBudget
 from net.rpc.trace_context import CURRENT_TRACE, TRACEPARENT, TRACESTATE, parse_trace_context
+from net.security.tls import peer_common_name
 from net.tracing import Tracer
 from runtime import Clock
 
@@ -96,8 +97,7 @@ class HttpConnection(HttpProtocol):
         peer = transport.get_extra_info("peername")
         if isinstance(peer, tuple) and len(peer) >= 2:
             self._peer = join_address(str(peer[0]), int(peer[1]))
-        subject = (transport.get_extra_info("peercert") or {}).get("subject", ())
-        self._client_name = next((value for part in subject for key, value in part if key == "commonName"), "")
+        self._client_name = peer_common_name(transport)
         if self._closing:  # the server stopped after accepting this connection
             self._transport.abort()
             return

@@ -18,6 +18,7 @@ from cluster.users.audit import DENIED
 from cluster.users.logins import LoginThrottled, PasswordLogins
 from cluster.users.passwords import ScramExchange
 from cluster.users.policy import Policy
+from net.security.tls import peer_common_name
 from services.broker.api.route import ClientConnection, RequestContext
 from services.broker.errors import ErrorCode
 from services.broker.security.operations import CLUSTER, TOPIC, Operation, compile_operations
@@ -92,9 +93,8 @@ class ClientSession:
             self._timer.cancel()
 
     def _certificate_owner(self, transport: asyncio.BaseTransport) -> Principal | None:
-        subject = (transport.get_extra_info("peercert") or {}).get("subject", ())
-        names = [value for part in subject for key, value in part if key == "commonName"]
-        return self._access.find_certificate(names[0]) if names else None
+        name = peer_common_name(transport)
+        return self._access.find_certificate(name) if name else None
 
     def _has_access(self) -> bool:
         policy = self.principal.policy

@@ -8,11 +8,13 @@ from net.http import Headers, HttpError, Request
 from orrery.console.access_control import KEY_HEADER, AccessControl
 from orrery.console.login import LoginFile
 from tests.unit.cluster.oidc.fake_provider import CookieJar, FakeProvider
+from tests.unit.cluster.oidc.test_login import random_groups
 from tests.unit.services.gateway.auth.signing import ISSUER
 
 LOGIN = f"""
 issuer = "{ISSUER}"
 client_id = "shop"
+claims = ["team"]
 redirect_url = "https://console.example.org/oidc/callback"
 roles = {{read = {{team = "read"}}, write = {{team = "write"}}, admin = {{team = "admin"}}}}
 """
@@ -44,7 +46,7 @@ async def test_roles_and_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     assert party is not None
     access.require_same_origin(Request("GET", "/", Headers([("host", "console.example.org")]), b"", "1.1"))
     for allowed, team in enumerate(("none", "read", "write", "admin")):
-        provider.claims = {"team": team}
+        provider.claims = {"team": [team, *random_groups(400)]}
         await provider.log_in(party, jar)
         assert statuses(access, ("cookie", str(jar))) == [200] * allowed + [403] * (3 - allowed)
     file.write_text("invalid")

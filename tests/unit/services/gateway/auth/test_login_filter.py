@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 import pytest
+from msgspec.structs import replace
 
 from net.http import HttpLimits
 from services.gateway.auth.options import AuthOptions
@@ -11,6 +12,7 @@ from services.gateway.caching.options import CacheOptions
 from services.gateway.routing.document import InvalidRouteFile, parse_routes
 from services.gateway.routing.route import Route
 from tests.unit.cluster.oidc.fake_provider import OPTIONS, CookieJar, FakeProvider
+from tests.unit.cluster.oidc.test_login import random_groups
 from tests.unit.services.gateway.http2.client import http2_client
 from tests.unit.services.gateway.proxy.local_proxy import LocalProxy, respond_with, running_proxy
 
@@ -124,3 +126,14 @@ def test_invalid_route_files(path: str, auth: str, error: str) -> None:
     login = '[logins.sso]\nissuer = "https://a.test"\nclient_id = "a"\nredirect_url = "https://b.test/callback"\n'
     with pytest.raises(InvalidRouteFile, match=error):
         parse_routes(f'{login}[[routes]]\npath = "{path}"\nanswer = {{}}\nauth = {{{auth}}}')
+
+
+async def test_session_with_400_groups(monkeypatch: pytest.MonkeyPatch) -> None:
+    provider, heads, groups = FakeProvider(monkeypatch), list[bytes](), random_groups(400)
+    route = Route(path="/*", upstream="u", auth=AuthOptions(login="sso", headers={"x-groups": "groups"}))
+    serve, logins = respond_with(CACHEABLE, heads), {"sso": replace(OPTIONS, claims=("groups",))}
+    async with running_proxy(serve, route, limits=HttpLimits(), clock=provider.clock, logins=logins) as proxy:
+        gateway = Gateway(proxy, provider, heads)
+        assert (await gateway.send("GET /", await gateway.log_in(groups=groups)))[0] == 200
+    assert f"x-groups: {','.join(groups)}\r\n".encode() in heads[0]
+    assert b"cookie: theme=dark\r\n" in heads[0]
