@@ -1,6 +1,7 @@
 """Reads and writes documents: validation, dynamic mapping, partial updates and batching by shard."""
 
 import asyncio
+import dataclasses
 from base64 import urlsafe_b64encode
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -122,6 +123,18 @@ def _fail(operations: Iterable[Operation], error: Exception) -> None:
             each.error = converted
 
 
+def _restrict_to_writing(operation: Operation, caller: Caller) -> None:
+    """Keeps an update from revealing the stored document to a client that may not read its index."""
+    assert operation.update is not None
+    # The result `noop` would confirm a guessed value.
+    operation.update = dataclasses.replace(operation.update, detect_noop=False)
+    if operation.update.returned is not False:
+        try:
+            caller.require("read", operation.index)
+        except SearchError as error:
+            operation.error = error
+
+
 def _routing_missing(index: Index, document_id: str) -> SearchError:
     return SearchError("routing_missing_exception", f"routing is required for [{index.name}]/[{document_id}]")
 
@@ -231,6 +244,8 @@ class DocumentStore:
             own = by_index.setdefault(index.id, (index, []))[1]
             for each in consecutive:
                 each.index = index.name
+                if each.update is not None and not caller.allows("read", index.name):
+                    _restrict_to_writing(each, caller)
                 own.append(each)
         await asyncio.gather(*(self._write_index(index, own, refresh) for index, own in by_index.values()))
         return None

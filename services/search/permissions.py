@@ -23,6 +23,8 @@ class Caller:
     authorize: Callable[[str, str | None], bool] = lambda action, index: True
     """Like `allows`, but records a denial in the audit log."""
     denied_status: int = 403
+    denies: Callable[[str, str], bool] = lambda action, alias: False
+    """Whether a denial names an alias. An alias needs no allowance, because those of its indexes apply."""
 
     def require(self, action: str, index: str | None) -> None:
         """Raises SearchError unless the client may perform the action."""

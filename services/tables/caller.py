@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, NamedTuple
 
 from services.tables.errors import FORBIDDEN, NOT_AUTHORIZED, CatalogError
-from services.tables.names import Levels
+from services.tables.names import Identifier, Levels
 
 if TYPE_CHECKING:
     from cluster.users.access import Principal
@@ -20,6 +20,18 @@ class Caller(NamedTuple):
 
     def may_read(self, namespace: Levels) -> bool:
         return self.principal is None or self.principal.allows("read", ".".join(namespace))
+
+    def denies(self, action: str, identifier: Identifier) -> bool:
+        """Returns whether a denial names a table or view as `NAMESPACE.NAME`."""
+        return self.principal is not None and self.principal.denies(action, str(identifier))
+
+    def require_entry(self, identifier: Identifier, *actions: str) -> None:
+        """Raises CatalogError unless the actions are granted on a table's namespace, and not denied on the table."""
+        for action in actions:
+            self.require(action, identifier.namespace)
+            if self.principal is not None and self.denies(action, identifier):
+                self.principal.audit_denial(f"{action} resource {str(identifier)!r}")
+                raise CatalogError(FORBIDDEN, f"User {self.principal.name} is denied {action} on {identifier}")
 
     def require(self, action: str, namespace: Levels | None, purpose: str = "") -> None:
         """Raises CatalogError unless `action` is granted on a namespace, or on all if `namespace` is None."""

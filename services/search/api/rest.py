@@ -174,12 +174,14 @@ class RestApi:
             raise SearchError("security_exception", "authentication failed", 401) from None
         if principal is users.access.anonymous and not (principal.policy and principal.policy.granted_actions):
             # Operations on all indexes skip those that the client may not use, so they would otherwise succeed.
+            principal.audit_denial(f"{request.method} {request.path}", request.peer)
             raise SearchError("security_exception", "credentials are required", 401)
         return Caller(
             principal.name,
             principal.allows,
             lambda action, index: principal.authorize(action, index, peer=request.peer),
             401 if principal is users.access.anonymous else 403,
+            principal.denies,
         )
 
 

@@ -206,15 +206,16 @@ class Operations:
         call.caller.require("read", call.namespace)
         entries = (await self._catalog.read()).namespace(call.namespace).entries
         names = (name for name, entry in entries.items() if entry.kind == kind)
+        names = (name for name in names if not call.caller.denies("read", Identifier(call.namespace, name)))
         return _page(call, "identifiers", names, partial(Identifier, call.namespace))
 
     async def _exists(self, kind: Kind, call: Call) -> Response:
-        call.caller.require("read", call.namespace)
+        call.caller.require_entry(call.identifier, "read")
         (await self._catalog.read()).entry(kind, call.identifier)
         return NO_CONTENT
 
     async def _load(self, kind: Kind, call: Call) -> Response:
-        call.caller.require("read", call.namespace)
+        call.caller.require_entry(call.identifier, "read")
         if call.request.query:
             require(call.query.get("snapshots", "all").lower() in ("all", "refs"), "snapshots must be all or refs")
         return await self._respond_with_entry(kind, call.identifier, call.request.headers.get("if-none-match"))
@@ -235,13 +236,14 @@ class Operations:
         call.caller.require("write", call.namespace)
         body = call.body(CreateTable) if kind == "table" else call.body(CreateView)
         identifier = Identifier(call.namespace, body.name)
+        call.caller.require_entry(identifier, "write")
         if isinstance(body, CreateTable) and body.stage_create:
             content = await self._catalog.stage(call.caller, identifier, body.as_commit())
             return json_response({"metadata": Raw(content), "config": {}})
         return await self._commit_one(call, identifier, body.as_commit())
 
     async def _commit(self, kind: Kind, call: Call) -> Response:
-        call.caller.require("write", call.namespace)
+        call.caller.require_entry(call.identifier, "write", "read")  # The response contains the table's metadata.
         commit = call.body(TableCommit) if kind == "table" else call.body(ViewCommit)
         try:
             return await self._commit_one(call, call.identifier, commit)
@@ -263,7 +265,7 @@ class Operations:
         require(len(commits) == len(changes), "Each change of a transaction needs the identifier of a different table")
         for identifier in commits:
             identifier.validate()
-            call.caller.require("write", identifier.namespace)
+            call.caller.require_entry(identifier, "write")
         if not call.is_replay:
             await self._catalog.commit(call.caller, commits)
         return NO_CONTENT
@@ -272,6 +274,7 @@ class Operations:
         call.caller.require("write", call.namespace)
         body = call.body(_Register)
         identifier, location = Identifier(call.namespace, body.name), body.metadata_location
+        call.caller.require_entry(identifier, "write", "read")
         if call.is_replay:
             return await self._respond_with_entry(kind, identifier)
         file = await self._catalog.register(call.caller, kind, identifier, location, overwrite=body.overwrite)
@@ -281,13 +284,14 @@ class Operations:
         body = call.body(_Rename)
         for identifier in (body.source, body.destination):
             identifier.validate()
-            call.caller.require("write", identifier.namespace)
+            call.caller.require_entry(identifier, "write")
+        call.caller.require_entry(body.source, "read")  # The client may be able to read the destination.
         if not call.is_replay:
             await self._catalog.propose(RenameEntry(call.caller.request_key, kind, body.source, body.destination))
         return NO_CONTENT
 
     async def _drop(self, kind: Kind, call: Call) -> Response:
-        call.caller.require("write", call.namespace)
+        call.caller.require_entry(call.identifier, "write")
         purge = call.query.get("purgeRequested", "false").lower()
         require(purge in ("true", "false"), "purgeRequested must be true or false")
         if not call.is_replay:

@@ -86,6 +86,8 @@ class RestApi:
             raise CatalogError(errors.NOT_AUTHORIZED, "Authentication failed") from None
         is_anonymous, policy = principal is self._users.access.anonymous, principal.policy
         is_admitted = policy is not None and (policy.granted_actions or not is_anonymous)
+        if not is_admitted:
+            principal.audit_denial(f"{request.method} {request.path}", request.peer)
         require(is_admitted, "Credentials are required", errors.NOT_AUTHORIZED)
         return Caller(principal, is_anonymous)
 

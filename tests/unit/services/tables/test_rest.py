@@ -15,13 +15,14 @@ import pytest
 from cluster.pb.orrery.tables.v1 import mirrors_pb2
 from cluster.pb.orrery.tables.v1.tables_pb2 import DESCRIPTOR, ListTablesRequest
 from cluster.replica import NoLeader, ProposalTimeout
-from cluster.users.policy import Policy
 from cluster.users.records import Grant
 from orrery.backup.create import _stateful_services
+from runtime.real import SystemClock
 from services.tables.api.admin import TablesApi
 from services.tables.metadata.documents import FILE_BYTES_MAX, REQUEST_BYTES_MAX
 from services.tables.permissions import PERMISSIONS
 from services.tables.state import CatalogState, Entry, Failure, Namespace
+from tests.unit.cluster.users.local_users import LocalUsers
 from tests.unit.services.tables.local_catalog import SCHEMA, TABLES, LocalCatalog, append, commit
 
 TABLE = f"{TABLES}/t"
@@ -305,18 +306,39 @@ async def test_metadata_that_clients_cannot_use_is_rejected(rest):
     assert [(await rest.call("POST", TABLE, body))[0] for body in bodies] == [400] * len(bodies)
 
 
+def log_in(rest, *grants):
+    users = LocalUsers("tables", SystemClock())
+    users.set_user("ann", *grants)
+
+    async def authenticate_request(request):
+        return users.access.principal(users.directory.users["ann"])
+
+    users.guard = SimpleNamespace(authenticate_request=authenticate_request)
+    rest.api._users = users
+
+
+async def test_a_denial_can_name_a_table(rest):
+    await rest.create()
+    log_in(rest, Grant("tables", ("*",)), Grant("tables", ("*",), deny=True).for_name(b"db.t"))
+    assert [(await rest.call(method, TABLE, commit()))[0] for method in ("GET", "HEAD", "POST", "DELETE")] == [403] * 4
+    assert (await rest.ok("GET", TABLES))["identifiers"] == []
+
+
+async def test_a_write_reveals_no_metadata_without_a_read_grant(rest):
+    await rest.create()
+    await rest.ok("POST", "namespaces", {"namespace": ["own"]})
+    log_in(rest, Grant("tables", ("write",)), Grant("tables", ("read",)).for_name(b"own"))
+    rename = {"source": {"namespace": ["db"], "name": "t"}, "destination": {"namespace": ["own"], "name": "t"}}
+    assert (await rest.call("POST", TABLE, commit()))[0] == 403
+    assert (await rest.call("POST", "tables/rename", rename))[0] == 403
+
+
 async def test_grants_confine_a_user_to_a_namespace(rest):
     await rest.create()
     secret = (await rest.ok("GET", TABLE))["metadata-location"]
     await rest.ok("POST", "namespaces", {"namespace": ["team", "own"]})
-    policy = Policy([Grant("tables", ("read", "write"), start=b"team.own", end=b"team.own\0")])
-    user = SimpleNamespace(name="ann", policy=policy, allows=policy.allows, authorize=policy.allows)
-
-    async def authenticate_request(request):
-        return user
-
-    guard, access = SimpleNamespace(authenticate_request=authenticate_request), SimpleNamespace(anonymous=None)
-    rest.api._users, own = SimpleNamespace(guard=guard, access=access), "namespaces/team%1Fown"
+    log_in(rest, Grant("tables", ("read", "write")).for_name(b"team.own"))
+    own = "namespaces/team%1Fown"
     await rest.ok("POST", f"{own}/tables", {"name": "t", "schema": SCHEMA})
     assert (await rest.ok("GET", "namespaces"))["namespaces"] == [["team"]]
     ours, theirs = {"namespace": ["team", "own"], "name": "t"}, {"namespace": ["db"], "name": "t"}
