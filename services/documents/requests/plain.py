@@ -13,7 +13,7 @@ from msgspec.json import Decoder
 from services.documents.model.errors import RequestError
 from services.documents.model.operations import GetItem, WriteItem
 from services.documents.model.values import Normalizer
-from services.documents.requests.fields import Tables, find_table
+from services.documents.requests.fields import Tables, find_table, table_name_of
 from services.documents.requests.items import plan_get, plan_put
 
 BODY_BYTES_MAX = 64 * 1024
@@ -39,7 +39,7 @@ def _get_item(body: bytes, tables: Tables) -> GetItem | None:
     try:
         request = _decode_get(body)
         key = Normalizer().item(request.key)
-        return plan_get(find_table(tables, request.table_name), key, (), request.consistent_read)
+        return plan_get(find_table(tables, table_name_of(request.table_name)), key, (), request.consistent_read)
     except _FAILURES:
         return None
 
@@ -48,7 +48,7 @@ def _put_item(body: bytes, tables: Tables) -> WriteItem | None:
     try:
         request = _decode_put(body)
         item = Normalizer().item(request.item)
-        return plan_put(find_table(tables, request.table_name), item)
+        return plan_put(find_table(tables, table_name_of(request.table_name)), item)
     except _FAILURES:
         return None
 

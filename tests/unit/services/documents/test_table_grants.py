@@ -1,0 +1,64 @@
+"""A table is authorized by its name, however a request names it, and return values need a `read` grant."""
+
+import pytest
+
+from cluster.aws.authentication import AwsCaller
+from cluster.users.records import Grant
+from runtime.real import SystemClock
+from services.documents.model.errors import RequestError
+from tests.unit.cluster.users.local_users import LocalUsers
+from tests.unit.services.documents.local_store import LocalStore, store_loop  # noqa: F401
+
+ARN = "arn:aws:dynamodb:us-east-1:000000000000:table/things"
+KEY = {"id": {"S": "a"}}
+REQUESTS_BY_ARN = {
+    "PutItem": {"TableName": ARN, "Item": KEY},
+    "GetItem": {"TableName": ARN, "Key": KEY},
+    "UpdateItem": {"TableName": ARN, "Key": KEY},
+    "Scan": {"TableName": ARN},
+    "DescribeTable": {"TableName": ARN},
+    "ListTagsOfResource": {"ResourceArn": ARN},
+    "BatchGetItem": {"RequestItems": {ARN: {"Keys": [KEY]}}},
+    "BatchWriteItem": {"RequestItems": {ARN: [{"PutRequest": {"Item": KEY}}]}},
+    "TransactGetItems": {"TransactItems": [{"Get": {"TableName": ARN, "Key": KEY}}]},
+    "TransactWriteItems": {"TransactItems": [{"Put": {"TableName": ARN, "Item": KEY}}]},
+}
+
+
+def store_with(*grants: Grant) -> LocalStore:
+    store, users = LocalStore(), LocalUsers("documents", SystemClock())
+    store.call(
+        "CreateTable",
+        TableName="things",
+        KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],
+        AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
+        BillingMode="PAY_PER_REQUEST",
+    )
+    users.set_user("ann", *grants)
+    store.caller = AwsCaller("ann", users.access.principal(users.directory.users["ann"]))
+    return store
+
+
+@pytest.mark.parametrize("action", REQUESTS_BY_ARN)
+def test_an_arn_is_authorized_as_its_table(action: str) -> None:
+    everything, request = Grant("documents", ("*",)), REQUESTS_BY_ARN[action]
+    assert isinstance(store_with(everything.for_name(b"things")).call(action, **request), dict)
+    with pytest.raises(RequestError, match="not authorized"):
+        store_with(everything, Grant("documents", ("*",), deny=True).for_name(b"things")).call(action, **request)
+
+
+def test_a_write_returns_no_item_without_a_read_grant() -> None:
+    store, put = store_with(Grant("documents", ("write",))), {"TableName": "things", "Item": KEY}
+    on_failure = {"ReturnValuesOnConditionCheckFailure": "ALL_OLD"}
+    statement = {"Statement": "DELETE FROM things WHERE id = 'a' AND x = 1", **on_failure}
+    store.call("PutItem", **put)
+    for action, request in (
+        ("PutItem", put | {"ReturnValues": "ALL_OLD"}),
+        ("PutItem", put | on_failure),
+        ("TransactWriteItems", {"TransactItems": [{"Put": put | on_failure}]}),
+        ("ExecuteStatement", statement),
+        ("BatchExecuteStatement", {"Statements": [statement]}),
+        ("ExecuteTransaction", {"TransactStatements": [statement]}),
+    ):
+        with pytest.raises(RequestError, match="not authorized to read"):
+            store.call(action, **request)
