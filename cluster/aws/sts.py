@@ -5,7 +5,6 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from cluster.aws.protocols import AwsError
-from cluster.users.audit import DENIED
 from net.http import Request
 from net.s3.xml_documents import Content
 
@@ -51,7 +50,7 @@ def sts_result(
         return [("Credentials", _credentials(access, principal, _duration_s(parameters, 43_200, 129_600)))]
     role = parameters.get("RoleArn", "").partition(":role/")[2]
     if (assumed := access.assume_role(principal, role)) is None:
-        access.audit.record(DENIED, principal.name, "", f"AssumeRole {role!r}")
+        principal.audit_denial(f"AssumeRole {role!r}")
         raise AwsError("AccessDenied", f"User {user} is not authorized to assume this role.", 403)
     return [
         ("Credentials", _credentials(access, assumed, _duration_s(parameters, 3600, 43_200))),

@@ -23,6 +23,7 @@ SHOWN_ARGUMENTS_BYTES_MAX = 128
 
 Admission: TypeAlias = Callable[[Session, Command, Argv], None]
 
+AUDITED_NAME_BYTES_MAX = 200
 _REASONS = ("command", "key", "channel")
 _NOT_QUEUED = frozenset({"exec", "discard", "multi", "watch", "quit", "reset"})
 _SUBSCRIBER_COMMANDS = frozenset(
@@ -164,15 +165,21 @@ class SlowPath:
                 raise CommandError(f"ERR wrong number of arguments for '{command.name}' command")
             if user is None:
                 if "no_auth" not in command.flags:
+                    self._audit_denial(session, f"{command.name} without a login")
                     raise CommandError("NOAUTH Authentication required.")
             elif (missing := user.missing_permission(command, argv)) is not None:
                 kind, _, what = missing
                 self.log_acl_denial(session, _REASONS[kind], context, what, user.name)
+                self._audit_denial(session, f"{command.name}: {_REASONS[kind]} {what[:AUDITED_NAME_BYTES_MAX]!r}")
                 raise CommandError(f"NOPERM {user.denial_message(command, kind)}")
         except CommandError:
             self._node.keyspace.statistics.usages[command.name].rejected += 1
             raise
         return command
+
+    def _audit_denial(self, session: Session, detail: str) -> None:
+        if (shared := self._node.users.shared) is not None:
+            shared.audit_denial(session, detail)
 
     def set_admission_filter(self, admit: Admission | None) -> None:
         """Installs a filter that rejects commands by raising CommandError. None removes the filter."""

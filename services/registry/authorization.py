@@ -129,6 +129,7 @@ class _WriteAuthorizer:
                 f"Permission denied: token of '{user}' lacks permission '{kind}:write' on \"{name}\""
             )
         if is_reserved:
+            self._principal.audit_denial(f"write reserved {kind} {name!r}")
             raise PermissionDenied(
                 f'Permission denied: the {kind} "{name}" is reserved for the cluster\'s own processes'
             )

@@ -3,7 +3,8 @@
 import asyncio
 from collections.abc import Callable, Sequence
 
-from cluster.users.access import AccessControl, LoginFailed, Principal
+from cluster.users.access import ANONYMOUS, AccessControl, LoginFailed, Principal
+from cluster.users.audit import DENIED
 from cluster.users.logins import LoginThrottled, PasswordLogins
 from cluster.users.policy import Policy
 from cluster.users.tokens import INTERNAL, ROOT
@@ -75,6 +76,11 @@ class SharedUsers:
         if user is self._local.default:
             return not user.needs_password and self._access.is_required
         return not user.is_shared and self._access.find_user(user.name.decode("latin-1")) is not None
+
+    def audit_denial(self, session: Session, detail: str) -> None:
+        """Records a denied command in the cluster's audit log."""
+        name = ANONYMOUS if session.user is None else session.user.name.decode(errors="replace")
+        self._access.audit.record(DENIED, name, session.address, detail)
 
     def initial_user(self) -> User | None:
         """Returns the user of a new client connection, or None if the client must log in."""
@@ -164,6 +170,7 @@ class SharedUsers:
                 continue
             session.refresh_fast_path()
             if owner in revoked or self.is_disabled(owner) or (owner.is_shared and _has_lost_access(session, owner)):
+                self.audit_denial(session, "connection closed after a revocation")
                 session.node.reset_session(session)
                 session.close()
 

@@ -2,7 +2,6 @@
 
 import logging
 
-from cluster.users.audit import DENIED
 from net.http import HttpError, HttpLimits, Request, Response
 from net.rpc.trace_context import current_trace
 from net.tracing import set_operation_name
@@ -102,8 +101,7 @@ class S3Handler:
         if code in (ErrorCode.INVALID_ACCESS_KEY_ID, ErrorCode.SIGNATURE_DOES_NOT_MATCH):
             users.access.failure("", call.request.peer, "access key")
         elif code is ErrorCode.ACCESS_DENIED:
-            name = call.user.name if call.user is not None else "anonymous"
-            users.access.audit.record(DENIED, name, call.request.peer, f"{operation} {call.bucket}/{call.key}")
+            call.audit_denial(f"{operation} {call.bucket}/{call.key}")
 
     async def _authenticate(self, call: S3Request, sent: SignedRequest) -> AuthenticatedUser | None:
         """Returns the user who signed a request, or None if the request is unsigned. Raises S3Error."""

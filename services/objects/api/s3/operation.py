@@ -7,6 +7,7 @@ from enum import IntEnum
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from cluster.delivery import Target, TargetSender
+from cluster.users.audit import DENIED
 from net.http import Request
 from net.s3.signature import ChunkSignatureVerifier
 from runtime import Clock, Randomness
@@ -222,6 +223,11 @@ class S3Request:
             now_ms=self.store.now_ms(),
             is_head_bucket=self.method == "HEAD" and not self.key,
         )
+
+    def audit_denial(self, detail: str) -> None:
+        """Records a denied request in the audit log of a cluster with users."""
+        if (users := self.store.users) is not None:
+            users.access.audit.record(DENIED, self.user.name if self.user else "anonymous", self.request.peer, detail)
 
     def check_owner(self, bucket: Bucket, header: str) -> None:
         """Raises S3Error (AccessDenied) if the request's `header` is set and differs from the bucket's owner."""

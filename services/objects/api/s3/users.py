@@ -56,6 +56,7 @@ async def _handle_iam_request(call: S3Request) -> S3Response:
         if action in sts.ACTIONS and call.user is not None:
             return _sts_response(call, call.user, form)
         if call.user is None or not call.user.is_root:
+            call.audit_denial(f"IAM {action}")
             raise AwsError("AccessDenied", "Only the root user can manage users.", 403)
         result = await _run_action(call, action, form)
     except AwsError as refused:

@@ -105,6 +105,8 @@ async def _delete_batch_entry(call: S3Request, wanted: Element) -> tuple[str, Co
         condition = condition_of(matches, "", wanted.child_text("Size"), wanted.child_text("LastModifiedTime"))
         deleted = await _delete(call, key.text, parse_version_id(named or None), condition)
     except S3Error as error:
+        if error.code is ErrorCode.ACCESS_DENIED:
+            call.audit_denial(f"DeleteObjects {call.bucket}/{key.text}")
         message = error_message_of(error)
         return "Error", [("Key", key.text), *version, ("Code", error.code), ("Message", message)]
     marker: list[tuple[str, Content]] = []

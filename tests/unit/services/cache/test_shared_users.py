@@ -86,6 +86,15 @@ def cache() -> Cache:
     return Cache()
 
 
+async def test_denials_are_audited_without_values(cache: Cache, caplog: pytest.LogCaptureFixture) -> None:
+    ann = await cache.log_in("ann", OWN)
+    assert [await ann("SET b:1 private"), await Client(cache)("GET a:1")] == ["NOPERM", "NOAUTH"]
+    assert [(each.user, each.peer, each.detail) for each in caplog.records if hasattr(each, "audit")] == [
+        ("ann", "127.0.0.1:2", "set: key b'b:1'"),
+        ("anonymous", "127.0.0.1:2", "get without a login"),
+    ]
+
+
 async def test_every_command_declares_a_permission_and_rejects_clients_without_it(cache: Cache) -> None:
     anonymous, without_grants = Client(cache), await cache.log_in("ann")
     public = {command.name for command in iter_all_commands() if "no_auth" in command.flags}
