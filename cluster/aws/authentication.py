@@ -33,8 +33,24 @@ class AwsCaller(NamedTuple):
     def require(self, action: str, resource: str = "", kind: str = "") -> None:
         """Raises AwsError unless the caller may perform `action` on a resource."""
         if self.principal is not None and not self.principal.authorize(action, resource or None, kind):
-            message = f"User {self.name} is not authorized to {action} this resource."
-            raise AwsError("AccessDeniedException", message, 403, query_code="AccessDenied")
+            raise self._denial(action)
+
+    def reject_denial_within(self, action: str, prefix: str) -> None:
+        """Raises AwsError if a denial applies to any resource whose name starts with `prefix`."""
+        start = prefix.encode()
+        if self.principal is not None and self.principal.denies(action, (start, start + b"\xff")):
+            self.principal.audit_denial(f"{action} resources {prefix + '*'!r}")
+            raise self._denial(action)
+
+    def permitted_ranges(self, action: str) -> list[tuple[bytes, bytes]]:
+        """Returns the ranges of names on which the caller may perform `action`. An empty end means no upper bound."""
+        if self.principal is None:
+            return [(b"", b"")]
+        return [] if (policy := self.principal.policy) is None else policy.permitted_ranges(action)
+
+    def _denial(self, action: str) -> AwsError:
+        message = f"User {self.name} is not authorized to {action} this resource."
+        return AwsError("AccessDeniedException", message, 403, query_code="AccessDenied")
 
 
 ROOT = AwsCaller("root")
@@ -101,6 +117,8 @@ class AwsAuthenticator:
         elif "X-Amz-Signature" in (query := dict(pairs)):
             time, signed = sigv4.parse_query_signature(query, now_s)
         else:
+            if self._access is not None:
+                self._access.anonymous.audit_denial(headers.get("x-amz-target", request.path), request.peer)
             code = "MissingAuthenticationToken"
             raise AwsError(f"{code}Exception", "Request is missing Authentication Token", 403, query_code=code)
         # Some SDKs add unsigned `x-amz-*` headers. Only the one that selects the operation must be signed.

@@ -19,6 +19,12 @@ class Permission:
     kind: str = ""
     is_partial: bool = False
     """Whether a grant of one of the actions on any resource admits the client. The servicer checks the resources."""
+    is_blocking: bool = False
+    """Whether the method is unary and can wait indefinitely. Like a stream, it ends when the permission is revoked."""
+
+    def blocking(self) -> "Permission":
+        """Returns this permission for a unary method that waits, and that undoes its effect when it is cancelled."""
+        return replace(self, is_blocking=True)
 
     def checked_by_servicer(self) -> "Permission":
         """Returns this permission for a method whose servicer checks each resource with `context.principal`."""

@@ -109,12 +109,12 @@ class Guard:
         if permission is PUBLIC:
             return inner
         assert not (method.streams_requests and permission and permission.resource), "a stream has no single resource"
-        is_stream = method.streams_requests or method.streams_responses
+        is_long_lived = method.streams_requests or method.streams_responses or (permission and permission.is_blocking)
         access, resource_of = self._access, cast(Callable[[object], Resource], permission and permission.resource)
 
         def start(principal: Principal, request: object, context: CallContext) -> Any:
             context.principal = principal
-            if is_stream:
+            if is_long_lived:
                 self._end_when_revoked(principal, permission, request, context)
             return inner(request, context)
 
@@ -144,7 +144,7 @@ class Guard:
             )
             if principal is None or not self._permits(principal, permission, request):
                 return login_and_start(authorization, request, context)
-            if not is_stream and (head := context.head) is not None:
+            if not is_long_lived and (head := context.head) is not None:
                 head.admission = access.epoch, principal, _resource_check(principal, permission)
             return start(principal, request, context)
 
@@ -162,7 +162,7 @@ class Guard:
                     return inner(request, context)
             return check_and_start(request, context)
 
-        return check_and_start if is_stream else start_unary
+        return check_and_start if is_long_lived else start_unary
 
     def _certificate_owner(self, authorization: str, context: CallContext) -> Principal | None:
         for name in () if authorization else context.auth_context().get("x509_common_name", ()):
@@ -181,8 +181,7 @@ class Guard:
             if isinstance(context, NetworkCall):
                 context.terminate(*status)
             elif isinstance(context, InProcessContext) and task is not None:
-                context.fail(*status)
-                task.cancel()
+                context.terminate(*status, task)
 
         unsubscribe = self._access.subscribe(check_again)
         context.add_done_callback(lambda _: unsubscribe())

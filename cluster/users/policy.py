@@ -87,6 +87,17 @@ class Policy:
         allowed, denied = self._compiled.get((action, "")) or self._compile(action, "")
         return list(zip(allowed.starts, allowed.ends, strict=True)), list(zip(denied.starts, denied.ends, strict=True))
 
+    def permitted_ranges(self, action: str) -> list[tuple[bytes, bytes]]:
+        """Returns the ranges in which an action is allowed and not denied, disjoint and in ascending order."""
+        allowed, denied = self.ranges(action)
+        starts = sorted({start for start, _ in allowed} | {end for _, end in denied if end})
+        ends = sorted({end for _, end in allowed if end} | {start for start, _ in denied})
+        return [
+            (start, ends[at] if (at := bisect_right(ends, start)) < len(ends) else b"")
+            for start in starts
+            if self.allows(action, start)
+        ]
+
     def denies(self, action: str, resource: str | tuple[bytes, bytes], kind: str = "") -> bool:
         """Returns whether a denial applies to the action on any part of `resource`."""
         if isinstance(resource, str):

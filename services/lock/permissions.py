@@ -15,7 +15,7 @@ PERMISSIONS: dict[str, Permission] = {
     "Locks/Session": WRITE.checked_by_servicer(),
     "Locks/Renew": WRITE.checked_by_servicer(),
     "Locks/End": WRITE.checked_by_servicer(),
-    "Locks/Acquire": WRITE.on("name"),
+    "Locks/Acquire": WRITE.on("name").blocking(),
     "Locks/Inspect": READ.on("name"),
     "Locks/ListForcedReleases": READ.on("name"),
     "Locks/List": READ.on(_listed_names),

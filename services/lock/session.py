@@ -258,13 +258,24 @@ class Session:
         if self._client is not None and not self._client.authorize("write", name):
             raise limits.LockRequestError(StatusCode.PERMISSION_DENIED, "permission denied")
 
+    async def _acquire(self, wanted: pb.Acquire) -> pb.Granted:
+        """Acquires a lock, and releases it again if the client lost its permission while it waited."""
+        granted = await self._locks.acquire(wanted)
+        try:
+            self._authorize(wanted.name)
+        except limits.LockRequestError:
+            is_semaphore = wanted.HasField("semaphore")
+            await self._locks.release(pb.Release(name=wanted.name, hold_id=wanted.hold_id, semaphore=is_semaphore))
+            raise
+        return granted
+
     async def _handle_request(self, number: int, action: str, request: pb.SessionRequest) -> None:
         response = pb.SessionResponse(id=number)
         try:
             if action in ("acquire", "proclaim"):
                 self._authorize(getattr(request, action).name)
             if action == "acquire":
-                response.granted.CopyFrom(await self._locks.acquire(request.acquire))
+                response.granted.CopyFrom(await self._acquire(request.acquire))
             elif action == "release":
                 await self._locks.release(request.release)
                 response.released.CopyFrom(pb.Released())

@@ -88,8 +88,8 @@ class SchedulerState(RecordState):
             self.pending.setdefault(run.schedule, {})[run.id] = run
         self.index_all_schedules()
 
-    def scan_prefix(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        return self.scan(max(prefix, start), prefix + b"\xff")
+    def scan_prefix(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+        return self.scan(prefix, prefix + b"\xff")
 
     def schedule(self, name: str) -> Schedule | None:
         data = self.get(SCHEDULE + name.encode())

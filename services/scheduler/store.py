@@ -3,8 +3,8 @@
 The methods raise ValueError for invalid input, CommandRefused, and ReplicaError if the request can be retried.
 """
 
-from collections.abc import Callable
-from itertools import islice
+from collections.abc import Callable, Sequence
+from itertools import chain, islice
 
 from msgspec.structs import replace
 
@@ -69,10 +69,18 @@ class ScheduleStore:
         assert schedule is not None, "every cursor has a schedule"
         return schedule, replace(cursor)
 
-    async def page(self, prefix: str, start: str, limit: int) -> tuple[list[tuple[Schedule, Cursor]], str]:
-        """Returns the schedules from the name `start` on, and the name at which the next page starts, if any."""
+    async def page(
+        self, prefix: str, start: str, limit: int, ranges: Sequence[tuple[bytes, bytes]] = ((b"", b""),)
+    ) -> tuple[list[tuple[Schedule, Cursor]], str]:
+        """Returns the schedules from the name `start` on, and the name at which the next page starts, if any.
+
+        Both are within `ranges`, which are in ascending order. An empty end means no upper bound.
+        """
         state, limit = await self.read(), min(limit or PAGE_SCHEDULES_MAX, PAGE_SCHEDULES_MAX)
-        rows = islice(state.scan_prefix(SCHEDULE + prefix.encode(), SCHEDULE + start.encode()), limit + 1)
+        first, last = max(prefix.encode(), start.encode()), prefix.encode() + b"\xff"
+        bounds = ((max(low, first), min(high or last, last)) for low, high in ranges)
+        scans = (state.scan(SCHEDULE + low, SCHEDULE + high) for low, high in bounds if low < high)
+        rows = islice(chain.from_iterable(scans), limit + 1)
         schedules = [decode_record(value, Schedule) for _, value in rows]
         next_name = schedules.pop().name if len(schedules) > limit else ""
         return [(each, replace(state.cursors[each.name])) for each in schedules], next_name

@@ -93,8 +93,10 @@ class InProcessServer(MethodTable):
                 log.exception("%s failed", path)
                 _fail_with_unknown_status(context, error)
         except asyncio.CancelledError:
-            context.finish(cancelled=True)
-            raise
+            # The servicer runs on the caller's task, which must outlive a terminated call.
+            if not context.is_terminated or (task := asyncio.current_task()) is None or task.uncancel():
+                context.finish(cancelled=True)
+                raise
         except grpc.aio.AbortError:
             pass  # `abort` has set the status.
         except Exception as error:

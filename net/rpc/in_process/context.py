@@ -1,5 +1,6 @@
 """The servicer context for in-process calls."""
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from typing import cast
 
@@ -41,6 +42,7 @@ class InProcessContext(CallContext):
         self._peer = peer
         self._deadline_s = deadline_s
         self._write = write
+        self.is_terminated = False
 
     # ---- for the call's driver
 
@@ -62,6 +64,13 @@ class InProcessContext(CallContext):
 
     def fail(self, code: grpc.StatusCode, details: str) -> None:
         self._finish(code, details, self._trailing)
+
+    def terminate(self, code: grpc.StatusCode, details: str, task: asyncio.Task[object]) -> None:
+        """Ends the call with a status, and cancels its servicer, which runs on `task`."""
+        if not self.is_terminated:
+            self.is_terminated = True
+            self.fail(code, details)
+            task.cancel()
 
     def _finish(self, code: grpc.StatusCode, details: str, trailing: Pairs) -> None:
         self._code, self._details, self._trailing = code, details, trailing

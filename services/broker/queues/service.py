@@ -202,14 +202,22 @@ class QueueService:
         return await self.propose(SendMessages(name, batch, len(records), list(options), self._node.now_ms()))
 
     async def receive(
-        self, name: str, count: int, *, lease_ms: int = 0, wait_s: float = 0.0, acknowledge: bool = False
+        self,
+        name: str,
+        count: int,
+        *,
+        lease_ms: int = 0,
+        wait_s: float = 0.0,
+        acknowledge: bool = False,
+        authorize: Callable[[], None] = lambda: None,
     ) -> list[DeliveredMessage]:
         """Leases up to `count` messages, waiting up to `wait_s` if none is ready. May return an empty list.
 
         With `acknowledge`, messages are acknowledged before they are returned, which gives at-most-once delivery.
+        `authorize` is called before each attempt to lease, and raises if the client's permission has been revoked.
         """
         taken = await self._poll(
-            name, wait_s, lambda _: self.propose(LeaseMessages(name, count, lease_ms, self._node.now_ms()))
+            name, wait_s, authorize, lambda _: self.propose(LeaseMessages(name, count, lease_ms, self._node.now_ms()))
         )
         delivered = await self._load_bodies(name, taken) if taken else []
         if acknowledge and delivered:
@@ -218,7 +226,9 @@ class QueueService:
             delivered = [each for each, is_done in zip(delivered, done, strict=True) if is_done]
         return delivered
 
-    async def _poll(self, name: str, wait_s: float, lease: Callable[[Queue], Awaitable[list[ItemT]]]) -> list[ItemT]:
+    async def _poll(
+        self, name: str, wait_s: float, authorize: Callable[[], None], lease: Callable[[Queue], Awaitable[list[ItemT]]]
+    ) -> list[ItemT]:
         """Calls `lease` whenever the queue has a ready message, until it returns any or `wait_s` has elapsed."""
         until_s = asyncio.get_running_loop().time() + wait_s
         taken: list[ItemT] = []
@@ -229,6 +239,7 @@ class QueueService:
                     # This replica may lag behind the one that accepted a send.
                     queue = await self.get_queue(name)
                 if queue.has_ready_message:
+                    authorize()
                     taken = await lease(queue)
                 elif not await self._wait_for_message(name, until_s):
                     break
@@ -249,14 +260,16 @@ class QueueService:
         numbers = iter(await self.send(name, records, () if is_plain else options))
         return [list(islice(numbers, len(each))) for each in requests]
 
-    async def receive_batched(self, name: str, count: int, lease_ms: int, wait_s: float) -> list[DeliveredMessage]:
+    async def receive_batched(
+        self, name: str, count: int, lease_ms: int, wait_s: float, authorize: Callable[[], None] = lambda: None
+    ) -> list[DeliveredMessage]:
         """Leases messages like `receive`, except that they remain available if `lease_ms` is 0."""
         await self.require_policies()
 
         def lease(queue: Queue) -> Awaitable[list[DeliveredMessage]]:
             return self._receives.submit(name, (count, lease_ms), count * self.mean_message_bytes(name, queue))
 
-        return await self._poll(name, wait_s, lease)
+        return await self._poll(name, wait_s, authorize, lease)
 
     def mean_message_bytes(self, name: str, queue: Queue) -> int:
         """Returns the mean size of the messages in a queue's log, or 0 if it has none."""

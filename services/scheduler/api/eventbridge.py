@@ -56,7 +56,7 @@ class _Call(NamedTuple):
         return name
 
     def group_name(self, action: str, *, from_arn: bool = False) -> str:
-        """Returns the name of the requested group, if the caller may perform `action` on all its schedules."""
+        """Returns the name of the requested group, if the caller may perform `action` on `GROUP/`."""
         if from_arn and ":schedule-group/" not in self.resource:
             raise ValueError("ResourceArn must be the ARN of a schedule group")
         name = _checked_name(self.resource.partition(":schedule-group/")[2] if from_arn else self.resource)
@@ -170,13 +170,12 @@ class EventBridgeApi:
         group, prefix, state = map(call.parameter, ("ScheduleGroup", "NamePrefix", "State"))
         if state not in ("", "ENABLED", "DISABLED"):
             raise ValueError("State must be ENABLED or DISABLED")
-        if group:
+        if group and call.caller.allows("read", f"{group}/"):  # The error would reveal which groups exist.
             await self._find_group(group)
         scanned_prefix = shapes.qualified_name(group, prefix) if group else ""
-        page, token = await self._store.page(scanned_prefix, call.parameter("NextToken"), call.page_size())
-        items = [
-            shapes.schedule_summary(*each, call.region) for each in page if call.caller.allows("read", each[0].name)
-        ]
+        readable = call.caller.permitted_ranges("read")
+        page, token = await self._store.page(scanned_prefix, call.parameter("NextToken"), call.page_size(), readable)
+        items = [shapes.schedule_summary(*each, call.region) for each in page]
         selected = [
             item
             for item in items
@@ -200,6 +199,7 @@ class EventBridgeApi:
     async def _delete_group(self, call: _Call) -> Output:
         if (name := call.group_name("write")) == DEFAULT_GROUP:
             raise ValueError("the default schedule group cannot be deleted")
+        call.caller.reject_denial_within("write", f"{name}/")
         while not await self._store.replicas.propose(DeleteGroup(name)):
             pass
         return {}

@@ -7,6 +7,7 @@ from grpc import StatusCode
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from cluster.pb.orrery.broker.v1.broker_pb2_grpc import GroupsServicer
 from services.broker.api.grpc.errors import CallContext, GrpcStatusError, map_errors_to_status
+from services.broker.api.grpc.grants import reject_denied_operation
 from services.broker.groups.coordinator import GroupCoordinator, GroupView
 from services.broker.node import BrokerNode
 
@@ -26,6 +27,7 @@ class GroupServicer(GroupsServicer):
 
     @map_errors_to_status
     async def Describe(self, request: pb.GroupRequest, context: CallContext) -> pb.Group:  # noqa: N802
+        reject_denied_operation(context, "describe", request.group, "group")
         await self._node.shard_for_key(request.group).read_barrier()
         view = self._coordinator.describe_group(request.group)
         if view is None:

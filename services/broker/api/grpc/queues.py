@@ -3,13 +3,13 @@
 from collections.abc import Iterable, Sequence
 from functools import partial
 
-from grpc import StatusCode
 from msgspec.structs import asdict, replace
 
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from cluster.pb.orrery.broker.v1.broker_pb2_grpc import QueuesServicer
 from cluster.replica.commands import CommandRefused
-from services.broker.api.grpc.errors import CallContext, GrpcStatusError, invalid_argument, map_errors_to_status
+from services.broker.api.grpc.errors import CallContext, invalid_argument, map_errors_to_status
+from services.broker.api.grpc.grants import require_queue_grant
 from services.broker.node import BrokerNode
 from services.broker.queues import commands
 from services.broker.queues.commands import ReceiptHandle
@@ -54,7 +54,7 @@ class QueueServicer(QueuesServicer):
     async def Create(self, request: pb.CreateQueueRequest, context: CallContext) -> pb.Queue:  # noqa: N802
         if reason := name_validation_error(request.queue):
             raise invalid_argument(reason)
-        _require_write_grant(context, request.settings.dead_letter_queue)
+        require_queue_grant(context, "write", request.settings.dead_letter_queue)
         definition = _merge_settings(request.queue, request.settings, QueueDefinition(QueueSettings()))
         if definition.is_basic:
             queue = await self._queues.create(request.queue, definition.settings)
@@ -66,7 +66,7 @@ class QueueServicer(QueuesServicer):
 
     @map_errors_to_status
     async def Configure(self, request: pb.ConfigureQueueRequest, context: CallContext) -> pb.Queue:  # noqa: N802
-        _require_write_grant(context, request.settings.dead_letter_queue)
+        require_queue_grant(context, "write", request.settings.dead_letter_queue)
         queue = await self._queues.redefine(request.queue, partial(_merge_settings, request.queue, request.settings))
         return self._queue_to_proto(request.queue, queue)
 
@@ -86,11 +86,11 @@ class QueueServicer(QueuesServicer):
         if request.destination == request.queue:
             raise invalid_argument("the destination must be another queue")
         if request.destination:
-            _require_write_grant(context, request.destination)
+            require_queue_grant(context, "write", request.destination)
             await self._queues.get_queue(request.destination)
         else:
             for source in await self._queues.dead_letter_sources(request.queue):
-                _require_write_grant(context, source)
+                require_queue_grant(context, "write", source)
         return _task_to_proto(await self._queues.start_move(request.queue, request.destination, request.rate))
 
     @map_errors_to_status
@@ -130,14 +130,20 @@ class QueueServicer(QueuesServicer):
     async def Receive(self, request: pb.ReceiveRequest, context: CallContext) -> pb.ReceiveResponse:  # noqa: N802
         count, wait_s = min(request.count, MESSAGES_MAX) or 1, min(request.wait_ms, WAIT_MS_MAX) / 1000
         lease_ms = _validate_duration_ms("lease_ms", request.lease_ms)
+        authorize = partial(require_queue_grant, context, "read", request.queue)
         if not request.keep_available:
             messages = await self._queues.receive(
-                request.queue, count, lease_ms=lease_ms, wait_s=wait_s, acknowledge=request.acknowledge
+                request.queue,
+                count,
+                lease_ms=lease_ms,
+                wait_s=wait_s,
+                acknowledge=request.acknowledge,
+                authorize=authorize,
             )
         elif lease_ms or request.acknowledge:
             raise invalid_argument("keep_available cannot be combined with lease_ms or acknowledge")
         else:
-            messages = await self._queues.receive_batched(request.queue, count, 0, wait_s)
+            messages = await self._queues.receive_batched(request.queue, count, 0, wait_s, authorize)
         return pb.ReceiveResponse(messages=map(_message_to_proto, messages))
 
     @map_errors_to_status
@@ -214,13 +220,6 @@ class QueueServicer(QueuesServicer):
             dead=now.dead,
             oldest_ms=max(0, self._node.now_ms() - now.oldest_ms) if now.oldest_ms else 0,
         )
-
-
-def _require_write_grant(context: CallContext, destination: str) -> None:
-    """Raises GrpcStatusError if users are enabled and the client may not send to the queue that messages move to."""
-    principal = getattr(context, "principal", None)
-    if destination and principal is not None and not principal.authorize("write", destination, "queue"):
-        raise GrpcStatusError(StatusCode.PERMISSION_DENIED, f"a write grant on queue {destination!r} is required")
 
 
 def _validate_duration_ms(name: str, value_ms: int) -> int:

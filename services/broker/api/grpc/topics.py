@@ -17,6 +17,7 @@ from services.broker.api.grpc.errors import (
     map_errors_to_status,
     report_corruption,
 )
+from services.broker.api.grpc.grants import reject_denied_operation
 from services.broker.catalog import DeleteTopic, Topic
 from services.broker.errors import ErrorCode, KafkaApiError
 from services.broker.node import BrokerNode
@@ -54,6 +55,7 @@ class TopicServicer(TopicsServicer):
 
     @map_errors_to_status
     async def Create(self, request: pb.CreateTopicRequest, context: CallContext) -> pb.Topic:  # noqa: N802
+        reject_denied_operation(context, "create", request.topic, "topic")
         await self._node.refresh_catalog()
         partitions = request.partitions or self._default_partitions
         _raise_on_error(*await create_topic(self._node, request.topic, partitions, request.configs))
@@ -61,6 +63,7 @@ class TopicServicer(TopicsServicer):
 
     @map_errors_to_status
     async def Delete(self, request: pb.TopicRequest, context: CallContext) -> pb.DeleteTopicResponse:  # noqa: N802
+        reject_denied_operation(context, "delete", request.topic, "topic")
         await self._node.refresh_catalog()
         topic = find_topic(self._node, request.topic)
         _raise_on_error(*await self._node.propose_catalog_change(DeleteTopic(topic.name, topic.id)))
@@ -68,6 +71,7 @@ class TopicServicer(TopicsServicer):
 
     @map_errors_to_status
     async def Describe(self, request: pb.TopicRequest, context: CallContext) -> pb.Topic:  # noqa: N802
+        reject_denied_operation(context, "describe", request.topic, "topic")
         await self._node.refresh_catalog()
         return self._topic_to_proto(find_topic(self._node, request.topic))
 

@@ -102,7 +102,10 @@ class MessageOperations:
         if queue.leased_count >= IN_FLIGHT_MAX:
             raise sqs_error("OverLimit", f"The queue has {IN_FLIGHT_MAX} messages in flight. Delete some of them.", 403)
         lease_ms = queue.record.settings.lease_ms if visibility_s is None else _visibility_ms(visibility_s)
-        if not (delivered := await self._queues.receive_batched(name, count, lease_ms, wait_s)):
+        delivered = await self._queues.receive_batched(
+            name, count, lease_ms, wait_s, lambda: call.require("read", name)
+        )
+        if not delivered:
             return {}
         record = (await self._queues.get_cached_queue(name)).record
         return {"Messages": [messages.to_output(record, each, request) for each in delivered]}

@@ -64,6 +64,10 @@ def test_policy_agrees_with_checking_every_name() -> None:
     for _ in range(2000):
         rules = [(any_range(), rng.random() < 0.25) for _ in range(rng.randrange(5))]
         policy = Policy(Grant("kv", ("read",), *encoded(*span), deny=deny) for span, deny in rules)
+        permitted = policy.permitted_ranges("read")
+        for name in {bound for span, _ in rules for bound in encoded(*span)}:
+            matches = sum(low <= name and (not high or name < high) for low, high in permitted)
+            assert matches == policy.allows("read", name)
         allowed, denied = ({n for span, deny in rules if deny == kind for n in range(*span)} for kind in (False, True))
         asked = any_range()
         assert policy.allows("read", encoded(*asked)) == (set(range(*asked)) <= allowed - denied)

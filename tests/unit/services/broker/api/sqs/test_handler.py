@@ -55,6 +55,21 @@ async def connected():
         yield Client(broker.node, queues)
 
 
+def test_a_long_poll_whose_grant_is_revoked_leaves_the_message():
+    async def main():
+        async with connected() as client:
+            poll = asyncio.create_task(client.call("ReceiveMessage", QueueUrl="/0/jobs", WaitTimeSeconds=20))
+            await asyncio.sleep(1)
+            client.caller.grants = {("write", "jobs")}
+            await client.call("SendMessage", QueueUrl="/0/jobs", MessageBody="a")
+            assert (await poll)[0] == 403
+            client.caller.grants = None
+            _, received = await client.call("ReceiveMessage", QueueUrl="/0/jobs", AttributeNames=["All"])
+            assert received["Messages"][0]["Attributes"]["ApproximateReceiveCount"] == "1"
+
+    run_simulated(main)
+
+
 def test_attribute_digest_matches_aws():
     assert attributes_md5([("timestamp", "Number", b"1493147359900")]) == "235c5c510d26fb653d073faed50ae77c"
 
