@@ -36,10 +36,9 @@ def authorize_route_tags(
         elif not principal.allows("write", fold_case(service), _KIND):
             foreign += [(fold_case(service), target) for target in _route_targets(tags)]
     for target, tag in wanted.items():
-        holder = next((service for service, other in foreign if target.overlaps(other)), None)
-        if holder is not None:
-            needed, reason = holder, "it overlaps a route of another service"
-        else:
+        needed = next((service for service, other in foreign if target.overlaps(other)), None)
+        reason = "it overlaps a route of another service"
+        if needed is None:
             needed, reason = _required_name(principal.access, target)
         if reason and not principal.authorize("write", needed, _KIND):
             raise PermissionDenied(f'Permission denied: the tag "{tag}" is rejected: {reason}')

@@ -8,13 +8,12 @@ from cluster.users.access import LoginFailed
 from cluster.users.guard import parse_basic
 from cluster.users.logins import LoginThrottled
 from cluster.users.tokens import TOKEN_PREFIXES
-from services.deployment.catalogue import SERVICES
 from services.gateway.auth.browser_tokens import is_unsafe_cross_origin, trusted_origins
 from services.gateway.cors import CorsOptions
 from services.gateway.proxy.exchange import Exchange, Filter, GatewayResponse
 from services.gateway.proxy.heads import CREDENTIAL_HEADERS, parse_header_lines
-from services.gateway.routing.defaults import AWS_VARIABLE
-from services.gateway.routing.route import Route, RouteFile, UpstreamSpec
+from services.gateway.routing.defaults import accepts_cluster_tokens, is_registered_application
+from services.gateway.routing.route import Route, RouteFile
 from structures.lru_cache import LruCache
 
 if TYPE_CHECKING:
@@ -31,22 +30,12 @@ def create_credential_filter(route: Route, file: RouteFile, users: "ProcessUsers
     """Returns the filter that a route needs in a cluster with users, or None."""
     if not route.upstream:
         return None
-    service = file.upstreams[route.upstream].service
-    is_application = bool(service) and service not in SERVICES
+    is_application = is_registered_application(file.upstreams[route.upstream])
     if route.forwards_credentials is False or (route.forwards_credentials is None and is_application):
         return CredentialStrippingFilter(users)
-    if has_tls and all(_accepts_tokens(file.upstreams[name]) for _, name in route.upstreams()):
+    if has_tls and all(accepts_cluster_tokens(file.upstreams[name]) for _, name in route.upstreams()):
         return CertificateFilter(users, route.cors)
     return None
-
-
-def _accepts_tokens(upstream: UpstreamSpec) -> bool:
-    """Returns whether an upstream is a port of Orrery that accepts bearer tokens. The AWS APIs require signatures."""
-    spec = SERVICES.get(upstream.service)
-    if spec is None:
-        return False
-    is_grpc_port = upstream.endpoint == "grpc" or (upstream.protocol == "h2" and not upstream.endpoint)
-    return is_grpc_port or not any(each.name.startswith(AWS_VARIABLE) for each in spec.environment)
 
 
 class CertificateFilter(Filter):

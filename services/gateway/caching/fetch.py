@@ -107,6 +107,7 @@ class Fetch:
         """
         self.proxy = asked.client.proxy
         self.host, self.is_trusted = asked.client.host, asked.client.is_trusted
+        self.certificate_name = ""
         self._cache = cache
         self._store = cache.store
         self._key = key

@@ -6,7 +6,7 @@ import msgspec
 
 from services.deployment.catalogue import SERVICES
 from services.gateway.docs.apis import ETCD, builtin_apis
-from services.gateway.routing.route import RouteFile
+from services.gateway.routing.route import RouteFile, UpstreamSpec
 
 AWS_VARIABLE = "AWS_ENDPOINT_URL"
 _SERVED_WITH_S3 = ("s3", "sts", "iam")
@@ -122,6 +122,20 @@ def default_routes(console: str) -> str:
     if not console:
         return DEFAULTS
     return f'{DEFAULTS}\n[[routes]]\npath = "/console"\nanswer = {{status = 302, location = {json.dumps(console)}}}\n'
+
+
+def is_registered_application(upstream: UpstreamSpec) -> bool:
+    """Returns whether an upstream is a service in the registry other than Orrery's own."""
+    return bool(upstream.service) and upstream.service not in SERVICES
+
+
+def accepts_cluster_tokens(upstream: UpstreamSpec) -> bool:
+    """Returns whether an upstream is a port of Orrery that accepts bearer tokens. The AWS APIs require signatures."""
+    spec = SERVICES.get(upstream.service)
+    if spec is None:
+        return False
+    is_grpc_port = upstream.endpoint == "grpc" or (upstream.protocol == "h2" and not upstream.endpoint)
+    return is_grpc_port or not any(each.name.startswith(AWS_VARIABLE) for each in spec.environment)
 
 
 def append_default_routes(file: RouteFile, defaults: RouteFile) -> RouteFile:
