@@ -31,6 +31,9 @@ REQUEST_BYTES_MAX = 16 << 20
 LIMITS = HttpLimits(body_bytes_max=REQUEST_BYTES_MAX)
 INLINE_PARSE_BYTES_MAX = 512 << 10
 """The size above which a request is validated in a thread, so that it cannot delay Raft's heartbeats."""
+INLINE_EXPRESSIONS_BYTES_MAX = 32 << 10
+"""The same limit for requests with many expressions, which take far longer to parse than values of the same size."""
+_MANY_EXPRESSIONS = ("GetItems", "WriteItems", "BatchGetItem", "BatchExecuteStatement", "ExecuteTransaction")
 CAPACITY_UNITS_MAX = 40_000
 """The capacity that DescribeLimits reports. Capacity is never enforced."""
 _CATALOG_OPERATIONS = (ChangeTable, TableRequest, ListTables, StreamRequest, StatementBatch)
@@ -61,6 +64,13 @@ def required_grants(operation: Operation | RequestError) -> Iterable[tuple[str, 
             yield "read", Iterator.decode(operation.iterator).table_name
         case StreamRequest() if operation.table_name:
             yield "read", operation.table_name
+
+
+def _parses_inline(target: str, body: bytes) -> bool:
+    """Returns whether a request is small enough to be validated on the event loop."""
+    if len(body) > INLINE_EXPRESSIONS_BYTES_MAX and target.endswith(_MANY_EXPRESSIONS):
+        return False
+    return len(body) <= INLINE_PARSE_BYTES_MAX
 
 
 def _is_read(operation: Operation) -> bool:
@@ -132,7 +142,7 @@ class DynamoDbApi:
         try:
             caller = self._authenticator.authenticate(request)
             lookup = _TableLookup(self._store.catalog.tables, caller)
-            parsed = lookup.parse(target, request.body) if len(request.body) <= INLINE_PARSE_BYTES_MAX else None
+            parsed = lookup.parse(target, request.body) if _parses_inline(target, request.body) else None
             if type(parsed) is GetItem:
                 caller.require("read", parsed.table.name)
                 if (document := self._items.try_read(parsed)) is not None:
@@ -198,7 +208,7 @@ class DynamoDbApi:
             return self._respond_with_error(error, target, began_s)
 
     async def _parse(self, lookup: _TableLookup, target: str, body: bytes) -> Operation | RequestError:
-        if len(body) <= INLINE_PARSE_BYTES_MAX:
+        if _parses_inline(target, body):
             return lookup.parse(target, body)
         async with self._parser_thread:
             return await lookup.parse_in_thread(target, body)
@@ -242,9 +252,7 @@ class DynamoDbApi:
             case Statement():
                 return operation.response(await self._execute(operation.operation, caller))
             case StatementBatch():
-                return operation.response(
-                    await asyncio.gather(*(self._try(each, caller) for each in operation.operations))
-                )
+                return operation.response(await self._try_all(operation, caller))
         return await self._execute_on_catalog(operation, caller)
 
     async def _execute_on_catalog(self, operation: Operation, caller: AwsCaller) -> operations.Response:
@@ -259,6 +267,16 @@ class DynamoDbApi:
                 return operation.response([name for name in self._store.catalog.tables if _may_describe(caller, name)])
         assert isinstance(operation, StreamRequest)
         return await self._streams.execute(operation, lambda name: caller.allows("read", name))
+
+    async def _try_all(self, batch: StatementBatch, caller: AwsCaller) -> list[operations.Response | RequestError]:
+        """Executes a batch. Projections decode whole items, so each gets its own turn of the event loop."""
+        if not any(isinstance(each, GetItem) and each.projection for each in batch.operations):
+            return await asyncio.gather(*(self._try(each, caller) for each in batch.operations))
+        results = []
+        for each in batch.operations:
+            results.append(await self._try(each, caller))
+            await asyncio.sleep(0)
+        return results
 
     async def _try(self, operation: Operation | RequestError, caller: AwsCaller) -> operations.Response | RequestError:
         """Executes one statement of a batch. It does not raise, because a retry would repeat the other statements."""

@@ -6,15 +6,18 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from cluster.replica.interface import ReplicaError
+from runtime.pacing import CooperativeYielder
 from services.documents.execution.batching import WriteBatcher
 from services.documents.execution.store import StaleCatalog, Store, gather_all
 from services.documents.execution.transactions import Coordinator, conflict
+from services.documents.expressions.evaluation import evaluation_cost_us
 from services.documents.model import operations
-from services.documents.model.errors import RequestError, transaction_canceled
-from services.documents.model.items import decode_item
+from services.documents.model.errors import RequestError, invalid, transaction_canceled
+from services.documents.model.items import decode_item, stored_size
 from services.documents.model.keys import ID_BYTES, ROUTING_BYTES
 from services.documents.model.operations import GetItem, Images, Page, RangeRead, Response, WriteItem, WriteItems
 from services.documents.model.tables import keyspace, storage_key
+from services.documents.model.writes import client_error, found_no_item, if_present, skips_missing_item
 from services.documents.state import records
 from services.documents.state.records import Lock, Outcome
 from services.documents.state.shard import ItemShard
@@ -22,6 +25,8 @@ from services.documents.state.writes import SUCCESS
 
 WRITE_ATTEMPTS_MAX = 5
 SNAPSHOT_READS_MAX = 10
+FETCH_US = 30
+"""The estimated time to look up the item of an index entry."""
 EVENTUAL_WAIT_S_MAX = 1.0
 """The time for which an eventually consistent range read waits for the writes of a committed transaction."""
 
@@ -63,7 +68,7 @@ class ItemExecutor:
         return get.response(state.get(records.ITEM + key))
 
     async def read_many(self, gets: Sequence[GetItem]) -> list[bytes | None]:
-        """Returns the items of as many leading keys as fit in a response. The other items are not loaded."""
+        """Returns the projected items of as many leading keys as fit in a response. The others are not loaded."""
         store, size = self._store, 0
         await gather_all([store.state_for(get.key, fresh=True) for get in gets if get.consistent])
         items: list[bytes | None] = []
@@ -74,32 +79,46 @@ class ItemExecutor:
             if size > operations.BATCH_RESPONSE_BYTES_MAX:
                 break
             items.append(stored)
-        return items
+        return await _select_all(gets, items)
 
     async def read_snapshot(self, gets: Sequence[GetItem]) -> list[bytes | None]:
-        """Returns the items as they were at one instant. It reads them until two consecutive passes agree."""
+        """Returns the projected items as they were at one instant. It reads them until two consecutive passes agree."""
         current = previous = await gather_all([self.read(get.key, consistent=True) for get in gets])
         for _ in range(SNAPSHOT_READS_MAX):
             previous, current = current, await gather_all([self.read(get.key, consistent=True) for get in gets])
             if current == previous:
-                return [each.stored for each in current]
+                if sum(stored_size(each.stored) for each in current) > operations.TRANSACTION_BYTES_MAX:
+                    raise invalid("Transaction response cannot be larger than 4 MB")
+                return await _select_all(gets, [each.stored for each in current])
         raise transaction_canceled([None if a == b else conflict() for a, b in zip(previous, current, strict=True)])
 
     async def read_range(self, read: RangeRead) -> Response:
         """Returns one page of a query or scan, which continues from shard to shard."""
-        page, start = Page(read), read.start
+        page, start, yielder = Page(read), read.start, CooperativeYielder()
         while start < read.end:
             state = await self._store.state_for(start, fresh=read.consistent)
             if state.locks and await self._finish_committed(state, read):
                 state = await self._store.state_for(start, fresh=False)
+            start = await self._read_shard(page, state, read, start, yielder)
+            if page.is_full or not read.is_scan:
+                break
+        return page.response()
+
+    async def _read_shard(
+        self, page: Page, state: ItemShard, read: RangeRead, start: bytes, yielder: CooperativeYielder
+    ) -> bytes:
+        """Adds one shard's entries to the page, and returns the key at which a scan continues in the next shard."""
+        end = read.end
+        while True:
             if state.is_dropped(start[:ID_BYTES]):
                 raise StaleCatalog
-            high = state.descriptor.high
-            end = read.end if high is None else min(high, read.end)
-            if _fill_page(page, state, read, start, end) or not read.is_scan:
-                break
-            start = end
-        return page.response()
+            end = min(state.descriptor.high or end, end)
+            if (last := _fill_page(page, state, read, (start, end), yielder)) is None:
+                return end
+            await asyncio.sleep(0)
+            # Commands may have run meanwhile, so the scan is opened again. The shard may also have split.
+            start, end = (start, last) if read.reverse else (last + b"\0", end)
+            state = await self._store.state_for(last, fresh=False)
 
     async def _finish_committed(self, state: ItemShard, read: RangeRead) -> bool:
         """Applies the committed transactions that hold locks in the range. Returns False if there are no locks."""
@@ -115,7 +134,8 @@ class ItemExecutor:
 
     async def write(self, operation: WriteItem, *, returns_images: bool = False) -> Images:
         """Applies one write. The images are returned only if the response or the caller needs them."""
-        write = operation.write
+        may_skip = skips_missing_item(operation.write)
+        write = if_present(operation.write, operation.table) if may_skip else operation.write
         if write.kind != "delete":
             self._store.require_space()
         returns_images = returns_images or write.return_values != "NONE" or operation.capacity != "NONE"
@@ -123,8 +143,10 @@ class ItemExecutor:
             outcome = await self._batcher.submit(operation.table, write, returns_images=returns_images)
             if outcome.is_table_dropped:
                 raise StaleCatalog
-            if outcome.rejection is not None:
-                raise RequestError(*outcome.rejection)
+            if (error := outcome.error) is not None:
+                if may_skip and found_no_item(error):
+                    return None, None
+                raise client_error(operation.write, error)
             if outcome.blocker is None:
                 return outcome.old, outcome.new
             if not await self._coordinator.release_decided({write.key: outcome.blocker}):
@@ -173,11 +195,26 @@ async def _wait_for_all(futures: list[asyncio.Future[Outcome]]) -> list[Outcome]
         raise
 
 
-def _fill_page(page: Page, state: ItemShard, read: RangeRead, start: bytes, end: bytes) -> bool:
-    """Adds a shard's entries to the page, and returns whether the page is full."""
+async def _select_all(gets: Sequence[GetItem], items: Sequence[bytes | None]) -> list[bytes | None]:
+    """Applies the projection of each read to its item."""
+    yielder, selected = CooperativeYielder(), []
+    for get, stored in zip(gets, items, strict=False):
+        selected.append(get.select(stored))
+        if stored is not None and get.projection:
+            await yielder.record_work(evaluation_cost_us(len(get.projection), len(stored)))
+    return selected
+
+
+def _fill_page(
+    page: Page, state: ItemShard, read: RangeRead, bounds: tuple[bytes, bytes], yielder: CooperativeYielder
+) -> bytes | None:
+    """Adds entries for one time slice, and returns the last key. Returns None if the page or the range has ended."""
     space = keyspace(read.index)
-    for _, entry in state.scan(space + start, space + end, reverse=read.reverse):
+    for key, entry in state.scan(space + bounds[0], space + bounds[1], reverse=read.reverse):
         item = state.get(records.ITEM + storage_key(read.table, decode_item(entry))) if read.fetches_items else None
-        if page.add(item or entry):
-            return True
-    return False
+        cost_us = page.add(item or entry)
+        if page.is_full:
+            break
+        if yielder.should_yield(cost_us + FETCH_US * read.fetches_items):
+            return key[len(space) :]
+    return None

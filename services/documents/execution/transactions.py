@@ -21,6 +21,15 @@ from services.documents.execution.store import RETRY_INTERVAL_S, StaleCatalog, S
 from services.documents.model.errors import RequestError, transaction_canceled
 from services.documents.model.keys import ROUTING_BYTES
 from services.documents.model.operations import Images, WriteItems
+from services.documents.model.writes import (
+    CONDITION_FAILED,
+    Write,
+    check_missing,
+    client_error,
+    found_no_item,
+    if_present,
+    skips_missing_item,
+)
 from services.documents.state import records
 from services.documents.state.records import Outcome, Transaction
 from services.documents.state.writes import Decide, Finish, NumberedWrite, Prepare, Verdict, check_token, is_success
@@ -50,9 +59,13 @@ class Coordinator:
         name = store.new_id() if operation.token is None else f"{user}\0{operation.token}".encode()
         home = blake2b(name, digest_size=ROUTING_BYTES).digest()
         keys = [each.write.key for each in operation.writes]
+        writes = [
+            if_present(each.write, each.table) if skips_missing_item(each.write) else each.write
+            for each in operation.writes
+        ]
         for remaining in reversed(range(ATTEMPTS_MAX)):
             transaction = await self._begin(home)
-            outcomes = await self._prepare(transaction, operation)
+            outcomes = await self._prepare(transaction, operation, writes)
             verdict: Verdict | None = None
             if all(map(is_success, outcomes)):
                 failpoint(PREPARED)
@@ -73,8 +86,8 @@ class Coordinator:
             if verdict is Verdict.MISMATCH:
                 message = "The client request token was already used with different parameters"
                 raise RequestError("IdempotentParameterMismatchException", message)
-            if verdict is None:
-                await self._raise_unless_unblocked(transaction, dict(zip(keys, outcomes, strict=True)), remaining)
+            if verdict is None and not _revise_removals(operation, writes, outcomes):
+                await self._raise_unless_unblocked(transaction, operation, outcomes, remaining)
         raise Unavailable("the transaction was aborted repeatedly")
 
     async def _begin(self, home: bytes) -> Transaction:
@@ -89,16 +102,16 @@ class Coordinator:
                 raise Unavailable("transactions are paused while a backup is running")
             await asyncio.sleep(RETRY_INTERVAL_S)
 
-    async def _prepare(self, transaction: Transaction, operation: WriteItems) -> list[Outcome]:
+    async def _prepare(self, transaction: Transaction, operation: WriteItems, writes: list[Write]) -> list[Outcome]:
         store, actions = self._store, operation.writes
 
         def make_command(part: list[NumberedWrite]) -> Prepare:
             tables = [actions[each.number].table for each in part]
             return Prepare(transaction, part, store.missing_definitions(part[0].write.key, tables))
 
-        writes = [NumberedWrite(number, each.write) for number, each in enumerate(actions)]
+        numbered = [NumberedWrite(number, write) for number, write in enumerate(writes)]
         try:
-            results = await store.propose_by_shard(writes, lambda each: each.write.key, make_command)
+            results = await store.propose_by_shard(numbered, lambda each: each.write.key, make_command)
         except ReplicaError as error:
             self._finish_later(transaction, [each.write.key for each in actions], commit=False)
             raise Unavailable(f"the transaction was aborted: {error}") from error
@@ -114,16 +127,21 @@ class Coordinator:
             raise ReplicaError("the decision for the transaction is no longer known")
         return verdict
 
-    async def _raise_unless_unblocked(self, attempt: Transaction, outcomes: dict[bytes, Outcome], retries: int) -> None:
+    async def _raise_unless_unblocked(
+        self, attempt: Transaction, operation: WriteItems, outcomes: list[Outcome], retries: int
+    ) -> None:
         """Raises the error of a rejected attempt, unless only locks of decided transactions were in its way."""
-        if any(outcome.is_table_dropped for outcome in outcomes.values()):
+        if any(outcome.is_table_dropped for outcome in outcomes):
             raise StaleCatalog
-        blockers = {key: outcome.blocker for key, outcome in outcomes.items() if outcome.blocker is not None}
+        pairs = [(each.write, outcome) for each, outcome in zip(operation.writes, outcomes, strict=True)]
+        blockers = {write.key: outcome.blocker for write, outcome in pairs if outcome.blocker is not None}
         if blockers and retries and await self.release_decided(blockers):
             return
         if any(blocker.home == attempt.home for blocker in blockers.values()):
             raise RequestError("TransactionInProgressException", "A transaction with this token is in progress")
-        raise transaction_canceled([conflict() if each.blocker else each.error for each in outcomes.values()])
+        raise transaction_canceled(
+            [conflict() if each.blocker else each.error and client_error(write, each.error) for write, each in pairs]
+        )
 
     def _finish_later(self, transaction: Transaction, keys: list[bytes], *, commit: bool) -> None:
         self._scope.spawn(self._try_finish(transaction, keys, commit=commit), name="finish transaction")
@@ -160,6 +178,19 @@ class Coordinator:
             self._store.metrics.recovered_transactions.inc()
 
         await gather_all([recover(*each) for each in _keys_by_holder(locks).items()])
+
+
+def _revise_removals(operation: WriteItems, writes: list[Write], outcomes: list[Outcome]) -> bool:
+    """Replaces the removals from missing items with checks, and the reverse. Returns whether `writes` has changed."""
+    has_changed = False
+    for number, (each, outcome) in enumerate(zip(operation.writes, outcomes, strict=True)):
+        if (error := outcome.error) is None or error.code != CONDITION_FAILED or not skips_missing_item(each.write):
+            continue
+        if writes[number].kind == "check":
+            writes[number], has_changed = if_present(each.write, each.table), True
+        elif found_no_item(error):
+            writes[number], has_changed = check_missing(each.write, each.table), True
+    return has_changed
 
 
 def _keys_by_holder(locks: Mapping[bytes, Transaction]) -> dict[Transaction, list[bytes]]:

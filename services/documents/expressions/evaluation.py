@@ -3,11 +3,12 @@
 import operator
 from collections.abc import Callable, Iterable
 from functools import partial
+from itertools import pairwise
 from typing import Any
 
 import msgspec
 
-from services.documents.expressions.program import Action, Path, Program
+from services.documents.expressions.program import Action, Path, Program, Step
 from services.documents.model.errors import invalid
 from services.documents.model.numbers import add_numbers
 from services.documents.model.values import (
@@ -92,6 +93,13 @@ def _list_append(left: Value | None, right: Value | None) -> Value:
     return {"L": elements}
 
 
+def _is_member(value: Value | None, constants: dict[str, frozenset[str]]) -> bool:
+    if value is None:
+        return False
+    ((kind, content),) = value.items()
+    return kind in constants and content in constants[kind]
+
+
 _OPERATORS: dict[str, Callable[..., Any]] = {
     "=": lambda left, right: left is not None and left == right,
     "<>": lambda left, right: left is None or left != right,
@@ -101,6 +109,7 @@ _OPERATORS: dict[str, Callable[..., Any]] = {
     ">=": _comparison(operator.ge),
     "BETWEEN": lambda value, low, high: _at_most(low, value) and _at_most(value, high),
     "IN": lambda value, *candidates: value is not None and value in candidates,
+    "member": _is_member,
     "AND": operator.and_,
     "OR": operator.or_,
     "NOT": operator.not_,
@@ -118,7 +127,7 @@ _OPERATORS: dict[str, Callable[..., Any]] = {
 
 
 class _ComparisonCache:
-    """The equality operators for one evaluation of a long condition. They traverse each list, map or set only once.
+    """Equality, `contains` and `size` for one evaluation of a long condition. They traverse each container only once.
 
     A condition can otherwise search a list of 100,000 elements hundreds of times. The keys are object IDs, which are
     stable because every container belongs to the item or to the condition.
@@ -127,10 +136,18 @@ class _ComparisonCache:
     def __init__(self) -> None:
         self._encoded: dict[int, bytes] = {}
         self._members: dict[int, set[bytes]] = {}
+        self._sizes: dict[int, Value | None] = {}
 
     def operators(self) -> dict[str, Callable[..., Any]]:
         equality = {name: partial(self._compare, _OPERATORS[name]) for name in ("=", "<>", "IN")}
-        return {**_OPERATORS, **equality, "contains": self._contains}
+        return {**_OPERATORS, **equality, "contains": self._contains, "size": self._size}
+
+    def _size(self, value: Value | None) -> Value | None:
+        if value is None or "S" not in value:
+            return _size(value)
+        if id(value) not in self._sizes:
+            self._sizes[id(value)] = _size(value)
+        return self._sizes[id(value)]
 
     def _compare(self, test: Callable[..., Any], *operands: Value | None) -> Any:
         return test(*map(self._comparable, operands))
@@ -165,6 +182,30 @@ def matches(condition: Program, item: Item) -> bool:
     if len(condition) > SHORT_CONDITION_STEPS_MAX:
         return bool(_run(condition, item, _ComparisonCache().operators()))
     return not condition or bool(_run(condition, item))
+
+
+def optimize_filter(condition: Program) -> Program:
+    """Replaces each IN of constant scalars with a set lookup. The result is for reads, and must not enter the log."""
+    steps: list[Step] = []
+    for step in condition:
+        candidates = [each.value or {} for each in steps[1 - step.arity :]] if step.op == "IN" else []
+        if not candidates or not all(each and type_of(each) in SCALAR_TYPES for each in candidates):
+            steps.append(step)
+            continue
+        constants = {kind: frozenset(each[kind] for each in candidates if kind in each) for kind in SCALAR_TYPES}
+        steps[1 - step.arity :] = Step("value", value=constants), Step("member", 2)
+    return tuple(steps)
+
+
+def constant_bytes(program: Program) -> int:
+    """Returns the encoded size of the constants that each evaluation may traverse."""
+    pairs = pairwise(program)
+    return len(msgspec.json.encode([step.value for step, after in pairs if step.value and after.op != "member"]))
+
+
+def evaluation_cost_us(steps: int, data_bytes: int) -> int:
+    """Returns the estimated time to decode `data_bytes` of JSON, and to evaluate `steps` instructions on them."""
+    return 2 + data_bytes // 32 + steps * (1 + data_bytes // 2048)
 
 
 def _new_value(action: Action, item: Item) -> Value | None:
@@ -230,6 +271,18 @@ def apply_update(actions: tuple[Action, ...], item: Item) -> Item:
     for path in sorted(removals, reverse=True):
         del _parent({"M": updated}, path, copied)[path[-1]]
     return updated
+
+
+def select_columns(item: Item, paths: Iterable[Path]) -> Item:
+    """Returns PartiQL's projection, which names each value by the last attribute of its path and any list indexes."""
+    columns: Item = {}
+    for path in paths:
+        if (value := resolve(item, path)) is not None:
+            name = ""
+            for part in path:
+                name = part if isinstance(part, str) else f"{name}[{part}]"
+            columns[name] = value
+    return columns
 
 
 def project(item: Item, paths: Iterable[Path]) -> Item:

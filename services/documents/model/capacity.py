@@ -46,3 +46,19 @@ def consumed_capacity(mode: str, usages: Iterable[tuple[Table, Usage]], factor: 
                 part = group.setdefault(name, {"CapacityUnits": 0.0})
             part["CapacityUnits"] += units * factor
     return list(reports.values())
+
+
+def total_capacity(reports: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Returns the sums of `ConsumedCapacity` objects, one per table."""
+    totals: dict[str, dict[str, Any]] = {}
+    for report in reports:
+        _add_units(totals.setdefault(report["TableName"], {}), report)
+    return list(totals.values())
+
+
+def _add_units(total: dict[str, Any], report: dict[str, Any]) -> None:
+    for name, value in report.items():
+        if isinstance(value, dict):
+            _add_units(total.setdefault(name, {}), value)
+        else:
+            total[name] = value if isinstance(value, str) else total.get(name, 0.0) + value

@@ -26,6 +26,11 @@ def raw_item(stored: bytes) -> msgspec.Raw:
     return msgspec.Raw(stored[_HEADER_BYTES:])
 
 
+def with_attributes(stored: bytes, attributes: Item) -> bytes:
+    """Returns the stored form of an item's projection. It keeps the item's size, on which consumed capacity depends."""
+    return stored[:_HEADER_BYTES] + msgspec.json.encode(attributes)
+
+
 def count_values(stored: bytes | None) -> int:
     """Returns the approximate number of attribute values and set members in an item, without decoding it."""
     return 0 if stored is None else stored.count(b'{"') + stored.count(b'","')

@@ -6,13 +6,19 @@ Responses can contain `msgspec.Raw`, so they must be encoded with `msgspec.json`
 from collections.abc import Sequence
 from typing import Any
 
-from msgspec import Struct
+from msgspec import Raw, Struct
+from msgspec.json import encode
 
-from services.documents.expressions.evaluation import matches, project
+from services.documents.expressions.evaluation import (
+    constant_bytes,
+    evaluation_cost_us,
+    matches,
+    project,
+    select_columns,
+)
 from services.documents.expressions.program import Path, Program
 from services.documents.model.capacity import Usage, consumed_capacity, read_units, write_usage
-from services.documents.model.errors import invalid
-from services.documents.model.items import decode_item, raw_item, stored_size
+from services.documents.model.items import decode_item, raw_item, stored_size, with_attributes
 from services.documents.model.tables import Index, Table, key_of
 from services.documents.model.values import Item
 from services.documents.model.writes import Write, returned_attributes
@@ -20,8 +26,12 @@ from services.documents.model.writes import Write, returned_attributes
 PAGE_BYTES_MAX = 1024 * 1024
 PAGE_STORED_BYTES_MAX = 8 * 1024 * 1024
 """The limit on the stored forms in a page, which can be many times larger than the items' sizes."""
+PAGE_WORK_US_MAX = 5_000_000
+"""The estimated work after which a page ends, so that an expensive filter responds before the client's timeout."""
 BATCH_RESPONSE_BYTES_MAX = 16 * 1024 * 1024
 TRANSACTION_BYTES_MAX = 4 * 1024 * 1024
+READ_US = 3
+"""The estimated time to read one entry of a range."""
 Response = dict[str, Any]
 Images = tuple[bytes | None, bytes | None]
 """The stored item before and after a write."""
@@ -36,15 +46,22 @@ class GetItem(Struct, frozen=True):
     projection: tuple[Path, ...] = ()
     consistent: bool = False
     capacity: str = "NONE"
+    returns_columns: bool = False
+    """Whether the projection is PartiQL's, which flattens nested attributes."""
 
-    def item(self, stored: bytes) -> Any:
-        return project(decode_item(stored), self.projection) if self.projection else raw_item(stored)
+    def select(self, stored: bytes | None) -> bytes | None:
+        """Returns the stored form of the attributes that the read asks for."""
+        if stored is None or not self.projection:
+            return stored
+        select = select_columns if self.returns_columns else project
+        return with_attributes(stored, select(decode_item(stored), self.projection))
 
     def usage(self, stored: bytes | None) -> tuple[Table, Usage]:
         return self.table, {None: read_units(stored_size(stored), consistent=self.consistent)}
 
     def response(self, stored: bytes | None) -> Response:
-        response = {} if stored is None else {"Item": self.item(stored)}
+        selected = self.select(stored)
+        response: Response = {} if selected is None else {"Item": raw_item(selected)}
         if self.capacity != "NONE":
             response["ConsumedCapacity"] = consumed_capacity(self.capacity, [self.usage(stored)])[0]
         return response
@@ -91,14 +108,14 @@ class BatchGet(Struct, frozen=True):
     capacity: str = "NONE"
 
     def response(self, items: Sequence[bytes | None]) -> Response:
-        """Returns the response for the items of the first keys. The other keys are unprocessed."""
+        """Returns the response for the results of `select` for the first keys. The other keys are unprocessed."""
         found: dict[str, list[Any]] = {get.table.name: [] for get in self.gets}
         unprocessed: Response = {}
         usages = []
         for get, stored in zip(self.gets, items, strict=False):
             usages.append(get.usage(stored))
             if stored is not None:
-                found[get.table.name].append(get.item(stored))
+                found[get.table.name].append(raw_item(stored))
         for get in self.gets[len(items) :]:
             name = get.table.name
             unprocessed.setdefault(name, {**self.parameters[name], "Keys": []})["Keys"].append(get.key_attributes)
@@ -115,10 +132,9 @@ class TransactGet(Struct, frozen=True):
     capacity: str = "NONE"
 
     def response(self, items: Sequence[bytes | None]) -> Response:
-        if sum(map(stored_size, items)) > TRANSACTION_BYTES_MAX:
-            raise invalid("Transaction response cannot be larger than 4 MB")
+        """Returns the response for the results of `select`."""
         pairs = list(zip(self.gets, items, strict=True))
-        response: Response = {"Responses": [get.response(stored) for get, stored in pairs]}
+        response: Response = {"Responses": [{} if each is None else {"Item": raw_item(each)} for each in items]}
         if self.capacity != "NONE":
             response["ConsumedCapacity"] = consumed_capacity(self.capacity, [get.usage(item) for get, item in pairs], 2)
         return response
@@ -165,33 +181,45 @@ class RangeRead(Struct, frozen=True):
     fetches_items: bool = False
     """Whether the read needs attributes that the local index lacks, so that `Page.add` needs the table's items."""
     capacity: str = "NONE"
+    columns: tuple[Path, ...] = ()
+    """PartiQL's projection, which takes the place of `projection`."""
 
 
 class Page:
     """Collects one page of a `RangeRead`. Items are decoded only for a filter or a projection."""
-
-    __slots__ = ("_count", "_items", "_last", "_read", "_scanned", "_size", "_stored_bytes")
 
     def __init__(self, read: RangeRead) -> None:
         self._read = read
         self._items: list[Any] = []
         self._count = self._scanned = self._size = self._stored_bytes = 0
         self._last: bytes | None = None
+        self._paths = read.columns or read.projection
+        self._select = select_columns if read.columns else project
+        self._steps = len(read.filter) + sum(map(len, self._paths))
+        self._constant_bytes = constant_bytes(read.filter)
+        self._work_us = 0
 
-    def add(self, stored: bytes) -> bool:
-        """Adds the next entry of the range. Returns True if the page is full, after which the caller must stop."""
+    @property
+    def is_full(self) -> bool:
+        return self._last is not None
+
+    def add(self, stored: bytes) -> int:
+        """Adds the next entry of the range to a page that is not full. Returns the estimated work in microseconds."""
         read = self._read
         self._scanned += 1
         self._size += stored_size(stored)
         self._stored_bytes += len(stored)
-        item = decode_item(stored) if read.filter or read.projection else {}
+        item = decode_item(stored) if self._steps else {}
+        cost_us = READ_US + (evaluation_cost_us(self._steps, len(stored) + self._constant_bytes) if self._steps else 0)
+        self._work_us += cost_us
         if not read.filter or matches(read.filter, item):
             self._count += 1
             if not read.count_only:
-                self._items.append(project(item, read.projection) if read.projection else raw_item(stored))
-        if self._scanned == read.limit or self._size >= PAGE_BYTES_MAX or self._stored_bytes >= PAGE_STORED_BYTES_MAX:
+                self._items.append(Raw(encode(self._select(item, self._paths))) if self._paths else raw_item(stored))
+        is_large = self._size >= PAGE_BYTES_MAX or self._stored_bytes >= PAGE_STORED_BYTES_MAX
+        if self._scanned == read.limit or is_large or self._work_us >= PAGE_WORK_US_MAX:
             self._last = stored
-        return self._last is not None
+        return cost_us
 
     def response(self) -> Response:
         read = self._read

@@ -3,12 +3,15 @@
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from services.documents.expressions.evaluation import UPDATE_TOO_LARGE, apply_update, matches, project
-from services.documents.expressions.program import Action, Program
+from services.documents.expressions.program import Action, Program, Step, join, path_step
 from services.documents.model.errors import RequestError, invalid
 from services.documents.model.items import decode_item, encode_item, is_oversized, raw_item
 from services.documents.model.tables import Table, check_index_keys
+
+CONDITION_FAILED = "ConditionalCheckFailedException"
 
 
 class Write(Struct, frozen=True, array_like=True, omit_defaults=True):
@@ -33,7 +36,7 @@ def evaluate(write: Write, table: Table, old: bytes | None) -> bytes | RequestEr
     before = decode_item(old) if old is not None and needs_attributes else {}
     if write.condition and not matches(write.condition, before):
         fields = {"Item": before} if write.return_old_on_failure and before else None
-        return RequestError("ConditionalCheckFailedException", "The conditional request failed", fields)
+        return RequestError(CONDITION_FAILED, "The conditional request failed", fields)
     if write.kind == "check":
         return old
     if write.kind == "delete":
@@ -51,6 +54,40 @@ def evaluate(write: Write, table: Table, old: bytes | None) -> bytes | RequestEr
         return old
     new = encode_item(after)
     return invalid(UPDATE_TOO_LARGE) if is_oversized(new) else new
+
+
+def skips_missing_item(write: Write) -> bool:
+    """Returns whether the write only removes data and its condition accepts a missing item, which must stay missing.
+
+    `evaluate` would create the item, and its results must not change while logs contain such writes. The proposer
+    therefore sends `if_present(write)`.
+    """
+    only_removes = all(action.op in ("REMOVE", "DELETE") and len(action.path) == 1 for action in write.actions)
+    return bool(write.actions) and only_removes and matches(write.condition, {})
+
+
+def if_present(write: Write, table: Table) -> Write:
+    """Returns the write with the added condition that its item exists. A failure returns the item, if there is one."""
+    exists = (path_step(table.partition[0].name), Step("attribute_exists", 1))
+    condition = join("AND", [write.condition, exists]) if write.condition else exists
+    return replace(write, condition=condition, return_old_on_failure=True)
+
+
+def check_missing(write: Write, table: Table) -> Write:
+    """Returns a check that the write's item does not exist. A failure returns the item."""
+    condition = (path_step(table.partition[0].name), Step("attribute_not_exists", 1))
+    return Write("check", write.key, write.item, condition, return_old_on_failure=True)
+
+
+def found_no_item(error: RequestError | None) -> bool:
+    """Returns whether the error of an `if_present` write means that the item is missing."""
+    return error is not None and error.code == CONDITION_FAILED and "Item" not in error.fields
+
+
+def client_error(write: Write, error: RequestError) -> RequestError:
+    """Returns the error of a write, without the item unless the client asked for it."""
+    is_unwanted = error.code == CONDITION_FAILED and not write.return_old_on_failure
+    return RequestError(error.code, error.message) if is_unwanted else error
 
 
 def returned_attributes(write: Write, old: bytes | None, new: bytes | None) -> Any:

@@ -1,7 +1,7 @@
 """Parses a subset of PartiQL by rewriting its clauses as expressions with placeholders.
 
-The subset is SELECT, INSERT, UPDATE with SET and REMOVE, and DELETE. WHERE accepts what a condition expression accepts,
-and `IS [NOT] MISSING`. ORDER BY, RETURNING and the set functions are rejected.
+The subset is SELECT, INSERT, UPDATE with SET and REMOVE, DELETE, and EXISTS. WHERE accepts what a condition expression
+accepts, and `IS [NOT] MISSING`. ORDER BY, RETURNING and the set functions are rejected.
 """
 
 import re
@@ -14,14 +14,17 @@ from services.documents.expressions.program import Action, Path, Program
 from services.documents.model.errors import RequestError, invalid
 from services.documents.model.values import DEPTH_MAX, TOO_DEEP, Item, Normalizer
 
-_TOKEN = re.compile(r"""'[^']*'?|"[^"]*"?|[0-9]+(?:\.[0-9]*)?(?:[eE][+-]?[0-9]+)?|\w+|<<|>>|<>|<=|>=|!=|\S""")
+_TOKEN = re.compile(
+    r"""--[^\r\n]*|/\*(?s:.*?)(?:\*/|\Z)|'[^']*'?|"[^"]*"?"""
+    r"|[0-9]+(?:\.[0-9]*)?(?:[eE][+-]?[0-9]+)?|\w+|<<|>>|<>|<=|>=|!=|\S"
+)
 _OPERATORS = ("AND", "OR", "NOT", "BETWEEN", "IN", "=", "<>", "<", "<=", ">", ">=", "(", ")", ",", "+", "-")
 _CLAUSES = ("FROM", "WHERE", "SET", "REMOVE", "ORDER", "RETURNING", "")
 _CONSTANTS = {"TRUE": {"BOOL": True}, "FALSE": {"BOOL": False}, "NULL": {"NULL": True}}
 
 
 class ParsedStatement(Struct, frozen=True):
-    """A statement before it is checked against its table. `kind` is select, insert, update or delete."""
+    """A statement before it is checked against its table. `kind` is select, insert, update, delete or exists."""
 
     kind: str
     table: str
@@ -38,6 +41,10 @@ class _Reader:
         end = -1
         for match in _TOKEN.finditer(text):
             lexeme = match[0]
+            if lexeme.startswith("/*") and not lexeme.endswith("*/", 2):
+                raise invalid("Statement wasn't well formed, can't be processed: Unterminated comment")
+            if lexeme.startswith(("--", "/*")):
+                continue
             if lexeme[0] in "'\"" and (len(lexeme) == 1 or lexeme[-1] != lexeme[0]):
                 raise invalid("Statement wasn't well formed, can't be processed: Unterminated quotation")
             if lexeme[0] in "'\"" and match.start() == end and self.tokens[-1][0] == lexeme[0]:
@@ -53,7 +60,8 @@ class _Reader:
         self.values: dict[str, Any] = {}
 
     def peek(self, distance: int = 1) -> str:
-        return self.tokens[-distance].upper() if len(self.tokens) >= distance else ""
+        lexeme = self.tokens[-distance] if len(self.tokens) >= distance else ""
+        return lexeme.upper() if lexeme.isascii() else lexeme  # Some other letters have an ASCII capital.
 
     def error(self) -> RequestError:
         lexeme = self.tokens[-1] if self.tokens else "end of statement"
@@ -101,6 +109,8 @@ class _Reader:
                 names.append(self.quoted("'"))
                 self.expect(":")
             elements.append(self.literal(depth + 1))
+        if len(set(names)) != len(names):
+            raise invalid("Statement wasn't well formed, can't be processed: Duplicate attribute name in a map")
         if closing != ">>":
             return {"L": elements} if closing == "]" else {"M": dict(zip(names, elements, strict=True))}
         for kind in "SNB":
@@ -109,6 +119,8 @@ class _Reader:
         raise invalid("The members of a set must all be strings, all be numbers, or all be binary")
 
     def path(self) -> str:
+        if self.peek() == "MISSING":  # This is a constant, so it must not be read as the name of an attribute.
+            raise self.error()
         text = ""
         while True:
             placeholder = f"#{len(self.names)}"
@@ -155,6 +167,10 @@ class _Reader:
 def parse_statement(text: str, parameters: list[Any], normalizer: Normalizer) -> ParsedStatement:
     """Parses one statement and substitutes its `?` parameters."""
     reader = _Reader(text, parameters)
+    if is_exists := reader.accept("EXISTS"):
+        reader.expect("(")
+        if reader.peek() != "SELECT" or reader.tokens.pop(0) != ")":
+            raise invalid("Statement wasn't well formed, can't be processed: EXISTS takes one SELECT in parentheses")
     kind = next((word.lower() for word in ("SELECT", "INSERT", "UPDATE", "DELETE") if reader.accept(word)), None)
     if kind is None:
         raise reader.error()
@@ -177,7 +193,7 @@ def parse_statement(text: str, parameters: list[Any], normalizer: Normalizer) ->
     bindings = Bindings(reader.names or None, reader.values or None, normalizer)
     update = " ".join(f"{clause} {', '.join(parts)}" for clause, parts in clauses.items()) if kind == "update" else None
     return ParsedStatement(
-        kind,
+        "exists" if is_exists else kind,
         table,
         index,
         item,

@@ -2,6 +2,7 @@
 
 from msgspec.structs import replace
 
+from services.documents.expressions.evaluation import optimize_filter
 from services.documents.expressions.program import Path, Program, conjuncts
 from services.documents.model.errors import RequestError, invalid, invalid_parameter
 from services.documents.model.keys import encode_component, encode_prefix, prefix_end, segment_range
@@ -135,7 +136,7 @@ def _check_select(select: str, projection: tuple[Path, ...], index_name: str) ->
         raise invalid("ALL_PROJECTED_ATTRIBUTES can be used only when Querying using an IndexName")
 
 
-def _with_index_projection(read: RangeRead, select: str) -> RangeRead:
+def with_index_projection(read: RangeRead, select: str) -> RangeRead:
     """Decides whether a read of an index needs the table's items, which only a local index can provide."""
     if read.index is None or (names := projected_names(read.table, read.index)) is None:
         return read
@@ -228,11 +229,11 @@ def read_range(is_scan: bool, fields: Fields, tables: Tables) -> RangeRead:
         reverse,
         consistent,
         limit,
-        condition,
+        optimize_filter(condition),
         projection,
         select == "COUNT",
         False,
         capacity,
     )
-    read = _with_index_projection(read, select)
+    read = with_index_projection(read, select)
     return read if start_key is None else resume(read, fields.normalizer.item(start_key))

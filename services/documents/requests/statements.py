@@ -7,8 +7,9 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.documents.expressions.evaluation import resolve
+from services.documents.expressions.evaluation import optimize_filter
 from services.documents.expressions.program import Path, Program, Step, conjuncts, join, path_step
+from services.documents.model.capacity import total_capacity
 from services.documents.model.errors import RequestError, invalid
 from services.documents.model.operations import GetItem, RangeRead, Response, TransactGet, WriteItem, WriteItems
 from services.documents.model.tables import KeyAttribute, Table, key_attributes
@@ -24,32 +25,18 @@ from services.documents.requests.items import (
     plan_write,
 )
 from services.documents.requests.partiql import ParsedStatement, parse_statement
-from services.documents.requests.ranges import find_index, query_range, resume, scan_range
+from services.documents.requests.ranges import find_index, query_range, resume, scan_range, with_index_projection
 
 STATEMENT_CHARACTERS_MAX = 8192
-
-
-def _column_name(path: Path) -> str:
-    """Returns the last attribute name of the path, with the list indexes that follow it."""
-    name = ""
-    for part in path:
-        name = part if isinstance(part, str) else f"{name}[{part}]"
-    return name
 
 
 class Statement(Struct, frozen=True):
     """An ExecuteStatement request. The service executes `operation` and passes its response to `response`."""
 
     operation: RangeRead | WriteItem
-    columns: tuple[Path, ...] = ()
 
     def response(self, inner: Response) -> Response:
         response = {"Items": inner.get("Items", [])}
-        if self.columns:
-            response["Items"] = [
-                {_column_name(path): value for path in self.columns if (value := resolve(item, path))}
-                for item in response["Items"]
-            ]
         if "ConsumedCapacity" in inner:
             response["ConsumedCapacity"] = inner["ConsumedCapacity"]
         if "LastEvaluatedKey" in inner:
@@ -69,14 +56,19 @@ class StatementBatch(Struct, frozen=True):
             responses.append(
                 entry if isinstance(operation, RequestError) else {**entry, "TableName": operation.table.name}
             )
-        return {"Responses": responses}
+        reports = [entry.pop("ConsumedCapacity") for entry in responses if "ConsumedCapacity" in entry]
+        return {"Responses": responses} | ({"ConsumedCapacity": total_capacity(reports)} if reports else {})
 
 
-def _parse(fields: Fields) -> ParsedStatement:
+def _parse(fields: Fields, *, in_transaction: bool = False) -> ParsedStatement:
     text = fields.get("Statement", str, 1, STATEMENT_CHARACTERS_MAX, required=True)
     parameters = fields.get("Parameters", list, 1) or []
+    fields.choice("ReturnValuesOnConditionCheckFailure", ("ALL_OLD", "NONE"))
     fields.check()
-    return parse_statement(text, parameters, fields.normalizer)
+    statement = parse_statement(text, parameters, fields.normalizer)
+    if statement.kind == "exists" and not in_transaction:
+        raise invalid("EXISTS can only be used in ExecuteTransaction")
+    return statement
 
 
 def _equalities(where: Program, keys: tuple[KeyAttribute, ...]) -> tuple[Item, list[Program]]:
@@ -102,16 +94,18 @@ def _single(statement: ParsedStatement, table: Table, fields: Fields) -> GetItem
     if statement.kind == "select":
         if others:
             raise invalid("A SELECT in a batch or a transaction can only have conditions on the key attributes")
-        return plan_get(table, key, statement.projection, fields.raw.get("ConsistentRead") is True)
-    if statement.kind == "update":
+        get = plan_get(table, key, statement.projection, bool(fields.get("ConsistentRead", bool)))
+        return replace(get, returns_columns=True)
+    if statement.kind in ("update", "exists"):
         others.append((path_step(table.partition[0].name), Step("attribute_exists", 1)))
     return_old = fields.raw.get("ReturnValuesOnConditionCheckFailure") == "ALL_OLD"
-    write = Write(statement.kind, b"", b"", join("AND", others), statement.actions, "NONE", return_old)
+    kind = "check" if statement.kind == "exists" else statement.kind
+    write = Write(kind, b"", b"", join("AND", others), statement.actions, "NONE", return_old)
     return WriteItem(table, plan_write(table, key, write))
 
 
-def _plan(fields: Fields, tables: Tables) -> GetItem | WriteItem:
-    statement = _parse(fields)
+def _plan(fields: Fields, tables: Tables, *, in_transaction: bool = False) -> GetItem | WriteItem:
+    statement = _parse(fields, in_transaction=in_transaction)
     return _single(statement, find_table(tables, statement.table), fields)
 
 
@@ -146,26 +140,28 @@ def execute_statement(fields: Fields, tables: Tables) -> Statement:
         False,
         consistent,
         limit,
-        statement.where,
+        optimize_filter(statement.where),
         attributes,
         capacity=capacity,
+        columns=statement.projection,
     )
+    read = with_index_projection(read, "")
     if token is not None:
         try:
             read = resume(read, fields.normalizer.item(decode_body(b64decode(token))))
         except (ValueError, RequestError):
             raise invalid("Invalid NextToken") from None
-    return Statement(read, statement.projection)
+    return Statement(read)
 
 
 def batch_execute_statement(fields: Fields, tables: Tables) -> StatementBatch:
     """Validates BatchExecuteStatement."""
-    entries = fields.children("Statements", 1, BATCH_WRITES_MAX, required=True)
+    capacity, entries = fields.capacity(), fields.children("Statements", 1, BATCH_WRITES_MAX, required=True)
     fields.check()
     operations: list[GetItem | WriteItem | RequestError] = []
     for entry in entries:
         try:
-            operations.append(_plan(entry.detached(), tables))
+            operations.append(replace(_plan(entry.detached(), tables), capacity=capacity))
         except RequestError as error:
             operations.append(error)
     return StatementBatch(tuple(operations))
@@ -178,7 +174,7 @@ def execute_transaction(fields: Fields, tables: Tables) -> TransactGet | WriteIt
         fields.children("TransactStatements", 1, TRANSACTION_ACTIONS_MAX, required=True),
     )
     fields.check()
-    operations = [_plan(entry, tables) for entry in entries]
+    operations = [_plan(entry, tables, in_transaction=True) for entry in entries]
     gets = tuple(replace(each, consistent=True) for each in operations if isinstance(each, GetItem))
     if not gets:
         return plan_transaction(fields, [each for each in operations if isinstance(each, WriteItem)])

@@ -4,7 +4,9 @@ from enum import Enum
 
 from msgspec import Struct
 
-from cluster.replica.commands import Command
+from cluster.replica.commands import Command, Steps
+from runtime.pacing import CooperativeYielder
+from services.documents.expressions.evaluation import evaluation_cost_us
 from services.documents.model.errors import RequestError
 from services.documents.model.items import count_values
 from services.documents.model.keys import ID_BYTES, ROUTING_BYTES
@@ -21,7 +23,7 @@ large item, so only this limit bounds the time to apply a batch, and the size of
 """
 TRANSACTION_VALUES_MAX = 1_000_000
 """The limit on the values in the old and new items of a transaction in one shard. A small request can update 100 large
-items, and all replicas evaluate them without yielding.
+items, and all replicas store them and update their indexes without yielding.
 """
 
 
@@ -56,6 +58,12 @@ def _evaluate(state: ItemShard, write: Write, old: bytes | None) -> Outcome:
     return (
         Outcome(rejection=(new.code, new.message, new.fields)) if isinstance(new, RequestError) else Outcome(old, new)
     )
+
+
+def _cost_us(write: Write, old: bytes | None) -> int:
+    """Returns the estimated time to evaluate a write."""
+    steps = len(write.condition) + sum(1 + len(action.operand) for action in write.actions)
+    return evaluation_cost_us(steps, len(old or b"")) if steps else 1
 
 
 def _is_plain_put(each: NumberedWrite) -> bool:
@@ -115,11 +123,12 @@ class Prepare(Command[ItemShard, dict[int, Outcome]], tag="PrepareTransaction"):
     writes: list[NumberedWrite]
     definitions: list[Table]
 
-    def apply(self, state: ItemShard) -> dict[int, Outcome]:
+    def apply(self, state: ItemShard) -> Steps[dict[int, Outcome]]:
         for table in self.definitions:
             state.install(table)
         state.request_keys += [each.write.key[:ROUTING_BYTES] for each in self.writes]
         outcomes, values = {each.number: SUCCESS for each in self.writes}, 0
+        yielder = CooperativeYielder()
         for each in self.writes:
             old = state.get(records.ITEM + each.write.key)
             outcome = outcomes[each.number] = _evaluate(state, each.write, old)
@@ -128,6 +137,9 @@ class Prepare(Command[ItemShard, dict[int, Outcome]], tag="PrepareTransaction"):
                 message = f"The items of the transaction contain more than {TRANSACTION_VALUES_MAX} values"
                 outcomes[each.number] = Outcome(rejection=("ValidationException", message, {}))
                 break
+            # No item or lock has changed yet, so reads may run between the evaluations.
+            if yielder.should_yield(_cost_us(each.write, old)):
+                yield
         if all(map(is_success, outcomes.values())):
             for each in self.writes:
                 state.lock(each.write.key, Lock(self.transaction, outcomes[each.number].new))

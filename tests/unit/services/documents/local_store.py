@@ -11,6 +11,7 @@ from prometheus_client import CollectorRegistry
 
 from cluster.aws.authentication import ROOT
 from cluster.replica.command_machine import StructStateMachine
+from cluster.replica.interface import DeferredCommandResult
 from cluster.replica.range_machine import RangeMachine
 from cluster.replica.range_shards import RangeShards
 from cluster.replica.range_state import ShardDescriptor
@@ -40,11 +41,16 @@ class ImmediateReplica:
     recovery_status = ""
 
     def __init__(self, machine):
-        self._machine, self._index = machine, 0
+        self._machine, self._index, self._applying = machine, 0, asyncio.Lock()
 
     async def propose(self, command, *, timeout_s):
+        async with self._applying:
+            return await self._apply(command)
+
+    async def _apply(self, command):
         self._index += 1
-        return self._machine.apply([(self._index, command)])[0]
+        result = self._machine.apply([(self._index, command)])[0]
+        return await result.finish() if isinstance(result, DeferredCommandResult) else result
 
     async def read_barrier(self, *, timeout_s):
         pass

@@ -1,0 +1,27 @@
+"""Time slicing for long computations on the event loop."""
+
+import asyncio
+
+SLICE_US = 5000
+
+
+class CooperativeYielder:
+    """Yields to the event loop after about `SLICE_US` of work. It uses estimates rather than a clock, so that a
+    simulation is deterministic.
+    """
+
+    def __init__(self) -> None:
+        self._spent_us = 0
+
+    def should_yield(self, cost_us: int) -> bool:
+        """Adds `cost_us` microseconds of estimated work, and returns True after each SLICE_US."""
+        self._spent_us += cost_us
+        if self._spent_us < SLICE_US:
+            return False
+        self._spent_us = 0
+        return True
+
+    async def record_work(self, cost_us: int) -> None:
+        """Adds `cost_us` microseconds of estimated work, and yields to the event loop after each SLICE_US."""
+        if self.should_yield(cost_us):
+            await asyncio.sleep(0)

@@ -1,0 +1,117 @@
+"""PartiQL statements and request parameters are executed as written, or rejected."""
+
+import pytest
+
+from services.documents.model.errors import RequestError
+from tests.unit.services.documents.local_store import store_loop  # noqa: F401
+from tests.unit.services.documents.test_document_model import CREATE, ITEM, KEY, filled_store, number
+
+WHERE = "WHERE p = 'x' AND s = 1"
+MISSING_KEY = {**KEY, "s": number(2)}
+
+
+def stored_item(store, key=KEY):
+    return store.call("GetItem", TableName="things", Key=key).get("Item")
+
+
+@pytest.mark.parametrize(
+    ("text", "value"),
+    [
+        ("10 -- 5\n", number(10)),
+        ("10--5\r", number(10)),
+        ("10 - -5", number(15)),
+        ("10 /* - 5\n + it's ? */ + 1 /**/", number(11)),
+        ("'--a /* b */' -- it's \"?\n", {"S": "--a /* b */"}),
+    ],
+)
+def test_comments_are_ignored(text, value):
+    store = filled_store()
+    store.call("ExecuteStatement", Statement=f"-- first\nUPDATE things SET price = {text} {WHERE} -- last")
+    assert stored_item(store)["price"] == value
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"DELETE FROM things {WHERE} /* AND a = 6",
+        f"DELETE FROM things {WHERE} /*/",
+        f"DELETE FROM things {WHERE} AND a <> MISSING",
+        f"UPDATE things SET v = 'a'/**/'b' {WHERE}",
+        f"UPDATE things SET v = {{'k': 1, 'k': 2}} {WHERE}",
+        f"UPDATE things \u017fet v = 1 {WHERE}",
+        f"EXISTS(SELECT * FROM things {WHERE})",
+    ],
+)
+def test_malformed_statements_change_nothing(text):
+    store = filled_store()
+    with pytest.raises(RequestError) as caught:
+        store.call("ExecuteStatement", Statement=text)
+    assert (caught.value.code, stored_item(store)) == ("ValidationException", ITEM)
+
+
+def test_exists_is_the_condition_check_of_a_transaction():
+    store = filled_store()
+
+    def insert_if(check):
+        texts = (check, "INSERT INTO things VALUE {'p': 'x', 's': 2}")
+        store.call("ExecuteTransaction", TransactStatements=[{"Statement": each} for each in texts])
+
+    for where in (f"{WHERE} AND a = 6", "WHERE p = 'y' AND s = 1"):
+        with pytest.raises(RequestError, match="ConditionalCheckFailed, None"):
+            insert_if(f"EXISTS(SELECT * FROM things {where})")
+    for text in ("EXISTS(", f"EXISTS(SELECT * FROM things {WHERE}", f"EXISTS(DELETE FROM things {WHERE})"):
+        with pytest.raises(RequestError, match="well formed"):
+            insert_if(text)
+    assert stored_item(store, MISSING_KEY) is None
+    insert_if(f"EXISTS(SELECT * FROM things {WHERE} AND (a = 5 OR a = 6))")
+    assert (stored_item(store), stored_item(store, MISSING_KEY)) == (ITEM, MISSING_KEY)
+
+
+def test_a_select_from_a_local_index_fetches_other_attributes():
+    selected = filled_store().call("ExecuteStatement", Statement="SELECT m.k FROM things.local WHERE l[1] = 1")
+    assert selected == {"Items": [{"k": {"S": "text"}}]}
+
+
+def test_a_batch_returns_columns_and_consumed_capacity():
+    statements = [{"Statement": f"SELECT m.k FROM things {WHERE}"}] * 2
+    assert filled_store().call("BatchExecuteStatement", Statements=statements, ReturnConsumedCapacity="INDEXES") == {
+        "Responses": [{"Item": {"k": {"S": "text"}}, "TableName": "things"}] * 2,
+        "ConsumedCapacity": [{"TableName": "things", "CapacityUnits": 1.0, "Table": {"CapacityUnits": 1.0}}],
+    }
+
+
+@pytest.mark.parametrize(
+    ("action", "parameter"),
+    [("CreateTable", "ResourcePolicy"), ("CreateTable", "VectorIndexes"), ("UpdateTable", "ReplicaUpdates")],
+)
+def test_unsupported_table_parameters_are_rejected(action, parameter):
+    with pytest.raises(RequestError, match=f"{parameter} is not supported"):
+        filled_store().call(action, **CREATE, **{parameter: [{}]})
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_removal_does_not_create_its_item(in_transaction):
+    store = filled_store()
+
+    def update(key, text="REMOVE a", **options):
+        request = {"TableName": "things", "Key": key, "UpdateExpression": text, **options}
+        if in_transaction:
+            store.call("TransactWriteItems", TransactItems=[{"Update": request}])
+        else:
+            store.call("UpdateItem", **request)
+
+    update(MISSING_KEY)
+    update(MISSING_KEY, "DELETE t :t", ExpressionAttributeValues={":t": {"SS": ["u"]}})
+    update(MISSING_KEY, ConditionExpression="attribute_not_exists(a)")
+    assert stored_item(store, MISSING_KEY) is None
+    for key, condition, returned in (
+        (MISSING_KEY, "attribute_exists(a)", "NONE"),
+        (KEY, "attribute_not_exists(a)", "NONE"),
+        (KEY, "attribute_not_exists(a)", "ALL_OLD"),
+    ):
+        with pytest.raises(RequestError, match=r"[cC]onditional") as caught:
+            update(key, ConditionExpression=condition, ReturnValuesOnConditionCheckFailure=returned)
+        assert ("'Item'" in str(caught.value.fields)) == (returned == "ALL_OLD")
+    update(KEY)
+    update(MISSING_KEY, "REMOVE a SET b = s")
+    assert ("a" in stored_item(store), stored_item(store, MISSING_KEY)["b"]) == (False, number(2))
