@@ -23,6 +23,14 @@ _VIEWS = ("NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES", "KEYS_ONLY")
 _ITERATOR_TYPES = ("AFTER_SEQUENCE_NUMBER", "LATEST", "AT_SEQUENCE_NUMBER", "TRIM_HORIZON")
 _BILLING_MODES = ("PROVISIONED", "PAY_PER_REQUEST")
 _TABLE_CLASSES = ("STANDARD", "STANDARD_INFREQUENT_ACCESS")
+_GLOBAL_TABLE_PARAMETERS = (
+    "ReplicaUpdates",
+    "MultiRegionConsistency",
+    "GlobalTableWitnessUpdates",
+    "GlobalTableSourceArn",
+    "GlobalTableSettingsReplicationMode",
+    "DisassociationProtectionEnabled",
+)
 _Schema = list[tuple[str, str]]
 _Keys = tuple[KeyAttribute, ...]
 
@@ -65,6 +73,14 @@ class StreamRequest(Struct, frozen=True):
     iterator_type: str = ""
     sequence: int | None = None
     iterator: str = ""
+    children_of: str = ""
+    """The shard ID in a ShardFilter."""
+
+
+def _reject_unsupported(fields: Fields, *names: str) -> None:
+    for name in names:
+        if fields.raw.get(name):
+            raise invalid(f"The parameter {name} is not supported")
 
 
 def _throughput(fields: Fields) -> tuple[int, int] | None:
@@ -166,6 +182,7 @@ def create_table(fields: Fields, _: Tables) -> CreateTable:
     if fields.raw.get("TableName") is None:
         raise invalid("The parameter 'TableName' is required but was not present in the request")
     name = fields.table_name(3)
+    _reject_unsupported(fields, "ResourcePolicy", "VectorIndexes", *_GLOBAL_TABLE_PARAMETERS)
     definitions, schema = _definitions(fields, required=True), _schema(fields, 2)
     billing, throughput = fields.choice("BillingMode", _BILLING_MODES), _throughput(fields)
     parsed = [
@@ -230,6 +247,7 @@ def _existing(tables: Tables, name: str) -> Table:
 def update_table(fields: Fields, tables: Tables) -> ChangeTable:
     """Validates UpdateTable. `change_table` checks the change against the current definition."""
     name, definitions = fields.table_name(3), _definitions(fields, required=False)
+    _reject_unsupported(fields, "VectorIndexUpdates", *_GLOBAL_TABLE_PARAMETERS)
     billing, throughput = fields.choice("BillingMode", _BILLING_MODES), _throughput(fields)
     created, deleted, updated = [], [], {}
     for update in fields.children("GlobalSecondaryIndexUpdates", None, ELEMENTS_MAX):
@@ -331,6 +349,9 @@ def stream_request(action: str, fields: Fields, _: Tables) -> StreamRequest:
         request = replace(
             request, table_name=name, label=label, after=fields.get("ExclusiveStartShardId", str, 28, 65) or ""
         )
+    if action == "DescribeStream" and (shard_filter := fields.child("ShardFilter")) is not None:
+        shard_filter.choice("Type", ("CHILD_SHARDS",), required=True)
+        request = replace(request, children_of=shard_filter.get("ShardId", str, 28, 65, required=True))
     if action == "GetShardIterator":
         shard, kind = (
             fields.get("ShardId", str, 28, 65, required=True),
