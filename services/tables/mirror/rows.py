@@ -16,6 +16,7 @@ from services.tables.mirror.definition import ERROR_CHARACTERS_MAX
 TIMESTAMP_COLUMN = "_timestamp"
 TIMESTAMP_MS_MAX = 253_402_300_799_999
 """The end of the year 9999. Many readers cannot represent a later time."""
+NO_TIMESTAMP = -1
 _HEADER = types.StructType(
     types.NestedField(101, "key", types.StringType()), types.NestedField(102, "value", types.BinaryType())
 )
@@ -39,6 +40,7 @@ _TYPES: dict[str, tuple[types.IcebergType, Any]] = {
     "json": (types.StringType(), msgspec.Raw),
 }
 """The Iceberg type and the decoded type of each column type."""
+_decode_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 def table_schema(columns: Sequence[tuple[str, str]]) -> Schema:
@@ -83,6 +85,8 @@ class RowDecoder:
         errors: list[str | None] = [None] * len(records)
         headers = []
         for index, record in enumerate(records):
+            if (time_ms := record.timestamp()[1]) > TIMESTAMP_MS_MAX or time_ms < NO_TIMESTAMP:
+                errors[index] = f"the timestamp {time_ms} is outside the years 1970 to 9999"
             try:
                 headers.append(record.headers())
             except (UnicodeError, SystemError):  # The client library raises either, depending on the Python version.
@@ -108,11 +112,19 @@ class RowDecoder:
                 for field, convert in self._conversions:
                     if (cell := getattr(row, field)) is not None:
                         setattr(row, field, convert(cell))
+                if row == self._null_row:
+                    self._check_null_row(value)
             except (msgspec.DecodeError, ValueError, OverflowError, RecursionError) as error:
                 errors[index] = str(error)[:ERROR_CHARACTERS_MAX]
             else:
                 rows[index], values[index] = row, None
         return dict(zip(self._names, zip(*map(msgspec.structs.astuple, rows), strict=True), strict=True))
+
+    def _check_null_row(self, value: bytes) -> None:
+        """Raises ValueError unless a row of nulls, which looks like a tombstone, represents all of the value."""
+        names = _decode_fields(value).keys()
+        if not names or names - self._names:
+            raise ValueError("the value has no data in any of the declared fields")
 
 
 def _to_utc(time: datetime) -> datetime:

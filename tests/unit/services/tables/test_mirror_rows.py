@@ -62,13 +62,28 @@ def test_a_value_that_does_not_fit_becomes_a_row_with_its_error(value):
     assert (bad["_value"], bad["int"], good["int"], good["_error"]) == (value, None, 1, None)
 
 
+@pytest.mark.parametrize(
+    "value", [b"{}", b'{"schema": {}, "payload": {"int": 1}}', b'{"int": null, "after": {"int": 1}}', b'{"INT": 1}']
+)
+def test_a_value_without_data_in_the_declared_fields_is_kept(value):
+    (row,) = decode(FakeRecord(value)).to_pylist()
+    assert (row["_value"], row["_error"]) == (value, "the value has no data in any of the declared fields")
+
+
+@pytest.mark.parametrize("time_ms", [-2, 2**63 - 1])
+def test_a_timestamp_that_does_not_fit_is_kept_in_the_error(time_ms):
+    row, absent = decode(FakeRecord(b'{"int": 1}', time_ms=time_ms), FakeRecord(None, time_ms=-1)).to_pylist()
+    assert (row["int"], row["_timestamp"], absent["_error"]) == (1, None, None)
+    assert str(time_ms) in row["_error"]
+
+
 def test_fuzzed_records_can_be_written(tmp_path):
     table = LocalCatalog(tmp_path).create_table("db.t", table_schema(COLUMNS))
     generator, records = random.Random(1), []
     for _ in range(2000):
         value = bytearray(json.dumps(VALID).encode())
         value[generator.randrange(len(value))] = generator.choice(b'0123456789{}[]":,-e\\\x00\xff')
-        records.append(FakeRecord(bytes(value), time_ms=generator.choice([-1, 0, 2**63 - 1, 253_402_300_799_999])))
+        records.append(FakeRecord(bytes(value), time_ms=generator.choice([-1, 0, 253_402_300_799_999])))
     batch = RowDecoder(COLUMNS, schema_to_pyarrow(table.schema())).decode(records)
     assert 0 < batch["_error"].null_count == batch["_value"].null_count < len(records)
     assert write_data_file(table, 0, Record(), [batch]).record_count == len(records)
