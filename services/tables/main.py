@@ -83,6 +83,9 @@ class TablesService(ReplicatedService[TablesConfig]):
         self._metrics.entries.set_function(self._entry_count)
         self._metrics.purges.set_function(lambda: len(self.machine.state.purges))
         self._metrics.mirror_lag.set_function(lambda: sum(each.lag for _, each in self.machine.state.mirrors.values()))
+        self._metrics.maintenance_errors.set_function(
+            lambda: sum(bool(status.maintenance_error) for _, status in self.machine.state.mirrors.values())
+        )
         for name in ("starting", "running", "retrying", "failed"):
             self._metrics.mirrors.labels(name).set_function(partial(self._count_mirrors, name))
 

@@ -28,6 +28,11 @@ class CatalogMetrics:
         self.mirror_lag = Gauge(
             "orrery_tables_mirror_lag", "Offsets that are not yet in their tables, over all mirrors.", registry=registry
         )
+        self.maintenance_errors = Gauge(
+            "orrery_tables_maintenance_errors",
+            "Mirrored tables whose last maintenance failed or skipped an action.",
+            registry=registry,
+        )
         self.purges = Gauge(
             "orrery_tables_pending_purges", "Purged tables whose files are not yet deleted.", registry=registry
         )

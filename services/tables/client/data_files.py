@@ -1,20 +1,23 @@
 """Writes Parquet data files, with the column statistics that scan planning uses."""
 
 from collections.abc import Iterable, Iterator
-from dataclasses import replace
+from contextlib import suppress
 from typing import Any
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 from pyiceberg.io.pyarrow import (
+    MetricModeTypes,
+    StatisticsCollector,
+    StatsAggregator,
     compute_statistics_plan,
-    data_file_statistics_from_parquet_metadata,
-    parquet_path_to_id_mapping,
     schema_to_pyarrow,
 )
 from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
 from pyiceberg.table import Table
 from pyiceberg.typedef import Record
+from pyiceberg.types import DecimalType, StringType
+from pyiceberg.utils.decimal import unscaled_to_decimal
 
 from runtime.real import SystemRandomness
 from services.tables.warehouse import contains
@@ -37,11 +40,15 @@ def is_own_file(table: Table, location: str) -> bool:
 def write_data_file(table: Table, spec_id: int, partition: Record, batches: Iterable[pa.RecordBatch]) -> DataFile:
     """Writes rows of one partition, which have the table's current schema. It holds one row group in memory."""
     location, schema = new_location(table, "data", ".parquet"), schema_to_pyarrow(table.schema())
-    with table.io.new_output(location).create(overwrite=True) as stream:
-        with pq.ParquetWriter(stream, schema, compression="zstd", store_decimal_as_integer=True) as writer:
-            for group in _row_groups(batch.cast(schema) for batch in batches):
-                writer.write_table(pa.Table.from_batches(group), ROW_GROUP_ROWS)
-        size = stream.tell()
+    try:
+        with table.io.new_output(location).create(overwrite=True) as stream:
+            with pq.ParquetWriter(stream, schema, compression="zstd", store_decimal_as_integer=True) as writer:
+                for group in _row_groups(batches):
+                    writer.write_table(pa.Table.from_batches(group), ROW_GROUP_ROWS)
+            size = stream.tell()
+    except Exception:
+        discard_file(table, location)
+        raise
     file = DataFile.from_args(
         content=DataFileContent.DATA,
         file_path=location,
@@ -52,6 +59,12 @@ def write_data_file(table: Table, spec_id: int, partition: Record, batches: Iter
     )
     file.spec_id = spec_id
     return file
+
+
+def discard_file(table: Table, location: str) -> None:
+    """Deletes a file that this process wrote and never tried to commit. After a failure, it remains as an orphan."""
+    with suppress(OSError):
+        table.io.delete(location)
 
 
 def _row_groups(batches: Iterable[pa.RecordBatch]) -> Iterator[list[pa.RecordBatch]]:
@@ -68,18 +81,45 @@ def _row_groups(batches: Iterable[pa.RecordBatch]) -> Iterator[list[pa.RecordBat
 
 
 def _statistics(table: Table, footer: pq.FileMetaData) -> dict[str, Any]:
-    field_ids = parquet_path_to_id_mapping(table.schema())
-    plan = compute_statistics_plan(table.schema(), table.properties)
-    statistics = data_file_statistics_from_parquet_metadata(footer, plan, field_ids)
-    bounds = dict(statistics.column_aggregates)
+    """Returns a manifest's statistics of a file.
+
+    pyiceberg's conversion fails on times that Python cannot represent, and ignores row groups without bounds.
+    """
+    groups = list(map(footer.row_group, range(footer.num_row_groups)))
+    result: dict[str, Any] = {
+        name: {} for name in ("column_sizes", "value_counts", "null_value_counts", "lower_bounds", "upper_bounds")
+    }
+    plan = compute_statistics_plan(table.schema(), table.properties)  # It has the order of Parquet's columns.
+    for index, (field_id, column) in zip(range(footer.num_columns), plan.items(), strict=True):
+        chunks = [group.column(index) for group in groups]
+        result["column_sizes"][field_id] = sum(chunk.total_compressed_size for chunk in chunks)
+        if column.mode.type == MetricModeTypes.NONE:
+            continue
+        result["value_counts"][field_id] = sum(chunk.num_values for chunk in chunks)
+        if not all(chunk.is_stats_set and chunk.statistics.has_null_count for chunk in chunks):
+            continue
+        result["null_value_counts"][field_id] = sum(chunk.statistics.null_count for chunk in chunks)
+        filled = [chunk.statistics for chunk in chunks if chunk.statistics.num_values]
+        if column.mode.type != MetricModeTypes.COUNTS and (bounds := _bounds(column, filled)):
+            result["lower_bounds"][field_id], result["upper_bounds"][field_id] = bounds
+    offsets = [group.column(0).dictionary_page_offset or group.column(0).data_page_offset for group in groups]
+    return result | {"record_count": footer.num_rows, "split_offsets": offsets}
+
+
+def _bounds(column: StatisticsCollector, groups: list[pq.Statistics]) -> tuple[bytes, bytes] | None:
     # Parquet omits the bounds of a row group with long values. The other groups' bounds do not cover these values.
-    for group in map(footer.row_group, range(footer.num_row_groups)):
-        for column in map(group.column, range(group.num_columns)):
-            if column.is_stats_set and not column.statistics.has_min_max and column.statistics.num_values:
-                bounds.pop(field_ids[column.path_in_schema], None)
-    for field_id, aggregate in list(bounds.items()):
-        try:
-            aggregate.max_as_bytes()
-        except ValueError:  # Rounding up a truncated string can produce a surrogate, which has no UTF-8 encoding.
-            del bounds[field_id]
-    return replace(statistics, column_aggregates=bounds).to_serialized_dict()
+    if not groups or not all(group.has_min_max for group in groups):
+        return None
+    kind = column.iceberg_type
+    aggregate = StatsAggregator(kind, groups[0].physical_type, column.mode.length)
+    for raw in (each for group in groups for each in (group.min_raw, group.max_raw)):
+        value = raw.decode() if isinstance(kind, StringType) else raw
+        if isinstance(kind, DecimalType):
+            value = unscaled_to_decimal(raw if isinstance(raw, int) else int.from_bytes(raw, signed=True), kind.scale)
+        aggregate.update_min(value)
+        aggregate.update_max(value)
+    try:
+        lower, upper = aggregate.min_as_bytes(), aggregate.max_as_bytes()
+    except ValueError:  # Rounding up a truncated string can produce a surrogate, which has no UTF-8 encoding.
+        return None
+    return None if lower is None or upper is None else (lower, upper)

@@ -23,6 +23,7 @@ from pyiceberg.table.update import AddSnapshotUpdate, AssertRefSnapshotId, Asser
 from pyiceberg.typedef import EMPTY_DICT
 
 from services.tables.client.data_files import is_own_file, new_location
+from services.tables.client.manifests import read_entries, resolve_spec
 
 COMMIT_ATTEMPTS_MAX = 5
 SMALL_MANIFEST_BYTES = 256 << 10
@@ -53,9 +54,10 @@ def commit_snapshot(
         out.add_manifests(manifests)
 
     counts = SnapshotSummaryCollector()
+    specs = {spec_id: resolve_spec(metadata, spec_id) for spec_id in {file.spec_id for file in (*added, *replaced)}}
     for files, count in ((added, counts.add_file), (replaced, counts.remove_file)):
         for file in files:
-            count(file, table.schema(), table.specs()[file.spec_id])
+            count(file, table.schema(), specs[file.spec_id])
     totals = update_snapshot_summaries(Summary(Operation.APPEND, **counts.build()), parent.summary if parent else None)
     snapshot = Snapshot.model_validate(
         {
@@ -89,14 +91,14 @@ def _write_manifests(
     manifests, carried = [], defaultdict[int, list[ManifestEntry]](list)
     for manifest in previous:
         if manifest.content == ManifestContent.DATA and (replaced or manifest in merged):
-            entries = manifest.fetch_manifest_entry(table.io)
+            entries = read_entries(manifest, table.io)
             if manifest in merged or any(entry.data_file.file_path in replaced for entry in entries):
                 carried[manifest.partition_spec_id] += entries
                 continue
         manifests.append(manifest)
     for spec_id in {file.spec_id for file in added} | {spec_id for spec_id in carried if carried[spec_id]}:
         output = table.io.new_output(new_location(table, "metadata", "-manifest.avro"))
-        spec = table.specs()[spec_id]
+        spec = resolve_spec(table.metadata, spec_id)
         with write_manifest(table.format_version, spec, table.schema(), output, snapshot_id, "deflate") as writer:
             for file in added:
                 if file.spec_id == spec_id:

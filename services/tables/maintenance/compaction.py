@@ -4,13 +4,12 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 
 import pyarrow as pa
-import pyarrow.parquet as pq
 from pyiceberg.exceptions import CommitFailedException
-from pyiceberg.io.pyarrow import schema_to_pyarrow
 from pyiceberg.manifest import DataFile, FileFormat
 from pyiceberg.table import FileScanTask, Table
 
-from services.tables.client.data_files import is_own_file, write_data_file
+from services.tables.client.data_files import discard_file, is_own_file, write_data_file
+from services.tables.client.errors import UnsupportedTableError
 from services.tables.client.scan import Scan
 from services.tables.client.snapshots import COMMIT_ATTEMPTS_MAX, commit_snapshot
 
@@ -49,33 +48,23 @@ def plan_groups(tasks: Sequence[FileScanTask]) -> Iterator[list[FileScanTask]]:
 def compact(table: Table, now_ms: int) -> tuple[int, int]:
     """Compacts the main branch, and returns the numbers of files that it replaced and wrote.
 
-    Raises CommitFailedException if another writer removed an input file or deleted rows from one in the meantime.
+    Raises UnsupportedTableError, and changes nothing, if the rewrite might change a row. Raises CommitFailedException
+    if another writer removed an input file or deleted rows from one in the meantime.
     """
-    if table.format_version > 2:  # A rewrite would have to preserve the row lineage of format 3.
-        return 0, 0
+    if table.format_version > 2:
+        raise UnsupportedTableError(f"a rewrite cannot preserve the row lineage of format {table.format_version}")
     scan = Scan(table.metadata, table.io)
-    # The caller may have more permissions than the table's writers, so files from elsewhere are not read.
-    own = [
-        task
-        for task in scan.tasks
-        if all(is_own_file(table, file.file_path) for file in (task.file, *scan.delete_files(task)))
-    ]
-    # A commit removes all entries of a file, so one that was added twice could lose the rows of its other entry.
-    entries = Counter(task.file.file_path for task in scan.tasks)
-    own = [task for task in own if entries[task.file.file_path] == 1]
-    replaced: dict[DataFile, set[DataFile]] = {}
-    written = []
-    for group in plan_groups([task for task in own if task.file.file_format == FileFormat.PARQUET]):
-        batches = (batch for task in group for batch in _read_file(table, scan, task))
-        written.append(write_data_file(table, group[0].file.spec_id, group[0].file.partition, batches))
-        replaced |= {task.file: scan.delete_files(task) for task in group}
-        if len(replaced) >= RUN_FILES_MAX or sum(file.file_size_in_bytes for file in replaced) >= RUN_BYTES_MAX:
-            break
-    written = [file for file in written if file.record_count]
+    groups = _select_groups(table, scan)
+    written = _rewrite(table, scan, groups)
+    replaced = {task.file: scan.delete_files(task) for group in groups for task in group}
     for attempt in range(1, COMMIT_ATTEMPTS_MAX + 1) if replaced else ():
         try:
             commit_snapshot(table, now_ms, written, replaced)
             break
+        except UnsupportedTableError:
+            for file in written:
+                discard_file(table, file.file_path)
+            raise
         except CommitFailedException:
             scan = Scan(table.refresh().metadata, table.io)
             current = [(task.file, scan.delete_files(task)) for task in scan.tasks if task.file in replaced]
@@ -84,17 +73,47 @@ def compact(table: Table, now_ms: int) -> tuple[int, int]:
     return len(replaced), len(written)
 
 
-def _read_file(table: Table, scan: Scan, task: FileScanTask) -> Iterator[pa.RecordBatch]:
-    """Streams a file that needs no conversion. pyiceberg, which reads the others, holds a whole file in memory."""
-    schema = schema_to_pyarrow(table.schema())
-    if not scan.delete_files(task):
-        with table.io.new_input(task.file.file_path).open() as stream:
-            file = pq.ParquetFile(stream)
-            if file.schema_arrow.equals(schema, check_metadata=True):  # The metadata contains the field IDs.
-                for index in range(file.num_row_groups):
-                    yield from file.read_row_group(index, use_threads=False).to_batches()
-                return
-    yield from scan.read(task, schema.names)
+def _select_groups(table: Table, scan: Scan) -> list[list[FileScanTask]]:
+    """Returns the groups of one run. Raises UnsupportedTableError if only files that must stay need a compaction."""
+    entries = Counter(task.file.file_path for task in scan.tasks)
+
+    def find_obstacle(task: FileScanTask) -> str:
+        for file in (task.file, *scan.delete_files(task)):
+            # The caller may have more permissions than the table's writers, so files from elsewhere are not read.
+            if not is_own_file(table, file.file_path):
+                return f"{file.file_path} is outside the table's directory"
+        # A commit removes all entries of a file, so one that was added twice could lose the rows of its other entry.
+        if entries[task.file.file_path] > 1:
+            return f"{task.file.file_path} was added to the table twice"
+        return "" if task.file.file_format == FileFormat.PARQUET else f"{task.file.file_path} is not a Parquet file"
+
+    groups, files, size = [], 0, 0
+    for group in plan_groups([task for task in scan.tasks if not find_obstacle(task)]):
+        groups.append(group)
+        files, size = files + len(group), size + sum(map(_size, group))
+        if files >= RUN_FILES_MAX or size >= RUN_BYTES_MAX:
+            break
+    obstacles = (find_obstacle(task) for group in plan_groups(scan.tasks) for task in group)
+    if not groups and (obstacle := next(filter(None, obstacles), "")):
+        raise UnsupportedTableError(obstacle)
+    return groups
+
+
+def _rewrite(table: Table, scan: Scan, groups: list[list[FileScanTask]]) -> list[DataFile]:
+    """Writes one file per group, and returns those that have rows. After a failure, it deletes them."""
+    columns = [field.name for field in table.schema().fields]
+    written: list[DataFile] = []
+    try:
+        for group in groups:
+            batches = (batch for task in group for batch in scan.read(task, columns))
+            written.append(write_data_file(table, group[0].file.spec_id, group[0].file.partition, batches))
+    except Exception as error:
+        for file in written:
+            discard_file(table, file.file_path)
+        if isinstance(error, pa.ArrowInvalid | pa.ArrowNotImplementedError):
+            raise UnsupportedTableError(f"cannot write the rows as Parquet: {error}") from error
+        raise
+    return [file for file in written if file.record_count]
 
 
 def _size(task: FileScanTask) -> int:

@@ -2,6 +2,9 @@
 
 A file is deleted only if all of these hold:
 
+- The catalog assigned the directory to this table. An explicit location may also hold an application's files, or those
+  of a table that is not in this catalog.
+- Its name ends like that of an Iceberg file.
 - It is older than `FILE_AGE_MS`, so it does not belong to a commit in flight.
 - An earlier run found it unreferenced at least `DELETE_DELAY_MS` ago. A query or a backup that started when the file
   was still referenced has that long to finish.
@@ -21,6 +24,9 @@ from pyiceberg.manifest import ManifestFile, read_manifest_list
 from pyiceberg.table import Table
 
 from services.tables.client.catalog import WarehouseIO, object_path
+from services.tables.client.errors import UnsupportedTableError
+from services.tables.client.manifests import read_entries
+from services.tables.warehouse import is_assigned_directory
 
 HOUR_MS = 3_600_000
 FILE_AGE_MS = 72 * HOUR_MS
@@ -28,6 +34,7 @@ METADATA_FILE_AGE_MS = HOUR_MS
 """The minimum age of a `metadata.json` file. The catalog writes one and commits it within a single request."""
 DELETE_DELAY_MS = 6 * HOUR_MS
 DELETIONS_MAX = 10_000
+FILE_SUFFIXES = (".parquet", ".orc", ".avro", ".puffin", ".stats", ".metadata.json", ".metadata.json.gz")
 MARKS_FILE = "metadata/orrery-orphans.json"
 
 
@@ -43,8 +50,11 @@ def remove_orphans(
 ) -> tuple[int, int]:
     """Returns the numbers of deleted files and of unreferenced files that a later run will delete.
 
-    `metadata_locations` returns the current metadata file of every table and view in the catalog.
+    `metadata_locations` returns the current metadata file of every table and view in the catalog. Raises
+    UnsupportedTableError if the table has an explicit location, or if the references cannot be determined.
     """
+    if not is_assigned_directory(table.location().rstrip("/"), str(table.metadata.table_uuid)):
+        raise UnsupportedTableError("the table has an explicit location, which may contain other files")
     marks_location = f"{table.location().rstrip('/')}/{MARKS_FILE}"
     home = object_path(table.location()).rstrip("/")
     old = {
@@ -52,7 +62,8 @@ def remove_orphans(
         for folder in ("data", "metadata")
         for file in io.filesystem.get_file_info(FileSelector(f"{home}/{folder}", allow_not_found=True, recursive=True))
         if file.is_file
-        and file.path == normpath(file.path) != object_path(marks_location)
+        and file.path == normpath(file.path)
+        and file.path.endswith(FILE_SUFFIXES)
         and now_ms - file.mtime_ns // 10**6
         > (METADATA_FILE_AGE_MS if file.path.endswith(".metadata.json") else FILE_AGE_MS)
     }
@@ -88,12 +99,14 @@ def _referenced_files(io: FileIO, metadata_location: str) -> Iterator[str]:
     manifests = set[ManifestFile]()
     for snapshot in metadata.get("snapshots") or ():
         if "manifest-list" not in snapshot:
-            raise ValueError(f"{metadata_location} has a snapshot without a manifest list, which is not supported")
+            raise UnsupportedTableError(
+                f"{metadata_location} has a snapshot without a manifest list, which is not supported"
+            )
         yield snapshot["manifest-list"]
         manifests.update(read_manifest_list(io.new_input(snapshot["manifest-list"])))
     for manifest in manifests:
         yield manifest.manifest_path
-        yield from (entry.data_file.file_path for entry in manifest.fetch_manifest_entry(io))
+        yield from (entry.data_file.file_path for entry in read_entries(manifest, io))
 
 
 def _read_marks(io: FileIO, location: str) -> dict[str, int]:

@@ -3,9 +3,11 @@
 from collections.abc import Callable, Iterable
 
 from msgspec import Struct
+from msgspec.structs import replace
 from pyiceberg.table import Table
 
 from services.tables.client.catalog import WarehouseIO
+from services.tables.client.errors import UnsupportedTableError
 from services.tables.maintenance.compaction import compact
 from services.tables.maintenance.expiry import expire_snapshots
 from services.tables.maintenance.orphans import remove_orphans
@@ -20,6 +22,9 @@ class MaintenanceResult(Struct, frozen=True):
     deleted_files: int = 0
     marked_files: int = 0
     """The number of unreferenced files that a later run will delete."""
+    compaction_skipped: str = ""
+    """The reason why the table was not compacted, if it cannot be."""
+    orphan_removal_skipped: str = ""
 
 
 def maintain(
@@ -27,12 +32,20 @@ def maintain(
 ) -> MaintenanceResult:
     """Compacts files, expires snapshots and, if `metadata_locations` is given, removes orphans.
 
-    Iceberg's table property `gc.enabled=false` turns the last two off.
+    Iceberg's table property `gc.enabled=false` turns the last two off. An action that is unsafe for this table is
+    skipped, and the others still run.
     """
-    compacted, written = compact(table, now_ms)
+    try:
+        result = MaintenanceResult(*compact(table, now_ms))
+    except UnsupportedTableError as error:
+        result = MaintenanceResult(0, 0, compaction_skipped=str(error))
     if table.properties.get("gc.enabled", "true").lower() != "true":
-        return MaintenanceResult(compacted, written)
-    expired = expire_snapshots(table, now_ms)
+        return result
+    result = replace(result, expired_snapshots=expire_snapshots(table, now_ms))
     if metadata_locations is None:
-        return MaintenanceResult(compacted, written, expired)
-    return MaintenanceResult(compacted, written, expired, *remove_orphans(table, io, metadata_locations, now_ms))
+        return result
+    try:
+        deleted, marked = remove_orphans(table, io, metadata_locations, now_ms)
+    except UnsupportedTableError as error:
+        return replace(result, orphan_removal_skipped=str(error))
+    return replace(result, deleted_files=deleted, marked_files=marked)

@@ -96,15 +96,17 @@ class MirrorTask:
 
         try:
             now_ms = int(self._clock.wall_s() * 1000)
-            maintain(copier.table.refresh(), catalog.io, list_tables if with_orphans else None, now_ms)
-            error = ""
+            result = maintain(copier.table.refresh(), catalog.io, list_tables if with_orphans else None, now_ms)
+            error = result.compaction_skipped and _shorten(f"skipped compaction: {result.compaction_skipped}")
+            reason = result.orphan_removal_skipped
+            orphans_error = reason and _shorten(f"skipped orphan removal: {reason}")
         except Exception as failure:  # noqa: BLE001 - the mirror continues without maintenance
-            error = _describe(failure)
+            error = orphans_error = _describe(failure)
         end_s, self._maintenance_error = self._clock.monotonic_s(), error
         self._maintenance_due_s = end_s + self.assignment.maintenance_interval_s
         if with_orphans:
             pause_s = (end_s - start_s) * len(self.assignment.mirrors) / ORPHAN_TIME_SHARE_MAX
-            self._orphans_due_s, self._orphans_error = end_s + max(ORPHAN_INTERVAL_S, pause_s), error
+            self._orphans_due_s, self._orphans_error = end_s + max(ORPHAN_INTERVAL_S, pause_s), orphans_error
 
     def _report(self, status: MirrorStatus) -> None:
         self._status = replace(status, maintenance_error=self._maintenance_error or self._orphans_error)
@@ -118,6 +120,10 @@ def _describe(error: Exception) -> str:
         text = f"the catalog is unreachable ({type(error).__name__})"
     else:
         text = str(error) if type(error) in (LookupError, TimeoutError) else f"{type(error).__name__}: {error}"
+    return _shorten(text)
+
+
+def _shorten(text: str) -> str:
     return text[:ERROR_CHARACTERS_MAX].encode(errors="replace").decode()
 
 

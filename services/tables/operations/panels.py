@@ -15,5 +15,6 @@ PANELS = (
     Panel("Namespaces", "orrery_tables_namespaces{SELECTED}"),
     Panel("Mirrors, by state", "max by (state) (orrery_tables_mirrors{SELECTED})", "{{state}}"),
     Panel("Mirror lag in offsets", "orrery_tables_mirror_lag{SELECTED}"),
+    Panel("Tables with maintenance errors", "orrery_tables_maintenance_errors{SELECTED}"),
     Panel("Pending purges", "orrery_tables_pending_purges{SELECTED}"),
 )

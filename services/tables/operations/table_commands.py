@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 import pyarrow as pa
-from pyiceberg.exceptions import CommitFailedException, NoSuchTableError, RESTError
+from pyiceberg.exceptions import CommitFailedException, NoSuchTableError, RESTError, ValidationError
 
 from cluster.spec import AWS_REGION
 from net.http import HttpClient
@@ -24,7 +24,7 @@ from runtime.terminal import escape_unprintable, format_size, print_rows
 from services.deployment.topology import client_certificate
 from services.tables.client.catalog import CatalogClient
 from services.tables.client.connection import Connection
-from services.tables.maintenance.run import maintain
+from services.tables.maintenance.run import MaintenanceResult, maintain
 from services.tables.names import split_full_name
 from services.tables.query.dataset import ScanReport
 from services.tables.query.description import describe_table
@@ -72,13 +72,23 @@ def run_table_command(action: str, data_dir: str, *, as_json: bool, **options: A
         raise OperatorError(f"another writer changed the table; run the command again ({error})") from error
     except BrokenPipeError:
         raise  # The reader of the output has exited, which is not an error.
-    except (QueryError, RESTError, OSError, ValueError, pa.ArrowException) as error:
+    except (QueryError, RESTError, OSError, ValidationError, ValueError, pa.ArrowException) as error:
         raise OperatorError(str(error)) from error
     if as_json:
         return print(_encoder.encode(result).decode())
-    print(f"compacted {result.compacted_files} files into {result.written_files}")
+    return _print_maintenance(result)
+
+
+def _print_maintenance(result: MaintenanceResult) -> None:
+    if result.compaction_skipped:
+        print(escape_unprintable(f"skipped compaction: {result.compaction_skipped}"))
+    else:
+        print(f"compacted {result.compacted_files} files into {result.written_files}")
     print(f"expired {result.expired_snapshots} snapshots")
-    return print(f"deleted {result.deleted_files} orphan files, and marked {result.marked_files} for a later run")
+    if result.orphan_removal_skipped:
+        print(escape_unprintable(f"skipped orphan removal: {result.orphan_removal_skipped}"))
+    else:
+        print(f"deleted {result.deleted_files} orphan files, and marked {result.marked_files} for a later run")
 
 
 def _query(catalog: CatalogClient, sql: str, as_of: str, *, explain: bool, as_json: bool) -> None:

@@ -6,20 +6,16 @@ from types import SimpleNamespace
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.dataset as ds
-from msgspec import Struct
-from pyiceberg.expressions import BooleanExpression
-from pyiceberg.expressions.visitors import bind, extract_field_ids, translate_column_names
 from pyiceberg.io import FileIO
-from pyiceberg.io.pyarrow import expression_to_pyarrow, pyarrow_to_schema, schema_to_pyarrow
-from pyiceberg.manifest import FileFormat
-from pyiceberg.table import FileScanTask
+from pyiceberg.io.pyarrow import schema_to_pyarrow
 from pyiceberg.table.metadata import TableMetadata
 
-from services.tables.client.scan import ALL_ROWS, Scan
+from services.tables.client.file_reader import ReadCounts
+from services.tables.client.scan import Scan
 from services.tables.query.filters import convert_filter
 
 
-class ScanReport(Struct):
+class ScanReport(ReadCounts):
     """The work of one scan. Row groups and bytes cover the files that were opened before the query ended."""
 
     table: str
@@ -31,10 +27,6 @@ class ScanReport(Struct):
     files_total: int
     bytes_total: int
     delete_files: int
-    row_groups: int = 0
-    row_groups_total: int = 0
-    bytes: int = 0
-    """The compressed size of the selected columns in the selected row groups."""
 
 
 class TableDataset(ds.Dataset):
@@ -58,11 +50,8 @@ class TableDataset(ds.Dataset):
 
         def read() -> Iterator[pa.RecordBatch]:
             for task in scan.tasks:
-                if report is not None and task.file.file_format == FileFormat.PARQUET:
-                    # pyiceberg reads all row groups of a file that has position deletes.
-                    self._count_row_groups(report, task, ALL_ROWS if task.delete_files else row_filter)
-                for batch in scan.read(task, needed):
-                    rows = pa.Table.from_batches([batch.cast(pa.schema(map(self.schema.field, needed)))])
+                for batch in scan.read(task, needed, report):
+                    rows = pa.Table.from_batches([batch])
                     yield from (rows if filter is None else rows.filter(filter)).select(output.names).to_batches()
 
         return SimpleNamespace(to_reader=lambda: pa.RecordBatchReader.from_batches(output, read()))
@@ -95,24 +84,3 @@ class TableDataset(ds.Dataset):
             )
         )
         return reports[-1]
-
-    def _count_row_groups(self, report: ScanReport, task: FileScanTask, row_filter: BooleanExpression) -> None:
-        """Repeats the selection of row groups that Arrow makes when pyiceberg reads the file."""
-        schema = self._metadata.schema()
-        field_ids = {schema.find_field(name).field_id for name in report.columns}
-        bound = bind(schema, row_filter, case_sensitive=True)
-        with self._io.new_input(task.file.file_path).open() as stream:
-            fragment = ds.ParquetFileFormat().make_fragment(stream)
-            stored = pyarrow_to_schema(fragment.physical_schema, self._metadata.name_mapping(), True)
-            groups = fragment.row_groups
-            report.row_groups_total += len(groups)
-            if extract_field_ids(bound) <= stored.field_ids:
-                translated = bind(stored, translate_column_names(bound, stored), case_sensitive=True)
-                groups = fragment.subset(expression_to_pyarrow(translated, stored)).row_groups
-        prefixes = tuple(f"{field.name}." for field in stored.fields if field.field_id in field_ids)
-        report.row_groups += len(groups)
-        for group in groups:
-            chunks = map(group.metadata.column, range(group.metadata.num_columns))
-            report.bytes += sum(
-                chunk.total_compressed_size for chunk in chunks if f"{chunk.path_in_schema}.".startswith(prefixes)
-            )

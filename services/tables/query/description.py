@@ -11,6 +11,8 @@ from pyiceberg.table import Table
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.transforms import IdentityTransform
 
+from services.tables.client.manifests import resolve_spec
+
 BOUND_CHARACTERS_MAX = 40
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -21,6 +23,7 @@ def describe_table(table: Table, metadata: TableMetadata) -> dict[str, Any]:
     manifests = snapshot.manifests(table.io) if snapshot else []
     files = [entry.data_file for manifest in manifests for entry in manifest.fetch_manifest_entry(table.io)]
     data_files = [file for file in files if file.content == DataFileContent.DATA]
+    specs = {spec_id: resolve_spec(metadata, spec_id) for spec_id in {file.spec_id for file in files}}
     return {
         "table": ".".join(table.name()),
         "location": metadata.location,
@@ -44,7 +47,7 @@ def describe_table(table: Table, metadata: TableMetadata) -> dict[str, Any]:
             {
                 "path": file.file_path.removeprefix(f"{metadata.location}/"),
                 "content": file.content.name.lower(),
-                "partition": metadata.specs()[file.spec_id].partition_to_path(file.partition, table.schema()),
+                "partition": specs[file.spec_id].partition_to_path(file.partition, table.schema()),
                 "rows": file.record_count,
                 "bytes": file.file_size_in_bytes,
             }

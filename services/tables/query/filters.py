@@ -17,7 +17,7 @@ from pyiceberg.schema import Schema
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.types import DecimalType
 
-from services.tables.client.scan import ALL_ROWS
+from services.tables.client.file_reader import ALL_ROWS
 
 _NODE = re.compile(r"^(call|field_ref|nested_field_ref|literal|options|end): '(.*)'$", re.MULTILINE)
 _COMPARISONS: dict[str, Any] = {

@@ -30,6 +30,9 @@ from services.tables.metadata.documents import decode
 from services.tables.mirror.topics import TopicState
 
 SCHEMA = Schema(NestedField(1, "id", LongType()), NestedField(2, "name", StringType()))
+POSITIONS = schema_to_pyarrow(
+    Schema(NestedField(2147483546, "file_path", StringType(), True), NestedField(2147483545, "pos", LongType(), True))
+)
 
 
 def now_ms() -> int:
@@ -53,7 +56,8 @@ class LocalCatalog(NoopCatalog):
         self, identifier, schema=SCHEMA, location=None, partition_spec=UNPARTITIONED_PARTITION_SPEC, *_, properties=None
     ):
         name = self.identifier_to_tuple(identifier)
-        location = location or f"s3://warehouse/{name[-1]}"
+        uuid = str(uuid4())
+        location = location or f"s3://warehouse/{name[-1]}-{uuid}"
         for folder in ("data", "metadata"):
             self.path(f"{location}/{folder}").mkdir(parents=True, exist_ok=True)
         request = CreateTableRequest(
@@ -65,7 +69,7 @@ class LocalCatalog(NoopCatalog):
             properties=properties or {},
         )
         commit = decode(request.model_dump_json().encode(), CreateTable).as_commit()
-        return self._apply(name, commit, commit.new_builder(str(uuid4()), now_ms()))
+        return self._apply(name, commit, commit.new_builder(uuid, now_ms()))
 
     def create_table_if_not_exists(self, identifier, schema, **options):
         return self.create_table(identifier, schema, **options)
@@ -119,20 +123,22 @@ def read_ids(table: Table, **options) -> list[int]:
     return sorted(table.refresh().scan(**options).to_arrow()["id"].to_pylist())
 
 
-def delete_rows(table: Table, monkeypatch, *, ids=(), file: DataFile | None = None, positions=()) -> None:
+def delete_rows(
+    table: Table, monkeypatch, *, ids=(), file: DataFile | None = None, positions=(), partition=None
+) -> None:
     """Commits an equality delete file for `ids`, or a position delete file for rows of `file`."""
     location = new_location(table.refresh(), "data", ".parquet")
     if file is None:
         rows = pa.table({"id": list(ids)}, schema_to_pyarrow(table.schema().select("id")))
     else:
-        rows = pa.table({"file_path": [file.file_path] * len(positions), "pos": list(positions)})
+        rows = pa.table([[file.file_path] * len(positions), list(positions)], schema=POSITIONS)
     with table.io.new_output(location).create() as stream:
         pq.write_table(rows, stream)
     deletes = DataFile.from_args(
         content=DataFileContent.EQUALITY_DELETES if file is None else DataFileContent.POSITION_DELETES,
         file_path=location,
         file_format=FileFormat.PARQUET,
-        partition=Record(*[None] * len(table.specs()[0].fields)),
+        partition=partition or Record(*[None] * len(table.specs()[0].fields)),
         record_count=len(rows),
         file_size_in_bytes=len(table.io.new_input(location)),
         equality_ids=[1] if file is None else None,

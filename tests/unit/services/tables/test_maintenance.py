@@ -6,6 +6,7 @@ import pytest
 from pyiceberg.exceptions import CommitFailedException
 from pyiceberg.types import StringType
 
+from services.tables.client.errors import UnsupportedTableError
 from services.tables.client.scan import Scan
 from services.tables.client.snapshots import commit_snapshot
 from services.tables.maintenance.compaction import compact, plan_groups
@@ -111,7 +112,8 @@ def test_compaction_keeps_both_entries_of_a_file_that_is_added_twice(catalog, ta
 
 def test_compaction_does_not_copy_files_of_another_directory(catalog, table):
     commit_snapshot(table, now_ms(), fill(catalog.create_table("db.other")))
-    assert compact(table, now_ms()) == (0, 0)
+    with pytest.raises(UnsupportedTableError, match="outside the table's directory"):
+        compact(table, now_ms())
 
 
 def test_expiry_and_orphan_removal_keep_what_references_and_other_tables_need(catalog, table):
@@ -143,8 +145,30 @@ def test_orphan_removal_keeps_the_files_of_a_commit_in_flight(catalog, table):
     assert read_ids(table) == [1]
 
 
+def test_orphan_removal_keeps_files_that_may_not_belong_to_the_table(catalog, table):
+    shared = catalog.create_table("db.shared", location="s3://warehouse/application")
+    paths = [catalog.path(f"{shared.location()}/data/a.parquet"), catalog.path(f"{table.location()}/data/notes.csv")]
+    for path in paths:
+        path.touch()
+    for later_ms in (now_ms() + 2 * FILE_AGE_MS, now_ms() + 3 * FILE_AGE_MS):
+        results = [maintain(each, catalog.io, catalog.metadata_locations, later_ms) for each in (shared, table)]
+        assert ["explicit location" in result.orphan_removal_skipped for result in results] == [True, False]
+    assert all(path.exists() for path in paths)
+
+
+def test_a_truncated_manifest_stops_compaction_and_orphan_removal(catalog, table):
+    files = [*fill(table), append(table, 99)]
+    path = catalog.path(table.current_snapshot().manifests(table.io)[0].manifest_path)
+    data = path.read_bytes()
+    path.write_bytes(data[: data.index(data[-16:]) + 16])  # The header ends with the first sync marker.
+    result = maintain(table, catalog.io, catalog.metadata_locations, now_ms() + 2 * FILE_AGE_MS)
+    assert "has only 0 of its 1 entries" in result.compaction_skipped
+    assert (result.orphan_removal_skipped, result.marked_files) == (result.compaction_skipped, 0)
+    assert set(catalog.path(f"{table.location()}/data").iterdir()) == {catalog.path(each.file_path) for each in files}
+
+
 def test_nothing_is_deleted_while_another_table_is_unreadable_or_gc_is_off(catalog, table):
-    (orphan := catalog.path(f"{table.location()}/data/orphan")).touch()
+    (orphan := catalog.path(f"{table.location()}/data/orphan.parquet")).touch()
     later_ms = now_ms() + FILE_AGE_MS + HOUR_MS
     assert maintain(table, catalog.io, catalog.metadata_locations, later_ms).marked_files == 1
     catalog.pointers["db", "broken"] = "s3://warehouse/missing.metadata.json"

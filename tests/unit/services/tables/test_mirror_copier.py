@@ -151,6 +151,24 @@ def test_an_unrelated_table_is_not_changed(catalog, topic):
     assert catalog.metadata_locations() == [location]
 
 
+def test_the_worker_reports_a_table_that_it_cannot_compact_and_continues(catalog, topic, monkeypatch):
+    monkeypatch.setattr(worker, "CatalogClient", lambda *_: catalog)
+    clock, reports = ManualClock(), []
+    task = worker.MirrorTask(MIRROR, Assignment(None, (MIRROR,), 100), topic, clock, reports.append)
+    for number in range(2, 8):
+        topic.produce(number)
+        clock.elapsed_s += MIRROR.interval_s
+        task.step()
+    file = catalog.load_table(MIRROR.table).scan().plan_files()[0].file
+    catalog.path(file.file_path).write_bytes(b"not a Parquet file")
+    topic.produce(8)
+    clock.elapsed_s += 100
+    task.step()
+    status = reports[-1].status
+    assert (status.state, status.rows) == ("running", 9)
+    assert status.maintenance_error.startswith(f"skipped compaction: cannot read {file.file_path}")
+
+
 def test_the_worker_retries_commits_at_intervals_and_maintains_the_table(catalog, topic, monkeypatch):
     monkeypatch.setattr(worker, "CatalogClient", lambda *_: catalog)
     clock, reports = ManualClock(), []

@@ -1,0 +1,147 @@
+"""Reads the rows of one data file or delete file. Compaction and queries read all rows through this module."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from itertools import accumulate
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.dataset as ds
+import pyarrow.parquet as pq
+from msgspec import Struct
+from pyiceberg.expressions import AlwaysTrue, BooleanExpression
+from pyiceberg.expressions.visitors import bind, extract_field_ids, translate_column_names
+from pyiceberg.io import FileIO
+from pyiceberg.io.pyarrow import expression_to_pyarrow
+from pyiceberg.manifest import DataFile, FileFormat
+from pyiceberg.schema import Schema
+from pyiceberg.table.deletion_vector import deletion_vectors_from_puffin_file
+from pyiceberg.table.metadata import TableMetadata
+from pyiceberg.table.puffin import PuffinFile
+from pyiceberg.transforms import IdentityTransform
+from pyiceberg.types import NestedField
+
+from services.tables.client.errors import UnsupportedTableError
+from services.tables.client.projection import Projection, index_by_id
+
+ALL_ROWS = AlwaysTrue()
+BATCH_ROWS = 65_536
+
+
+class ReadCounts(Struct, kw_only=True):
+    """The work in the Parquet files that were opened."""
+
+    row_groups: int = 0
+    row_groups_total: int = 0
+    bytes: int = 0
+    """The compressed size of the selected columns in the selected row groups."""
+
+
+class FileReader:
+    """Reads the files of one table. Raises UnsupportedTableError for a file that it cannot read correctly."""
+
+    def __init__(self, metadata: TableMetadata, io: FileIO) -> None:
+        self._schema, self._specs, self._io = metadata.schema(), metadata.specs(), io
+        mapping = metadata.name_mapping()
+        self._mapping = None if mapping is None else mapping.root
+
+    def read(
+        self, file: DataFile, schema: Schema, row_filter: BooleanExpression = ALL_ROWS, counts: ReadCounts | None = None
+    ) -> Iterator[tuple[int, pa.RecordBatch]]:
+        """Yields batches with `schema`, each with the position of its first row. The filter only skips row groups."""
+        partition_values = {
+            field.source_id: file.partition[position]
+            for position, field in enumerate(self._specs[file.spec_id].fields)
+            if isinstance(field.transform, IdentityTransform)
+        }
+        projection = Projection(schema, self._mapping, partition_values)
+        with self._open(file) as stream:
+            if file.file_format == FileFormat.PARQUET:
+                batches = self._read_parquet(stream, schema, row_filter, counts or ReadCounts())
+            else:
+                batches = _number(ds.OrcFileFormat().make_fragment(stream).to_batches(), 0)
+            for position, batch in batches:
+                yield position, projection.apply(batch)
+
+    def deleted_positions(self, deletes: DataFile, data_file: DataFile) -> list[pa.Array]:
+        """Returns the positions that a position delete file or a deletion vector removes from a data file."""
+        if deletes.file_format == FileFormat.PUFFIN:
+            with self._io.new_input(deletes.file_path).open() as stream:
+                vectors = deletion_vectors_from_puffin_file(PuffinFile(stream.read()))
+            columns = [each.to_vector() for each in vectors if each.referenced_data_file == data_file.file_path]
+        else:
+            with self._open(deletes) as stream:
+                kind = ds.ParquetFileFormat() if deletes.file_format == FileFormat.PARQUET else ds.OrcFileFormat()
+                is_selected = pc.field("file_path") == data_file.file_path
+                columns = kind.make_fragment(stream).to_table(columns=["pos"], filter=is_selected).columns
+        return [chunk.cast(pa.int64()) for column in columns for chunk in column.chunks]
+
+    @contextmanager
+    def _open(self, file: DataFile) -> Iterator[Any]:
+        """Opens a Parquet or ORC file, and adds its location to the errors that its content causes."""
+        try:
+            if file.file_format not in (FileFormat.PARQUET, FileFormat.ORC):
+                raise UnsupportedTableError(f"the format {file.file_format.value} is not supported")
+            if file.key_metadata:
+                raise UnsupportedTableError("encryption is not supported")
+            with self._io.new_input(file.file_path).open() as stream:
+                yield stream
+        except (UnsupportedTableError, pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError) as error:
+            raise UnsupportedTableError(f"cannot read {file.file_path}: {error}") from error
+
+    def _read_parquet(
+        self, stream: Any, schema: Schema, row_filter: BooleanExpression, counts: ReadCounts
+    ) -> Iterator[tuple[int, pa.RecordBatch]]:
+        # Arrow's default unit for INT96 timestamps is the nanosecond, which overflows outside the years 1677 to 2262.
+        file = pq.ParquetFile(stream, pre_buffer=True, coerce_int96_timestamp_unit="us")
+        stored, groups = file.schema_arrow, list(map(file.metadata.row_group, range(file.num_row_groups)))
+        positions = index_by_id(stored, self._mapping)
+        # Columns are selected by index, because Arrow takes a dot in a name for a nested field.
+        first_leaves = [0, *accumulate(_count_leaves(field.type) for field in stored)]
+        wanted = sorted(positions[field.field_id] for field in schema.fields if field.field_id in positions)
+        leaves = [leaf for position in wanted for leaf in range(first_leaves[position], first_leaves[position + 1])]
+        selected: Sequence[int] = range(len(groups))
+        if (expression := self._translate(row_filter, stored, positions)) is not None:
+            try:
+                selected = [
+                    each.id for each in ds.ParquetFileFormat().make_fragment(stream).subset(expression).row_groups
+                ]
+            except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
+                selected = range(len(groups))  # A constant does not fit the type that the column had in this file.
+        counts.row_groups_total += len(groups)
+        counts.row_groups += len(selected)
+        counts.bytes += sum(groups[index].column(leaf).total_compressed_size for index in selected for leaf in leaves)
+        first_rows = [0, *accumulate(group.num_rows for group in groups)]
+        for index in selected:
+            batches = file.reader.iter_batches(BATCH_ROWS, [index], column_indices=leaves, use_threads=False)
+            yield from _number(batches, first_rows[index])
+
+    def _translate(
+        self, row_filter: BooleanExpression, stored: pa.Schema, positions: dict[int, int]
+    ) -> pc.Expression | None:
+        """Returns the filter with the file's column names, or None if it cannot select row groups of this file."""
+        bound, fields = bind(self._schema, row_filter, case_sensitive=True), []
+        for field_id in extract_field_ids(bound):
+            if field_id not in positions:
+                return None
+            column = stored.field(positions[field_id])
+            if "." in column.name or getattr(column.type, "unit", "") == "ns":
+                return None
+            fields.append(NestedField(field_id, column.name, self._schema.find_type(field_id)))
+        if not fields:
+            return None
+        renamed = Schema(*fields)
+        return expression_to_pyarrow(bind(renamed, translate_column_names(bound, renamed), True), renamed)
+
+
+def _count_leaves(kind: pa.DataType) -> int:
+    if isinstance(kind, pa.BaseExtensionType):
+        kind = kind.storage_type
+    return sum(_count_leaves(kind.field(index).type) for index in range(kind.num_fields)) or 1
+
+
+def _number(batches: Iterator[pa.RecordBatch], position: int) -> Iterator[tuple[int, pa.RecordBatch]]:
+    for batch in batches:
+        yield position, batch
+        position += len(batch)

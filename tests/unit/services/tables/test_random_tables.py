@@ -1,0 +1,49 @@
+"""Queries and compaction must return the rows of a model, for random nested schemas and schema changes."""
+
+import os
+
+import pytest
+from pyiceberg.conversions import from_bytes
+
+from services.tables.client.scan import Scan
+from services.tables.maintenance.compaction import compact
+from services.tables.query.engine import run_query
+from tests.unit.services.tables.client_fakes import LocalCatalog, now_ms
+from tests.unit.services.tables.random_tables import RandomTable
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("TABLE_SEEDS", "6"))))
+def test_queries_return_the_models_rows_before_and_after_compaction(tmp_path, seed):
+    model = RandomTable(catalog := LocalCatalog(tmp_path), seed)
+    if seed % 2:
+        model.drop_partition_column()
+
+    def query(condition):
+        return model.comparable_rows(run_query(catalog, f"FROM {model.name} WHERE {condition}", str(tmp_path)))
+
+    def check():
+        rows = model.expected_rows()
+        assert query("true") == rows
+        assert query("id >= 10") == [row for row in rows if row["id"] >= 10]
+        for name in list(rows[0])[1:3]:
+            assert query(f'"{name}" IS NULL') == [row for row in rows if row[name] is None]
+
+    check()
+    assert compact(model.table, now_ms())[0] >= 5
+    check()
+    check_statistics(model)
+
+
+def check_statistics(model):
+    """Checks that the new file's statistics cover its values. Scans would otherwise skip rows."""
+    scan = Scan(model.table.metadata, model.table.io)
+    task, fields = scan.tasks[-1], model.table.schema().fields
+    ids = {number for batch in scan.read(task, ["id"]) for number in batch["id"].to_pylist()}
+    for field in (each for each in fields if each.field_type.is_primitive):
+        values = [row[field.name] for row in model.expected_rows() if row["id"] in ids]
+        assert task.file.null_value_counts[field.field_id] == values.count(None)
+        if field.field_id in task.file.lower_bounds:
+            bounds = task.file.lower_bounds, task.file.upper_bounds
+            lower, upper = (from_bytes(field.field_type, each[field.field_id]) for each in bounds)
+            for value in set(values) - {None} - ({"nan"} if isinstance(lower, float) else set()):
+                assert lower <= (float(value) if isinstance(lower, float) else value) <= upper
