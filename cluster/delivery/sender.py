@@ -39,9 +39,11 @@ _PERMANENT_CODES = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.NOT_FOUND,
 class DeliveryFailed(Exception):
     """A delivery attempt failed, although the target may have received the message. The text contains no secrets."""
 
-    def __init__(self, reason: str, *, retryable: bool) -> None:
+    def __init__(self, reason: str, *, retryable: bool, is_target_missing: bool = False) -> None:
         super().__init__(reason[:ERROR_CHARACTERS_MAX])
         self.retryable = retryable
+        self.is_target_missing = is_target_missing
+        """Whether the queue or topic does not exist."""
 
 
 def sign(secret: str, timestamp_s: int, message_id: str, body: bytes) -> str:
@@ -94,7 +96,8 @@ class TargetSender:
             raise DeliveryFailed(f"no response within {timeout_s:g} s", retryable=True) from error
         except grpc.aio.AioRpcError as error:
             reason = f"{error.code().name}: {error.details()}"
-            raise DeliveryFailed(reason, retryable=error.code() not in _PERMANENT_CODES) from error
+            retryable, is_missing = error.code() not in _PERMANENT_CODES, error.code() is grpc.StatusCode.NOT_FOUND
+            raise DeliveryFailed(reason, retryable=retryable, is_target_missing=is_missing) from error
         except (OSError, ValueError) as error:
             retryable = isinstance(error, OSError) and not isinstance(error, PermissionError)
             raise DeliveryFailed(f"request failed: {error}", retryable=retryable) from error

@@ -12,7 +12,9 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from cluster.delivery import DeliveryFailed, TargetSender
+from cluster.jobs import job_item
 from cluster.replica import ReplicaError, ReplicatedState
+from cluster.replica.batching import first_batch
 from net.resilience.retries import Backoff
 from runtime import Randomness
 from runtime.tasks import TaskScope, wait_for_event
@@ -32,6 +34,8 @@ WAIT_S_MAX = 1.0
 """The longest sleep before the clock is read again, because the clock can be stepped."""
 DEAD_LETTER_ATTEMPTS_MAX = 300
 """The number of attempts to reach a dead-letter target, which takes most of a day."""
+MISSING_DEAD_LETTER_ATTEMPTS_MAX = 12
+"""The number of attempts if the dead-letter target does not exist, which leaves at least 9 minutes to create it."""
 BACKOFF = Backoff(base_delay_s=1.0, delay_s_max=300.0)
 
 _log = logging.getLogger(__name__)
@@ -147,10 +151,15 @@ class Dispatcher:
             return replace(run, state="failed", time_ms=self._now_ms())
         # A schedule that was deleted and created again can repeat a run ID, which a queue must not drop.
         deduplication_id = f"{run.id}/{self._state.cursors[schedule.name].created_ms}"
-        body = schedule.render_body(run)
-        try:
-            await self._sender.send(target, run.id, body, schedule.timeout_s, headers, deduplication_id)
-        except DeliveryFailed as failure:
+        failure: DeliveryFailed | None = DeliveryFailed("internal error; see the scheduler's log", retryable=True)
+        with job_item("dispatcher", f"run {run.id}"):
+            try:
+                body = schedule.render_body(run)
+                await self._sender.send(target, run.id, body, schedule.timeout_s, headers, deduplication_id)
+                failure = None
+            except DeliveryFailed as error:
+                failure = error
+        if failure is not None:
             result = after_failure(run, schedule, failure, self._now_ms(), self._random)
             if result.state == "failed" or result.exhausted != run.exhausted:
                 _log.warning("a run failed", extra={"run": run.id, "target": repr(target), "reason": str(failure)})
@@ -162,7 +171,7 @@ class Dispatcher:
             await self._has_results.wait()
             if len(self._results) < BATCH_RUNS_MAX:
                 await asyncio.sleep(RECORD_PAUSE_S)
-            batch = self._results[:BATCH_RUNS_MAX]
+            batch = first_batch(self._results, items_max=BATCH_RUNS_MAX)
             with suppress(ReplicaError):
                 await self._replicas.propose(RecordAttempts(batch))
                 del self._results[: len(batch)]
@@ -175,12 +184,13 @@ class Dispatcher:
 def after_failure(run: Run, schedule: Schedule, failure: DeliveryFailed, now_ms: int, random: Randomness) -> Run:
     """Returns the state of a run after a failed attempt: a retry with backoff, dead-lettering, or the end."""
     if run.exhausted:
-        attempts, retries = run.dead_letter_attempts, run.dead_letter_attempts < DEAD_LETTER_ATTEMPTS_MAX
+        attempts_max = MISSING_DEAD_LETTER_ATTEMPTS_MAX if failure.is_target_missing else DEAD_LETTER_ATTEMPTS_MAX
+        attempts, retries = run.dead_letter_attempts, run.dead_letter_attempts < attempts_max
     else:
         is_too_old = 0 < schedule.age_s_max * 1000 < now_ms - run.due_ms
         attempts, retries = run.attempts, run.attempts < schedule.attempts_max and not is_too_old
         run = replace(run, error=str(failure))
-    if failure.retryable and retries:
+    if retries and (failure.retryable or (run.exhausted and failure.is_target_missing)):
         return replace(run, time_ms=now_ms + int(BACKOFF.delay_s(attempts - 1, random) * 1000))
     if run.exhausted:
         return replace(run, state="failed", error=f"{run.error}; dead letter: {failure}", time_ms=now_ms)

@@ -4,12 +4,15 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from functools import partial
+from itertools import takewhile
 
 from msgspec.structs import replace
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from cluster.delivery import DeliveryFailed, TargetSender, TopicTarget
+from cluster.jobs import run_job
 from cluster.replica.shards import Shard
 from cluster.telemetry.series import labelled_metric_family
 from net.resilience.retries import Backoff
@@ -52,7 +55,7 @@ class Notifier(Collector):
 
         async def drain(backlog: Backlog) -> None:
             try:
-                await self._drain(backlog)
+                await run_job("bucket events", partial(self._drain, backlog), backlog.bucket)
             finally:
                 self._active.pop(backlog.id, None)
                 running.remove(backlog.id)
@@ -73,13 +76,17 @@ class Notifier(Collector):
 
         A pass continues after failed events, so that events which the target always rejects do not block the others.
         """
-        failures, start = 0, 0
+        failures, start, is_target_missing = 0, 0, False
         while True:
             try:
+                if is_target_missing and await self._discard_if_bucket_deleted(backlog):
+                    start = 0
+                    continue
                 events = await self._read(backlog, BATCH_EVENTS, start)
                 if not (events or start):
                     return
                 errors = await self._deliver_batch(backlog, events, is_oldest=not start)
+                is_target_missing = any(each.is_target_missing for each in errors)
                 has_skipped = bool(start or errors)
                 start = events[-1].sequence + 1 if has_skipped and len(events) == BATCH_EVENTS else 0
                 if len(errors) < len(events):
@@ -89,7 +96,7 @@ class Notifier(Collector):
                 if not errors or await self._discard_if_abandoned(backlog):
                     start = 0
                     continue
-                error = errors[0]
+                error = str(errors[0])
             except S3Error as unavailable:
                 error = str(unavailable)
             fields = {"bucket": backlog.bucket, "target": repr(backlog.target), "error": error}
@@ -104,14 +111,16 @@ class Notifier(Collector):
             self._active[backlog.id] = current, self._active[backlog.id][1] if start else events[0].origin.time_ms
         return events
 
-    async def _deliver_batch(self, backlog: Backlog, events: Sequence[Event], *, is_oldest: bool) -> list[str]:
+    async def _deliver_batch(
+        self, backlog: Backlog, events: Sequence[Event], *, is_oldest: bool
+    ) -> list[DeliveryFailed]:
         """Sends events and removes those that the target accepted. Returns the errors of the others."""
         errors = await asyncio.gather(*(self._send(backlog, event) for event in events))
         kept = [event for event, error in zip(events, errors, strict=True) if error]
         await self._remove(backlog, events, kept, is_oldest=is_oldest)
         return [error for error in errors if error]
 
-    async def _send(self, backlog: Backlog, event: Event) -> str:
+    async def _send(self, backlog: Backlog, event: Event) -> DeliveryFailed | None:
         target, body = backlog.target, event_message(backlog.bucket, event, self._region)
         if isinstance(target, TopicTarget):
             target = replace(target, key=f"{backlog.bucket}/{event.key}")
@@ -122,9 +131,9 @@ class Notifier(Collector):
         except DeliveryFailed as error:
             # Permanent errors are retried too, because an operator can repair the target.
             self._results["failed"] += 1
-            return str(error)
+            return error
         self._results["delivered"] += 1
-        return ""
+        return None
 
     async def _remove(
         self, backlog: Backlog, events: Sequence[Event], kept: Sequence[Event], *, is_oldest: bool
@@ -135,6 +144,25 @@ class Notifier(Collector):
             await self._metadata.propose(
                 RemoveEvents(bucket=backlog.bucket, backlog_id=backlog.id, sequences=sequences, first_sequence=first)
             )
+
+    async def _discard_if_bucket_deleted(self, backlog: Backlog) -> bool:
+        """Discards the events of a deleted bucket, also if its name is in use again. Returns whether there were any.
+
+        It is called only for a deleted target, so that a new target of the same name does not receive them.
+        """
+        events = await self._read(backlog, DISCARD_BATCH_EVENTS)
+        try:
+            created_ms = (await self._metadata.query(GetBucket(bucket=backlog.bucket))).created_ms
+            events = list(takewhile(lambda event: event.origin.time_ms < created_ms, events))
+        except S3Error as error:
+            if error.code is not ErrorCode.NO_SUCH_BUCKET:
+                raise
+        if events:
+            await self._remove(backlog, events, (), is_oldest=True)
+            self._results["discarded"] += len(events)
+            fields = {"bucket": backlog.bucket, "count": len(events)}
+            _log.warning("discarded the events of a deleted bucket, because their target does not exist", extra=fields)
+        return bool(events)
 
     async def _discard_if_abandoned(self, backlog: Backlog) -> bool:
         """Discards the old events of a target that is no longer configured. Returns whether there were any."""

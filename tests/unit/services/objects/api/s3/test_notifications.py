@@ -46,7 +46,7 @@ class FakeSender:
 
     async def send(self, target, _message_id, body, _timeout_s):
         if target.name in self.dead:
-            raise DeliveryFailed("NOT_FOUND", retryable=False)
+            raise DeliveryFailed("NOT_FOUND", retryable=False, is_target_missing=True)
         self.received.append((target.name, json.loads(body)))
 
 
@@ -212,6 +212,26 @@ async def test_a_dead_target_is_bounded_and_blocks_no_other(s3, sender, metadata
         await until(lambda: len(sender.received) == 1 and gauges() == (3, 2))
         await s3("PUT", TARGET, document())
         await until(lambda: gauges() == (0, 0))
+        assert await pending(metadata) == []
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
+
+
+async def test_events_of_deleted_bucket_are_discarded_if_the_queue_is_missing(s3, sender, metadata, monkeypatch):
+    monkeypatch.setattr(notifier, "BACKOFF", notifier.Backoff(0.01, 0.01))
+    await s3("PUT", TARGET, document(rule()))
+    sender.dead.add("jobs")
+    await s3("PUT", "/bkt/first", b"x")
+    await s3("DELETE", "/bkt/first")
+    runtime, machine = SimpleNamespace(clock=SystemClock(), random=SystemRandomness()), metadata.shards[0].machine
+    delivery = notifier.Notifier(metadata, sender, runtime, "us-east-1")
+    task = asyncio.create_task(delivery.run(SimpleNamespace(state=machine.state, machine=machine)))
+    try:
+        await until(lambda: delivery._results["failed"] > 4)
+        assert len(await pending(metadata)) == 2, "the events of an existing bucket wait for the queue"
+        assert (await s3("DELETE", "/bkt")).status == 204
+        await until(lambda: delivery._results["discarded"] == 2)
         assert await pending(metadata) == []
     finally:
         task.cancel()
