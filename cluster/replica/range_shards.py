@@ -23,6 +23,7 @@ from functools import partial
 from itertools import pairwise
 from typing import NamedTuple, cast
 
+from cluster.jobs import spawn_job
 from cluster.raft.core import ProposalDropped
 from cluster.raft.core.types import Configuration, Role, SnapshotMeta
 from cluster.raft.driver.startup import GroupOrigin
@@ -105,7 +106,7 @@ class RangeShards(ShardSet[RangeStateT]):
         """Balances the leaders, opens the children that snapshots name, and splits shards, until it is cancelled."""
         async with TaskScope(self._directory) as scope:
             scope.spawn(super().run(), name="balance")
-            scope.spawn(self._enforce_limits(), name="limits")
+            spawn_job(scope, "shard splits", self._enforce_limits)
             while True:
                 changed = self._changed
                 if self._find_missing_child() is not None:

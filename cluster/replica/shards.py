@@ -3,8 +3,10 @@
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Generic, TypeAlias, cast
 
+from cluster.jobs import run_job
 from cluster.raft.driver.startup import GroupOrigin
 from cluster.replica.engine_directory import EngineDirectory
 from cluster.replica.host import ReplicaHost
@@ -147,7 +149,8 @@ class ShardSet(Generic[RecordStateT]):
     async def run(self) -> None:
         """Spreads the leaders of the shards evenly over the members, until it is cancelled."""
         store = self._store
-        await LeadershipBalancer(self._preferred_leaders, store.runtime.clock, store.host.raft.disk_full_members).run()
+        balancer = LeadershipBalancer(self._preferred_leaders, store.runtime.clock, store.host.raft.disk_full_members)
+        await run_job("leader balancing", balancer.run)
 
     def _preferred_leaders(self) -> list[PreferredLeader[object]]:
         members = self._members()
@@ -156,11 +159,13 @@ class ShardSet(Generic[RecordStateT]):
             for number, shard in enumerate(self.shards)
         ]
 
-    async def run_on_leaders(self, work: Callable[[Shard[RecordStateT]], Coroutine[object, None, None]]) -> None:
+    async def run_on_leaders(
+        self, work: Callable[[Shard[RecordStateT]], Coroutine[object, None, None]], job: str = "leader tasks"
+    ) -> None:
         """Runs `work(shard)` while this member leads the shard, for all current and future shards.
 
         The task starts once per term, and is cancelled when the member loses leadership. A deposed leader may notice
-        that late, so commands must tolerate two such tasks. An exception from `work` propagates.
+        that late, so commands must tolerate two such tasks. It is a background job named `job`.
         """
         started: set[int] = set()
         async with TaskScope("leader tasks") as scope:
@@ -168,7 +173,7 @@ class ShardSet(Generic[RecordStateT]):
                 for shard in self.shards:
                     if shard.group not in started:
                         started.add(shard.group)
-                        scope.spawn(_run_while_leader(shard, work), name=str(shard.group))
+                        scope.spawn(_run_while_leader(shard, work, job), name=str(shard.group))
                 await self._changed.wait()
 
     async def release_idle_memory(self) -> None:
@@ -213,7 +218,7 @@ class FixedShards(ShardSet[RecordStateT]):
 
 
 async def _run_while_leader(
-    shard: Shard[RecordStateT], work: Callable[[Shard[RecordStateT]], Coroutine[object, None, None]]
+    shard: Shard[RecordStateT], work: Callable[[Shard[RecordStateT]], Coroutine[object, None, None]], job: str
 ) -> None:
     changed = asyncio.Event()
     shard.replica.on_leadership(lambda _: changed.set())
@@ -221,7 +226,7 @@ async def _run_while_leader(
         leadership = shard.replica.leadership
         async with TaskScope("leader") as scope:
             if leadership.is_self:
-                scope.spawn(work(shard), name=str(shard.group))
+                scope.spawn(run_job(job, partial(work, shard), f"group {shard.group}"), name=str(shard.group))
             while shard.replica.leadership == leadership:
                 await changed.wait()
                 changed.clear()

@@ -24,6 +24,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, ClassVar, Generic, TypeVar
 
+from cluster.jobs import JobMonitor, spawn_job
 from cluster.membership.internal_net import wrap_with_cluster_auth
 from cluster.presence import Presence, ProcessIdentity
 from cluster.service.colocation import StartupCoordinator, StartupStatus
@@ -95,6 +96,8 @@ class Process:
             runtime, net=TrafficCountingNet(runtime.net, self.metrics), disk=self.waiting_disk
         )
         self.progress = StartProgress(self.metrics, runtime.clock)
+        self.jobs = JobMonitor(runtime.clock, runtime.random)
+        self.metrics.register(self.jobs)
         self.grpc_metrics = GrpcSeries()
         self.metrics.register(self.grpc_metrics)
         self.tls = TlsFiles(config.tls) if config.tls.certificate_file else None
@@ -226,7 +229,7 @@ class Service(Generic[ConfigT]):
         """Loads stored data, before the ports open."""
 
     def start_tasks(self, scope: TaskScope) -> None:
-        """Starts the service's background tasks. A task that raises stops the process."""
+        """Starts the background work. A failing job (`cluster.jobs`) is restarted; any other task stops the process."""
 
     def checks(self) -> list[Check]:
         """Returns the readiness checks. It may be called before `open` has finished."""
@@ -302,6 +305,7 @@ async def serve(
     if colocation is not None:
         await colocation.wait_for_dependencies(kind.name)
     process = Process(kind.name, runtime, config, readiness_checks, kind.permissions)
+    process.jobs.install()
     service = kind(process, config)
 
     def process_info() -> Info:
@@ -309,7 +313,7 @@ async def serve(
         parts: Mapping[str, object] = {"start": process.progress.text}
         if is_open:
             parts = {**process.presence.info_sections(), **service.info_sections()}
-        notices = service.notices() if is_open else []
+        notices = [*service.notices(), *process.jobs.notices()] if is_open else []
         return Info(kind.name, config.node, role, leader, config.endpoints, config.data_dir, notices, parts)
 
     def accept_delay_s() -> float:
@@ -357,7 +361,7 @@ async def serve(
                 await colocation.wait_until_registrable(kind.name)
             scope.spawn(process.presence.run(), name="presence")
             if process.tls is not None:
-                scope.spawn(process.tls.reload_periodically(), name="certificates")
+                spawn_job(scope, "certificate reload", process.tls.reload_periodically)
             health = scope.spawn(_report_health(process, readiness_checks), name="health")
             _log.info("serving", extra={"endpoints": dict(config.endpoints), "admin": admin.address})
             await stop.wait()

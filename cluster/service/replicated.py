@@ -18,6 +18,7 @@ from typing import TypeVar
 import grpc.aio
 from prometheus_client import Gauge
 
+from cluster.jobs import spawn_job
 from cluster.pb.orrery.replica.v1.snapshots_pb2_grpc import add_SnapshotsServicer_to_server
 from cluster.raft.core.types import RecoveryStage, Role
 from cluster.raft.driver import HostOptions
@@ -215,7 +216,7 @@ class ReplicatedService(Service[ConfigT]):
         scope.spawn(self._report_replay_progress(), name="replay")
         if self.process.generation.current() is None:
             scope.spawn(self._generation.run(self.host.raft), name="generation")
-        scope.spawn(self.retention_clock.run(), name="clocks")
+        spawn_job(scope, "clock comparison", self.retention_clock.run)
         scope.spawn(self.free_space.run(), name="free space")
         scope.spawn(self.full_disks.run(), name="full disks")
         scope.spawn(self._reclaim_space_loop(), name="reclaim space")

@@ -12,6 +12,7 @@ from contextlib import suppress
 import msgspec
 
 from cluster.clients.kv import KvError, prefix_end
+from cluster.jobs import spawn_job
 from cluster.pb.etcd.mvccpb.kv_pb2 import Event
 from cluster.users.access import AccessControl
 from cluster.users.directory import Directory
@@ -53,7 +54,7 @@ class UserReplica:
         """Follows kv until it is cancelled."""
         async with TaskScope("users") as scope:
             scope.spawn(self._store.kv.run(), name="kv")
-            scope.spawn(self._save_and_report(), name="save")
+            spawn_job(scope, "user store copy", self._save_and_report)
             if self._stale_s_max:
                 scope.spawn(self._expire_when_stale(), name="stale")
             while True:

@@ -37,6 +37,9 @@ groups:
       - alert: BusyProcess
         expr: histogram_quantile(0.99, rate(orrery_event_loop_lag_seconds_bucket[5m])) > 0.25
         for: 10m
+      - alert: BackgroundJobFailing
+        expr: orrery_background_job_failing > 0
+        for: 1m
       - alert: OpenFiles
         expr: process_open_fds / process_max_fds > 0.8
         for: 5m

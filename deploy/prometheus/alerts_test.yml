@@ -96,6 +96,13 @@ tests:
         exp_alerts: [{exp_labels: {node: kv-1}}]
   - interval: 30s
     input_series:
+      - {series: 'orrery_background_job_failing{node="broker-1", name="message mover"}', values: '1x40'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: BackgroundJobFailing
+        exp_alerts: [{exp_labels: {node: broker-1, name: message mover}}]
+  - interval: 30s
+    input_series:
       - {series: 'process_open_fds{node="kv-1"}', values: '90x40'}
       - {series: 'process_max_fds{node="kv-1"}', values: '100x40'}
     alert_rule_test:

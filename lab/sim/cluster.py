@@ -121,6 +121,7 @@ class SimCluster:
 
         class TrackedService(service_class(node.service)):  # type: ignore[misc]  # a class that is known when it runs
             async def open(self) -> None:
+                self.process.jobs.fail_fast = True
                 await super().open()
                 services[node.name] = self
                 on_open(self)

@@ -5,6 +5,7 @@ from collections.abc import Coroutine
 from typing import Any
 
 from cluster.aws.authentication import AwsAuthenticator
+from cluster.jobs import spawn_job
 from cluster.pb.orrery.documents.v1 import documents_pb2
 from cluster.pb.orrery.documents.v1.backups_pb2_grpc import add_BackupsServicer_to_server
 from cluster.pb.orrery.documents.v1.documents_pb2_grpc import add_DocumentsServicer_to_server
@@ -113,6 +114,6 @@ class DocumentsService(ShardedService[DocumentsConfig]):
         leader_tasks = LeaderTasks(store, batcher, coordinator, self.config.documents)
         scope.spawn(store.shards.run(), name="shards")
         scope.spawn(store.shards.run_on_leaders(leader_tasks.run), name="shard leaders")
-        scope.spawn(TableExecutor(store).run(), name="table changes")
+        spawn_job(scope, "table changes", TableExecutor(store).run)
         space = ShardSpace(store, self.process.runtime.disk, lambda: bool(self.free_space.reject_reason))
         scope.spawn(space.run(), name="shard space")

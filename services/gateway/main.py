@@ -6,6 +6,7 @@ from ipaddress import ip_network
 from cluster.clients.kv import KvClient
 from cluster.discovery import DnsCachingNet, Endpoint, HostNameSource, StaticSource, service_source
 from cluster.discovery.kv_peers import KvPeerSource
+from cluster.jobs import spawn_job
 from cluster.membership.config import membership_keys
 from cluster.service import Process, Service
 from cluster.telemetry import Check
@@ -116,12 +117,12 @@ class GatewayService(Service[GatewayConfig]):
         self._opened_s = self.process.runtime.clock.monotonic_s()
 
     def start_tasks(self, scope: TaskScope) -> None:
-        scope.spawn(self._reloader.run(), name="routes")
+        spawn_job(scope, "route reload", self._reloader.run)
         if self.config.discovery.registry or self.config.membership.listen:
-            scope.spawn(self._tags.run(), name="route tags")
-        scope.spawn(self._auth_providers.run(), name="trust")
+            spawn_job(scope, "route tags", self._tags.run)
+        spawn_job(scope, "key refresh", self._auth_providers.run)
         if self._proxy.access_log is not None:
-            scope.spawn(self._proxy.access_log.run(), name="access log")
+            spawn_job(scope, "access log", self._proxy.access_log.run)
         if self._quotas is not None:
             scope.spawn(self._quotas.run(), name="rate limits")
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from typing import TypeVar
 
+from cluster.jobs import run_job
 from cluster.replica.interface import DurableState, Leadership
 from cluster.replica.replica import Replica
 from cluster.service import Process
@@ -119,8 +120,11 @@ class KvService(ReplicatedService[KvConfig]):
         self._groups = node, system
         self._tasks = (
             *((task.__name__, task) for task in (*node.background_tasks(), *system.background_tasks())),
-            ("compact", partial(self._auto_compact, node, system, is_first_start)),
-            ("forget", partial(system.auto_compact, PeriodicRetention(SYSTEM_HISTORY_S))),
+            ("compact", partial(run_job, "compaction", partial(self._auto_compact, node, system, is_first_start))),
+            (
+                "forget",
+                partial(run_job, "compaction", partial(system.auto_compact, PeriodicRetention(SYSTEM_HISTORY_S))),
+            ),
             ("move to disk", partial(self._migrate_to_lsm_when_large, node.machine, replica)),
             ("members", keeper.run),
         )

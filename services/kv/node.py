@@ -20,6 +20,7 @@ from typing import ClassVar
 from google.protobuf.message import Message
 from grpc import aio
 
+from cluster.jobs import run_job
 from cluster.pb.etcd.etcdserverpb import rpc_pb2
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import CompactionRequest
 from cluster.pb.etcd.v3electionpb import v3election_pb2
@@ -126,7 +127,10 @@ class KvGroup:
 
     def background_tasks(self) -> tuple[Callable[[], Coroutine[None, None, None]], ...]:
         """Returns the background tasks. Each runs until it is cancelled or its work is done."""
-        return (self.lessor.run, self.reclaimer.run, self.calls.quota.run)
+        return (self._expire_leases, self.reclaimer.run, self.calls.quota.run)
+
+    async def _expire_leases(self) -> None:
+        await run_job("lease expiry", self.lessor.run)
 
     async def propose(self, tag: bytes, message: Message) -> None:
         """Proposes `message` as a command of the type `tag`, such as `commands.PUT`. Raises ReplicaError."""

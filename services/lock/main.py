@@ -5,6 +5,7 @@ import logging
 
 from cluster.clients.kv import KvClient, KvError
 from cluster.discovery.config import KV_SERVICE, service_source
+from cluster.jobs import spawn_job
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import RangeRequest
 from cluster.pb.orrery.lock.v1 import lock_pb2
 from cluster.service import Process, Service
@@ -81,7 +82,7 @@ class LockService(Service[LockConfig]):
     def start_tasks(self, scope: TaskScope) -> None:
         self._remover.set_task_scope(scope)
         scope.spawn(self._kv.run(), name="watches")
-        scope.spawn(self._probe_kv(), name="probe")
+        spawn_job(scope, "kv probe", self._probe_kv)
 
     def checks(self) -> list[Check]:
         reached = self._kv.is_reachable

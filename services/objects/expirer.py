@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 
+from cluster.jobs import job_item
 from cluster.replica.commands import ResultT
 from runtime import Clock
 from services.objects.errors import ErrorCode, S3Error
@@ -58,10 +59,11 @@ class LifecycleExpirer:
         while buckets := await self._metadata.query(ListBuckets(owner="", after=after), fresh=False):
             for bucket in buckets:
                 if SETTING in bucket.settings and self._leads(bucket.name):
-                    try:
-                        await self._expire_bucket(bucket)
-                    except S3Error as error:  # Retried in the next round.
-                        _log.warning("lifecycle scan failed", extra={"bucket": bucket.name, "error": str(error)})
+                    with job_item("lifecycle rules", bucket.name):
+                        try:
+                            await self._expire_bucket(bucket)
+                        except S3Error as error:  # Retried in the next round.
+                            _log.warning("lifecycle scan failed", extra={"bucket": bucket.name, "error": str(error)})
             after = buckets[-1].name
 
     async def _expire_bucket(self, bucket: Bucket) -> None:

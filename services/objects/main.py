@@ -6,6 +6,7 @@
 import logging
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from ipaddress import ip_network
 
 import grpc.aio
@@ -13,6 +14,7 @@ import grpc.aio
 from cluster.delivery import Target, TargetSender
 from cluster.delivery.permissions import may_send
 from cluster.discovery.polled import PolledSource
+from cluster.jobs import spawn_job
 from cluster.pb.orrery.objects.v1.objects_pb2_grpc import add_AdminServicer_to_server
 from cluster.replica.remote import serve_state
 from cluster.service import Process
@@ -122,8 +124,8 @@ class ObjectsService(ShardedService[ObjectsConfig]):
         super().start_tasks(scope)
         assert self._metadata is not None
         scope.spawn(self._bulk.run(), name="fragment server")
-        scope.spawn(self._roster.run(self._metadata, self._drive_list_version), name="drives")
-        scope.spawn(self._reports.run(self._metadata), name="reports of missing shards")
+        spawn_job(scope, "drive discovery", partial(self._roster.run, self._metadata, self._drive_list_version))
+        spawn_job(scope, "damage reports", partial(self._reports.run, self._metadata))
         section, runtime = self.config.objects, self.process.runtime
         scrubbers: list[Scrubber] = []
 
@@ -132,7 +134,7 @@ class ObjectsService(ShardedService[ObjectsConfig]):
             scrubber = Scrubber(
                 drive, runtime.disk, section.scrub_bytes_per_s, section.check_interval_s, self._reports.add
             )
-            scope.spawn(scrubber.run(), name="scrubber")
+            spawn_job(scope, "scrubber", scrubber.run)
             scrubbers.append(scrubber)
 
         for drive in self._roster.open_drives():
@@ -161,9 +163,9 @@ class ObjectsService(ShardedService[ObjectsConfig]):
         expirer = LifecycleExpirer(
             replicas, self.retention_clock, replicas.is_leader_for, self.config.objects.lifecycle_day_s
         )
-        scope.spawn(expirer.run(), name="lifecycle rules")
+        spawn_job(scope, "lifecycle rules", expirer.run)
         collector = GarbageCollector(replicas, self.data.delete, self.retention_clock, self._blob_ids_being_read)
-        scope.spawn(collector.run(), name="garbage")
+        spawn_job(scope, "garbage collection", collector.run)
         notifier = Notifier(replicas, self._sender, self.process.runtime, self.config.objects.region)
         self.process.metrics.register(notifier)
         scope.spawn(self._shards.run_on_leaders(notifier.run), name="notifications")
@@ -205,9 +207,9 @@ class ObjectsService(ShardedService[ObjectsConfig]):
             replicas, self.drives, clock, section.drive_lost_s, lambda: replicas.shards[0].replica.leadership.is_self
         )
         scope.spawn(repairs.run(), name="repairs")
-        scope.spawn(lost.run(), name="lost drives")
+        spawn_job(scope, "drive monitor", lost.run)
         for scanner in self._scanners:
-            scope.spawn(scanner.run(), name="comparison of metadata and drives")
+            spawn_job(scope, "repair scan", scanner.run)
         RepairMetrics(self.process.metrics, repairs, self._scanners, scrubbers)
 
     def _metadata_members(self) -> list[Member]:

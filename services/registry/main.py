@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from cluster.clients.kv import KvClient
 from cluster.discovery.kv_peers import KvPeerSource
+from cluster.jobs import spawn_job
 from cluster.pb.orrery.registry.v1 import registry_pb2
 from cluster.service import Process, Service
 from cluster.telemetry import Check
@@ -115,10 +116,10 @@ class RegistryService(Service[RegistryConfig]):
         self._checks = checks = self._make_check_runner()
         scope.spawn(self._kv.run(), name="kv")
         scope.spawn(self._mirror.run(), name="mirror")
-        scope.spawn(self._store.run(), name="store")
-        scope.spawn(TombstoneCollector(self._catalogue, self._store, self.config.node).run(), name="notes")
-        self._keeping = scope.spawn(self._keep_alive.run(), name="process")
-        self._listing = scope.spawn(self._entry.run(), name="consul")
+        spawn_job(scope, "lease revocation", self._store.run)
+        spawn_job(scope, "tombstone removal", TombstoneCollector(self._catalogue, self._store, self.config.node).run)
+        self._keeping = spawn_job(scope, "process record", self._keep_alive.run)
+        self._listing = spawn_job(scope, "self-registration", self._entry.run)
         self._checking = scope.spawn(checks.run(), name="checks")
         scope.spawn(self._servicer.run(), name="watchers")
 

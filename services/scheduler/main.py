@@ -5,6 +5,7 @@ from ipaddress import ip_network
 
 from cluster.aws.authentication import AwsAuthenticator
 from cluster.delivery import TargetSender
+from cluster.jobs import spawn_job
 from cluster.pb.orrery.scheduler.v1 import scheduler_pb2
 from cluster.replica import ReplicaError
 from cluster.replica.record_disk import RecordDisk
@@ -113,8 +114,8 @@ class SchedulerService(ReplicatedService[SchedulerConfig]):
             changed.clear()
             async with TaskScope("term") as scope:
                 if self.store.replica.leadership.is_self:
-                    scope.spawn(self._sample_clocks(), name="clocks")
-                    scope.spawn(self._dispatch(), name="dispatch")
+                    spawn_job(scope, "clock sampling", self._sample_clocks)
+                    spawn_job(scope, "dispatcher", self._dispatch)
                 await changed.wait()
                 scope.cancel()
             self._metrics.workers.set(0)

@@ -3,6 +3,7 @@
 import asyncio
 from typing import Any
 
+from cluster.jobs import spawn_job
 from cluster.pb.orrery.search.v1 import search_pb2
 from cluster.replica.space_reclaimer import SpaceReclaimer
 from cluster.service import Process
@@ -86,13 +87,13 @@ class SearchService(ShardedService[SearchConfig]):
         super().start_tasks(scope)
         assert self.feeder is not None
         scope.spawn(self.groups.run(), name="documents")
-        scope.spawn(self.groups.run_on_leaders(self.feeder.collect_deleted), name="deleted indexes")
-        scope.spawn(self.groups.run_on_leaders(self.feeder.purge_tombstones), name="tombstones")
+        scope.spawn(self.groups.run_on_leaders(self.feeder.collect_deleted, "index deletion"), name="deleted indexes")
+        scope.spawn(self.groups.run_on_leaders(self.feeder.purge_tombstones, "tombstone removal"), name="tombstones")
         scope.spawn(self.feeder.run(), name="feeder")
-        scope.spawn(self._expire_scrolls(), name="scrolls")
+        spawn_job(scope, "scroll expiry", self._expire_scrolls)
         scope.spawn(self.feeder.release_memory(), name="idle memory")
         scope.spawn(self.searches.rounds.run(), name="read rounds")
-        scope.spawn(self.feeder.scrub(), name="scrub")
+        spawn_job(scope, "index scrub", self.feeder.scrub)
         disk, lock = self.process.runtime.disk, asyncio.Lock()
         for group in self.groups.shards:
             reclaimer = SpaceReclaimer(

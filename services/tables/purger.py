@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from cluster.jobs import job_item
 from runtime.timers import coalesced_delay_s
 from services.tables.catalog import Catalog
 from services.tables.errors import CatalogError
@@ -19,10 +20,13 @@ async def purge_directories(catalog: Catalog, due_locations: Callable[[], list[s
     while True:
         await asyncio.sleep(coalesced_delay_s(INTERVAL_S))
         for location in due_locations():
-            try:
-                # A former leader can have a stale list, and a directory may be reused once its purge has finished.
-                if location in (await catalog.read()).purges:
-                    await catalog.files.delete_directory(location)
-                    await catalog.propose(FinishPurge(location))
-            except CatalogError as error:
-                _log.warning("a purge failed and will be retried", extra={"location": location, "error": str(error)})
+            with job_item("table purge", location):
+                try:
+                    # A former leader can have a stale list, and a directory may be reused once its purge has finished.
+                    if location in (await catalog.read()).purges:
+                        await catalog.files.delete_directory(location)
+                        await catalog.propose(FinishPurge(location))
+                except CatalogError as error:
+                    _log.warning(
+                        "a purge failed and will be retried", extra={"location": location, "error": str(error)}
+                    )

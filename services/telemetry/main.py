@@ -5,6 +5,7 @@ from collections.abc import Callable
 from ipaddress import ip_network
 from typing import Any
 
+from cluster.jobs import spawn_job
 from cluster.pb.orrery.telemetry.v1 import rules_pb2, telemetry_pb2
 from cluster.replica.record_machine import RecordStateMachine, RecordStateT
 from cluster.replica.space_reclaimer import SpaceReclaimer
@@ -145,9 +146,9 @@ class TelemetryService(ShardedService[TelemetryConfig]):
     def start_tasks(self, scope: TaskScope) -> None:
         super().start_tasks(scope)
         self.tsdb.start_tasks(scope)
-        scope.spawn(self.rules.run(), name="rules")
+        spawn_job(scope, "rules", self.rules.run)
         if self.config.scrape.enabled:
-            scope.spawn(self._scraper.run(), name="scrape")
+            spawn_job(scope, "scrape", self._scraper.run)
         self.traces.start_tasks(scope)
         self.logs.start_tasks(scope)
         for name, reclaimer in self._reclaimers.items():

@@ -4,7 +4,9 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 
+from cluster.jobs import job_item
 from cluster.replica import ReplicaError
+from cluster.replica.batching import split_batches
 from cluster.replica.commands import Command
 from runtime.timers import coalesced_delay_s
 from services.broker.node import BrokerNode
@@ -47,10 +49,11 @@ class Cleaner:
             await asyncio.sleep(coalesced_delay_s(CLEAN_INTERVAL_S))
             for shard in self._node.shards:
                 if shard.is_active_leader:
-                    try:
-                        await self.clean_shard(shard)
-                    except ReplicaError as error:
-                        _log.info("cleaning pass failed", extra={"shard": shard.number, "reason": str(error)})
+                    with job_item("log cleaner", f"shard {shard.number}"):
+                        try:
+                            await self.clean_shard(shard)
+                        except ReplicaError as error:
+                            _log.info("cleaning pass failed", extra={"shard": shard.number, "reason": str(error)})
 
     async def clean_shard(self, shard: DataShard) -> None:
         """Proposes the cleaning commands that one shard needs. Raises ReplicaError."""
@@ -113,14 +116,11 @@ class Cleaner:
                     options.append((*partition.key, wanted))
             if start > log.start:
                 starts.append((*partition.key, start))
-        if options:
-            yield ConfigureLogs(options)
-        if starts:
-            yield AdvanceLogStart(starts)
-        if ends:
-            yield ScheduleCompactions(now_ms, ends)
-        if dropped := [topic_id for topic_id, since_s in gone.items() if now_s - since_s >= PARTITION_DROP_DELAY_S]:
-            yield DropTopics(dropped)
+        dropped = [topic_id for topic_id, since_s in gone.items() if now_s - since_s >= PARTITION_DROP_DELAY_S]
+        yield from map(ConfigureLogs, split_batches(options))
+        yield from map(AdvanceLogStart, split_batches(starts))
+        yield from (ScheduleCompactions(now_ms, batch) for batch in split_batches(ends))
+        yield from map(DropTopics, split_batches(dropped))
 
 
 def retention_start_offset(partition: Partition, settings: TopicSettings, now_ms: int) -> int:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
+from cluster.jobs import spawn_job
 from cluster.replica import ReplicaError
 from runtime.tasks import TaskScope
 from services.broker.api.route import RequestContext
@@ -96,7 +97,7 @@ class GroupCoordinator:
             async with self._scope:
                 for owner in self._shards:
                     self._scope.spawn(self._watch_leadership(owner), name=f"shard-{owner.shard.number}")
-                self._scope.spawn(self._expire_offsets_loop(), name="expiry")
+                spawn_job(self._scope, "offset expiry", self._expire_offsets_loop)
         finally:
             for owner in self._shards:
                 self._unload_all_groups(owner)

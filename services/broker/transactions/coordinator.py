@@ -7,8 +7,10 @@ completes unfinished transactions, so after a crash at any step a transaction en
 import asyncio
 import logging
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
+from cluster.jobs import job_item, run_job
 from cluster.replica import ReplicaError
 from cluster.replica.commands import ResultT
 from runtime.tasks import TaskScope
@@ -75,7 +77,8 @@ class TransactionCoordinator:
                 self.complete_due_transactions()
                 if self._node.clock.monotonic_s() >= next_forget_s:
                     next_forget_s += ID_EXPIRY_INTERVAL_S
-                    await self._expire_unused_ids()
+                    with job_item("transactional ID expiry", "all shards"):
+                        await self._expire_unused_ids()
                 await asyncio.sleep(aligned_delay_s(SWEEP_INTERVAL_S))
 
     async def hold_for_backup(self, for_s: float) -> None:
@@ -216,7 +219,9 @@ class TransactionCoordinator:
         key = name, record.transaction
         task = self._endings.get(key)
         if task is None:
-            task = self._endings[key] = self._scope.spawn(self._complete_transaction(*key), name=f"end {name}")
+            task = self._endings[key] = self._scope.spawn(
+                run_job("transaction completion", partial(self._complete_transaction, *key), name), name=f"end {name}"
+            )
             task.add_done_callback(lambda _: self._endings.pop(key))
         return task
 

@@ -5,6 +5,7 @@ import logging
 from collections import deque
 from itertools import count
 
+from cluster.replica.batching import first_batch
 from runtime import Runtime, SyncFailed
 from services.cache.isolation.merging import OfflineLogEntry, decode_entry, encode_entry
 from storage.wal import Wal, WalCorrupted
@@ -91,13 +92,7 @@ class OfflineLog:
 
     def oldest_entries(self, size: int) -> list[bytes]:
         """Returns the oldest entries that fit in `size` bytes, but at least one if there are any."""
-        found = list[bytes]()
-        for _, data in self._entries:
-            size -= len(data)
-            if found and size < 0:
-                break
-            found.append(data)
-        return found
+        return first_batch((data for _, data in self._entries), bytes_max=size, size=len)
 
     async def drop_through(self, until: int) -> None:
         """Drops the entries up to timestamp `until`, which the cluster has merged."""

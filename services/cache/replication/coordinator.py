@@ -5,6 +5,7 @@ import logging
 from collections.abc import Callable
 from typing import Protocol, assert_never
 
+from cluster.jobs import spawn_job
 from cluster.replica import Command, Replica, ReplicaError
 from cluster.replica.commands import encode
 from runtime import Runtime
@@ -209,10 +210,10 @@ class Coordinator:
 
     def start_tasks(self, scope: TaskScope) -> None:
         scope.spawn(self.isolation.run(), name="isolation")
-        scope.spawn(self.consistency.run(), name="consistency")
+        spawn_job(scope, "consistency check", self.consistency.run)
         scope.spawn(self._announce_loop(), name="announcement")
         scope.spawn(self.delegate.run(), name="delegate")
-        scope.spawn(self._delegator.run(), name="delegator")
+        spawn_job(scope, "slot delegation", self._delegator.run)
         scope.spawn(self._forwarder.run(), name="forwarder")
 
     async def _announce_loop(self) -> None:

@@ -13,6 +13,7 @@ import msgspec
 
 from cluster.replica import Command, Replica, ReplicaError
 from cluster.replica.commands import encode
+from cluster.replica.replica import COMMAND_BYTES_MAX
 from runtime import Randomness
 from runtime.timers import aligned_delay_s
 from services.cache.commands.table import Argv, BlockOnKeys
@@ -27,6 +28,7 @@ from services.cache.users.users import User
 
 POLL_INTERVAL_S = 1.0
 SENDER_BITS = 48
+REPLY_TOO_LONG = "ERR the reply is too large to forward; send the command to the primary"
 NO_MAJORITY_ERROR = "CLUSTERDOWN no majority of the nodes is reachable"
 TOO_LONG = "ERR the command is too long to be forwarded: send it to the primary"
 
@@ -163,6 +165,8 @@ class CommandForwarder:
 
     def _send_reply(self, sender: int, number: int, protocol: int, reply: Reply) -> None:
         command = encode(ForwardedReply(sender, number, encode_reply(reply, protocol)))
+        if len(command) > COMMAND_BYTES_MAX:
+            command = encode(ForwardedReply(sender, number, encode_reply(CommandError(REPLY_TOO_LONG), protocol)))
 
         async def propose_reply() -> None:
             with contextlib.suppress(ReplicaError):  # The sender gives up when the epoch changes.

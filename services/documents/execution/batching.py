@@ -6,7 +6,7 @@ from itertools import count
 
 from msgspec import Struct
 
-from cluster.replica.commands import encode
+from cluster.replica.batching import encoded_size, pop_batch
 from cluster.replica.interface import Overloaded, ReplicaError
 from runtime.tasks import TaskScope, wait_for_event
 from services.documents.execution.store import Store, Unavailable, routing_key
@@ -16,7 +16,6 @@ from services.documents.state.records import Outcome
 from services.documents.state.writes import SUCCESS, NumberedWrite, WriteBatch
 
 BATCH_WRITES_MAX = 256
-BATCH_BYTES_MAX = 1 << 20
 QUEUE_WRITES_MAX = 8192
 COMMIT_SIBLINGS_MIN = 6
 """The number of concurrent writes to a shard from which a batch waits for more, like PostgreSQL's `commit_siblings`."""
@@ -85,7 +84,7 @@ class WriteBatcher:
         expected, commit_s = 0, 0.0
         for sequence in count(1):
             await waiting.wait_for_writes(expected, min(commit_s, COMMIT_DELAY_S_MAX))
-            batch, began_s = _take_batch(queue), clock.monotonic_s()
+            batch, began_s = pop_batch(queue, items_max=BATCH_WRITES_MAX, size=_write_size), clock.monotonic_s()
             try:
                 outcomes = await self._commit(writer, sequence, batch)
             except ReplicaError as error:
@@ -120,14 +119,9 @@ class WriteBatcher:
         return {number: outcome for outcomes in results for number, outcome in outcomes.items()}
 
 
-def _take_batch(queue: deque[_QueuedWrite]) -> list[_QueuedWrite]:
-    batch: list[_QueuedWrite] = []
-    size = 0
-    while queue and len(batch) < BATCH_WRITES_MAX and size < BATCH_BYTES_MAX:
-        batch.append(queue.popleft())
-        write = batch[-1].write
-        size += len(encode(write)) if write.actions or write.condition else len(write.item) + len(write.key)
-    return batch
+def _write_size(queued: _QueuedWrite) -> int:
+    write = queued.write
+    return encoded_size(write) if write.actions or write.condition else len(write.item) + len(write.key)
 
 
 def _fail(writes: list[_QueuedWrite], error: ReplicaError) -> None:

@@ -7,6 +7,7 @@ delivery. After a split, the child delivers nothing until its ancestors have del
 import asyncio
 from contextlib import suppress
 
+from cluster.replica.batching import first_batch
 from cluster.replica.interface import ReplicaError
 from cluster.replica.shards import Shard
 from runtime.tasks import wait_for_event
@@ -16,7 +17,6 @@ from services.documents.state.records import IndexChange
 from services.documents.state.shard import ItemShard
 
 DELIVERY_CHANGES_MAX = 500
-DELIVERY_BYTES_MAX = 1 << 20
 IDLE_S = 1.0
 """The longest wait for a change. A split or a snapshot replaces the state, and with it the wake-up callback."""
 
@@ -40,20 +40,10 @@ async def deliver_index_changes(store: Store, shard: Shard[ItemShard]) -> None:
     while True:
         has_changes.clear()
         shard.state.on_index_change = has_changes.set
-        if not (changes := _oldest_changes(shard.state)):
+        if not (changes := first_batch(shard.state.undelivered(), items_max=DELIVERY_CHANGES_MAX)):
             await wait_for_event(has_changes, IDLE_S)
         elif not await _try_deliver(store, shard, changes):
             await asyncio.sleep(RETRY_INTERVAL_S)
-
-
-def _oldest_changes(state: ItemShard) -> list[IndexChange]:
-    changes, size = [], 0
-    for change in state.undelivered():
-        changes.append(change)
-        size += len(change.key) + len(change.entry or b"")
-        if len(changes) >= DELIVERY_CHANGES_MAX or size >= DELIVERY_BYTES_MAX:
-            break
-    return changes
 
 
 async def _try_deliver(store: Store, shard: Shard[ItemShard], changes: list[IndexChange]) -> bool:

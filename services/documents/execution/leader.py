@@ -3,8 +3,9 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from itertools import islice
 
+from cluster.jobs import job_item, spawn_job
+from cluster.replica.batching import first_batch
 from cluster.replica.interface import ReplicaError
 from cluster.replica.shards import Shard
 from runtime.tasks import TaskScope
@@ -33,7 +34,6 @@ DECISION_RETENTION_S = 720
 RECEIPT_RETENTION_S = 24 * 3600
 TTL_AGE_S_MAX = 5 * 365 * 24 * 3600
 PAGE_RECORDS_MAX = 500
-PAGE_BYTES_MAX = 1 << 20
 PAGE_PAUSE_S = 0.05
 
 Page = list[tuple[bytes, bytes]]
@@ -53,10 +53,11 @@ class LeaderTasks:
     async def run(self, shard: Shard[ItemShard]) -> None:
         """Runs the tasks of one shard until it is cancelled."""
         async with TaskScope("shard tasks") as scope:
-            scope.spawn(_repeat(self._settings.ttl_interval_s, lambda: self._expire_items(shard)), name="ttl")
-            scope.spawn(_repeat(CLEANUP_INTERVAL_S, lambda: self._delete_old_records(shard)), name="cleanup")
-            scope.spawn(self._recover_locks(shard), name="recovery")
-            await deliver_index_changes(self._store, shard)
+            ttl_interval_s = self._settings.ttl_interval_s
+            spawn_job(scope, "item expiry", lambda: _repeat(ttl_interval_s, lambda: self._expire_items(shard)))
+            spawn_job(scope, "cleanup", lambda: _repeat(CLEANUP_INTERVAL_S, lambda: self._delete_old_records(shard)))
+            spawn_job(scope, "lock recovery", lambda: self._recover_locks(shard))
+            spawn_job(scope, "index delivery", lambda: deliver_index_changes(self._store, shard))
 
     async def _recover_locks(self, shard: Shard[ItemShard]) -> None:
         while True:
@@ -74,7 +75,11 @@ class LeaderTasks:
             start = records.ITEM + table.id
             while page := await _read_page(shard, start, records.ITEM + table.id):
                 now_s = self._store.retention_clock.wall_s()
-                writes = filter(None, (_expiry(table, key[1:], stored, now_s) for key, stored in page))
+                writes = []
+                for key, stored in page:
+                    with job_item("item expiry", f"an item of table {table.name}"):
+                        if (write := _expiry(table, key[1:], stored, now_s)) is not None:
+                            writes.append(write)
                 outcomes = await gather_all([self._batcher.submit(table, each, is_expiry=True) for each in writes])
                 self._store.metrics.expired_items.inc(sum(map(is_success, outcomes)))
                 start = page[-1][0] + b"\0"
@@ -132,13 +137,8 @@ async def _repeat(interval_s: float, work: Callable[[], Awaitable[None]]) -> Non
 async def _read_page(shard: Shard[ItemShard], start: bytes, prefix: bytes) -> Page:
     """Returns the next records under a prefix. It pauses first, which limits the CPU time of background scans."""
     await asyncio.sleep(PAGE_PAUSE_S)
-    page, size = [], 0
-    for record in islice(shard.state.scan(start, max(start, prefix_end(prefix))), PAGE_RECORDS_MAX):
-        page.append(record)
-        size += len(record[1])
-        if size >= PAGE_BYTES_MAX:
-            break
-    return page
+    found = shard.state.scan(start, max(start, prefix_end(prefix)))
+    return first_batch(found, items_max=PAGE_RECORDS_MAX, size=lambda record: len(record[0]) + len(record[1]))
 
 
 def _expiry(table: Table, key: bytes, stored: bytes, now_s: float) -> Write | None:

@@ -8,6 +8,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from cluster.aws.sts import ACCOUNT_ID
+from cluster.jobs import job_item
 from cluster.replica.commands import Command, CommandRefused
 from cluster.replica.interface import ReplicaError
 from cluster.spec import AWS_REGION
@@ -127,7 +128,7 @@ class TableExecutor:
     async def _try_complete(self, table: Table) -> None:
         """Applies a version of a table in all shards. After a failure the catalog's leader repeats every step."""
         store = self._store
-        with suppress(ReplicaError):
+        with job_item("table changes", table.name), suppress(ReplicaError):
             is_deleted = table.status == "DELETING"
             await store.propose_to_table(table.id, DropEntries(table.id) if is_deleted else InstallTable(table))
             for index in table.indexes:

@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 from cluster.clients.kv import KvClient, KvError, prefix_end
+from cluster.jobs import job_item
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
 from net.resilience import SharedLimiter, UsageReport
 from runtime import Clock
@@ -53,7 +54,8 @@ class QuotaExchange:
             group.create_task(self._kv.run(), name="kv")
             while True:
                 await asyncio.sleep(PERIOD_S if self._limiters.shared_limiters else aligned_delay_s(PERIOD_S))
-                await self.exchange_usage()
+                with job_item("rate limit exchange", "all routes"):
+                    await self.exchange_usage()
 
     async def close(self) -> None:
         """Releases this process's share of the rate-limit quota, and closes the kv client."""

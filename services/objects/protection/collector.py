@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
+from cluster.jobs import job_item
 from runtime import Clock
 from runtime.failpoints import failpoint, register
 from services.objects.errors import S3Error
@@ -42,12 +43,14 @@ class GarbageCollector:
             await asyncio.sleep(COLLECT_INTERVAL_S)
             for number, shard in enumerate(self.metadata.shards):
                 if shard.replica.leadership.is_self:
-                    try:
-                        await self.collect(number, max(0, int(self.clock.wall_s() * 1000) - GRACE_MS))
-                    except S3Error as error:
-                        _log.info(
-                            "garbage collection failed; retrying later", extra={"shard": number, "reason": str(error)}
-                        )
+                    with job_item("garbage collection", f"shard {number}"):
+                        try:
+                            await self.collect(number, max(0, int(self.clock.wall_s() * 1000) - GRACE_MS))
+                        except S3Error as error:
+                            _log.info(
+                                "garbage collection failed; retrying later",
+                                extra={"shard": number, "reason": str(error)},
+                            )
 
     async def collect(self, number: int, before_ms: int) -> int:
         """Deletes data that became garbage before `before_ms`. Returns the number of blobs. Raises S3Error."""

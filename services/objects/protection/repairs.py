@@ -15,6 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from heapq import heappop, heappush
 
+from cluster.jobs import spawn_job
 from runtime import Clock
 from runtime.tasks import TaskScope
 from services.objects.data.blobs import BlobStore, FragmentConflict
@@ -141,8 +142,8 @@ class RepairQueue:
     async def run(self) -> None:
         """Runs the repair workers. Never returns."""
         async with TaskScope("repairs") as scope:
-            for number in range(WORKERS):
-                scope.spawn(self._run_worker(), name=f"repairs {number}")
+            for _ in range(WORKERS):
+                spawn_job(scope, "blob repair", self._run_worker)
 
     async def _run_worker(self) -> None:
         while True:

@@ -15,6 +15,7 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from cluster.jobs import spawn_job
 from cluster.membership.core import EventKind as MemberChange
 from cluster.membership.driver import MemberView
 from cluster.presence.identity import PEER, is_orrery_process
@@ -144,8 +145,8 @@ class CheckRunner:
         unsubscribe = self._catalogue.subscribe(self._on_changes)
         try:
             async with TaskScope("checks") as scope:
-                scope.spawn(self._reconcile_loop(), name="keep")
-                scope.spawn(self._outbox.run(), name="outbox")
+                spawn_job(scope, "check reconciliation", self._reconcile_loop)
+                spawn_job(scope, "check results", self._outbox.run)
                 scope.spawn(self._prober.run(), name="prober")
                 if self._members is not None:
                     scope.spawn(self._watch_members(self._members), name="members")

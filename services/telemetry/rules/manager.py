@@ -8,9 +8,11 @@ import asyncio
 import logging
 import zlib
 from dataclasses import dataclass
+from functools import partial
 
 from prometheus_client import CollectorRegistry
 
+from cluster.jobs import job_item, spawn_job
 from cluster.replica import CommandRefused, ReplicaError
 from cluster.replica.state import LocalReplicatedState
 from cluster.telemetry.samples import COUNTER, GAUGE, Sample, ScrapeTimeCollector, counter
@@ -109,7 +111,7 @@ class RuleManager:
         while await self.read_barrier():  # noqa: ASYNC110 - a retry, not a wait for a local event
             await asyncio.sleep(POLL_S)
         for receiver in self.notifier.receivers.values():
-            scope.spawn(self.notifier.deliver(receiver), name=receiver.id)
+            spawn_job(scope, "alert delivery", partial(self.notifier.deliver, receiver))
         evaluators: dict[tuple[str, str], GroupEvaluator] = {}
         running: dict[tuple[str, str], asyncio.Task[None]] = {}
         while True:
@@ -122,7 +124,7 @@ class RuleManager:
             for key, group in groups.items():
                 if key not in running and self._due_time_ms(group, now_ms) is not None:
                     evaluator = evaluators.setdefault(key, GroupEvaluator(self._engine, self._store, self._clock))
-                    running[key] = scope.spawn(self._evaluate(group, evaluator), name="evaluate")
+                    running[key] = scope.spawn(self._try_evaluate(group, evaluator), name="evaluate")
             waits_s = [
                 (each.interval_ms - _time_since_scheduled_ms(each, now_ms)) / 1000
                 for each in groups.values()
@@ -138,6 +140,10 @@ class RuleManager:
         scheduled_ms = now_ms - _time_since_scheduled_ms(group, now_ms)
         is_due = scheduled_ms > previous.time_ms or previous.time_ms - now_ms > CLOCK_SKEW_MS_MAX
         return scheduled_ms if is_due else None
+
+    async def _try_evaluate(self, group: RuleGroup, evaluator: GroupEvaluator) -> None:
+        with job_item("rules", f"group {group.name} of {group.file}"):
+            await self._evaluate(group, evaluator)
 
     async def _evaluate(self, group: RuleGroup, evaluator: GroupEvaluator) -> None:
         async with self._slots:

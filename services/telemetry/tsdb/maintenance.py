@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 
 from cluster.replica import CommandRefused, ReplicaError
+from cluster.replica.batching import first_batch
 from cluster.replica.state import LocalReplicatedState, StateReplica
 from runtime import Clock
 from runtime.failpoints import failpoint, register
@@ -153,9 +154,9 @@ class Maintenance:
                 directory.lasts.append(last_key)
                 pages.append(page)
                 size_bytes += len(page)
-                if sum(map(len, pages)) >= COMMAND_BYTES:
-                    await self._replicas.propose(PutBlockPages(block_id, len(directory.firsts) - len(pages), pages))
-                    pages = []
+                if len(batch := first_batch(pages, bytes_max=COMMAND_BYTES, size=len)) < len(pages):
+                    await self._replicas.propose(PutBlockPages(block_id, len(directory.firsts) - len(pages), batch))
+                    pages = pages[len(batch) :]
                 await asyncio.sleep(0)
         count = len(directory.firsts)
         if pages:

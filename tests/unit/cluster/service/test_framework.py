@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 from prometheus_client import CollectorRegistry
 
+from cluster.jobs import spawn_job
 from cluster.service import Process, Service, ServiceConfig, run
 from cluster.service.framework import serve
 from cluster.telemetry import Check
@@ -66,6 +67,8 @@ class RecordingService(Service[RecordingConfig]):
         type(self).running = self.process
         if self.fails == "task":
             scope.spawn(self._fail(), name="fail")
+        elif self.fails == "job":
+            spawn_job(scope, "failing", self._fail)
 
     async def _fail(self) -> None:
         raise OSError("a task")
@@ -140,6 +143,19 @@ async def test_resources_are_released_on_any_failure(fails: str, told: list[str]
     with pytest.raises((OSError, ExceptionGroup)):
         await run(kind, config, StopSignal())
     assert kind.told == told
+
+
+async def test_failing_job_is_reported_and_the_process_continues() -> None:
+    kind, config = make_service_class("job")
+    kind.open_now.set()
+    stop = StopSignal()
+    serving = asyncio.create_task(run(kind, config, stop))
+    await until(lambda: "start_tasks" in kind.told and kind.running.jobs.notices(), "the job has failed")
+    assert kind.running.metrics.get_sample_value("orrery_background_job_failing", {"name": "failing"}) == 1
+    assert "'failing'" in str((await asyncio.to_thread(get(config, "/info")))[1]["notices"])
+    assert (await asyncio.to_thread(get(config, "/readyz?format=json")))[0] == 200
+    stop.set("the test is over")
+    await serving
 
 
 async def test_unhealthy_process_delays_accept_on_shared_port(monkeypatch: pytest.MonkeyPatch) -> None:
