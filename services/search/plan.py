@@ -49,6 +49,10 @@ class Page(Struct, frozen=True):
     version: bool = False
     seq_no: bool = False
     scores: bool = True
+    stored_fields: list[str] = []
+    """The names in `fields` that only `stored_fields` selects."""
+    docvalue_fields: list[str] = []
+    """The names in `fields` that only `docvalue_fields` selects."""
 
 
 class Aggregation(Struct, frozen=True):

@@ -36,7 +36,7 @@ def test_a_query_that_cannot_be_evaluated_deletes_nothing():
         path = "/books/_delete_by_query?refresh"
         for query in ({}, [], "", 0, False):
             await assert_rejected(call, "[query]", "POST", path, {"query": query})
-        for name in ("_index", "_routing", "_seq_no"):
+        for name in ("_index", "_routing", "_seq_no", "_ignored", "_field_names"):
             for query in ({"term": {name: "books"}}, {"exists": {"field": name}}):
                 await assert_rejected(call, name, "POST", path, {"query": {"bool": {"must_not": query}}})
         for text in ("tag:a AND year:[x TO y]", "tag:a AND year:x*"):
@@ -242,5 +242,47 @@ def test_a_short_search_waits_for_the_next_loop_iteration_instead_of_a_thread():
             patch.object(SimulatedIndexes, "run", side_effect=AssertionError),
         ):
             assert await count(call, "books") == 1
+
+    run_client(steps)
+
+
+def test_alias_actions_select_from_the_state_before_the_request():
+    """The expected statuses and aliases are those of OpenSearch 3.5."""
+
+    def add(index, alias="x"):
+        return {"add": {"index": index, "alias": alias}}
+
+    def remove(index, alias="x", **options):
+        return {"remove": {"index": index, "alias": alias, **options}}
+
+    async def steps(call):
+        for name in ("a1", "a2"):
+            await succeed(call, "PUT", f"/{name}")
+        for actions, *expected in (
+            ([add("a2"), remove("a*")], 200, "y", "x"),
+            ([remove("a*"), add("a2")], 200, "y", "x"),
+            ([add("a2"), remove("*", "*")], 200, "", "x"),
+            ([add("a1"), remove("a1")], 200, "y", ""),
+            ([remove("a1"), add("typo*")], 404, "xy", ""),
+            ([remove("typo*"), add("a2")], 404, "xy", ""),
+            ([remove("a2"), remove("a2", "y")], 404, "xy", ""),
+            ([remove("a2", must_exist=False)], 200, "xy", ""),
+            ([remove("a*", must_exist=True)], 404, "xy", ""),
+            ([remove("a1", "x,y")], 404, "xy", ""),
+        ):
+            await call("DELETE", "/a*/_alias/*")
+            await succeed(call, "POST", "/_aliases", {"actions": [add("a1"), add("a1", "y")]})
+            status, _ = await call("POST", "/_aliases", {"actions": actions})
+            found = await succeed(call, "GET", "/_alias")
+            assert [status, *("".join(sorted(found[name]["aliases"])) for name in ("a1", "a2"))] == expected, actions
+
+    run_client(steps)
+
+
+def test_the_source_parameter_overrides_stored_fields():
+    async def steps(call):
+        await succeed(call, "PUT", "/books/_doc/1?refresh", {"tag": "a"})
+        response = await succeed(call, "POST", "/books/_search?_source=true", {"stored_fields": "tag"})
+        assert response["hits"]["hits"][0]["_source"] == {"tag": "a"}
 
     run_client(steps)

@@ -23,6 +23,10 @@ def _matches(patterns: str, name: str) -> bool:
     return any(each == "_all" or glob_matches(each, name) for each in patterns.split(","))
 
 
+def _aliases_not_found(reason: str) -> SearchError:
+    return SearchError("aliases_not_found_exception", reason, 404)
+
+
 def _settings(index: Index) -> Any:
     return {
         "index": index.settings
@@ -202,32 +206,45 @@ class IndexApi:
         return await self._change_aliases(call, as_list(call.json().get("actions")))
 
     async def _change_aliases(self, call: Call, actions: list[Any]) -> Any:
+        """Applies the actions atomically. They select indexes and aliases in the catalog as it was before the first."""
+
         def edit(catalog: Catalog) -> None:
-            for action in actions:
-                kind, body = Options("actions", action).only_entry()
-                options, removed = Options(kind, body), 0
-                expression = ",".join(options.texts("index") + options.texts("indices"))
-                names = options.texts("alias") + options.texts("aliases")
-                if kind not in ("add", "remove") or not expression or not 0 < len(names) <= ALIASES_MAX:
-                    raise unsupported(f"the alias action [{kind}] with these options")
-                for index, _ in catalog.resolve(expression, call.caller, "admin", Expansion(aliases=False)):
-                    aliases = {key: own for key, own in index.aliases.items() if not _matches(",".join(names), key)}
-                    removed += len(index.aliases) - len(aliases)
-                    for name in names if kind == "add" else ():
-                        call.caller.require("admin", name)
-                        aliases[name] = alias_definition(
-                            name, Options(kind, options.unread), self._catalog.mapping(index)
-                        )
-                    catalog.indexes[index.name] = replace(index, aliases=aliases)
-                if kind == "remove":
-                    if options.flag("must_exist", len(actions) == 1) and not removed:
-                        raise SearchError("aliases_not_found_exception", f"aliases {names} missing", 404)
-                    options.finish()
+            before = replace(catalog, indexes=dict(catalog.indexes))
+            if not sum(self._apply_alias_action(call, before, catalog, action) for action in actions):
+                raise _aliases_not_found("none of the aliases to remove exists")
 
         if not 0 < len(actions) <= ALIASES_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"a request requires 1 to {ALIASES_MAX} alias actions")
         await self._catalog.change(edit)
         return ACKNOWLEDGED
+
+    def _apply_alias_action(self, call: Call, before: Catalog, catalog: Catalog, action: Any) -> bool:
+        """Changes `catalog`. Returns False if the action finds no alias to remove and has no `must_exist`."""
+        kind, body = Options("actions", action).only_entry()
+        options = Options(kind, body)
+        expression = ",".join(options.texts("index") + options.texts("indices"))
+        names = options.texts("alias") + options.texts("aliases")
+        if kind not in ("add", "remove") or not expression or not 0 < len(names) <= ALIASES_MAX:
+            raise unsupported(f"the alias action [{kind}] with these options")
+        is_effective, must_exist = kind == "add" or "must_exist" in options.unread, False
+        if kind == "remove":
+            must_exist = options.flag("must_exist")
+            options.finish()
+        for index, _ in before.resolve(expression, call.caller, "admin", Expansion(allow_none=False, aliases=False)):
+            aliases = dict(catalog.indexes[index.name].aliases)
+            for name in names:
+                if kind == "add":
+                    call.caller.require("admin", name)
+                    aliases[name] = alias_definition(name, Options(kind, options.unread), self._catalog.mapping(index))
+                    continue
+                selected = [key for key in index.aliases if name == "_all" or glob_matches(name, key)]
+                if must_exist and aliases.keys().isdisjoint(selected):
+                    raise _aliases_not_found(f"aliases [{name}] missing in the index [{index.name}]")
+                for key in selected:
+                    aliases.pop(key, None)
+                    is_effective = True
+            catalog.indexes[index.name] = replace(index, aliases=aliases)
+        return is_effective
 
 
 class _TemplateApi:

@@ -41,7 +41,8 @@ def _body(call: Call) -> dict[str, Any]:
         body["track_total_hits"] = {"true": True, "false": False}.get(total, total)
     if sort := [each.partition(":") for each in call.names("sort")]:
         body["sort"] = [{name: order} if order else name for name, _, order in sort]
-    if (selection := source_filter(call)) is not True:
+    overrides_body = "_source" in options.unread and ("_source" in body or "stored_fields" in body)
+    if (selection := source_filter(call)) is not True or overrides_body:
         body["_source"] = selection
     if "q" in options.unread:
         query = {key: options.get(key) for key in ("default_operator", "analyze_wildcard")}

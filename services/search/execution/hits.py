@@ -1,5 +1,6 @@
 """Encodes the hits of one shard, and merges the hits of several shards."""
 
+from functools import cache, partial
 from operator import attrgetter
 from typing import Any
 
@@ -9,8 +10,8 @@ from runtime.search_index import Snapshot
 from services.search.errors import SearchError
 from services.search.execution.highlighting import highlight
 from services.search.execution.ranking import BY_SCORE, Ranked, sort_items
-from services.search.mapping.documents import Stored, decode_stored, values_at
-from services.search.mapping.fields import display_value
+from services.search.mapping.documents import Stored, decode_stored, field_values, values_at
+from services.search.mapping.fields import display_value, source_value
 from services.search.mapping.mapping import Mapping
 from services.search.options import glob_matches
 from services.search.plan import Hit, Hits, Page
@@ -64,12 +65,22 @@ def filter_source(source: Any, includes: list[str], excludes: list[str], prefix:
     return result
 
 
-def _fields(mapping: Mapping, names: list[str], stored: Stored, source: Any) -> dict[str, list[Any]]:
-    found = {}
-    for field in filter(None, map(mapping.fields.get, names)):
-        if field.key in stored.values:
-            found[field.name] = [display_value(field.type, value, field.format) for value in stored.values[field.key]]
-        elif values := values_at(source, field.name):
+def _fields(mapping: Mapping, page: Page, stored: Stored, source: Any) -> dict[str, list[Any]]:
+    """Returns the requested fields of a hit. Doc values are sorted, and all other values have the source's order."""
+    scope = stored.nested[-1][0] if stored.nested else ""
+    parsed = cache(partial(field_values, mapping, source, scope))
+    stored_names, docvalue_names, found = set(page.stored_fields), set(page.docvalue_fields), {}
+    for field in filter(None, map(mapping.fields.get, page.fields)):
+        is_stored = field.name in stored_names
+        if is_stored and field.scope != scope:
+            continue
+        if field.key[0] == "-":
+            values = values_at(source, field.name)
+        elif field.name in docvalue_names and field.type != "text":
+            values = [display_value(field.type, value, field.format) for value in stored.values.get(field.key, ())]
+        else:
+            values = [source_value(field, value) for value in parsed(copies=is_stored).get(field.name, ())]
+        if values:
             found[field.name] = values
     return found
 
@@ -94,7 +105,7 @@ def _apply_options(hit: _HitJson, mapping: Mapping, page: Page, match: Ranked, s
     elif is_filtered:
         hit._source = filter_source(source, page.includes, page.excludes, parent)
     if page.fields:
-        hit.fields = _fields(mapping, page.fields, stored, source) or None
+        hit.fields = _fields(mapping, page, stored, source) or None
     if page.highlights:
         found = {each.field: own for each in page.highlights if (own := highlight(mapping, source, each))}
         hit.highlight = found or None

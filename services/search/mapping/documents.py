@@ -70,6 +70,7 @@ class _Parser(msgspec.Struct, gc=False):
 
     _mapping: Mapping
     _lenient: bool
+    _copies: bool = True
     nodes: list[_Node] = []
     new: dict[str, Any] = {}
 
@@ -148,7 +149,7 @@ class _Parser(msgspec.Struct, gc=False):
                 self._reject(f"field [{each.name}] has a term longer than {TERM_BYTES_MAX} bytes", ILLEGAL_ARGUMENT)
             else:
                 node.values.setdefault(each.name, []).append(converted)
-        if not is_copy and value is not None:
+        if self._copies and not is_copy and value is not None:
             for name in field.copy_to:
                 self._copy(name, value, node)
 
@@ -245,6 +246,20 @@ def index_entries(mapping: Mapping, document: Document) -> list[Entry]:
             own_document = msgspec.structs.replace(document, source=msgspec.json.encode(node.source))
         entries.append(Entry(fields, _encode_stored(Stored(own_document, sortable, node.location))))
     return entries
+
+
+def field_values(mapping: Mapping, source: Any, scope: str, *, copies: bool) -> dict[str, list[Any]]:
+    """Returns the indexed values of each field in source order, including those of nested documents.
+
+    `source` is a root document, or a nested document at the path `scope`. `copies` adds the values of `copy_to`.
+    """
+    for key in reversed(scope.split(".")) if scope else ():
+        source = {key: source}
+    found: dict[str, list[Any]] = {}
+    for node in _Parser(mapping, True, copies).parse(source).nodes:
+        for name, values in node.values.items():
+            found.setdefault(name, []).extend(values)
+    return found
 
 
 def values_at(source: Any, path: str) -> list[Any]:

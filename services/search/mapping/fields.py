@@ -3,6 +3,7 @@
 import ipaddress
 import math
 import struct
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from decimal import Decimal, InvalidOperation
 from typing import Any
@@ -27,8 +28,8 @@ _KINDS = {
 }
 """The kind of index field for each type. Values of the kind `-` are kept only in the source."""
 _HINTS = (
-    "fields", "store", "doc_values", "norms", "index_options", "term_vector", "eager_global_ordinals", "meta",
-    "relations", "index_prefixes", "index_phrases",
+    "fields", "norms", "index_options", "term_vector", "eager_global_ordinals", "meta", "relations", "index_prefixes",
+    "index_phrases",
 )  # fmt: skip
 
 NODE = "i:_node"
@@ -59,8 +60,10 @@ class Field:
     ignore_malformed: bool = False
     coerce: bool = True
     searchable: bool = True
+    """Whether OpenSearch can search the field, which requires an index or doc values."""
     fielddata: bool = False
     scaling_factor: float = 1.0
+    is_stored: bool = False
     plain_length_max: int = -1
     """The length up to which a string is valid, needs no conversion and belongs to no other field."""
     plain_bits: int = 0
@@ -126,6 +129,16 @@ def display_value(field_type: str, value: Any, date_format: str = DEFAULT_FORMAT
     return bool(value) if field_type == "boolean" else value
 
 
+def source_value(field: Field, value: Any) -> Any:
+    """Returns an indexed value as `fields` shows it. A float has the fewest digits that identify it."""
+    if field.type in ("float", "half_float"):
+        for digits in range(1, 10):
+            with suppress(ValueError):  # Rounding can exceed the type's range.
+                if field.convert(rounded := float(f"{value:.{digits}g}")) == value:
+                    return rounded
+    return display_value(field.type, value, field.format)
+
+
 def build_field(name: str, definition: Any, scope: str, analysis: Analysis, is_multi_field: bool = False) -> Field:
     """Validates the definition of a leaf and returns its field."""
     options = Options(name, definition, MAPPER_PARSING)
@@ -141,6 +154,10 @@ def build_field(name: str, definition: Any, scope: str, analysis: Analysis, is_m
     children = options.object("fields")
     if children and is_multi_field:
         raise unsupported(f"a multi-field inside the multi-field [{name}]", MAPPER_PARSING)
+    # Stored mappings can have any value for these two parameters, so they are not validated.
+    is_stored = str(options.get("store")).lower() == "true"
+    has_doc_values = str(options.get("doc_values", kind != "binary")).lower() == "true" and kind != "text"
+    is_indexed = options.flag("index", True) and (kind != "binary" or is_stored)
     field = Field(
         name,
         kind,
@@ -155,9 +172,10 @@ def build_field(name: str, definition: Any, scope: str, analysis: Analysis, is_m
         options.integer("ignore_above", 2**31),
         options.flag("ignore_malformed"),
         options.flag("coerce", True),
-        options.flag("index", True),
+        is_indexed or has_doc_values,
         options.flag("fielddata"),
         options.number("scaling_factor", 1.0, 1e-9),
+        is_stored,
     )
     options.finish(*_HINTS)
     return _with_plain_limits(field)

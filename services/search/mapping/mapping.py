@@ -12,7 +12,7 @@ from services.search.options import Options, as_list, glob_matches
 FIELDS_MAX = 1000
 DEPTH_MAX = 20
 METADATA_FIELDS = ("_id", "_index", "_source", "_routing", "_version", "_seq_no", "_node", "_root", "_parent", "_marks")
-_UNSEARCHABLE = ("_index", "_routing", "_version", "_seq_no")
+_UNSEARCHABLE = ("_index", "_routing", "_version", "_seq_no", "_source", "_ignored", "_field_names", "_nested_path")
 _UPDATABLE = (
     "search_analyzer",
     "ignore_above",
@@ -79,7 +79,8 @@ class Mapping:
 
     def field(self, name: str) -> Field | None:
         """Returns a field, or None if it is unmapped. Raises SearchError for a metadata field other than `_id`."""
-        if name in _UNSEARCHABLE:  # Treated as unmapped, it would make a negated clause match every document.
+        if name in _UNSEARCHABLE and name not in self.fields:
+            # Treated as unmapped, it would make a negated clause match every document.
             raise unsupported(f"a search on the metadata field [{name}]")
         return _ID if name == "_id" else self.fields.get(name)
 

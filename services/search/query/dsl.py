@@ -27,6 +27,22 @@ def in_scope(path: str) -> q.Query:
     return q.Terms(MARKS, [f"path:{path}"]) if path else q.negated(q.Terms(MARKS, [NESTED_MARK]))
 
 
+def _range_bounds(options: Options) -> dict[str, Any]:
+    """Returns the bounds of a `range` query. As in OpenSearch, a later option overrides an earlier one."""
+    bounds = {}
+    for operator, value_key, flag_key in (("gt", "from", "include_lower"), ("lt", "to", "include_upper")):
+        value, is_inclusive = None, True
+        for key in [*options.unread]:
+            if key == flag_key:
+                is_inclusive = options.flag(key, True)
+            elif key == value_key:
+                value = options.get(key)
+            elif key in (operator, f"{operator}e"):
+                value, is_inclusive = options.get(key), key != operator
+        bounds[f"{operator}e" if is_inclusive else operator] = value
+    return bounds
+
+
 class QueryCompiler:
     """Compiles the queries of one request. `scope` is the nested path whose documents a query selects."""
 
@@ -63,13 +79,9 @@ class QueryCompiler:
             return query if query is not None else q.All() if match.empty_matches_all else q.NOTHING
         if kind == "range":
             leaves.count_clauses()
-            bounds = {
-                "gte" if options.flag("include_lower", True) else "gt": options.get("from"),
-                "lte" if options.flag("include_upper", True) else "lt": options.get("to"),
-            }
-            bounds = {key: value for key, value in bounds.items() if value is not None}
-            bounds |= {key: options.get(key) for key in [*options.unread] if key in ("gt", "gte", "lt", "lte")}
-            return leaves.range(field, bounds, options.text("format", ""), options.text("time_zone", ""))
+            return leaves.range(
+                field, _range_bounds(options), options.text("format", ""), options.text("time_zone", "")
+            )
         if kind == "fuzzy":
             options.unread.setdefault("fuzziness", "AUTO")
             match = replace(leaves.match_options(options), transpositions=options.flag("transpositions", True))
@@ -96,10 +108,12 @@ class QueryCompiler:
                 must, filters, should = clauses("must"), clauses("filter"), clauses("should")
                 must_not = clauses("must_not", "mustNot")
                 minimum = build.minimum_should_match(options.text("minimum_should_match", "0"), len(should))
-                options.flag("adjust_pure_negative")
+                adjusts_negation = options.flag("adjust_pure_negative", True)
                 if not (must or filters or should or must_not):
                     self.leaves.count_clauses()
                     return q.All()
+                if not (must or filters or should):
+                    return q.Bool(must_not=must_not) if adjusts_negation else q.NOTHING
                 return q.Bool(must, filters, should, must_not, max(minimum, int(bool(should and not must + filters))))
             case "dis_max":
                 return build.best_of(list(clauses("queries")), options.number("tie_breaker", 0, 0, 1))
@@ -132,7 +146,9 @@ class QueryCompiler:
         fields, all_fields = leaves.weighted_fields(options.texts("fields"))
         match = leaves.match_options(options)
         match = replace(match, lenient=match.lenient or all_fields)
-        queries = []
+        queries: list[q.Query] = []
+        if match.empty_matches_all and any(leaves.has_no_terms(field, text, match) for field, _ in fields):
+            queries.append(q.All())
         if kind == "cross_fields":
             # Positions are comparable only among the fields that share an analyzer.
             groups: dict[tuple[int, int], dict[int, list[q.Query]]] = {}
@@ -148,7 +164,7 @@ class QueryCompiler:
         for field, boost in fields:
             if (query := leaves.match(field, text, match, "match" if kind.endswith("fields") else kind)) is not None:
                 queries.append(build.boosted(query, boost))
-        return build.best_of(queries, tie_breaker) if queries or not match.empty_matches_all else q.All()
+        return build.best_of(queries, tie_breaker)
 
     def _nested(self, options: Options, scope: str, depth: int) -> q.Query:
         path, body, ignore_unmapped = options.text("path"), options.required("query"), options.flag("ignore_unmapped")

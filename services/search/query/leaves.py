@@ -123,8 +123,13 @@ class Leaves:
         return list(found.values()), "*" in patterns
 
     def exists(self, name: str) -> q.Query:
+        """Returns the query for documents with an indexed value in a field, or in any field of an object."""
         fields = self.mapping.matching(f"{name}.*" if name in self.mapping.objects else name)
         self.count_clauses(len(fields))
+        fields = [field for field in fields if field.searchable]
+        for field in fields:
+            if field.key[0] == "-":  # The index has no record of its values, so a negation would match everything.
+                raise unsupported(f"an [exists] query on the field [{field.name}] of type [{field.type}]")
         texts = [q.Terms(MARKS, [f"has:{field.key}"]) for field in fields if field.type == "text"]
         return q.Boost(q.any_of([*texts, *(q.Range(field.key) for field in fields if field.key[0] in "kif")]), 1, True)
 
@@ -149,6 +154,8 @@ class Leaves:
         try:
             if _searchable(field).type in INTEGER_BITS:
                 values = [value for value in values if (number := parse_number(value)) == int(number)]
+            if field.type == "boolean" and "" in values:  # It means false only in a document.
+                raise ValueError("expected [true] or [false]")
             return q.Terms(field.key, [field.convert(value) for value in values])
         except ValueError as error:
             raise _bad_value(field, error) from None
@@ -222,6 +229,11 @@ class Leaves:
         paths = self.paths(field, text, options, is_phrase=kind.startswith("phrase"))
         queries = [self._match_path(field, positions, options, kind) for positions in paths if positions]
         return best_of(queries, 0.0) if queries else None
+
+    def has_no_terms(self, field: Field, text: str, options: MatchOptions) -> bool:
+        """Returns whether the analyzer that `match` would use removes all of a text."""
+        is_analyzed = field.type == "text" or (field.type == "keyword" and options.analyzer is not None)
+        return is_analyzed and not any(self.paths(field, text, options))
 
     def _match_path(self, field: Field, positions: dict[int, list[str]], options: MatchOptions, kind: str) -> q.Query:
         last_prefix = kind.endswith("prefix")

@@ -5,7 +5,7 @@ from typing import Any
 from runtime.search_query import Query
 from services.search.errors import ILLEGAL_ARGUMENT, QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.fields import NODE, Field
-from services.search.mapping.mapping import METADATA_FIELDS, Mapping
+from services.search.mapping.mapping import Mapping
 from services.search.options import Options, as_list, as_text
 from services.search.plan import SCORE, Highlight, Page, SortKey
 from services.search.query.dsl import QueryCompiler
@@ -103,6 +103,21 @@ def _highlights(compiler: QueryCompiler, body: dict[str, Any], query: Query) -> 
     return list(found.values())
 
 
+def _field_patterns(options: Options, key: str) -> list[str]:
+    patterns = []
+    for each in as_list(options.get(key)):
+        own = Options(key, each if isinstance(each, dict) else {"field": each})
+        patterns.append(own.text("field"))
+        own.finish()
+    return patterns
+
+
+def _field_names(mapping: Mapping, patterns: list[str]) -> set[str]:
+    """Returns the names of the mapped fields that the patterns select. Metadata fields are not among them."""
+    own = {pattern for pattern in patterns if "*" in pattern or pattern in mapping.fields}
+    return {field.name for pattern in own for field in mapping.matching(pattern)}
+
+
 def compile_page(compiler: QueryCompiler, options: Options, query: Query, size: int, window: int) -> Page:
     """Reads the options of a search request or a `top_hits` aggregation that concern its hits."""
     mapping = compiler.mapping
@@ -128,24 +143,25 @@ def compile_page(compiler: QueryCompiler, options: Options, query: Query, size: 
     )
     includes, excludes = (filters.texts(key) + filters.texts(key + "s") for key in ("include", "exclude"))
     filters.finish()
-    patterns = options.texts("stored_fields")
-    for each in as_list(options.get("fields")) + as_list(options.get("docvalue_fields")):
-        own = Options("fields", each if isinstance(each, dict) else {"field": each})
-        patterns.append(own.text("field"))
-        own.finish()
-    if len(includes) + len(excludes) + len(patterns) > PATTERNS_MAX:
+    stored_patterns = options.texts("stored_fields")
+    patterns, docvalue_patterns = _field_patterns(options, "fields"), _field_patterns(options, "docvalue_fields")
+    if sum(map(len, (includes, excludes, stored_patterns, patterns, docvalue_patterns))) > PATTERNS_MAX:
         raise unsupported(f"a request with more than {PATTERNS_MAX} field patterns")
+    fields, docvalue_fields = _field_names(mapping, patterns), _field_names(mapping, docvalue_patterns)
+    stored_fields = {name for name in _field_names(mapping, stored_patterns) if mapping.fields[name].is_stored}
     return Page(
         start,
         size,
         sort,
         None if after is None else _after(mapping, sort, as_list(after)),
-        source is not False,
+        source is not False or "_source" in stored_patterns,
         includes,
         excludes,
-        sorted({field.name for name in set(patterns) - set(METADATA_FIELDS) for field in mapping.matching(name)}),
+        sorted(fields | stored_fields | docvalue_fields),
         _highlights(compiler, options.object("highlight"), query),
         options.flag("version"),
         options.flag("seq_no_primary_term"),
         options.flag("track_scores") or not sort or any(key.key == SCORE for key in sort),
+        sorted(stored_fields - fields - docvalue_fields),
+        sorted(docvalue_fields - fields),
     )

@@ -16,6 +16,8 @@ from services.search.query import leaves as build
 _Fields: TypeAlias = list[tuple[Field, float]]
 _EXISTS: _Fields = []
 """Stands for the field `_exists_`, whose values are the names of fields."""
+_OBJECT = "object"
+"""The type of a field that stands for an object. Only the value `*` matches it."""
 _WORD = re.compile(r'(?:\\.|[^\s\\()\[\]{}:^~"!/])+|!(?=\s)', re.DOTALL)
 _QUOTED = re.compile(r'"((?:\\.|[^"\\])*)"', re.DOTALL)
 _RANGE = re.compile(r'([\[{])\s*("[^"]*"|[^\s"\]}]+)\s+TO\s+("[^"]*"|[^\s"\]}]+)\s*([\]}])')
@@ -41,7 +43,7 @@ class _Parser:
         self._leaves = leaves
         self._text = options.text("query")
         self._at = 0
-        self.fields, self._all_fields = leaves.weighted_fields(options.texts("fields") + options.texts("default_field"))
+        self.fields, self._all_fields = self._resolve(options.texts("default_field"), options.texts("fields"))
         self._fuzziness = options.text("fuzziness", "AUTO")
         self._slop = options.integer("phrase_slop", 0, 0, 10_000)
         self._tie_breaker = options.number("tie_breaker", 0, 0, 1)
@@ -49,6 +51,12 @@ class _Parser:
         self._options = leaves.match_options(options, "default_operator")
         if len(self._text) > build.QUERY_TEXT_LENGTH_MAX:
             raise unsupported(f"a query text of more than {build.QUERY_TEXT_LENGTH_MAX} characters")
+
+    def _resolve(self, names: list[str], patterns: list[str]) -> tuple[_Fields, bool]:
+        """Returns the selected fields, and whether they are all fields. Only `names` can select objects."""
+        fields, is_all = self._leaves.weighted_fields(patterns + names)
+        objects = [(Field(name, _OBJECT, ""), 1.0) for name in names if name and name in self._leaves.mapping.objects]
+        return fields + objects, is_all
 
     def _take(self, pattern: re.Pattern[str]) -> re.Match[str] | None:
         if match := pattern.match(self._text, self._at):
@@ -114,8 +122,9 @@ class _Parser:
         start = self._at
         if (word := self._take(_WORD)) and word[0][0] not in "<>" and self._take_text(":"):
             self._take(_SPACE)
-            fields = _EXISTS if word[0] == "_exists_" else self._leaves.weighted_fields([_unescape(word[0])])[0]
-            is_all = word[0] == "*"
+            fields, is_all = (_EXISTS, False) if word[0] == "_exists_" else self._resolve([_unescape(word[0])], [])
+            if is_all and fields == self.fields:  # A group recognizes the default fields by identity.
+                fields = self.fields
         else:
             self._at, is_all = start, fields is self.fields and self._all_fields
         query = self.group(fields, depth + 1) if self._take_text("(") else self._value(fields, is_all)
@@ -128,7 +137,7 @@ class _Parser:
         return suffix[2] if suffix else None
 
     def _on_fields(self, fields: _Fields, is_all: bool, make: Callable[[Field], q.Query | None]) -> q.Query | None:
-        queries, has_failed = [], False
+        fields, queries, has_failed = [pair for pair in fields if pair[0].type != _OBJECT], [], False
         for field, boost in fields:
             try:
                 if (query := make(field)) is not None:
@@ -153,19 +162,28 @@ class _Parser:
         comparison = self._take(_COMPARISON)
         return {_OPERATORS[comparison[1]]: _unescape(comparison[2]).strip('"')} if comparison else None
 
+    def _range(self, bounds: dict[str, str], field: Field) -> q.Query:
+        if not bounds and field.type == "text" and field.searchable:  # Unlike `*`, `[* TO *]` requires a term.
+            return self._leaves.wildcard(field, [[], []])
+        return self._leaves.range(field, {key: build.normalized(field, end) for key, end in bounds.items()})
+
     def _value(self, fields: _Fields, is_all: bool) -> q.Query | None:
         leaves, on_fields = self._leaves, partial(self._on_fields, fields, is_all)
         if quoted := self._take(_QUOTED):
             slop = Options("query_string", {"slop": self._tilde() or None}).integer("slop", self._slop, 0, 10_000)
             return self._match(fields, is_all, quoted[1], "phrase", slop=slop)
         if (bounds := self._bounds()) is not None:
-            return on_fields(lambda f: leaves.range(f, {key: build.normalized(f, end) for key, end in bounds.items()}))
+            return on_fields(partial(self._range, bounds))
         if self._take_text("/"):
             raise unsupported("a regular expression in [query_string]", QUERY_SHARD)
         if not (word := self._take(_WORD)) or (text := word[0]) in _KEYWORDS:
             raise self._error("expected a term")
         if text == "*":
-            return q.All() if is_all else on_fields(lambda field: leaves.exists(field.name))
+            if is_all:
+                return q.All()
+            return build.best_of(
+                [build.boosted(leaves.exists(f.name), boost) for f, boost in fields], self._tie_breaker
+            )
         if (edits := self._tilde()) is not None:
             fuzzy = replace(self._options, fuzziness=edits or self._fuzziness)
             query = on_fields(lambda field: leaves.fuzzy(field, build.normalized(field, _unescape(text)), fuzzy))
