@@ -63,6 +63,7 @@ class AwsAuthenticator:
         self._clock = process.runtime.clock
         self._section = section
         self._access = process.users.access if process.users is not None else None
+        self.has_users = self._access is not None
         self._is_open = not section.root_secret_key and process.tls is None and self._access is None
 
     def authenticate(self, request: Request) -> AwsCaller:

@@ -109,9 +109,12 @@ class Catalog(Struct):
                     for index in self.indexes.values()
                     if ("closed" if index.is_closed else "open") in expansion.states
                     for name in (index.name, *(index.aliases if expansion.aliases else ()))
-                    if glob_matches(part, name) and caller.allows(action, index.name)
+                    if glob_matches(part, name)
+                    and caller.allows(action, index.name)
+                    and not caller.denies(action, name)
                 ]
             else:
+                caller.reject_denied_alias(action, part)
                 targets = self.named(part)
                 for name in [target.entry.name for target in targets] or [part]:
                     caller.require(action, name)
@@ -129,6 +132,7 @@ class Catalog(Struct):
 
     def single(self, name: str, caller: Caller, action: str) -> Index | None:
         """Returns the open index for a document operation, or None if the name is unknown. Raises SearchError."""
+        caller.reject_denied_alias(action, name)
         indexes = [target.entry for target in self.named(name)]
         if action == "write" and indexes and name not in self.indexes:
             flags = [(each, each.aliases[name].get("is_write_index", len(indexes) == 1)) for each in indexes]

@@ -32,5 +32,10 @@ class Caller:
             reason = f"no permissions for [{action}] and User [name={self.name}]"
             raise SearchError("security_exception", reason, self.denied_status)
 
+    def reject_denied_alias(self, action: str, name: str) -> None:
+        """Raises SearchError if a denial applies to the name that a request uses, which may be an alias."""
+        if self.denies(action, name):
+            self.require(action, name)
+
 
 UNRESTRICTED = Caller()

@@ -167,6 +167,18 @@ def test_a_search_update_reveals_nothing_without_a_read_grant() -> None:
     simulate("search", script)
 
 
+def test_a_denial_of_a_search_alias_applies() -> None:
+    async def script(session: Session) -> None:
+        assert (await session.http("bob", "PUT", "/pay-1", '{"aliases": {"current": {}}}'))[0] == 200
+        await session.grant_ann(ALL, DENIAL.for_name(b"current"))
+        for method, path in ("GET", "/current/_search"), ("GET", "/current/_doc/1"), ("PUT", "/current/_doc/1"):
+            assert (await session.http("ann", method, path, "{}" if method == "PUT" else ""))[0] == 403
+        assert json.loads((await session.http("ann", "GET", "/cur*/_search"))[1])["_shards"]["total"] == 0
+        assert (await session.http("ann", "GET", "/pay-1/_search"))[0] == 200
+
+    simulate("search", script)
+
+
 class FixedCaller:
     def __init__(self, caller: AwsCaller) -> None:
         self.authenticate = lambda _: caller

@@ -12,6 +12,9 @@ def find_missing_grant(access: "AccessControl", principal: "Principal", mirror: 
     """Returns a description of a grant that a client lacks to run a mirror, or an empty string."""
     if not principal.authorize("write", mirror.namespace):
         return f"user {principal.name} needs the write grant on namespace {mirror.namespace}"
+    if principal.denies("write", mirror.table):
+        principal.audit_denial(f"write resource {mirror.table!r}")
+        return f"user {principal.name} is denied write on {mirror.table}"
     if not access.allows_in_service("broker", principal, "read", mirror.topic, "topic"):
         return f"user {principal.name} needs the broker's read grant on topic {mirror.topic}"
     return ""

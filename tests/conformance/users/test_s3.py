@@ -85,6 +85,7 @@ def test_every_operation_denies_clients_without_grants(
         "DeleteObjects": b"<Delete><Object><Key>k</Key></Object></Delete>",
         "PostObject": form % b"key" + form % b"file" + b"--b--\r\n",
         "DeleteObject": b"",
+        "PutObjectTagging": b"<Tagging><TagSet/></Tagging>",
         "ManageUsers": b"Action=ListUsers",
     }
     for operation in OPERATIONS:

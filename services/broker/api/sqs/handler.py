@@ -57,7 +57,11 @@ class SqsHandler:
         self.metrics = metrics
         self._request_id_prefix, self._request_numbers = node.random.bytes(8), count()
         self.operations: dict[str, _Operation] = {}
-        for group in (MessageOperations(node, queues), QueueOperations(node, queues), MoveOperations(queues)):
+        for group in (
+            MessageOperations(node, queues),
+            QueueOperations(node, queues, has_users=authenticator.has_users),
+            MoveOperations(queues),
+        ):
             for name in vars(type(group)):
                 if not name.startswith("_"):
                     method = getattr(group, name)

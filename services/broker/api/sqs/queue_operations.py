@@ -33,7 +33,8 @@ Output = dict[str, Any]
 class QueueOperations:
     """The queue operations. Each raises AwsError, CommandRefused and ReplicaError."""
 
-    def __init__(self, node: BrokerNode, queues: QueueService) -> None:
+    def __init__(self, node: BrokerNode, queues: QueueService, *, has_users: bool) -> None:
+        self._has_users = has_users
         self._node = node
         self._queues = queues
 
@@ -49,6 +50,7 @@ class QueueOperations:
                 "only if the attribute FifoQueue is true."
             )
         wanted = attributes.normalize(request.attributes, fifo=fifo)
+        self._reject_denials(request.attributes)
         definition = _with_tags(attributes.with_attributes(attributes.new_definition(fifo=fifo), wanted), request.tags)
         await self._validate_dead_letter_queue(call, name, definition)
         if reason := self._node.lacks_room():
@@ -59,6 +61,17 @@ class QueueOperations:
                 message = f"A queue already exists with the same name and a different value for attribute {attribute}"
                 raise sqs_error("QueueNameExists", message)
         return {"QueueUrl": queue_url(call, name)}
+
+    def _reject_denials(self, wanted: dict[str, str]) -> None:
+        """Rejects a queue policy with a Deny statement in a cluster with users, because policies are not enforced."""
+        if not (self._has_users and wanted.get("Policy")):
+            return
+        policy = msgspec.json.decode(attributes.normalize({"Policy": wanted["Policy"]}, fifo=False)["Policy"])
+        statements = policy.get("Statement", [])
+        for each in statements if isinstance(statements, list) else [statements]:
+            if isinstance(each, dict) and each.get("Effect") == "Deny":
+                message = "Queue policies are not enforced. Use `orrery users grants add --deny` instead of a Deny."
+                raise sqs_error("InvalidAttributeValue", message)
 
     async def _validate_dead_letter_queue(self, call: Call, source: str, definition: QueueDefinition) -> None:
         if not (name := definition.policy.dead_letter_queue):
@@ -107,6 +120,7 @@ class QueueOperations:
 
     async def set_queue_attributes(self, call: Call, request: inputs.SetQueueAttributes) -> None:
         name = authorized_queue_name(call, request.queue_url, "admin")
+        self._reject_denials(request.attributes)
 
         def change(definition: QueueDefinition) -> QueueDefinition:
             wanted = attributes.normalize(request.attributes, fifo=attributes.is_fifo(definition.attributes))

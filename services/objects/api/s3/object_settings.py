@@ -1,5 +1,7 @@
 """Operations on a version's attributes, tags, retention and legal hold."""
 
+from urllib.parse import urlencode
+
 from services.objects.api.s3.notifications import with_origin
 from services.objects.api.s3.object_headers import (
     checksum_kind,
@@ -32,7 +34,10 @@ async def _get_tags(call: S3Request) -> S3Response:
 
 
 async def _put_tags(call: S3Request) -> S3Response:
-    return S3Response(200, version_headers(await _set_tags(call, parse_tagging(await call.read_document()))))
+    tags = parse_tagging(await call.read_document())
+    call.headers["x-amz-tagging"] = urlencode(tags)  # Policy conditions read the request's tags from this header.
+    await call.authorize("s3:PutObjectTagging", call.bucket, call.key, call.version_id)
+    return S3Response(200, version_headers(await _set_tags(call, tags)))
 
 
 async def _delete_tags(call: S3Request) -> S3Response:
@@ -137,7 +142,7 @@ def _int_header(call: S3Request, name: str, default: int) -> int:
 
 _VERSION_OPERATIONS = (
     S3Operation("GetObjectTagging", "GET", ResourceLevel.OBJECT, "s3:GetObjectTagging", _get_tags, "tagging"),
-    S3Operation("PutObjectTagging", "PUT", ResourceLevel.OBJECT, "s3:PutObjectTagging", _put_tags, "tagging"),
+    S3Operation("PutObjectTagging", "PUT", ResourceLevel.OBJECT, "", _put_tags, "tagging"),
     S3Operation(
         "DeleteObjectTagging", "DELETE", ResourceLevel.OBJECT, "s3:DeleteObjectTagging", _delete_tags, "tagging"
     ),

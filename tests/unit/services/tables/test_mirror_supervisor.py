@@ -111,6 +111,12 @@ async def test_a_mirror_needs_a_valid_definition_and_both_grants(service, fields
     assert (caught.value.status, service.state.mirrors) == (status, {})
 
 
+async def test_a_mirror_cannot_write_to_a_denied_table(service):
+    denial = Grant("tables", ("write",), deny=True).for_name(b"topics.orders")
+    with pytest.raises(CatalogError, match="is denied write"):
+        await service.api.start_mirror(pb.Mirror(topic="orders"), service.login(WRITE_TABLES, READ_ORDERS, denial))
+
+
 async def test_a_table_has_one_mirror_and_ignores_reports_of_an_earlier_one(service):
     root = service.users.access.root
     await service.api.start_mirror(pb.Mirror(topic="orders"), root)

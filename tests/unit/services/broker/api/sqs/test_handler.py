@@ -21,7 +21,7 @@ from tests.unit.services.broker.queues.test_service import serving
 class FakeAuthenticator:
     """Authenticates every request as itself, a caller with all grants or with the (action, queue) pairs in `grants`."""
 
-    name, grants = "ann", None
+    name, grants, has_users = "ann", None, True
 
     def authenticate(self, request):
         return self
@@ -66,6 +66,17 @@ def test_a_long_poll_whose_grant_is_revoked_leaves_the_message():
             client.caller.grants = None
             _, received = await client.call("ReceiveMessage", QueueUrl="/0/jobs", AttributeNames=["All"])
             assert received["Messages"][0]["Attributes"]["ApproximateReceiveCount"] == "1"
+
+    run_simulated(main)
+
+
+def test_a_queue_policy_with_a_denial_is_rejected():
+    async def main():
+        async with connected() as client:
+            for effect, status in ("Allow", 200), ("Deny", 400):
+                policy = {"Policy": json.dumps({"Statement": [{"Effect": effect}]})}
+                assert (await client.call("CreateQueue", QueueName=effect, Attributes=policy))[0] == status
+                assert (await client.call("SetQueueAttributes", QueueUrl="/0/jobs", Attributes=policy))[0] == status
 
     run_simulated(main)
 

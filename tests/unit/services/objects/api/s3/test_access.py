@@ -89,6 +89,15 @@ async def test_denial_of_tagging_applies_to_uploads(ann: S3Client, bucket: str) 
     assert (await ann("PUT", "/anns?policy", policy("s3:PutObject", "anns", Effect="Deny"))).code == "MalformedPolicy"
 
 
+async def test_policy_matches_the_tags_in_a_tagging_request(ann: S3Client, bucket: str) -> None:
+    condition = {"StringEquals": {"s3:RequestObjectTag/class": "public"}}
+    denial = policy("s3:PutObjectTagging", "anns/*", Effect="Deny", Condition=condition)
+    assert (await ann("PUT", "/anns?policy", denial)).status == 204
+    for value, status in (b"public", 403), (b"private", 200):
+        tagging = b"<Tagging><TagSet><Tag><Key>class</Key><Value>%b</Value></Tag></TagSet></Tagging>" % value
+        assert (await ann("PUT", "/anns/a?tagging", tagging)).status == status
+
+
 async def test_policy_matches_existing_object_tags(ann: S3Client, bob: S3Client, bucket: str) -> None:
     condition = {"StringEquals": {"s3:ExistingObjectTag/security": "public"}}
     await ann("PUT", "/anns?policy", policy("s3:GetObject", "anns/*", Condition=condition))
