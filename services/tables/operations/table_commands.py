@@ -15,6 +15,7 @@ from pyiceberg.exceptions import CommitFailedException, NoSuchTableError, RESTEr
 from cluster.spec import AWS_REGION
 from net.http import HttpClient
 from net.security.tls import TlsSection
+from orrery.container_credentials import warn_if_user_token_is_ignored
 from orrery.errors import OperatorError
 from orrery.service_api import ServiceApiClient
 from orrery.state import ClusterDirectory
@@ -40,6 +41,7 @@ def local_connection(data_dir: str) -> Connection:
     state = directory.require_state()
     if (node := next(ServiceApiClient("tables", directory, HttpClient(EventLoopNet())).live_nodes(), None)) is None:
         raise OperatorError("no process of tables is running; run `orrery up --services tables`")
+    warn_if_user_token_is_ignored()
     variables, files = client_variables_with_secrets(directory, state), client_certificate(state.certificates)
     return Connection(
         catalog_url=variables["PYICEBERG_CATALOG__DEFAULT__URI"],
