@@ -1,7 +1,7 @@
 """Detects members of an older release, whose replicas would reject a command that newer replicas apply."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 import grpc
 import grpc.aio
@@ -41,3 +41,19 @@ class Features:
             return feature.encode() in response.split()
 
         return all(await asyncio.gather(*map(query, members)))
+
+
+class FeatureGate:
+    """Queries the other members for a feature until all of them support it, and remembers that result."""
+
+    def __init__(self, features: Features, channels: Callable[[], Iterable[grpc.aio.Channel | None]]) -> None:
+        self._features = features
+        self._channels = channels
+        self._supported: set[str] = set()
+
+    async def is_supported(self, feature: str) -> bool:
+        if feature not in self._supported:
+            if not await self._features.is_supported(feature, [each for each in self._channels() if each is not None]):
+                return False
+            self._supported.add(feature)
+        return True

@@ -12,6 +12,7 @@ from cluster.pb.orrery.documents.v1.documents_pb2_grpc import add_DocumentsServi
 from cluster.replica.split_policy import SplitPolicy
 from cluster.replica.state import LocalReplicatedState
 from cluster.service import Process
+from cluster.service.features import FeatureGate, Features
 from cluster.service.sharded import ShardedService
 from net.http import HttpServer, Request, Response
 from net.rpc.factories import RpcOptions
@@ -29,10 +30,11 @@ from services.documents.execution.transactions import Coordinator
 from services.documents.metrics import DocumentMetrics, ShardCollector
 from services.documents.model import operations
 from services.documents.permissions import PERMISSIONS
-from services.documents.state.catalog import CATALOG_GROUP, Catalog
+from services.documents.state.catalog import CATALOG_GROUP, STREAM_ORIGINS, Catalog
 from services.documents.state.shard import ItemShard
 
 ADMIN_MESSAGE_BYTES_MAX = 4 << 20
+FEATURES = Features("orrery.documents.v1.Features", "List", (STREAM_ORIGINS,))
 FIRST_SHARD_GROUP = 2
 INITIAL_BOUNDARIES = (b"\x55", b"\xaa")
 """The routing keys that separate the three initial shards. They are part of the stored format."""
@@ -66,6 +68,8 @@ class DocumentsService(ShardedService[DocumentsConfig]):
         shards = await self.replicate_ranges(
             FIRST_SHARD_GROUP, "items", ItemShard, boundaries=INITIAL_BOUNDARIES, policy=policy
         )
+        FEATURES.register_rpc(self.internal_port.server)
+        gate = FeatureGate(FEATURES, lambda: [self.channel(member.id) for member in self.identity.others])
         self.store = Store(
             catalog,
             shards,
@@ -74,6 +78,7 @@ class DocumentsService(ShardedService[DocumentsConfig]):
             process.runtime.random,
             DocumentMetrics(process.metrics),
             lambda: self.full_disks.reject_reason,
+            gate.is_supported,
         )
         process.metrics.register(ShardCollector(shards))
         add_DocumentsServicer_to_server(AdminApi(self.store, self.identity, self._read_range), self._admin_port.server)

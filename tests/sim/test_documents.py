@@ -7,7 +7,9 @@ import pytest
 
 from cluster.replica import ProposalTimeout, range_shards
 from cluster.replica.range_shards import RangeShards
+from runtime import pacing
 from services.documents.execution import leader, transactions
+from services.documents.execution.store import Store
 from services.documents.model.items import encode_item
 from services.documents.model.tables import storage_key
 from services.documents.model.writes import Write
@@ -344,4 +346,62 @@ def test_a_restore_has_whole_transactions_and_matching_indexes(monkeypatch, paus
     monkeypatch.setattr(backup.DocumentsBackup, "back_up_group", take_group_slowly)
     if not pauses:
         monkeypatch.setattr(backup, "pause", skip_pause)
+    simulate(scenario)
+
+
+def test_a_stream_begins_with_open_shards_and_filters_children():
+    async def scenario(cluster):
+        async def shards(**options):
+            arn = (await cluster.things("DescribeTable"))["Table"]["LatestStreamArn"]
+            return (await cluster.call("DescribeStream", StreamArn=arn, **options))["StreamDescription"]["Shards"]
+
+        async def children(shard):
+            return await shards(ShardFilter={"Type": "CHILD_SHARDS", "ShardId": shard["ShardId"]})
+
+        for at in (b"\x20", b"\x70", b"\xd0"):
+            await cluster.split(at.ljust(16, b"\0"))
+        await cluster.settle()
+        await cluster.create(StreamSpecification=STREAM)
+        (first,) = await shards()
+        assert ("ParentShardId" in first, await children(first)) == (False, [])
+        await cluster.things("PutItem", Item=key(1))
+        await cluster.split(cluster.routing_key(1))
+        await cluster.settle()
+        assert [each["ParentShardId"] for each in await children(first)] == [first["ShardId"]] * 2
+        assert (len(await shards()), len(await cluster.read_stream())) == (3, 1)
+        assert await error_code(shards(ShardFilter={"Type": "OTHER"})) == "ValidationException"
+
+        await cluster.things("UpdateTable", StreamSpecification={"StreamEnabled": False})
+        await cluster.things("UpdateTable", StreamSpecification=STREAM)
+        assert [sorted(each["SequenceNumberRange"]) for each in await shards()] == [["StartingSequenceNumber"]] * 2
+        await cluster.things("PutItem", Item=key(2))
+        assert len(await cluster.read_stream()) == 1
+
+    simulate(scenario)
+
+
+def test_a_scan_that_yields_returns_each_item_once_while_shards_split(monkeypatch):
+    async def scenario(cluster):
+        await cluster.create()
+        for name in range(20):
+            await cluster.things("PutItem", Item=key(name))
+        keys, state_for = sorted(map(cluster.routing_key, range(20))), Store.state_for
+        splits = [keys[3], keys[15], keys[4]]
+
+        async def split_after_yield(store, at, *, fresh):
+            if splits and at[:16] >= keys[5]:
+                split_key = splits.pop()
+                while (
+                    not store.shards.local_state(split_key)
+                    or store.shards.local_state(split_key).descriptor.low != split_key
+                ):
+                    await cluster.split(split_key)
+                    await asyncio.sleep(0.1)
+            return await state_for(store, at, fresh=fresh)
+
+        monkeypatch.setattr(Store, "state_for", split_after_yield)
+        items = (await cluster.things("Scan", ConsistentRead=True))["Items"]
+        assert (sorted(int(item["k"]["S"]) for item in items), splits) == (list(range(20)), [])
+
+    monkeypatch.setattr(pacing, "SLICE_US", 1)
     simulate(scenario)

@@ -63,6 +63,8 @@ class Store:
     random: Randomness
     metrics: DocumentMetrics
     disk_full_reason: Callable[[], str]
+    is_supported: Callable[[str], Awaitable[bool]]
+    """Returns whether all members support a feature."""
 
     @property
     def catalog(self) -> Catalog:

@@ -1,19 +1,19 @@
 """Executes the DynamoDB Streams operations.
 
-A stream shard is the part of an item shard's log between two splits. A split closes one stream shard and opens two,
-whose parent it is. A sequence number is the record's position in the log, so it increases for each item across splits.
+A sequence number is the record's position in its item shard's log, so it increases for each item across splits.
 """
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable
-from typing import Annotated, NamedTuple
+from typing import Annotated
 
 import msgspec
 from msgspec import Meta, Struct
 
 from cluster.replica.state import QUERY_TIMEOUT_S
 from cluster.spec import AWS_REGION
-from services.documents.execution.store import Store, Unavailable
+from services.documents.execution.store import Store
+from services.documents.execution.stream_shards import StreamShard, stream_shards
 from services.documents.execution.tables import arn_of
 from services.documents.model.descriptions import describe_change, describe_key_schema
 from services.documents.model.errors import RequestError, invalid, not_found
@@ -52,19 +52,6 @@ class Iterator(Struct, frozen=True, array_like=True):
             raise invalid("Invalid ShardIterator") from None
 
 
-class StreamShard(NamedTuple):
-    """The records of a Raft group after the log index `start_index`, and before `end_index` if that is not 0."""
-
-    group: int
-    start_index: int
-    end_index: int
-    parent: str
-
-    @property
-    def id(self) -> str:
-        return f"shardId-{self.start_index:020d}-{self.group:016x}"
-
-
 def _sequence_number(position: int) -> str:
     return f"{position:025d}"
 
@@ -90,7 +77,7 @@ class StreamExecutor:
             return await self._get_records(Iterator.decode(request.iterator), request.limit)
         stream = self._find(request.table_name, request.label)
         await self._store.visit_shards(lambda _: None, fresh=True)
-        shards = self._shards(stream)
+        shards = stream_shards(self._store, stream)
         if request.action == "DescribeStream":
             return {"StreamDescription": self._describe(stream, shards, request)}
         shard = next((shard for shard in shards if shard.id == request.shard), None)
@@ -121,28 +108,8 @@ class StreamExecutor:
         more = {"LastEvaluatedStreamArn": page[-1]["StreamArn"]} if len(remaining) > len(page) else {}
         return {"Streams": page, **more}
 
-    def _shards(self, stream: Stream) -> list[StreamShard]:
-        """Returns the stream shards whose key ranges overlap the table, parents first."""
-        by_group, table_id, found = self._store.shards.by_group, stream.table.id, []
-        roots = [shard.state.descriptor for shard in self._store.shards.shards if not shard.state.descriptor.parent]
-        highs = [*(root.low for root in roots[1:]), None]
-        pending = [(root.group, 0, high, "") for root, high in zip(roots, highs, strict=True)]
-        while pending:
-            group, start_index, high, parent = pending.pop()
-            if group not in by_group or not by_group[group].state.descriptor.group:
-                raise Unavailable("a shard is being split")
-            descriptor = by_group[group].state.descriptor
-            if descriptor.low >= prefix_end(table_id) or (high is not None and high <= table_id):
-                continue
-            split = next((split for split in descriptor.splits if split.index > start_index), None)
-            found.append(StreamShard(group, start_index, split.index if split else 0, parent))
-            if split is not None:
-                pending.append((group, split.index, split.key, found[-1].id))
-                pending.append((split.child, split.index, high, found[-1].id))
-        return sorted(found, key=lambda shard: shard.id)
-
     def _describe(self, stream: Stream, shards: list[StreamShard], request: StreamRequest) -> Response:
-        remaining = [shard for shard in shards if shard.id > request.after]
+        remaining = [each for each in shards if each.id > request.after and request.children_of in ("", each.parent)]
         page: list[Response] = []
         for shard in remaining[: request.limit]:
             numbers = {"StartingSequenceNumber": _sequence_number(first_position(shard.start_index))}

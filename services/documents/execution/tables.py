@@ -15,14 +15,23 @@ from cluster.spec import AWS_REGION
 from runtime.tasks import TaskScope
 from runtime.timers import aligned_delay_s
 from services.documents.execution.store import RETRY_INTERVAL_S, Store, Unavailable, routing_key
+from services.documents.execution.stream_shards import last_splits
 from services.documents.model.catalog import ChangeTable, CreateTable, new_table
 from services.documents.model.descriptions import describe_table, describe_ttl, table_arn
 from services.documents.model.errors import RequestError, not_found
-from services.documents.model.keys import prefix_end
+from services.documents.model.keys import SERIAL_BYTES, prefix_end
 from services.documents.model.operations import Response
 from services.documents.model.tables import Index, Table
 from services.documents.requests.tables import TableRequest
-from services.documents.state.catalog import PAUSED, AddTable, AlterTable, Catalog, CompleteChange, DeleteTable
+from services.documents.state.catalog import (
+    PAUSED,
+    STREAM_ORIGINS,
+    AddTable,
+    AlterTable,
+    Catalog,
+    CompleteChange,
+    DeleteTable,
+)
 from services.documents.state.maintenance import Backfill, DropEntries, InstallTable
 from services.documents.state.records import counter_prefix
 
@@ -63,7 +72,13 @@ class TableExecutor:
         self._store.require_space()
         now_ms = self._store.now_ms()
         table = new_table(operation, self._store.new_id(), now_ms, _stream_label(now_ms))
-        return {"TableDescription": self._describe(await self._propose(AddTable(table, now_ms)))}
+        # The catalog replaces the end of the ID with a serial number.
+        splits = await self._earlier_splits(table.id[:-SERIAL_BYTES]) if table.stream_view else {}
+        return {"TableDescription": self._describe(await self._propose(AddTable(table, now_ms, splits)))}
+
+    async def _earlier_splits(self, prefix: bytes) -> dict[int, int]:
+        splits = last_splits(self._store, prefix)
+        return splits if splits and await self._store.is_supported(STREAM_ORIGINS) else {}
 
     async def change(self, operation: ChangeTable) -> Response:
         store = self._store
@@ -71,8 +86,10 @@ class TableExecutor:
             store.require_space()
         if (table := store.catalog.tables.get(operation.name)) is None:
             raise not_found()
+        splits = await self._earlier_splits(table.id) if operation.stream_enabled else {}
         now_ms = store.now_ms()
-        table = await self._propose(AlterTable(table.id, operation, store.new_id(), _stream_label(now_ms), now_ms))
+        command = AlterTable(table.id, operation, store.new_id(), _stream_label(now_ms), now_ms, splits)
+        table = await self._propose(command)
         # A member with a stale catalog must not accept a later write that bypasses a new stream or index.
         try:
             await store.propose_to_table(table.id, InstallTable(table))

@@ -15,6 +15,8 @@ CATALOG_GROUP = 1
 """The ID of the catalog's Raft group, which also holds the member table."""
 TABLES_MAX = 2500
 STREAMS_MAX = 10_000
+STREAM_ORIGINS = "stream-origins"
+"""The feature of members that store `Stream.earlier_splits`."""
 PAUSED = "Paused"
 """The code with which the catalog rejects a change during a backup."""
 
@@ -25,6 +27,8 @@ class Stream(Struct, frozen=True):
     table: Table
     created_ms: int
     closed_ms: int = 0
+    earlier_splits: dict[int, int] = {}
+    """The log index of each Raft group's last split before the stream began. It has no records up to that index."""
 
 
 def _ids(table: Table) -> list[bytes]:
@@ -61,7 +65,7 @@ class Catalog(Struct):
             raise CommandRefused("ResourceNotFoundException", f"Requested resource not found: Table: {name} not found")
         return table
 
-    def save(self, table: Table, now_ms: int) -> Table:
+    def save(self, table: Table, now_ms: int, earlier_splits: dict[int, int] | None = None) -> Table:
         """Stores the next version of a definition, numbers its new IDs, and opens or closes its stream."""
         key, is_open = f"{table.name}/stream/{table.stream_label}", table.stream_view and table.status != "DELETING"
         stream, old = self.streams.get(key), self.tables.get(table.name)
@@ -72,16 +76,16 @@ class Catalog(Struct):
         if is_open and (old is None or not old.stream_view):
             if stream is not None or len(self.streams) >= STREAMS_MAX:
                 raise CommandRefused("LimitExceededException", "Too many streams were created recently")
-            self.streams[key] = Stream(table, now_ms)
+            self.streams[key] = Stream(table, now_ms, earlier_splits=earlier_splits or {})
         elif not is_open and stream is not None and not stream.closed_ms:
             self.streams[key] = replace(stream, closed_ms=max(1, now_ms))
         self.serial += len(new_ids)
         table = self.tables[table.name] = replace(table, version=table.version + 1)
         return table
 
-    def begin_change(self, table: Table, now_ms: int) -> Table:
+    def begin_change(self, table: Table, now_ms: int, earlier_splits: dict[int, int] | None = None) -> Table:
         """Stores a definition that the catalog's leader must apply in the shards."""
-        table = self.save(table, now_ms)
+        table = self.save(table, now_ms, earlier_splits)
         if table.name not in self.pending:
             self.pending.append(table.name)
         return table
@@ -92,6 +96,8 @@ class AddTable(Command[Catalog, Table], tag="AddTable"):
 
     table: Table
     time_ms: int
+    earlier_splits: dict[int, int] | None = None
+    """The field of the new `Stream`. It requires the feature STREAM_ORIGINS."""
 
     def apply(self, state: Catalog) -> Table:
         state.require_unpaused(self.time_ms)
@@ -99,7 +105,7 @@ class AddTable(Command[Catalog, Table], tag="AddTable"):
             raise CommandRefused("ResourceInUseException", f"Table already exists: {self.table.name}")
         if len(state.tables) >= TABLES_MAX:
             raise CommandRefused("LimitExceededException", f"A cluster can have at most {TABLES_MAX} tables")
-        return state.save(self.table, self.time_ms)
+        return state.save(self.table, self.time_ms, self.earlier_splits)
 
 
 class AlterTable(Command[Catalog, Table], tag="AlterTable"):
@@ -110,6 +116,8 @@ class AlterTable(Command[Catalog, Table], tag="AlterTable"):
     seed: bytes
     stream_label: str
     time_ms: int
+    earlier_splits: dict[int, int] | None = None
+    """The field of the new `Stream`. It requires the feature STREAM_ORIGINS."""
 
     def apply(self, state: Catalog) -> Table:
         state.require_unpaused(self.time_ms)
@@ -119,7 +127,7 @@ class AlterTable(Command[Catalog, Table], tag="AlterTable"):
         changed = change_table(table, self.change, self.seed, self.stream_label)
         if isinstance(changed, RequestError):
             raise CommandRefused(changed.code, changed.message)
-        return state.begin_change(changed, self.time_ms)
+        return state.begin_change(changed, self.time_ms, self.earlier_splits)
 
 
 class DeleteTable(Command[Catalog, Table], tag="DeleteTable"):

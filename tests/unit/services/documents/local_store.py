@@ -74,7 +74,7 @@ class LocalStore:
         shards._add(self._shard)
         group = LocalReplicatedState([StateReplica(ImmediateReplica(catalog), catalog)])
         randomness = SimpleNamespace(bytes=random.Random(1).randbytes)
-        self._store = store = Store(group, shards, SystemClock(), SystemClock(), randomness, METRICS, str)
+        self._store = store = Store(group, shards, SystemClock(), SystemClock(), randomness, METRICS, str, None)
         items = ItemExecutor(store, WriteBatcher(store, self), Coordinator(store, self))
         self.caller = ROOT
         self._api = DynamoDbApi(store, items, SimpleNamespace(authenticate=lambda _: self.caller), ResponseBudget())

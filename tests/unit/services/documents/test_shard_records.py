@@ -1,8 +1,10 @@
 """The stored form of the records of an item shard. Existing data directories contain these bytes."""
 
+import msgspec
 import pytest
 
 from services.documents.state import records
+from services.documents.state.catalog import Stream
 from services.documents.state.records import (
     CatalogSummary,
     Change,
@@ -65,3 +67,9 @@ def test_keys_keep_their_bytes():
 def test_an_unknown_format_version_is_rejected():
     with pytest.raises(ValueError, match="unknown format version 02"):
         records.decode_record(b"\x02\x00", int)
+
+
+def test_a_stream_without_earlier_splits_can_be_decoded():
+    table = {"name": "things", "id": b"12345678", "partition": [], "sort": []}
+    stored = msgspec.msgpack.encode({"table": table, "created_ms": 1, "closed_ms": 0})
+    assert msgspec.msgpack.decode(stored, type=Stream).earlier_splits == {}
