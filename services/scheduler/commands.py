@@ -16,6 +16,8 @@ SCHEDULES_MAX = 1_000_000
 GROUPS_MAX = 500
 TAGS_MAX = 50
 DELETE_BATCH_MAX = 200
+EXPECTED_DUE_TIME = "expected-due-time"
+"""The feature of members that check `PutSchedule.expected_due_ms`."""
 
 
 class PutSchedule(Command[SchedulerState, int], tag="PutSchedule"):
@@ -27,6 +29,8 @@ class PutSchedule(Command[SchedulerState, int], tag="PutSchedule"):
     now_ms: int
     expected_revision: int | None = None
     """The revision that the schedule must have, 0 if it must not exist, or None for no condition."""
+    expected_due_ms: int | None = None
+    """The next due time that the schedule must have, so that no run has started since `due_ms` was computed."""
 
     def apply(self, state: SchedulerState) -> int:
         schedule, name = self.schedule, self.schedule.name
@@ -34,6 +38,8 @@ class PutSchedule(Command[SchedulerState, int], tag="PutSchedule"):
         if self.expected_revision not in (None, old.revision if old else 0):
             reason = "was changed concurrently" if self.expected_revision else "already exists"
             raise CommandRefused("Conflict", f"schedule {name!r} {reason}")
+        if old is not None and self.expected_due_ms not in (None, old.due_ms):
+            raise CommandRefused("Conflict", f"schedule {name!r} started a run concurrently")
         if "/" in name:
             state.require_group(name.partition("/")[0])
         if old is None and len(state.cursors) >= SCHEDULES_MAX:

@@ -10,12 +10,14 @@ from cluster.pb.orrery.scheduler.v1 import scheduler_pb2
 from cluster.replica import ReplicaError
 from cluster.replica.record_disk import RecordDisk
 from cluster.service import Process
+from cluster.service.features import FeatureGate, Features
 from cluster.service.replicated import ReplicatedService
 from net.http import HttpLimits, HttpServer
 from net.rpc.factories import RpcOptions
 from runtime.tasks import TaskScope
 from services.scheduler.api.admin import REQUEST_BYTES_MAX, SchedulerApi
 from services.scheduler.api.eventbridge import EventBridgeApi
+from services.scheduler.commands import EXPECTED_DUE_TIME
 from services.scheduler.config import SchedulerConfig
 from services.scheduler.dispatcher import RETRY_PAUSE_S, Dispatcher
 from services.scheduler.metrics import SchedulerMetrics
@@ -26,6 +28,7 @@ from storage.lsm.options import LsmOptions
 from storage.lsm.table_reader import BlockCache
 
 GROUP = 1
+FEATURES = Features("orrery.scheduler.v1.Features", "List", (EXPECTED_DUE_TIME,))
 EVENTBRIDGE_LIMITS = HttpLimits(body_bytes_max=REQUEST_BYTES_MAX, idle_s_max=300.0)
 CLOCK_SAMPLE_INTERVAL_S = 2.0
 CLOCK_SAMPLE_SLOW_S, CLOCK_RESAMPLE_INTERVAL_S = 0.05, 0.1
@@ -68,8 +71,15 @@ class SchedulerService(ReplicatedService[SchedulerConfig]):
         self.durable_states.append(disk)
         machine = disk.machine
         replica = await self.host.open_replica(GROUP, machine, disk)
+        FEATURES.register_rpc(self.internal_port.server)
+        gate = FeatureGate(FEATURES, lambda: [self.channel(member.id) for member in self.identity.others])
         self.store = ScheduleStore(
-            replica, machine, self.retention_clock, runtime.random, lambda: self.full_disks.reject_reason
+            replica,
+            machine,
+            self.retention_clock,
+            runtime.random,
+            lambda: self.full_disks.reject_reason,
+            gate.is_supported,
         )
         access = self.process.users.access if self.process.users is not None else None
         SchedulerApi(self.store, access).register(self._port.server)

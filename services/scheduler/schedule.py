@@ -1,7 +1,7 @@
 """Schedules and runs, and the policies that decide when a run is due. Their field names are stored on disk."""
 
 import re
-from typing import Literal, TypeAlias
+from typing import Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
@@ -87,18 +87,22 @@ class Schedule(Struct, frozen=True, omit_defaults=True):
         fields = ("expression", "time_zone", "start_ms", "end_ms", "paused")
         return all(getattr(self, field) == getattr(other, field) for field in fields)
 
-    def first_due_ms(self, now_ms: int, *, resuming: bool = False) -> int:
-        """Returns the first due time of a new or resumed schedule, or NEVER.
+    def first_due_ms(self, now_ms: int, previous: "Progress | None" = None, *, resuming: bool = False) -> int:
+        """Returns the first due time of a new, changed or resumed schedule, or NEVER.
 
-        It is in the past only for a new schedule with a past `at` time, or with a past start time and `missed=all`.
+        It is later than every run that has started. It is in the past only for a past `at` time, for a past start time
+        with `missed=all` before the first run, or if the previous definition has overdue runs.
         """
         timing = parse_timing(self.expression, self.time_zone)
         if self.paused:
             return NEVER
-        backfills = not resuming and (isinstance(timing, OneTime) or (self.missed == "all" and self.start_ms > 0))
-        earliest_ms = self.start_ms if backfills else max(self.start_ms, now_ms)
+        old, next_ms, last_ms = previous or Progress(self, NEVER, NEVER)
+        backfills = isinstance(timing, OneTime) or (self.missed == "all" and self.start_ms > 0 and not last_ms)
+        earliest_ms = 0 if backfills and not resuming else min(now_ms, next_ms or now_ms)
         delay_ms = timing.interval_ms if isinstance(timing, Interval) and not timing.starts_immediately else 0
-        return self.due_after(earliest_ms - 1, self.start_ms or now_ms + delay_ms)
+        keeps_phase = next_ms and (old.expression, old.start_ms) == (self.expression, self.start_ms)
+        anchor_ms = self.start_ms or (next_ms if keeps_phase else now_ms + delay_ms)
+        return self.due_after(max(self.start_ms - 1, earliest_ms - 1, last_ms), anchor_ms)
 
     def due_after(self, after_ms: int, anchor_ms: int) -> int:
         """Returns the first due time after `after_ms`, or NEVER. Intervals are counted from `anchor_ms`."""
@@ -110,6 +114,15 @@ class Schedule(Struct, frozen=True, omit_defaults=True):
         if self.missed == "all" or now_ms - due_ms <= MISSED_AFTER_MS:
             return True, self.due_after(due_ms, due_ms)
         return self.missed == "once", self.due_after(now_ms - MISSED_AFTER_MS - 1, due_ms)
+
+
+class Progress(NamedTuple):
+    """The stored definition of a schedule, and how far it has run."""
+
+    schedule: Schedule
+    next_due_ms: int
+    last_due_ms: int
+    """The latest due time that has had its run, or NEVER."""
 
 
 class Run(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -130,6 +143,10 @@ class Run(Struct, frozen=True, omit_defaults=True, gc=False):
     @property
     def schedule(self) -> str:
         return self.id.partition("@")[0]
+
+    @property
+    def is_manual(self) -> bool:
+        return "@manual-" in self.id
 
 
 def run_id(schedule: str, due_ms: int) -> str:

@@ -3,21 +3,22 @@
 The methods raise ValueError for invalid input, CommandRefused, and ReplicaError if the request can be retried.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from itertools import chain, islice
 
 from msgspec.structs import replace
 
-from cluster.replica import NoLeader, Overloaded, Replicated
+from cluster.replica import CommandRefused, NoLeader, Overloaded, Replicated
 from cluster.replica.record_machine import RecordStateMachine
 from cluster.replica.state import QUERY_TIMEOUT_S, LocalReplicatedState, StateReplica
 from cluster.service.cluster_clocks import RetentionClock
 from runtime import Randomness
-from services.scheduler.commands import PutSchedule, StartManualRun
-from services.scheduler.schedule import Run, Schedule
-from services.scheduler.state import SCHEDULE, Cursor, SchedulerState, decode_record
+from services.scheduler.commands import EXPECTED_DUE_TIME, PutSchedule, StartManualRun
+from services.scheduler.schedule import Progress, Run, Schedule
+from services.scheduler.state import HISTORY_RUNS, SCHEDULE, Cursor, SchedulerState, decode_record
 
 PAGE_SCHEDULES_MAX = 100
+PUT_ATTEMPTS_MAX = 20
 
 
 class ScheduleStore:
@@ -30,8 +31,12 @@ class ScheduleStore:
         clock: RetentionClock,
         random: Randomness,
         reject_reason: Callable[[], str],
+        is_supported: Callable[[str], Awaitable[bool]],
     ) -> None:
-        """Creates the store. `reject_reason` returns a message while the disks are too full for new schedules."""
+        """Creates the store. `reject_reason` returns a message while the disks are too full for new schedules, and
+        `is_supported` returns whether all members support a feature.
+        """
+        self._is_supported = is_supported
         self.replica, self.machine = replica, machine
         self.replicas = LocalReplicatedState([StateReplica(replica, machine)])
         self._clock, self._random, self._reject_reason = clock, random, reject_reason
@@ -58,10 +63,31 @@ class ScheduleStore:
         """Creates or replaces a schedule, and returns its next due time."""
         schedule.validate()
         self.require_free_space()
-        now_ms = await self.now_ms()
-        return await self.replicas.propose(
-            PutSchedule(schedule, schedule.first_due_ms(now_ms), now_ms, expected_revision)
-        )
+        return await self._replace(schedule, expected_revision)
+
+    async def _replace(self, schedule: Schedule, expected_revision: int | None, *, resuming: bool = False) -> int:
+        """Stores a schedule. The due time depends on the schedule's runs, so it is computed again if one starts."""
+        name, state = schedule.name, self.machine.state
+        for attempt in range(PUT_ATTEMPTS_MAX):
+            now_ms, checks_due_time = await self.now_ms(), False
+            # A new schedule needs no read barrier: the revision 0 is rejected if this replica is stale.
+            if attempt or expected_revision or name in state.cursors:
+                checks_due_time = await self._is_supported(EXPECTED_DUE_TIME)
+                state = await self.read()
+            previous, due_ms = _progress(state, name, now_ms), None
+            revision = state.cursors[name].revision if previous else 0
+            if expected_revision not in (None, revision):
+                reason = "was changed concurrently" if expected_revision else "already exists"
+                raise CommandRefused("Conflict", f"schedule {name!r} {reason}")
+            if checks_due_time and previous and not (schedule.paused or schedule.has_same_timing(previous.schedule)):
+                due_ms = previous.next_due_ms
+            first_due_ms = schedule.first_due_ms(now_ms, previous, resuming=resuming)
+            try:
+                return await self.replicas.propose(PutSchedule(schedule, first_due_ms, now_ms, revision, due_ms))
+            except CommandRefused as refused:
+                if refused.code != "Conflict":
+                    raise
+        raise Overloaded(f"schedule {name!r} changes too often; retry, or pause it first")
 
     async def get(self, name: str) -> tuple[Schedule, Cursor]:
         state = await self.read()
@@ -88,12 +114,21 @@ class ScheduleStore:
     async def set_paused(self, name: str, *, paused: bool) -> tuple[Schedule, int]:
         """Pauses or resumes a schedule, and returns it with its next due time. It also works on a full disk."""
         old, cursor = await self.get(name)
-        schedule, now_ms = replace(old, paused=paused), await self.now_ms()
-        command = PutSchedule(schedule, schedule.first_due_ms(now_ms, resuming=True), now_ms, cursor.revision)
-        return schedule, await self.replicas.propose(command)
+        schedule = replace(old, paused=paused)
+        return schedule, await self._replace(schedule, cursor.revision, resuming=True)
 
     async def run_now(self, name: str) -> Run:
         await self.get(name)
         run = Run(f"{name}@manual-{self._random.bytes(8).hex()}", await self.now_ms())
         await self.replicas.propose(StartManualRun(run))
         return run
+
+
+def _progress(state: SchedulerState, name: str, now_ms: int) -> Progress | None:
+    """Returns the progress of a schedule, or None if it does not exist."""
+    if (schedule := state.schedule(name)) is None:
+        return None
+    cursor, runs = state.cursors[name], [*state.pending.get(name, {}).values(), *state.history(name)]
+    # If manual runs have displaced the others from the history, any past due time may have had its run.
+    unknown_ms = min(now_ms, cursor.due_ms or now_ms) - 1 if cursor.finished_runs > HISTORY_RUNS else 0
+    return Progress(schedule, cursor.due_ms, max((run.due_ms for run in runs if not run.is_manual), default=unknown_ms))

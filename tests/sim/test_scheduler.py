@@ -11,6 +11,7 @@ from net.http import HttpServer, Response, parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime.sim import SwarmOptions, run
 from services.scheduler.simulation.scenarios import SchedulerCluster
+from services.scheduler.timing import format_time
 
 
 async def slow_body():
@@ -142,7 +143,7 @@ def test_a_hanging_target_delays_no_other_schedule():
 def test_a_recreated_schedule_is_not_a_duplicate_for_its_queue(monkeypatch):
     deduplication_ids = []
 
-    async def send_to_broker(_sender, _target, deduplication_id, _body, _headers):
+    async def send_to_broker(_sender, _target, deduplication_id, _body, _headers, _sqs_rules):
         deduplication_ids.append(deduplication_id)
         if len(deduplication_ids) == 1:
             raise ConnectionResetError
@@ -175,5 +176,43 @@ def test_pause_run_now_resume_and_delete():
         await scenario.call("DELETE", "/job")
         await asyncio.sleep(5)
         assert len(scenario.received("/ok")) == 2
+
+    simulate(test)
+
+
+def test_changing_a_schedule_does_not_repeat_its_runs():
+    async def test(scenario):
+        now_ms = int(scenario.runtime.clock.wall_s() * 1000)
+        schedules = {
+            "daily": {"expression": "every 24h", "missed": "all", "start_time": format_time(now_ms - 84 * 3_600_000)},
+            "once": {"expression": "at 2020-01-01T00:00Z"},
+        }
+        changes = [{}, {"end_time": "2100-01-01"}, {"time_zone": "Asia/Tokyo"}, {"paused": True}, {}]
+        for change in [*changes, {"start_time": format_time(now_ms - 108 * 3_600_000)}]:
+            for name, fields in schedules.items():
+                assert "next_run_time" in await scenario.put(name, f"/{name}", **fields | change)
+            await asyncio.sleep(2)
+        for name in schedules:
+            for action in ("pause", "resume"):
+                await scenario.call("POST", f"/{name}/{action}", {})
+        await asyncio.sleep(2)
+        assert [len(scenario.received(f"/{name}")) for name in schedules] == [4, 1]
+
+        await scenario.put("once", "/once", "at 2020-01-02T00:00Z")
+        await asyncio.sleep(2)
+        assert len(scenario.received("/once")) == 2
+
+    simulate(test)
+
+
+def test_changes_during_a_backfill_neither_repeat_nor_drop_runs():
+    async def test(scenario):
+        start = format_time(int(scenario.runtime.clock.wall_s() * 1000) - 149 * 3_600_000 - 1000)
+        for year in range(2100, 2160):
+            fields = {"missed": "all", "start_time": start, "end_time": f"{year}-01-01"}
+            await scenario.put("job", "/ok", "every 1h", **fields)
+        await asyncio.sleep(10)
+        ids = [request.headers.get("idempotency-key") for request in scenario.received("/ok")]
+        assert len(ids) == len(set(ids)) == 150
 
     simulate(test)

@@ -8,7 +8,7 @@ from cluster.replica import CommandRefused
 from cluster.replica.record_machine import in_memory_state_machine
 from services.scheduler.commands import DeleteSchedule, DueRun, PutSchedule, RecordAttempts, StartRuns
 from services.scheduler.pool import SHARED_WORKERS_MAX, TARGET_WORKERS_MAX, WORKERS_MAX, WorkerSlots
-from services.scheduler.schedule import Run, Schedule
+from services.scheduler.schedule import Progress, Run, Schedule
 from services.scheduler.state import HISTORY_RUNS, PENDING_RUNS_MAX, Cursor, SchedulerState, decode_record
 
 JOB = Schedule("job", "every 1s", QueueTarget("jobs"))
@@ -53,6 +53,20 @@ def test_policies_for_missed_runs(missed, expected):
     schedule = replace(JOB, missed=missed)
     assert schedule.advance(1000, 1_000_500) == expected
     assert schedule.advance(1000, 61_000) == (True, 2000)
+
+
+def test_a_change_is_rejected_if_a_run_has_started_meanwhile():
+    machine = Machine()
+    machine.apply(machine.decision())
+    changed = replace(JOB, end_ms=9000)
+    assert isinstance(machine.apply(PutSchedule(changed, 1000, 0, expected_due_ms=1000)), CommandRefused)
+    assert machine.apply(PutSchedule(changed, 2000, 0, expected_due_ms=2000)) == 2000
+
+
+@pytest.mark.parametrize("expression", ["rate(1 hour)", "every 1h"])
+def test_a_new_end_time_keeps_the_phase_of_an_interval(expression):
+    old = replace(JOB, expression=expression)
+    assert replace(old, end_ms=10**10).first_due_ms(5000, Progress(old, 3_601_000, 1000)) == 3_601_000
 
 
 def test_outdated_decisions_and_results_are_ignored():
