@@ -79,11 +79,13 @@ class TargetSender:
         timeout_s: float,
         headers: Sequence[tuple[str, str]] = (),
         deduplication_id: str = "",
+        *,
+        sqs_rules: bool = False,
     ) -> None:
         """Returns once the target has accepted the message. Raises DeliveryFailed.
 
         `message_id` is sent as `Idempotency-Key`, and is the default of a queue's `deduplication_id`. `headers` must
-        not be secret.
+        not be secret. With `sqs_rules`, a queue treats the message like one from SQS's SendMessage.
         """
         headers = [(ID_HEADER, message_id), *headers]
         try:
@@ -91,7 +93,7 @@ class TargetSender:
                 if isinstance(target, HttpTarget):
                     await self._call_webhook(target, message_id, body, headers, timeout)
                 else:
-                    await self._send_to_broker(target, deduplication_id or message_id, body, headers)
+                    await self._send_to_broker(target, deduplication_id or message_id, body, headers, sqs_rules)
         except TimeoutError as error:
             raise DeliveryFailed(f"no response within {timeout_s:g} s", retryable=True) from error
         except grpc.aio.AioRpcError as error:
@@ -142,7 +144,12 @@ class TargetSender:
         return self._http_clients[scheme]
 
     async def _send_to_broker(
-        self, target: QueueTarget | TopicTarget, deduplication_id: str, body: bytes, headers: list[tuple[str, str]]
+        self,
+        target: QueueTarget | TopicTarget,
+        deduplication_id: str,
+        body: bytes,
+        headers: list[tuple[str, str]],
+        sqs_rules: bool,
     ) -> None:
         if not self._brokers:
             raise DeliveryFailed("no broker address is configured", retryable=True)
@@ -158,7 +165,9 @@ class TargetSender:
             message = pb.OutgoingMessage(
                 body=body, headers=fields, group=target.message_group, deduplication_id=deduplication_id
             )
-            await QueuesStub(self._channel).Send(pb.SendRequest(queue=target.name, messages=[message]))
+            await QueuesStub(self._channel).Send(
+                pb.SendRequest(queue=target.name, messages=[message], sqs_rules=sqs_rules)
+            )
             return
         record = pb.ProduceRequest(topic=target.name, key=target.key.encode() or None, value=body, headers=fields)
         call = TopicsStub(self._channel).Produce(iter([record]))

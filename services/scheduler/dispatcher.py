@@ -18,6 +18,7 @@ from cluster.replica.batching import first_batch
 from net.resilience.retries import Backoff
 from runtime import Randomness
 from runtime.tasks import TaskScope, wait_for_event
+from services.scheduler.api.eventbridge_shapes import dead_letter_attributes
 from services.scheduler.commands import DueRun, RecordAttempts, StartRuns
 from services.scheduler.metrics import SchedulerMetrics
 from services.scheduler.pool import WorkerSlots
@@ -143,6 +144,8 @@ class Dispatcher:
         if run.exhausted:
             target, run = schedule.dead_letter, replace(run, dead_letter_attempts=run.dead_letter_attempts + 1)
             headers.append(("Orrery-Error", ascii(run.error)[1:-1]))
+            if schedule.eventbridge:
+                headers += dead_letter_attributes(schedule, run)
         else:
             target, run = schedule.target, replace(run, attempts=run.attempts + 1)
             if run.attempts == 1:
@@ -155,7 +158,15 @@ class Dispatcher:
         with job_item("dispatcher", f"run {run.id}"):
             try:
                 body = schedule.render_body(run)
-                await self._sender.send(target, run.id, body, schedule.timeout_s, headers, deduplication_id)
+                await self._sender.send(
+                    target,
+                    run.id,
+                    body,
+                    schedule.timeout_s,
+                    headers,
+                    deduplication_id,
+                    sqs_rules=bool(schedule.eventbridge),
+                )
                 failure = None
             except DeliveryFailed as error:
                 failure = error

@@ -8,9 +8,10 @@ from msgspec import Meta, Struct
 
 from cluster.aws.sts import ACCOUNT_ID
 from cluster.delivery import QueueTarget, Target, TopicTarget
-from services.scheduler.schedule import Schedule
+from cluster.spec import AWS_REGION
+from services.scheduler.schedule import Run, Schedule
 from services.scheduler.state import DEFAULT_GROUP, Cursor, Group
-from services.scheduler.timing import TIME_MS_MAX
+from services.scheduler.timing import TIME_MS_MAX, format_time
 
 _TARGET_ARN = re.compile(r"arn:aws[a-z-]{0,20}:(sqs|kinesis):[a-z0-9-]{0,32}:[0-9]{0,12}:(?:stream/)?([\w.-]{1,249})")
 Text = Annotated[str, Meta(max_length=1600)]
@@ -143,6 +144,26 @@ def stored_input(schedule: Schedule) -> dict[str, Any]:
         "FlexibleTimeWindow": {"Mode": "OFF"},
         "Target": {"Arn": repr(schedule.target), "RoleArn": ""},
     }
+
+
+def dead_letter_attributes(schedule: Schedule, run: Run) -> list[tuple[str, str]]:
+    """Returns the message attributes of a dead letter, for a schedule from the EventBridge API."""
+    target_arn = stored_input(schedule)["Target"]["Arn"]
+    is_queue = isinstance(schedule.target, QueueTarget)
+    codes = {
+        "NOT_FOUND": "AWS.SimpleQueueService.NonExistentQueue" if is_queue else "ResourceNotFoundException",
+        "INVALID_ARGUMENT": "InvalidParameterValue",
+        "PERMISSION_DENIED": "AccessDenied",
+    }
+    return [
+        ("ERROR_CODE", codes.get(run.error.partition(":")[0], "ServiceUnavailable")),
+        ("ERROR_MESSAGE", run.error),
+        ("EXECUTION_ID", run.id),
+        ("RETRY_ATTEMPTS", str(run.attempts - 1)),
+        ("SCHEDULED_TIME", format_time(run.due_ms // 1000 * 1000)),
+        ("SCHEDULE_ARN", schedule_arn(target_arn.split(":")[3] or AWS_REGION, schedule.name)),
+        ("TARGET_ARN", target_arn),
+    ]
 
 
 def schedule_summary(schedule: Schedule, cursor: Cursor, region: str) -> dict[str, Any]:

@@ -1,15 +1,17 @@
 """The gRPC service `orrery.broker.v1.Queues`."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 
 from msgspec.structs import asdict, replace
 
+from cluster.aws.authentication import ROOT
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from cluster.pb.orrery.broker.v1.broker_pb2_grpc import QueuesServicer
 from cluster.replica.commands import CommandRefused
 from services.broker.api.grpc.errors import CallContext, invalid_argument, map_errors_to_status
 from services.broker.api.grpc.grants import require_queue_grant
+from services.broker.api.sqs.messages import apply_sqs_rules
 from services.broker.node import BrokerNode
 from services.broker.queues import commands
 from services.broker.queues.commands import ReceiptHandle
@@ -121,7 +123,10 @@ class QueueServicer(QueuesServicer):
     @map_errors_to_status
     async def Send(self, request: pb.SendRequest, context: CallContext) -> pb.SendResponse:  # noqa: N802
         records, options = _parse_outgoing_messages(request.messages, self._node.now_ms())
-        if attributes := (await self._queues.get_cached_queue(request.queue)).record.attributes:
+        attributes = (await self._queues.get_cached_queue(request.queue)).record.attributes
+        if request.sqs_rules:
+            records, options = _apply_sqs_rules(attributes, context, records, options)
+        if attributes:
             pairs = zip(options or [_DEFAULT_OPTIONS] * len(records), records, strict=True)
             options = [apply_queue_defaults(attributes, each, record.value or b"") for each, record in pairs]
         return pb.SendResponse(ids=await self._queues.send(request.queue, records, options))
@@ -220,6 +225,19 @@ class QueueServicer(QueuesServicer):
             dead=now.dead,
             oldest_ms=max(0, self._node.now_ms() - now.oldest_ms) if now.oldest_ms else 0,
         )
+
+
+def _apply_sqs_rules(
+    attributes: Mapping[str, str], context: CallContext, records: list[KafkaRecord], options: list[SendOptions]
+) -> tuple[list[KafkaRecord], list[SendOptions]]:
+    """Returns the messages as SendMessage would store them. Raises GrpcStatusError."""
+    sender = (getattr(context, "principal", None) or ROOT).name
+    pairs = zip(records, options or [_DEFAULT_OPTIONS] * len(records), strict=True)
+    try:
+        converted = [apply_sqs_rules(attributes, sender, *pair) for pair in pairs]
+    except ValueError as error:
+        raise invalid_argument(str(error)) from None
+    return [record for record, _ in converted], [each for _, each in converted]
 
 
 def _validate_duration_ms(name: str, value_ms: int) -> int:

@@ -7,6 +7,7 @@ from hashlib import md5
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from services.broker.api.sqs import identifiers
 from services.broker.api.sqs.attributes import DELAY_S_MAX, MESSAGE_BYTES_MAX, is_fifo
@@ -83,6 +84,25 @@ def prepare(call: Call, queue: QueueRecord, message: OutgoingMessage, size: int,
         trace_header, digests["MD5OfMessageSystemAttributes"] = value.decode(), attributes_md5(system)
     key = encode_envelope(Envelope(call.caller.name, message.message_group_id or "", dedup, trace_header, data_types))
     return PreparedMessage(KafkaRecord(key, body, now_ms, headers), options, digests)
+
+
+def apply_sqs_rules(
+    queue: Mapping[str, str], sender: str, record: KafkaRecord, options: SendOptions
+) -> tuple[KafkaRecord, SendOptions]:
+    """Returns a message from the gRPC API as SendMessage would store it. Raises ValueError if it is too large."""
+    body, group, dedup = record.value or b"", options.group or "", ""
+    if len(body) > (limit := int(queue.get("MaximumMessageSize", MESSAGE_BYTES_MAX))):
+        raise ValueError(f"a message of {len(body)} bytes; the queue's MaximumMessageSize is {limit}")
+    if not is_fifo(queue):
+        options = replace(options, group=None)
+    elif queue.get("ContentBasedDeduplication") == "true":
+        dedup = content_deduplication_id(body)
+        options = replace(options, dedup=dedup)
+    else:
+        dedup = options.dedup or ""
+    # `to_output` relies on the body of a message with a sender being text.
+    key = encode_envelope(Envelope("" if _as_text(body) is None else sender, group, dedup))
+    return KafkaRecord(key, body, record.timestamp, record.headers), options
 
 
 def require_fifo_parameters(queue: Mapping[str, str], message: OutgoingMessage) -> None:
