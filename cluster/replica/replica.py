@@ -259,9 +259,14 @@ class Replica(Generic[ResultT]):
         """
         self._reject_reason = reason
         if reason:
-            self._reads.fail_all(ReadTimeout, reason)
-            for sequence, pending in list(self._proposals.pending.items()):
-                self._proposals.fail(sequence, (ProposalTimeout if pending.attempts else NoLeader)(reason))
+            self.fail_waiting_requests(reason)
+
+    def fail_waiting_requests(self, reason: str) -> None:
+        """Fails the pending calls. The error is indefinite only for a command that has been proposed."""
+        self._reads.fail_all(ReadTimeout, reason)
+        for sequence, pending in list(self._proposals.pending.items()):
+            self._proposals.fail(sequence, (ProposalTimeout if pending.attempts else NoLeader)(reason))
+        self._proposals.waiting.clear()
 
     def campaign(self) -> None:
         """Starts an election without waiting for the election timeout, unless this member cannot campaign."""

@@ -31,6 +31,7 @@ from cluster.service.colocation import StartupCoordinator, StartupStatus
 from cluster.service.config import ServiceConfig
 from cluster.service.permissions import ADMIN, PUBLIC, Permission
 from cluster.service.port import GrpcPort, Port
+from cluster.service.quorum import IsolationDetector, QuorumDetector, QuorumMonitor
 from cluster.service.settings_page import FILES_PATH, SETTINGS_PATH, serve_file_settings, serve_settings
 from cluster.telemetry import AdminServer, Check, Info, StartProgress, process_registry
 from cluster.telemetry.span_exporter import SpanExporter
@@ -136,6 +137,7 @@ class Process:
         """The separate memory budget for internal responses, so that they never wait for clients."""
         self.ports: list[Port] = []
         """The client ports, opened once the service can serve. A service adds listeners for other protocols here."""
+        self.quorum = QuorumMonitor(self.ports)
         self.redirect_reason = ""
         """The reason that clients are redirected to other processes, set by `redirect_clients`."""
         self.admin_pages: dict[str, Handler] = {}
@@ -243,6 +245,11 @@ class Service(Generic[ConfigT]):
         """Returns warnings that do not affect readiness, one sentence each, for `orrery status`."""
         return []
 
+    def quorum_detector(self) -> QuorumDetector | None:
+        """Returns the detector that decides when clients must leave this process, or None to keep them always."""
+        membership = self.process.presence.membership
+        return None if membership is None else IsolationDetector(membership, self.process.runtime.net)
+
     def info_sections(self) -> Mapping[str, object]:
         """Returns additional top-level fields for `/info`."""
         return {}
@@ -317,7 +324,7 @@ async def serve(
         return Info(kind.name, config.node, role, leader, config.endpoints, config.data_dir, notices, parts)
 
     def accept_delay_s() -> float:
-        if not all(check.ok for check in readiness_checks()):
+        if process.quorum.lost_reason or not all(check.ok for check in readiness_checks()):
             return UNREADY_ACCEPT_DELAY_S
         membership = process.presence.membership
         delay_s = SUSPECT_ACCEPT_DELAY_S * max(0, membership.core.health - 1) if membership is not None else 0.0
@@ -357,6 +364,8 @@ async def serve(
             if process.users is not None:
                 scope.spawn(process.users.replica.run(), name="users")
             service.start_tasks(scope)
+            if (detector := service.quorum_detector()) is not None:
+                scope.spawn(process.quorum.run(detector), name="quorum")
             if colocation is not None:
                 await colocation.wait_until_registrable(kind.name)
             scope.spawn(process.presence.run(), name="presence")

@@ -19,7 +19,10 @@ if TYPE_CHECKING:
 
 
 class Port(Protocol):
-    """A listener of any protocol. The framework opens a service's ports in order, and closes them together."""
+    """A listener of any protocol. The framework opens a service's ports in order, and closes them together.
+
+    A client port should also implement `net.draining.Drainable`, so that its clients leave a node without a quorum.
+    """
 
     async def start(self) -> None:
         """Starts listening. Raises OSError if the address is in use."""
@@ -92,6 +95,11 @@ class GrpcPort:
     async def report_shutdown(self) -> None:
         if self._health is not None:
             await self._health.enter_shutdown()
+
+    def drain_connections(self, reason: str) -> None:
+        if self._http is not None:
+            self._http.drain()
+        self.server.drain_connections(reason)
 
     async def stop(self, within_s: float) -> None:
         if self._http is not None:

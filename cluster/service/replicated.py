@@ -40,6 +40,7 @@ from cluster.service.free_space import FreeSpaceMonitor
 from cluster.service.full_disks import FullDiskTracker
 from cluster.service.member_service import MemberService, MemberTableReconciler, member_table_service_name
 from cluster.service.members import Member
+from cluster.service.quorum import QuorumDetector, RaftQuorumDetector
 from cluster.service.restore_generation import RestoreGenerationManager
 from cluster.telemetry import Check
 from net.rpc.factories import create_channel
@@ -160,6 +161,9 @@ class ReplicatedService(Service[ConfigT]):
         add_SnapshotsServicer_to_server(snapshots, self.internal_port.server)
         self._own_replicas = self.host.replicas
         self.host.on_replica_opened.append(lambda replica: replica.reject_requests(self.process.redirect_reason))
+        self.host.on_replica_opened.append(
+            lambda replica: replica.on_leadership(lambda _: self.process.quorum.poll_now())
+        )
         self.host.on_replica_removed.append(self._on_replica_removed)
         self.host.raft.disk_full_members = self.full_disks.members
         if self.has_member_table:
@@ -325,6 +329,14 @@ class ReplicatedService(Service[ConfigT]):
                 " to rejoin members that were not, start it with an empty data directory"
             )
         return notices
+
+    def quorum_detector(self) -> QuorumDetector | None:
+        if not self._own_replicas:
+            return super().quorum_detector()
+        election_s = self.config.replication.election_ms / 1000
+        return RaftQuorumDetector(
+            self._own_replicas, election_s, self.retention_clock.responsive_members, self.new_groups
+        )
 
     def info_sections(self) -> Mapping[str, object]:
         """Returns the nodes that should hold replicas, and those of them that are not voters of all their groups."""

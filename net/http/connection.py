@@ -14,6 +14,7 @@ import math
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from net.draining import CALL_IDLE_S_MAX, STREAM_IDLE_S_MAX, IdleTimer
 from net.http.address import join_address
 from net.http.body import NO_BODY, BodyStream, IncompleteBody
 from net.http.fields import REQUEST_CONTROL_HEADERS, CachingHeaderParser
@@ -84,6 +85,8 @@ class HttpConnection(HttpProtocol):
         self._timed_receiving = False
         self._is_sending_unknown_length = False
         self._closing = False
+        self._drain_timer: IdleTimer | None = None
+        """Set by `drain`. The next response is then the connection's last."""
         self._lingers_until_s: float | None = None
         self.is_busy = False
         """Whether a request is being handled and its response is not yet sent."""
@@ -146,6 +149,19 @@ class HttpConnection(HttpProtocol):
         self._closing = True
         if not self.is_busy and self._transport is not None:
             self._transport.close()
+
+    def drain(self) -> None:
+        """Adds `Connection: close` to the next response. Repeated calls also close a connection that stays idle."""
+        if self._transport is None or self._outbound is None or self._transport.is_closing():
+            return
+        now_s = self._loop.time()
+        self._drain_timer = self._drain_timer or IdleTimer(now_s)
+        idle_s = self._drain_timer.idle_s(now_s, self._outbound.flushed_bytes(), has_unsent=self._outbound.is_paused)
+        if not self.is_busy:
+            if idle_s >= STREAM_IDLE_S_MAX and self._reader.state is IDLE:
+                self._transport.close()
+        elif idle_s >= (STREAM_IDLE_S_MAX if self._is_sending_unknown_length else CALL_IDLE_S_MAX):
+            self.abort()
 
     def abort(self) -> None:
         self._closing = True
@@ -390,6 +406,8 @@ class HttpConnection(HttpProtocol):
         except Exception:
             log.exception("a handler failed: %s %s", request.method, request.path)
             response = Response(500, b"internal error\n")
+        if self._drain_timer is not None:
+            lives_on = False
         if (
             lives_on
             and not self._closing

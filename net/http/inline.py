@@ -76,7 +76,7 @@ class InlineConnection(HttpConnection):
         request = self._parser.parse(bytes(self._scratch[:nbytes]), self._peer, self._client_name)
         outbound = self._outbound
         assert outbound is not None
-        if request is None or request.headers.may_be_sampled or outbound.is_paused:
+        if request is None or request.headers.may_be_sampled or outbound.is_paused or self._drain_timer is not None:
             super().buffer_updated(nbytes)
             return
         self.has_received_data = True

@@ -128,6 +128,11 @@ class HttpConnections:
         self._none_left.clear()
         return cast("asyncio.Protocol", connection)  # asyncio accepts both protocol types
 
+    def drain(self) -> None:
+        """Makes the current clients reconnect; see `HttpConnection.drain`."""
+        for connection in tuple(self._open):
+            connection.drain()
+
     async def close(self, within_s: float) -> None:
         """Waits up to `within_s` seconds for requests in progress, then aborts the remaining connections."""
         self._closing = True
@@ -183,6 +188,9 @@ class HttpServer:
         self._server = await self._net.listen(self._connections.accept, self._host, self._port)
         if self._port == 0 and self._server.sockets:
             self._port = int(self._server.sockets[0].getsockname()[1])
+
+    def drain_connections(self, reason: str) -> None:
+        self._connections.drain()
 
     async def stop(self, within_s: float = STOP_S_MAX) -> None:
         """Stops accepting, waits up to `within_s` seconds for requests in progress, and aborts the rest."""

@@ -7,6 +7,7 @@ cannot do either: it assigns each connection to one process's queue. See docs/de
 
 import asyncio
 import logging
+import selectors
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
@@ -21,6 +22,7 @@ from runtime.runtime import DatagramFactory, Datagrams, ListenOptions, Net, Stre
 RETRY_S = 0.25
 """Seconds to wait before retrying after a failure to obtain the shared socket or to accept from it."""
 ATTEMPTS_BEFORE_WARNING = 20
+QUEUE_POLL_S = 0.01
 ACCEPTS_PER_WAKEUP_MAX = 32
 
 _log = logging.getLogger(__name__)
@@ -92,9 +94,9 @@ class SharedPortsNet:
     async def _accept_loop(self, factory: StreamFactory, tls: ssl.SSLContext | None, listener: socket.socket) -> None:
         while True:
             await wait_readable(listener)
-            if delay_s := self.accept_delay_s():
-                await asyncio.sleep(delay_s)
             try:
+                if (delay_s := self.accept_delay_s()) and not await _stays_readable(listener, delay_s):
+                    continue
                 for _ in range(ACCEPTS_PER_WAKEUP_MAX):
                     self._spawn(_attach_protocol(factory, tls, listener.accept()[0]))
             except (BlockingIOError, ConnectionAbortedError):
@@ -116,6 +118,22 @@ class _SharedPortListener:
 
     def __getattr__(self, name: str) -> object:
         return getattr(self._own, name)
+
+
+async def _stays_readable(listener: socket.socket, duration_s: float) -> bool:
+    """Returns whether connections wait in the queue throughout `duration_s`.
+
+    After a plain sleep, the process would take a connection that has only just arrived.
+    """
+    loop = asyncio.get_running_loop()
+    until_s = loop.time() + duration_s
+    with selectors.DefaultSelector() as selector:
+        selector.register(listener, selectors.EVENT_READ)
+        while (left_s := until_s - loop.time()) > 0:
+            await asyncio.sleep(min(left_s, QUEUE_POLL_S))
+            if not selector.select(0):
+                return False
+    return True
 
 
 def _bind(address: tuple[str, int], kind: socket.SocketKind) -> socket.socket:

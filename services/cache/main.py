@@ -6,6 +6,7 @@ from prometheus_client import Gauge
 
 from cluster.membership.core import Status
 from cluster.service import Process
+from cluster.service.quorum import QuorumDetector
 from cluster.service.replicated import ReplicatedService
 from cluster.telemetry import Check
 from runtime.tasks import TaskScope
@@ -145,6 +146,9 @@ class CacheService(ReplicatedService[CacheConfig]):
             return []
         has_primary = self.topology.has_primary()
         return [*super().checks(), Check("owner known", has_primary, "" if has_primary else "there is no primary")]
+
+    def quorum_detector(self) -> QuorumDetector | None:
+        return None if self.config.cache.isolated == "merge" else super().quorum_detector()
 
     def notices(self) -> list[str]:
         is_alone = self._is_open and self.replication.isolation.is_open

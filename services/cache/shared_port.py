@@ -41,6 +41,10 @@ class SharedPort:
         await self._clients.stop(within_s)
         await self._relays.stop(within_s)
 
+    def drain_connections(self, reason: str) -> None:
+        """Rejects the clients that wait for a primary. The others were disconnected when the leader was lost."""
+        self._relays.reject_waiting_clients()
+
     def abort_connections(self) -> None:
         """Aborts all connections because another node now serves their clients."""
         self._clients.gate = self._isolation if self._isolation.is_open else self._journal

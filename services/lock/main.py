@@ -9,6 +9,7 @@ from cluster.jobs import spawn_job
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import RangeRequest
 from cluster.pb.orrery.lock.v1 import lock_pb2
 from cluster.service import Process, Service
+from cluster.service.quorum import ConditionDetector, QuorumDetector
 from cluster.telemetry import Check
 from cluster.telemetry.samples import COUNTER, GAUGE, Sample, ScrapeTimeCollector
 from net.rpc.factories import RpcOptions
@@ -28,6 +29,8 @@ MESSAGE_BYTES_MAX = 256 * 1024
 """Maximum request size: a candidate's value, a name and some margin."""
 PROBE_S = 1.0
 """The seconds between kv health probes, which keep readiness current even in an idle process."""
+KV_UNREACHABLE_S = 3.0
+"""Seconds of failing kv calls after which clients are asked to reconnect. An election in kv takes less."""
 PROBE_WITHIN_S = 2.0
 
 _log = logging.getLogger(__name__)
@@ -87,6 +90,9 @@ class LockService(Service[LockConfig]):
     def checks(self) -> list[Check]:
         reached = self._kv.is_reachable
         return [Check("kv reached", reached, "" if reached else "waiting for kv to respond")]
+
+    def quorum_detector(self) -> QuorumDetector:
+        return ConditionDetector(lambda: not self._kv.is_reachable, "this node cannot reach kv", KV_UNREACHABLE_S)
 
     async def drain(self) -> None:
         self._elections.stop()

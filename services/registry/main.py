@@ -10,6 +10,7 @@ from cluster.discovery.kv_peers import KvPeerSource
 from cluster.jobs import spawn_job
 from cluster.pb.orrery.registry.v1 import registry_pb2
 from cluster.service import Process, Service
+from cluster.service.quorum import ConditionDetector, QuorumDetector
 from cluster.telemetry import Check
 from cluster.telemetry.samples import GAUGE, Sample, ScrapeTimeCollector
 from net.http import Handler
@@ -142,6 +143,15 @@ class RegistryService(Service[RegistryConfig]):
                 "" if is_listed else "waiting for kv to store this node's record",
             ),
         ]
+
+    def quorum_detector(self) -> QuorumDetector:
+        copy = self._catalogue
+        return ConditionDetector(
+            lambda: copy.is_ready and copy.staleness.is_stale,
+            "this node cannot reach kv",
+            after_s=0.0,  # The catalog becomes stale only after several seconds.
+            end_waits=self._consul.end_idle_blocking_queries,
+        )
 
     async def drain(self) -> None:
         # Stop running checks before other processes take them over.

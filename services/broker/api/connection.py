@@ -13,6 +13,7 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping
 from functools import partial
 from typing import Any, TypeAlias, cast
 
+from net.draining import STREAM_IDLE_S_MAX
 from net.http.address import split_address
 from runtime import Net
 from services.broker.api.frames import FrameReader
@@ -147,6 +148,13 @@ class KafkaPort:
                 return
             connection.evict("too many partial requests")
 
+    def drain_connections(self, reason: str) -> None:
+        """Closes each connection after its pending responses. A new one first gets time for its errors."""
+        now_s = asyncio.get_running_loop().time()
+        for connection in tuple(self.connections):
+            if now_s - connection.connected_s >= STREAM_IDLE_S_MAX:
+                connection.close_gracefully()
+
     async def stop(self, within_s: float) -> None:
         if self._server is None:
             return
@@ -179,6 +187,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._is_finishing = False
         self._is_lost = False
         self._is_handling = False
+        self.connected_s = 0.0
         self._last_active_s = 0.0
         self._partial_since_s = 0.0
         self._held = 0
@@ -197,7 +206,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._port.connections.add(self)
         self._port.silent_connections[self] = None
         loop = asyncio.get_running_loop()
-        self._last_active_s = loop.time()
+        self.connected_s = self._last_active_s = loop.time()
         self._task = loop.create_task(self._serve_requests(), name="kafka-connection")
 
     def connection_lost(self, exc: Exception | None) -> None:

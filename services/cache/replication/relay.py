@@ -49,6 +49,10 @@ class PrimaryRelays:
         for relay in tuple(self.open):
             relay.abort()
 
+    def reject_waiting_clients(self) -> None:
+        for relay in tuple(self.open):
+            relay.stop_waiting()
+
     async def stop(self, within_s: float) -> None:
         """Stops relaying commands, and waits up to `within_s` seconds for clients to receive pending replies."""
         if ends := [relay.close_gracefully() for relay in tuple(self.open)]:
@@ -81,6 +85,7 @@ class ClientRelayProtocol(asyncio.Protocol):
         self._early_input = b""
         """Input that arrived before the primary was connected. Reading pauses after it."""
         self._has_input_ended = False
+        self._waits_until_s = asyncio.get_running_loop().time() + PRIMARY_WAIT_S
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -127,6 +132,10 @@ class ClientRelayProtocol(asyncio.Protocol):
             self._transport.abort()
             self._primary.abort()
 
+    def stop_waiting(self) -> None:
+        """Responds with CLUSTERDOWN now, if the connection is still waiting for a primary."""
+        self._waits_until_s = 0.0
+
     def close_gracefully(self) -> "asyncio.Future[None]":
         """Stops forwarding commands. The future is done when the primary has answered and the connection is closed."""
         self._closed = asyncio.get_running_loop().create_future()
@@ -149,8 +158,7 @@ class ClientRelayProtocol(asyncio.Protocol):
 
     async def _connect(self) -> None:
         loop, transport = asyncio.get_running_loop(), self._transport
-        until_s = loop.time() + PRIMARY_WAIT_S
-        while loop.time() < until_s:
+        while loop.time() < self._waits_until_s:
             address = self._relays.primary()
             if address and await self._connect_to(address):
                 return

@@ -161,6 +161,10 @@ class ClientStream:
                 exchange.responder.cancel()
             self.proxy.on_request_end(exchange)
 
+    @property
+    def exchange(self) -> Exchange | None:
+        return self._exchange
+
     def check_timeouts(self, now_s: float) -> None:
         exchange, limits = self._exchange, self.proxy.limits
         silent_s = now_s - self._touched_s
@@ -344,6 +348,12 @@ class Http2DownstreamConnection(Http2Protocol):
         for client in self._client_streams():
             client.end_tunnel()
         self.drain()
+
+    def drain_exchanges(self) -> list[Exchange]:
+        """Sends GOAWAY, unless the connection has never been used. Returns the exchanges in progress."""
+        if self.http2.last_remote_id:
+            self.drain()
+        return [client.exchange for client in self._client_streams() if client.exchange is not None]
 
     def check_timeouts(self, now_s: float) -> None:
         if self.http2.streams:

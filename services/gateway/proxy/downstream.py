@@ -5,6 +5,7 @@ import re
 from collections.abc import Sequence
 from typing import Any, cast
 
+from net.draining import STREAM_IDLE_S_MAX
 from net.http.fields import add_to_cache
 from net.http.message import HttpError
 from net.http.reader import COMPLETE, HEAD, IDLE, LINGER_S, LINGER_S_MAX, IncomingRequest, MessageEnd, RequestReader
@@ -364,6 +365,15 @@ class DownstreamConnection(asyncio.Protocol):
     def close_when_idle(self) -> None:
         if (self._current is None and not self._reader.has_pipelined_data) or self._is_tunnel:
             self._transport.close()
+
+    def drain_exchanges(self) -> list[Exchange]:
+        """Makes the current response the last one, or closes an idle connection. Returns the current exchange."""
+        if self._current is not None:
+            self._current.keep_alive = False
+            return [self._current]
+        if self.proxy.now_s - self._touched_s >= STREAM_IDLE_S_MAX:
+            self.close_when_idle()
+        return []
 
     def check_timeouts(self, now_s: float) -> None:
         limits, current = self._limits, self._current

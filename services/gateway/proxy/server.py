@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from ipaddress import IPv4Network, IPv6Network
 
+from net.draining import STREAM_IDLE_S_MAX
 from net.http.address import join_address, parse_ip, split_address
 from net.http.eviction import RejectingProtocol, pick_connection_to_evict
 from net.http.message import HttpLimits
@@ -19,6 +20,7 @@ from runtime import Clock, Net
 from runtime.loopback import is_loopback
 from runtime.open_files import connection_limit
 from runtime.timers import aligned_delay_s
+from services.deployment.catalogue import SERVICES
 from services.gateway.access_log import AccessLog
 from services.gateway.chain import RouteChain
 from services.gateway.docs.apis import is_builtin_service
@@ -204,6 +206,17 @@ class Proxy:
                 connection.abort()
         if self._sweeping is not None:
             self._sweeping.cancel()
+
+    def drain_connections(self, reason: str) -> None:
+        """Makes clients reconnect, and shortens the timeout of their requests to the cluster's own services. Other
+        upstreams may still be reachable, so their requests continue.
+        """
+        own = {name for name, upstream in self.routing.upstreams.items() if upstream.spec.service in SERVICES}
+        chains: set[object] = {chain for chain in self.routing.chains if chain.route.upstream in own}
+        for connection in tuple(self._connections):
+            for exchange in connection.drain_exchanges():
+                if exchange.upstream_target and exchange.chain in chains:
+                    exchange.timeout_s = min(exchange.timeout_s, STREAM_IDLE_S_MAX)
 
     def is_trusted_proxy(self, host: str) -> bool:
         if not self._trusted:

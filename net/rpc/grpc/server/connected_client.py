@@ -7,6 +7,7 @@ from itertools import islice
 
 import grpc
 
+from net.draining import CALL_IDLE_S_MAX, STREAM_IDLE_S_MAX, IdleTimer
 from net.rpc.grpc.framing import decompress_in_steps
 from net.rpc.grpc.metadata import Pairs
 from net.rpc.grpc.server.address_limits import AddressLimiters
@@ -73,6 +74,8 @@ class ServerState:
 
 class ConnectedClient(Http2Protocol):
     """The base class of a server-side gRPC connection, with the state and methods that its calls use."""
+
+    _drain_timer: IdleTimer | None = None
 
     def __init__(self, loop: asyncio.AbstractEventLoop, serving: ServerState) -> None:
         options = serving.options
@@ -193,6 +196,20 @@ class ConnectedClient(Http2Protocol):
             call.on_drained()
         if self.draining:
             self.close_if_drained()
+
+    def drain_calls(self, reason: str) -> None:
+        """Sends GOAWAY. Repeated calls also end the calls of a connection that stays idle, with UNAVAILABLE."""
+        if not self.http2.last_remote_id or self.transport is None or self.transport.is_closing():
+            return  # A client that keeps an unused connection to every node would reconnect in a loop.
+        now_s = self.loop.time()
+        self._drain_timer = self._drain_timer or IdleTimer(now_s)
+        idle_s = self._drain_timer.idle_s(now_s, self.http2.dequeued_bytes, has_unsent=self.http2.queued_bytes > 0)
+        self.drain()
+        for stream in list(self.http2.streams.values()):
+            if isinstance(call := stream.owner, NetworkCall):
+                idle_s_max = STREAM_IDLE_S_MAX if call.method.streams_responses else CALL_IDLE_S_MAX
+                if idle_s >= idle_s_max:
+                    call.terminate(grpc.StatusCode.UNAVAILABLE, reason)
 
     def shut_down(self, details: str) -> None:
         """Ends every call with UNAVAILABLE and closes the connection."""

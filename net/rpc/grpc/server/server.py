@@ -118,6 +118,11 @@ class Server(MethodTable):
         if reason:
             self._shut_down_connections(reason)
 
+    def drain_connections(self, reason: str) -> None:
+        """Makes the current clients reconnect; see `ConnectedClient.drain_calls`."""
+        for connection in list(self._serving.connections):
+            connection.drain_calls(reason)
+
     async def stop(self, grace: float | None) -> None:
         """Rejects new calls, waits up to `grace` seconds for running calls, and aborts those that remain."""
         if self._stopping is None:

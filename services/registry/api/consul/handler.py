@@ -10,6 +10,7 @@ from copy import copy
 from dataclasses import dataclass, replace
 from typing import TypeAlias
 
+from net.draining import STREAM_IDLE_S_MAX
 from net.http import HttpError, PathTemplates, Request, Response
 from net.rpc.trace_context import current_trace
 from runtime import Clock, Randomness
@@ -134,6 +135,10 @@ class ConsulHandler:
     @property
     def blocking_query_count(self) -> int:
         return len(self._blocking)
+
+    def end_idle_blocking_queries(self) -> None:
+        """Completes the blocking queries that have waited for a while, so that their clients can try another node."""
+        self._blocking.end_waits(STREAM_IDLE_S_MAX)
 
     def end_blocking_queries(self) -> None:
         """Completes all blocking queries immediately, for shutdown."""

@@ -51,7 +51,8 @@ class BlockingQueries:
         self._catalogue = catalogue
         self._random = random
         self._waiters_max = waiters_max
-        self._waiting: dict[asyncio.Timeout, None] = {}
+        self._waiting: dict[asyncio.Timeout, float] = {}
+        """The loop time at which each wait began."""
         self._closed = False
 
     def __len__(self) -> int:
@@ -68,9 +69,9 @@ class BlockingQueries:
             raise HttpError(429, f"{self._waiters_max} blocking queries are already waiting; try another node")
         wait_s = min(wait_ns / _NS, WAIT_S_MAX) if wait_ns else WAIT_S_DEFAULT
         wait_s += self._random.random() * wait_s / JITTER_SHARE
-        # `close` expires this scope to end the wait without cancelling the request.
+        # `end_waits` expires this scope to end the wait without cancelling the request.
         scope = asyncio.timeout(None)
-        self._waiting[scope] = None
+        self._waiting[scope] = asyncio.get_running_loop().time()
         try:
             async with scope:
                 await self._catalogue.wait_for_index(topic, index, wait_s)
@@ -82,12 +83,15 @@ class BlockingQueries:
 
     def close(self) -> None:
         """Ends all current and future waits, for shutdown."""
-        if self._closed:
-            return
         self._closed = True
+        self.end_waits(0.0)
+
+    def end_waits(self, age_s_min: float) -> None:
+        """Ends the waits that began at least `age_s_min` seconds ago."""
         now_s = asyncio.get_running_loop().time()
-        for scope in tuple(self._waiting):
-            scope.reschedule(now_s)
+        for scope, began_s in tuple(self._waiting.items()):
+            if now_s - began_s >= age_s_min and not scope.expired():
+                scope.reschedule(now_s)
 
 
 @dataclass(slots=True)

@@ -9,7 +9,7 @@ import pytest
 import uvloop
 
 from runtime.real import EventLoopNet, socket_handoff
-from runtime.real.shared_ports import SharedPortsNet
+from runtime.real.shared_ports import SharedPortsNet, _stays_readable
 from tests.unit.free_ports import free_port
 from tests.waiting import until
 
@@ -100,3 +100,12 @@ async def test_a_taken_port_is_served_once_it_is_free(tmp_path):
     _, stop = await starting
     assert await service.greeting() == b"late"
     await stop()
+
+
+async def test_accept_delay_ends_when_another_process_empties_the_queue():
+    with socket.create_server((HOST, 0)) as listener, socket.create_connection(listener.getsockname()):
+        await socket_handoff.wait_readable(listener)
+        assert await _stays_readable(listener, 0.02)
+        waiting = asyncio.create_task(_stays_readable(listener, 3600))
+        listener.accept()[0].close()
+        assert not await waiting
