@@ -405,3 +405,20 @@ def test_a_scan_that_yields_returns_each_item_once_while_shards_split(monkeypatc
 
     monkeypatch.setattr(pacing, "SLICE_US", 1)
     simulate(scenario)
+
+
+def test_a_partitioned_node_stops_resolving_an_unknown_outcome():
+    async def scenario(cluster):
+        await cluster.create()
+        await cluster.things("UpdateItem", via=0, **add("a", 1))
+        for other in ("documents-2", "documents-3"):
+            cluster.world.net.cut("documents-1", other)
+        statuses = []
+        async with asyncio.timeout(6):
+            for _ in range(2):
+                with pytest.raises(ErrorResponse) as failed:
+                    await cluster.things("UpdateItem", via=0, **add("a", 1))
+                statuses.append(failed.value.status)
+        assert statuses == [500, 503]  # Only the first write was proposed.
+
+    simulate(scenario)

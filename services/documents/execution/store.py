@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TypeVar, cast
 
 from cluster.replica.commands import Command
-from cluster.replica.interface import ReplicaError
+from cluster.replica.interface import NoLeader, ReplicaError
 from cluster.replica.range_shards import RangeShards
 from cluster.replica.range_state import SpansShards
 from cluster.replica.state import QUERY_TIMEOUT_S, LocalReplicatedState
@@ -140,7 +140,10 @@ class Store:
             key = state.descriptor.high
 
     async def resolve_outcome(self, attempt: Callable[[], Awaitable[ResultT]]) -> ResultT:
-        """Repeats an idempotent proposal until its outcome is known, for at most RESOLVE_S_MAX."""
+        """Repeats an idempotent proposal until its outcome is known, for at most RESOLVE_S_MAX.
+
+        It gives up earlier if this member has no quorum, so that the client can turn to another.
+        """
         deadline_s = self.clock.monotonic_s() + RESOLVE_S_MAX
         unknown: ReplicaError | None = None
         while True:
@@ -152,6 +155,7 @@ class Store:
                         raise
                     unknown = error
                     self.metrics.unknown_outcomes.inc()
-                if self.clock.monotonic_s() >= deadline_s:
+                has_no_quorum = isinstance(error.__cause__ or error, NoLeader)
+                if has_no_quorum or self.clock.monotonic_s() >= deadline_s:
                     raise unknown from None
             await asyncio.sleep(RETRY_INTERVAL_S)
