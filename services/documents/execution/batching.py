@@ -16,6 +16,8 @@ from services.documents.state.records import Outcome
 from services.documents.state.writes import SUCCESS, NumberedWrite, WriteBatch
 
 BATCH_WRITES_MAX = 256
+SEARCH_WEIGHT_BYTES = 16 << 10
+"""The weight of a `contains` in the size of a batch. Each can search a whole item, and a batch applies in one step."""
 QUEUE_WRITES_MAX = 8192
 COMMIT_SIBLINGS_MIN = 6
 """The number of concurrent writes to a shard from which a batch waits for more, like PostgreSQL's `commit_siblings`."""
@@ -121,7 +123,9 @@ class WriteBatcher:
 
 def _write_size(queued: _QueuedWrite) -> int:
     write = queued.write
-    return encoded_size(write) if write.actions or write.condition else len(write.item) + len(write.key)
+    if not (write.actions or write.condition):
+        return len(write.item) + len(write.key)
+    return encoded_size(write) + SEARCH_WEIGHT_BYTES * sum(step.op == "contains" for step in write.condition)
 
 
 def _fail(writes: list[_QueuedWrite], error: ReplicaError) -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Any
 
-from services.documents.model.items import decode_item, stored_size
+from services.documents.model.items import decode_image, stored_size
 from services.documents.model.tables import Table, index_changes
 
 READ_UNIT_BYTES = 4096
@@ -24,7 +24,7 @@ def _write_units(size: int) -> float:
 def write_usage(table: Table, old: bytes | None, new: bytes | None) -> Usage:
     """Returns the capacity units that a write consumes in the table and its indexes."""
     usage: Usage = {None: _write_units(max(stored_size(old), stored_size(new)))}
-    before, after = (decode_item(stored) if stored and table.indexes else None for stored in (old, new))
+    before, after = (decode_image(stored) if table.indexes else None for stored in (old, new))
     for index in table.indexes:
         if changes := index_changes(table, index, before, after):
             usage[index.name] = sum(_write_units(stored_size(entry)) for _, entry in changes)

@@ -1,5 +1,7 @@
 """The stored form of an item: a format version, the item's size (4 bytes), and its JSON as a response contains it."""
 
+from typing import NamedTuple
+
 import msgspec
 
 from services.documents.model.values import ITEM_BYTES_MAX, STORED_BYTES_MAX, Item, item_size
@@ -19,6 +21,18 @@ def decode_item(stored: bytes) -> Item:
     """Returns the attributes of a stored item."""
     item: Item = _decode(stored[_HEADER_BYTES:])
     return item
+
+
+class Image(NamedTuple):
+    """An item in both forms, so that an index that projects all attributes need not encode it again."""
+
+    stored: bytes
+    attributes: Item
+
+
+def decode_image(stored: bytes | None) -> Image | None:
+    """Returns both forms of a stored item, or None if there is no item."""
+    return None if stored is None else Image(stored, decode_item(stored))
 
 
 def raw_item(stored: bytes) -> msgspec.Raw:

@@ -10,7 +10,7 @@ Each local index has its own `keyspace`, so that a scan of it reads one key rang
 from msgspec import Struct
 
 from services.documents.model.errors import invalid, invalid_parameter
-from services.documents.model.items import encode_item
+from services.documents.model.items import Image, encode_item
 from services.documents.model.keys import encode_component, partition_prefix
 from services.documents.model.values import Item, Value, type_of, value_size
 
@@ -175,22 +175,23 @@ def projected_names(table: Table, index: Index) -> set[str] | None:
     return {key.name for key in key_attributes(table, index)}.union(index.included)
 
 
-def index_entry(table: Table, index: Index, item: Item | None) -> tuple[bytes, bytes] | None:
+def index_entry(table: Table, index: Index, image: Image | None) -> tuple[bytes, bytes] | None:
     """Returns the key and the stored form of the item's index entry, or None if the index omits the item.
 
     An item that is older than the index can have an invalid index key. The index omits it, as DynamoDB does.
     """
-    if item is None:
+    if image is None:
         return None
+    item = image.attributes
     for keys, limit in ((index.partition, PARTITION_KEY_BYTES_MAX), (index.sort, SORT_KEY_BYTES_MAX)):
         if not all(key.type in item.get(key.name, ()) and 0 < value_size(item[key.name]) <= limit for key in keys):
             return None
     names = projected_names(table, index)
-    projected = item if names is None else {name: value for name, value in item.items() if name in names}
-    return storage_key(table, item, index), encode_item(projected)
+    entry = image.stored if names is None else encode_item({name: item[name] for name in names if name in item})
+    return storage_key(table, item, index), entry
 
 
-def index_changes(table: Table, index: Index, old: Item | None, new: Item | None) -> list[tuple[bytes, bytes | None]]:
+def index_changes(table: Table, index: Index, old: Image | None, new: Image | None) -> list[tuple[bytes, bytes | None]]:
     """Returns the index entries to write when an item changes. None as the value deletes the entry."""
     before, after = index_entry(table, index, old), index_entry(table, index, new)
     changes: list[tuple[bytes, bytes | None]] = []

@@ -7,6 +7,7 @@ therefore equal exactly if their dictionaries are equal. No function modifies a 
 import binascii
 from collections.abc import Callable
 from decimal import Decimal
+from functools import lru_cache
 from typing import Any
 
 from services.documents.model.errors import invalid, invalid_parameter, malformed
@@ -55,10 +56,16 @@ def binary_size(encoded: str) -> int:
     return len(encoded) // 4 * 3 - encoded[-2:].count("=")
 
 
+@lru_cache(maxsize=4)
+def _decode_binary(content: str) -> bytes:
+    """Decodes base64. The cache serves conditions that compare one large value hundreds of times."""
+    return binascii.a2b_base64(content)
+
+
 def ordered(value: Value) -> Any:
     """Returns a Python object that sorts as the scalar value does. Code point order equals UTF-8 byte order."""
     ((kind, content),) = value.items()
-    return content if kind == "S" else Decimal(content) if kind == "N" else binascii.a2b_base64(content)
+    return content if kind == "S" else Decimal(content) if kind == "N" else _decode_binary(content)
 
 
 def make_set(kind: str, members: set[str]) -> Value:

@@ -1,7 +1,7 @@
 """The commands with which background tasks maintain a shard. All are idempotent, so a deposed leader can do no harm."""
 
 from cluster.replica.commands import Command
-from services.documents.model.items import decode_item
+from services.documents.model.items import decode_image
 from services.documents.model.keys import ID_BYTES, ROUTING_BYTES, prefix_end
 from services.documents.model.tables import Table, index_entry
 from services.documents.state import records
@@ -68,7 +68,7 @@ class Backfill(Command[ItemShard, bytes | None], tag="BackfillIndex"):
             if count >= BACKFILL_ITEMS_MAX or size >= BACKFILL_BYTES_MAX:
                 return key[1:]
             size += len(stored)
-            if (entry := index_entry(self.table, index, decode_item(stored))) is not None:
+            if (entry := index_entry(self.table, index, decode_image(stored))) is not None:
                 state.enqueue_index_change(*entry)
         return state.descriptor.high
 

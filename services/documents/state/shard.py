@@ -8,7 +8,7 @@ from zlib import crc32
 from cluster.replica.commands import Query
 from cluster.replica.range_state import RangeState, Split
 from cluster.replica.record_state import RecordEngine
-from services.documents.model.items import decode_item, stored_size
+from services.documents.model.items import decode_image, stored_size
 from services.documents.model.keys import ID_BYTES, ROUTING_BYTES, prefix_end
 from services.documents.model.tables import Table, index_changes, keyspace
 from services.documents.state import records
@@ -178,7 +178,7 @@ class ItemShard(RangeState):
             self.store(position_key(records.CHANGE + records.stream_id(table), self._next_position()), change)
 
     def _update_indexes(self, table: Table, old: bytes | None, new: bytes | None) -> None:
-        before, after = (None if stored is None else decode_item(stored) for stored in (old, new))
+        before, after = decode_image(old), decode_image(new)
         for index in table.indexes:
             for key, entry in index_changes(table, index, before, after):
                 if index.is_local:

@@ -10,7 +10,7 @@ from runtime import pacing
 from services.documents.api import dynamodb
 from services.documents.expressions import evaluation
 from services.documents.expressions.program import Step, path_step, value_step
-from services.documents.model import operations, writes
+from services.documents.model import operations, tables, writes
 from services.documents.model.items import decode_item
 from tests.unit.services.documents.local_store import store_loop  # noqa: F401
 from tests.unit.services.documents.test_document_model import KEY, filled_store, number, read_pages
@@ -115,3 +115,12 @@ def test_many_expressions_are_parsed_in_a_thread():
     body = b" " * 100_000
     assert dynamodb._parses_inline("DynamoDB_20120810.BatchWriteItem", body)
     assert not dynamodb._parses_inline("DynamoDB_20120810.TransactWriteItems", body)
+
+
+def test_an_index_of_all_attributes_does_not_encode_the_item_again(monkeypatch):
+    store, encoded, encode_item = filled_store(), [], tables.encode_item
+    monkeypatch.setattr(tables, "encode_item", lambda item: (encoded.append(item), encode_item(item))[1])
+    item = {**KEY, **dict.fromkeys("abc", number(1)), "v": TEXT}
+    store.call("PutItem", TableName="things", Item=item)
+    assert store.call("Scan", TableName="things", IndexName="compound")["Items"] == [item]
+    assert not any("v" in each for each in encoded)
