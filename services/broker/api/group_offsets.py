@@ -133,7 +133,7 @@ class GroupOffsetsApi:
         requested = request.topics
         if requested is None:
             requested = [TopicPartitions(topic, list(partitions)) for topic, partitions in offsets.items()]
-        for topic in requested:
+        for topic in _distinct_partitions(requested):
             found = _empty_topic_offsets(topic)
             for each in found.partitions:
                 offset = offsets.get(topic.name, {}).get(each.partition_index)
@@ -167,6 +167,14 @@ class GroupOffsetsApi:
             request.topics, lambda topic, _: ErrorCode.NONE if topic in unread else subscribed
         )
         return OffsetDeleteResponse(topics=errors)
+
+
+def _distinct_partitions(topics: list[TopicPartitions]) -> list[TopicPartitions]:
+    """Returns each topic and partition once. A repetition costs 4 bytes, but would copy the offset's metadata."""
+    merged: dict[str, list[int]] = {}
+    for topic in topics:
+        merged.setdefault(topic.name, []).extend(topic.partitions)
+    return [TopicPartitions(name, list(dict.fromkeys(partitions))) for name, partitions in merged.items()]
 
 
 def _empty_topic_offsets(topic: TopicPartitions, error: int = ErrorCode.NONE) -> ByTopic[OffsetFetchPartition]:

@@ -243,14 +243,15 @@ class TransactionsApi:
         if any(shard.leadership.is_self and not shard.is_active_leader for shard in self._node.shards):
             return ListTransactionsResponse(error_code=ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
         known = {status.value for status in TransactionStatus}
+        states, producer_ids = set(request.state_filters), set(request.producer_id_filters)
         now_ms = self._node.now_ms()
         return ListTransactionsResponse(
             unknown_state_filters=[name for name in request.state_filters if name not in known],
             transaction_states=[
                 ListTransactionsResponse.TransactionState(name, record.producer.id, record.status)
                 for name, record in self._coordinator.coordinated_transactional_ids()
-                if (not request.state_filters or record.status in request.state_filters)
-                and (not request.producer_id_filters or record.producer.id in request.producer_id_filters)
+                if (not states or record.status in states)
+                and (not producer_ids or record.producer.id in producer_ids)
                 and (
                     request.duration_filter < 0
                     or 0 <= self._coordinator.transaction_start_ms(name) < now_ms - request.duration_filter

@@ -31,7 +31,7 @@ from services.broker.wire.messages.groups import (
     OffsetFetchRequest,
     SyncGroupRequest,
 )
-from services.broker.wire.messages.topics import ByTopic
+from services.broker.wire.messages.topics import ByTopic, TopicPartitions
 from services.broker.wire.messages.transactions import TxnOffsetCommitRequest
 from tests.unit.services.broker.groups.local_coordinator import (
     ASSIGNMENT,
@@ -92,6 +92,17 @@ def test_commit_rejects_unknown_partition_and_oversized_metadata() -> None:
                 ErrorCode.OFFSET_METADATA_TOO_LARGE,
             ]
             assert await served.commit(1, topic="u") == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+
+    run_simulated(main)
+
+
+def test_a_repeated_partition_is_fetched_once() -> None:
+    async def main() -> None:
+        async with running_coordinator() as served:
+            await served.commit(3)
+            group = OffsetFetchRequest.Group("g", topics=[TopicPartitions("t", [0, 1, 0])] * 2)
+            (topic,) = (await served.send(OffsetFetchRequest(groups=[group]))).groups[0].topics
+            assert [each.committed_offset for each in topic.partitions] == [3, -1]
 
     run_simulated(main)
 

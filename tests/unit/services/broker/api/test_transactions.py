@@ -165,6 +165,11 @@ def test_list_transactions_applies_filters() -> None:
             assert await names(["Ongoing"]) == ["x"]
             assert await names([], [producer.id]) == ["x"]
             assert await names([], [], 1000) == []
+
+            class UnsearchableList(list):
+                __contains__ = None  # A linear search for each transaction would stall the broker.
+
+            assert await names(UnsearchableList(["Ongoing"]), UnsearchableList([producer.id])) == ["x"]
             answer = await api.list_transactions(ListTransactionsRequest(["Odd", "Empty"]), call_with_version(1))
             assert answer.unknown_state_filters == ["Odd"]
 
