@@ -1,5 +1,6 @@
 """The REST API of one simulated search node: malformed requests, and documents that a later mapping does not fit."""
 
+import asyncio
 import json
 import random
 from functools import partial
@@ -144,5 +145,25 @@ def test_an_index_is_rebuilt_after_a_mapping_that_does_not_fit_its_documents():
         assert (await call("PUT", "/books/_doc/2?refresh", {}))[0] == 201
         assert json.loads((await call("GET", "/books/_count"))[1])["count"] == 2
         assert json.loads((await call("GET", "/books/_count", QUERY))[1])["count"] == 1
+
+    run_client(steps)
+
+
+def test_an_expensive_source_filter_does_not_run_on_the_event_loop(monkeypatch):
+    offloaded = []
+
+    async def steps(call):
+        loop = asyncio.get_running_loop()
+        run_in_executor = loop.run_in_executor
+        monkeypatch.setattr(loop, "run_in_executor", lambda *each: (offloaded.append(each), run_in_executor(*each))[1])
+        await call("PUT", "/books", {"mappings": {"dynamic": False}})
+        await call("PUT", "/books/_doc/1", {f"key{number}": number for number in range(200)})
+        for count, threads in ((0, 0), (100, 1), (2000, 0)):
+            offloaded.clear()
+            patterns = ["key7", *(f"absent{number}*" for number in range(count))]
+            _, body = await call("POST", "/books/_mget", {"docs": [{"_id": "1", "_source": patterns}]})
+            (found,) = json.loads(body)["docs"]
+            assert "at most 1024" in found["error"]["reason"] if count > 1024 else found["_source"] == {"key7": 7}
+            assert len(offloaded) == threads
 
     run_client(steps)

@@ -6,6 +6,7 @@ from typing import Annotated, Any
 
 import msgspec
 
+from runtime.pacing import SLICE_US, CooperativeYielder
 from services.search.api.rest import Call, RestApi, decode_object
 from services.search.catalog import Catalog, index_not_found
 from services.search.catalog_store import CatalogStore
@@ -13,11 +14,14 @@ from services.search.documents import DocumentStore, Operation, Update
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.execution.hits import HITS_BYTES_MAX, filter_source
 from services.search.options import Options, as_list
+from services.search.query.page import PATTERNS_MAX
 from services.search.records import VERSION_MAX, Write
 
 ID_BYTES_MAX = 512
 BULK_ITEMS_MAX = 200_000
 MGET_ITEMS_MAX = 10_000
+RESULT_US, READ_US = 2, 30
+"""The estimated times to build the result of a write, and to read a document."""
 INVALID = "action_request_validation_exception"
 SOURCE_PARAMETERS = "routing _source _source_excludes _source_includes"
 _SHARDS = {"total": 1, "successful": 1, "failed": 0}
@@ -53,14 +57,20 @@ def _long(options: Options, key: str) -> int | None:
     return int(text)
 
 
-def _selected(source: bytes, selection: Any) -> Any:
-    """Returns the part of a source that a `_source` option selects. The option False is treated as True."""
+def _source_patterns(selection: Any) -> tuple[list[str], list[str]]:
+    """Returns the includes and the excludes of a `_source` option. Raises SearchError."""
     if isinstance(selection, bool):
-        return msgspec.Raw(source)
+        return [], []
     patterns = Options("_source", selection if isinstance(selection, dict) else {"includes": selection})
     includes, excludes = (patterns.texts(key) + patterns.texts(key + "s") for key in ("include", "exclude"))
     patterns.finish()
-    return filter_source(msgspec.json.decode(source), includes, excludes)
+    if max(len(includes), len(excludes)) > PATTERNS_MAX:
+        raise patterns.error(f"can have at most {PATTERNS_MAX} includes and {PATTERNS_MAX} excludes")
+    return includes, excludes
+
+
+def _filtered(source: bytes, includes: list[str], excludes: list[str]) -> msgspec.Raw:
+    return msgspec.Raw(msgspec.json.encode(filter_source(msgspec.json.decode(source), includes, excludes)))
 
 
 def _operation(action: str, index: str, document_id: str, source: bytes, options: Options) -> Operation:
@@ -95,7 +105,7 @@ def _operation(action: str, index: str, document_id: str, source: bytes, options
         upsert = body.object("upsert") if "upsert" in body.unread else None
         upsert = fields if body.flag("doc_as_upsert") else upsert
         retries, returned = options.integer("retry_on_conflict", 0), body.get("_source", options.get("_source", False))
-        _selected(b"{}", returned)  # An invalid option must fail before the write.
+        _source_patterns(returned)  # An invalid option must fail before the write.
         operation.update = Update(fields, upsert, body.flag("detect_noop", True), retries, returned)
         body.finish("scripted_upsert")
     return operation
@@ -106,7 +116,7 @@ def _result(operation: Operation) -> dict[str, Any]:
         return {"_index": operation.index, "_id": operation.write.id, "status": error.status, "error": error.cause()}
     assert operation.outcome is not None
     result, version, sequence = operation.outcome
-    item = {
+    return {
         "_index": operation.index,
         "_id": operation.write.id,
         "_version": version,
@@ -116,9 +126,6 @@ def _result(operation: Operation) -> dict[str, Any]:
         "_primary_term": 1,
         "status": _STATUSES.get(result, 200),
     }
-    if operation.update and operation.update.returned is not False:
-        item["get"] = {"found": True, "_source": _selected(operation.source, operation.update.returned)}
-    return item
 
 
 def source_filter(call: Call) -> dict[str, list[str]] | bool:
@@ -136,6 +143,8 @@ class DocumentApi:
     def __init__(self, rest: RestApi, catalog: CatalogStore, store: DocumentStore) -> None:
         self._catalog = catalog
         self._store = store
+        self._filter_thread = asyncio.Lock()
+        self._yielder = CooperativeYielder()
         write = "routing refresh if_seq_no if_primary_term version version_type"
         rest.add("POST", "/{index}/_doc", self.index, f"{write} op_type")
         rest.add("PUT POST", "/{index}/_doc/{name}", self.index, f"{write} op_type")
@@ -168,7 +177,7 @@ class DocumentApi:
         await self._store.execute([operation], call.caller, refresh=call.flag("refresh"))
         if operation.error is not None:
             raise operation.error
-        result = _result(operation)
+        result = await self._result_with_source(operation)
         call.status = result.pop("status")
         return result
 
@@ -201,8 +210,28 @@ class DocumentApi:
         if not operations:
             raise SearchError(INVALID, "no requests added")
         await self._store.execute(operations, call.caller, refresh=call.flag("refresh"))
-        items = [{each.action: _result(each)} for each in operations]
+        items = [{each.action: await self._result_with_source(each)} for each in operations]
         return {"took": call.elapsed_ms(), "errors": any(each.error for each in operations), "items": items}
+
+    async def _result_with_source(self, operation: Operation) -> dict[str, Any]:
+        item = _result(operation)
+        if operation.error is None and operation.update and operation.update.returned is not False:
+            item["get"] = {"found": True, "_source": await self._selected(operation.source, operation.update.returned)}
+        if self._yielder.should_yield(RESULT_US):
+            await asyncio.sleep(0)
+        return item
+
+    async def _selected(self, source: bytes, selection: Any) -> msgspec.Raw:
+        """Returns the part of a source that a `_source` option selects. An expensive filter runs in a thread."""
+        includes, excludes = _source_patterns(selection)
+        if not (patterns := len(includes) + len(excludes)):
+            return msgspec.Raw(source)
+        # Each key, about every 16 bytes, is matched against each pattern.
+        if (cost_us := (1 + patterns) * (1 + len(source) // 16)) <= SLICE_US:
+            await self._yielder.record_work(cost_us)
+            return _filtered(source, includes, excludes)
+        async with self._filter_thread:
+            return await asyncio.get_running_loop().run_in_executor(None, _filtered, source, includes, excludes)
 
     async def get(self, call: Call, index: str, name: str) -> Any:
         routing = call.options.text("routing", "")
@@ -229,6 +258,7 @@ class DocumentApi:
             except SearchError as error:
                 found = {"_index": address[0], "_id": address[1], "error": error.body()["error"]}
             documents.append(encoded := msgspec.Raw(msgspec.json.encode(found)))
+            await self._yielder.record_work(READ_US + len(encoded) // 500)
             if (size := size + len(encoded)) > HITS_BYTES_MAX:
                 raise SearchError(ILLEGAL_ARGUMENT, f"the documents are larger than {HITS_BYTES_MAX} bytes")
         return {"docs": documents}
@@ -250,5 +280,5 @@ class DocumentApi:
             if document.routing:
                 found["_routing"] = document.routing
             if selection is not False:
-                found["_source"] = _selected(document.source, selection)
+                found["_source"] = await self._selected(document.source, selection)
         return found
