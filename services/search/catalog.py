@@ -97,6 +97,7 @@ class Catalog(Struct):
             caller.require(action, expression)
             return [Target(self.indexes[expression])]
         found: dict[str, list[Any]] = {}
+        candidates: list[tuple[str, Index]] = []
         if len(parts := (expression or "*").split(",")) > EXPRESSION_PARTS_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"a request can name at most {EXPRESSION_PARTS_MAX} indexes")
         for part in ("*" if each == "_all" else each for each in parts):
@@ -104,12 +105,18 @@ class Catalog(Struct):
                 found = {name: filters for name, filters in found.items() if not glob_matches(part[1:], name)}
                 continue
             if "*" in part:
-                targets = [
-                    Target(index, index.aliases.get(name, {}).get("filter"))
+                candidates = candidates or [
+                    (name, index)
                     for index in self.indexes.values()
                     if ("closed" if index.is_closed else "open") in expansion.states
                     for name in (index.name, *(index.aliases if expansion.aliases else ()))
-                    if glob_matches(part, name)
+                ]
+                literal = max(part.split("*"), key=len)  # A substring test excludes most names much faster.
+                targets = [
+                    Target(index, index.aliases.get(name, {}).get("filter"))
+                    for name, index in candidates
+                    if literal in name
+                    and glob_matches(part, name)
                     and caller.allows(action, index.name)
                     and not caller.denies(action, name)
                 ]

@@ -16,7 +16,7 @@ from services.registry.api.consul.json_objects import (
     service_node_json,
 )
 from services.registry.api.consul.query import ConsulQuery, check_datacenter, reject_namespace_and_partition
-from services.registry.api.consul.reads import JSON, ReadResponder, encode_json
+from services.registry.api.consul.reads import JSON, LazyItems, ReadResponder, encode_json
 from services.registry.domain import Instance, RegistryNode, fold_case
 from services.registry.interface import NotFound, WatchTopic, WatchTopicKind
 from services.registry.registrar import CatalogueRegistrar
@@ -55,21 +55,24 @@ class CatalogHandler:
         metadata, text = query.node_metadata, query.get("filter").strip()
         keeps = compile_filter(text, FilterableItemType.SERVICE_NODE)
 
-        def build_body() -> Json:
-            if not metadata and not text:
-                return {name: [*sorted(tags)] for name, tags in self._catalogue.services().items()}
-            found: dict[str, Json] = {}
+        def matching_services() -> Iterator[dict[str, Json] | None]:
+            """Yields None for each instance, so that a batch evaluates the filter on a limited number of them."""
             for name in self._catalogue.services():
                 tags: set[str] = set()
+                is_found = False
                 for endpoint in self._catalogue.endpoints(name):
-                    if not matches_metadata(endpoint.node.metadata, metadata):
-                        continue
-                    if keeps(service_node_json(endpoint, self._reading.datacenter)):
+                    has_metadata = matches_metadata(endpoint.node.metadata, metadata)
+                    if has_metadata and keeps(service_node_json(endpoint, self._reading.datacenter)):
                         tags.update(endpoint.instance.tags)
-                        found[name] = []
-                if name in found:
-                    found[name] = [*sorted(tags)]
-            return found
+                        is_found = True
+                    yield None
+                if is_found:
+                    yield {"Name": name, "Tags": [*sorted(tags)]}
+
+        def build_body() -> "Json | LazyItems":
+            if not metadata and not text:
+                return {name: [*sorted(tags)] for name, tags in self._catalogue.services().items()}
+            return LazyItems(matching_services(), "Name", "Tags")
 
         # A filter may depend on fields whose changes do not advance the index of the service list.
         topic = WatchTopic(WatchTopicKind.ALL if metadata or text else WatchTopicKind.SERVICES)
@@ -101,13 +104,15 @@ class CatalogHandler:
         text = query.get("filter")
         keeps = compile_filter(text, FilterableItemType.SERVICE)
 
-        def build_body() -> Json:
+        def build_body() -> "Json | LazyItems":
             view = self._catalogue.node(name)
             if view is None:
                 return None if by_id else {"Node": None, "Services": []}
-            kept = [*filter(keeps, [service_json(instance, view.index) for instance in view.instances])]
-            services: Json = {str(each["ID"]): each for each in kept} if by_id else [*kept]
-            return {"Node": node_json(view.node, view.index, self._reading.datacenter), "Services": services}
+            shapes = (service_json(instance, view.index) for instance in view.instances)
+            services = LazyItems.filtered(shapes, keeps, named_by="ID" if by_id else "")
+            node = encode_json(node_json(view.node, view.index, self._reading.datacenter), pretty=False)
+            services.enclosure = b'{"Node":%b,"Services":' % node, b"}"
+            return services
 
         return await self._reading.respond(query, WatchTopic(WatchTopicKind.NODE, name), (by_id, text), build_body)
 

@@ -102,6 +102,10 @@ class LazyItems:
     """An iterator over the response's JSON items. It yields None for an item that the filter excluded."""
     named_by: str = ""
     """The field that keys the items in a JSON object, or empty for a JSON list."""
+    value_field: str = ""
+    """The field that is an item's value in the JSON object, or empty for the whole item."""
+    enclosure: tuple[bytes, bytes] = (b"", b"")
+    """The JSON text before and after the list or object."""
 
     @staticmethod
     def filtered(shapes: Iterable[dict[str, Json]], keeps: Predicate, *, named_by: str = "") -> "LazyItems":
@@ -113,10 +117,12 @@ class LazyItems:
         if not some:
             return None
         kept = [item for item in some if item is not None]
-        return encode({str(item[self.named_by]): item for item in kept} if self.named_by else kept)[1:-1]
+        if not self.named_by:
+            return encode(kept)[1:-1]
+        return encode({str(item[self.named_by]): item.get(self.value_field, item) for item in kept})[1:-1]
 
     def join(self, parts: Iterable[bytes]) -> bytes:
-        return (b"{%b}" if self.named_by else b"[%b]") % b",".join(filter(None, parts))
+        return ((b"{%b}" if self.named_by else b"[%b]") % b",".join(filter(None, parts))).join(self.enclosure)
 
 
 BodyBuilder: TypeAlias = "Callable[[], Json | LazyItems]"

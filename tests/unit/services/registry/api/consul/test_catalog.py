@@ -1,5 +1,8 @@
+import asyncio
+
 import pytest
 
+from services.registry.api.consul import reads
 from services.registry.domain import CheckKind
 from tests.unit.services.registry.api.local_registry import Registry
 
@@ -73,6 +76,24 @@ async def test_services_and_their_tags(registry: Registry) -> None:
     assert [found["ServiceID"] for found in (await registry.get("/v1/catalog/service/web?tag=V2")).json] == ["b"]
     assert (await registry.get("/v1/catalog/service/web?tag=v1&tag=v2")).json == []
     assert (await registry.get("/v1/catalog/service/web?filter=ServiceID==a")).json[0]["ServiceID"] == "a"
+
+
+async def test_filters_on_many_instances_yield(registry: Registry, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reads, "ITEMS_AT_ONCE", 5)
+    for number in range(60):
+        await registry.register("web", ID=f"web{number}", Tags=[f"t{number}"])
+    node = (await registry.get("/v1/catalog/nodes")).json[0]["Node"]
+
+    async def get_in_steps(target: str):
+        task, turns = asyncio.create_task(registry.get(target)), 0
+        while not task.done():
+            await asyncio.sleep(0)
+            turns += 1
+        assert turns >= 10
+        return task.result().json
+
+    assert await get_in_steps("/v1/catalog/services?filter=ServiceID==web7") == {"web": ["t7"]}
+    assert list((await get_in_steps(f"/v1/catalog/node/{node}?filter=ID==web7"))["Services"]) == ["web7"]
 
 
 async def test_catalog_checks_keep_registered_status(registry: Registry) -> None:
