@@ -20,7 +20,6 @@ from runtime import Clock, Net
 from runtime.loopback import is_loopback
 from runtime.open_files import connection_limit
 from runtime.timers import aligned_delay_s
-from services.deployment.catalogue import SERVICES
 from services.gateway.access_log import AccessLog
 from services.gateway.chain import RouteChain
 from services.gateway.docs.apis import is_builtin_service
@@ -38,6 +37,7 @@ from services.gateway.proxy.request_spans import RequestSampler
 from services.gateway.proxy.upstream import Upstream
 from services.gateway.proxy.write_batch import WriteBatch
 from services.gateway.routing.aws import TARGET_MARK, signed_service
+from services.gateway.routing.defaults import CLUSTER_SERVICES
 from services.gateway.routing.paths import (
     has_dot_segments,
     normalize_path,
@@ -211,7 +211,7 @@ class Proxy:
         """Makes clients reconnect, and shortens the timeout of their requests to the cluster's own services. Other
         upstreams may still be reachable, so their requests continue.
         """
-        own = {name for name, upstream in self.routing.upstreams.items() if upstream.spec.service in SERVICES}
+        own = {name for name, upstream in self.routing.upstreams.items() if upstream.spec.service in CLUSTER_SERVICES}
         chains: set[object] = {chain for chain in self.routing.chains if chain.route.upstream in own}
         for connection in tuple(self._connections):
             for exchange in connection.drain_exchanges():

@@ -8,6 +8,8 @@ from services.deployment.catalogue import SERVICES
 from services.gateway.docs.apis import ETCD, builtin_apis
 from services.gateway.routing.route import RouteFile, UpstreamSpec
 
+CLUSTER_SERVICES = frozenset(SERVICES)
+"""The registry names of Orrery's own services."""
 AWS_VARIABLE = "AWS_ENDPOINT_URL"
 _SERVED_WITH_S3 = ("s3", "sts", "iam")
 
