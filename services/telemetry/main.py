@@ -28,6 +28,7 @@ from services.telemetry.api.remote_write import RemoteWriteApi
 from services.telemetry.api.rules import RulesApi
 from services.telemetry.api.targets import TargetsApi
 from services.telemetry.config import TelemetryConfig
+from services.telemetry.features import FEATURES, StreamSupport
 from services.telemetry.permissions import PERMISSIONS
 from services.telemetry.promql import Engine
 from services.telemetry.records.state import BatchStoreState
@@ -110,7 +111,12 @@ class TelemetryService(ShardedService[TelemetryConfig]):
             reject_reason=lambda: self.full_disks.reject_reason,
             registry=self.process.metrics,
             update_clock=self.retention_clock.resync_if_clock_jumped,
+            supports_streams=StreamSupport(
+                self.process.runtime.clock,
+                lambda: [channel for each in self.identity.others if (channel := self.channel(each.id)) is not None],
+            ),
         )
+        FEATURES.register_rpc(self.internal_port.server)
         self.otlp_stores["metrics"] = self.tsdb.ingest_otlp
         self.engine = Engine(self.tsdb, clock)
         PrometheusApi(self.engine, self.tsdb, clock).add_routes(self.router)

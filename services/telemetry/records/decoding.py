@@ -2,10 +2,10 @@
 
 Both requests have the same outer structure: resources (field 1), each with scopes (field 2), each with records
 (field 2). Python walks only these levels. The protobuf library validates each record, and the records are
-stored as they arrived, so the attributes of an ordinary record cost no Python code.
+stored as they arrived unless they are oversized, so the attributes of an ordinary record cost no Python code.
 """
 
-from collections.abc import Callable
+from collections import Counter
 from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError, Message
@@ -16,6 +16,7 @@ from opentelemetry.proto.trace.v1.trace_pb2 import Span
 
 from services.telemetry.records.batch import Operation, RecordChunk, ResourceAndScope, pack_row
 from services.telemetry.records.pacing import CooperativeYielder
+from services.telemetry.records.truncation import MESSAGE_FIELDS_MAX, Truncator
 from services.telemetry.records.wire import InvalidPayload, PayloadTooLarge, is_invalid_utf8, iter_fields
 
 FIELDS_MAX = 200_000
@@ -37,7 +38,7 @@ UNKNOWN_SERVICE = "unknown_service"
 _ELEMENT_COUNT_THRESHOLD_BYTES = 2 * ELEMENTS_MAX
 """The message size below which elements are not counted: such a message cannot exceed ELEMENTS_MAX."""
 _NO_TRACE, _NO_SPAN = bytes(16), bytes(8)
-_TOO_LARGE = f"a record exceeds {RECORD_BYTES_MAX} bytes or {ELEMENTS_MAX} nested values"
+_TOO_MANY_FIELDS = f"has over {MESSAGE_FIELDS_MAX} fields, or its request has too much to truncate"
 
 
 class Rejection(NamedTuple):
@@ -50,16 +51,21 @@ class Rejection(NamedTuple):
 class RequestDecoder:
     """The base class that decodes one OTLP export request. Subclasses extract the columns of spans or logs."""
 
-    _parse_record: Callable[[bytes], Any]
+    _record_type: type[Message]
 
     def __init__(self, payload: bytes, now_ns: int) -> None:
         self._payload = payload
         self._now_ns = now_ns
         self._pacer = CooperativeYielder()
+        self._truncator = Truncator(self._pacer)
         self._fields = 0
         self._expanded_bytes = 0
         self.chunks: list[RecordChunk] = []
         self.rejection = Rejection()
+        self.rejected = Counter[str]()
+        """The number of rejected records, by reason."""
+        self.truncated = Counter[str]()
+        """The number of truncated messages, by kind: `record`, `resource` or `scope`."""
 
     async def decode(self) -> None:
         """Decodes the export request, and stores the result in `chunks` and `rejection`. Raises InvalidPayload."""
@@ -100,7 +106,10 @@ class RequestDecoder:
         """Returns the validated bytes of an OTLP resource or scope, merging repeated occurrences as protobuf does."""
         data = b"".join([self._payload[start:end] for start, end in parts])
         if len(data) > ORIGIN_BYTES_MAX or _has_too_many_elements(kind.FromString(data), len(data)):
-            raise PayloadTooLarge(f"a resource or scope exceeds {ORIGIN_BYTES_MAX} bytes or {ELEMENTS_MAX} values")
+            if (message := await self._truncator.truncate(data, kind, ORIGIN_BYTES_MAX, ELEMENTS_MAX)) is None:
+                raise PayloadTooLarge(f"a resource or scope {_TOO_MANY_FIELDS}")
+            self.truncated["resource" if kind is Resource else "scope"] += 1
+            data = message.SerializeToString()
         await self._pacer.record_work(20 + len(data) // 2)
         return data
 
@@ -109,9 +118,6 @@ class RequestDecoder:
         size = 0
         for bounds in records:
             record_size = bounds[1] - bounds[0]
-            if record_size > RECORD_BYTES_MAX:
-                self._reject(_TOO_LARGE)
-                continue
             if run and (size + record_size > CHUNK_BYTES or len(run) == CHUNK_RECORDS_MAX):
                 await self._add_chunk(origin, service, run)
                 run, size = [], 0
@@ -121,25 +127,25 @@ class RequestDecoder:
             await self._add_chunk(origin, service, run)
 
     async def _add_chunk(self, origin: ResourceAndScope, service: str, run: list[tuple[int, int]]) -> None:
-        payload, parse, extract = self._payload, self._parse_record, self._extract_row
+        payload, parse, extract = self._payload, self._record_type.FromString, self._extract_row
         operations: dict[tuple[str, int], int] = {}
         rows, parts = list[bytes](), list[bytes]()
         offset = 0
         for start, end in run:
             data, size = payload[start:end], end - start
             try:
-                record = parse(data)
+                record = parse(data) if size <= _ELEMENT_COUNT_THRESHOLD_BYTES else None
+                if record is None:
+                    record, data = await self._parse_large_record(data)
+                    size = len(data)
             except DecodeError as error:
                 if not is_invalid_utf8(error):
                     raise
-                self._reject("a record has text that is not valid UTF-8")
+                self._reject("invalid_utf8", "a record has text that is not valid UTF-8")
                 continue
-            if size > _ELEMENT_COUNT_THRESHOLD_BYTES:
-                await self._pacer.record_work(min(size, 2 * ELEMENTS_MAX))
-                if _has_too_many_elements(record, size):
-                    self._reject(_TOO_LARGE)
-                    continue
-            if row := extract(record, offset, size, operations):
+            if record is None:
+                self._reject("too_large", f"a record {_TOO_MANY_FIELDS}")
+            elif row := extract(record, offset, size, operations):
                 rows.append(row)
                 parts.append(data)
                 offset += size
@@ -151,7 +157,19 @@ class RequestDecoder:
                 raise PayloadTooLarge("the request repeats large resources too often; send smaller batches")
         await self._pacer.record_work(3 * len(run) + offset // 100)
 
-    def _reject(self, reason: str) -> None:
+    async def _parse_large_record(self, data: bytes) -> tuple[Any, bytes]:
+        """Returns a record within the limits and its encoding. The record is None if it cannot be truncated."""
+        await self._pacer.record_work(2 * ELEMENTS_MAX)
+        parsed = self._record_type.FromString(data) if len(data) <= RECORD_BYTES_MAX else None
+        if parsed is not None and not _has_too_many_elements(parsed, len(data)):
+            return parsed, data
+        if (record := await self._truncator.truncate(data, self._record_type, RECORD_BYTES_MAX, ELEMENTS_MAX)) is None:
+            return None, b""
+        self.truncated["record"] += 1
+        return record, record.SerializeToString()
+
+    def _reject(self, category: str, reason: str) -> None:
+        self.rejected[category] += 1
         self.rejection = Rejection(self.rejection.records + 1, self.rejection.reason or reason)
 
     def _extract_row(self, record: Any, offset: int, size: int, operations: dict[tuple[str, int], int]) -> bytes:
@@ -162,15 +180,15 @@ class RequestDecoder:
 class SpanDecoder(RequestDecoder):
     """Decodes an ExportTraceServiceRequest."""
 
-    _parse_record = staticmethod(Span.FromString)
+    _record_type = Span
 
     def _extract_row(self, record: Span, offset: int, size: int, operations: dict[tuple[str, int], int]) -> bytes:
         trace_id, span_id, parent_id = record.trace_id, record.span_id, record.parent_span_id
         if len(trace_id) != 16 or len(span_id) != 8 or trace_id == _NO_TRACE or span_id == _NO_SPAN:
-            self._reject("a span needs a non-zero trace ID of 16 bytes and a non-zero span ID of 8 bytes")
+            self._reject("invalid_id", "a span needs a non-zero trace ID of 16 bytes and a non-zero span ID of 8 bytes")
             return b""
         if parent_id and len(parent_id) != 8:
-            self._reject("a parent span ID must be empty or have 8 bytes")
+            self._reject("invalid_id", "a parent span ID must be empty or have 8 bytes")
             return b""
         start_ns, end_ns, code = record.start_time_unix_nano, record.end_time_unix_nano, record.status.code
         operation = operations.setdefault((record.name[:NAME_CHARACTERS_MAX], record.kind), len(operations))
@@ -182,7 +200,7 @@ class SpanDecoder(RequestDecoder):
 class LogDecoder(RequestDecoder):
     """Decodes an ExportLogsServiceRequest. As OTLP specifies, a record with an invalid trace ID belongs to no trace."""
 
-    _parse_record = staticmethod(LogRecord.FromString)
+    _record_type = LogRecord
 
     def _extract_row(self, record: LogRecord, offset: int, size: int, operations: dict[tuple[str, int], int]) -> bytes:
         operations["", 0] = 0

@@ -58,6 +58,18 @@ class StoreMetrics:
             ("signal",),
             registry=registry,
         )
+        self.dropped = Counter(
+            "orrery_telemetry_dropped_records",
+            "Spans and log records that were not stored, by reason: invalid_id, invalid_utf8 or too_large.",
+            ("signal", "reason"),
+            registry=registry,
+        )
+        self.truncated = Counter(
+            "orrery_telemetry_truncated_messages",
+            "Oversized messages that were truncated, by kind: record, resource or scope.",
+            ("signal", "kind"),
+            registry=registry,
+        )
         self.records = Gauge(
             "orrery_telemetry_stored_records", "Spans and log records in this replica.", ("signal",), registry=registry
         )
@@ -100,6 +112,7 @@ class RecordStore:
         self._reject_reason = reject_reason
         self._batcher: Batcher[list[RecordChunk], None] = Batcher(self._commit)
         self._query_slots = asyncio.Semaphore(QUERIES_MAX)
+        self._metrics = metrics
         self._accepted = metrics.accepted.labels(signal.name)
         self._query_seconds = metrics.query_seconds.labels(signal.name)
         metrics.records.labels(signal.name).set_function(lambda: self._machine.state.totals().records)
@@ -120,6 +133,12 @@ class RecordStore:
         await decoder.decode()
         for chunks, size in _group_chunks(decoder.chunks):
             await self._batcher.submit(chunks, size)
+        for counter, counts in (
+            (self._metrics.dropped, decoder.rejected),
+            (self._metrics.truncated, decoder.truncated),
+        ):
+            for label, count in counts.items():
+                counter.labels(self._signal.name, label).inc(count)
         return decoder.rejection
 
     async def _commit(self, items: list[list[RecordChunk]]) -> list[None]:

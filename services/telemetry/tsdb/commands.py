@@ -12,6 +12,7 @@ import numpy as np
 from cluster.replica import Command, CommandRefused, Steps
 from services.telemetry.series import NAME_LABEL, Labels
 from services.telemetry.tsdb import state as records
+from services.telemetry.tsdb.deltas import LateDelta, add_delta
 from services.telemetry.tsdb.head import Head
 from services.telemetry.tsdb.index import REMOVALS_PER_STEP
 from services.telemetry.tsdb.labels import make_labels, metric_name
@@ -69,6 +70,8 @@ class AppendSamples(Command[TsdbState, dict[int, str]], tag="TsdbAppend"):
     increments: list[tuple[int, int, float]]
     """The counter increments as (series reference, time, value). Each is added to its series' running total."""
     descriptions: list[tuple[str, FamilyMetadata]]
+    increment_ids: tuple[int, ...] = ()
+    """The ID of each increment, or 0. Releases without this field ignore it, so all members must support it."""
 
     def apply(self, state: TsdbState) -> dict[int, str]:
         if self.epoch != state.manifest.epoch:
@@ -101,17 +104,16 @@ class AppendSamples(Command[TsdbState, dict[int, str]], tag="TsdbAppend"):
     def _increments_to_totals(
         self, state: TsdbState, assigned: list[int], rejected: dict[int, str]
     ) -> list[tuple[int, int, float]]:
-        """Converts counter increments to totals. Ignores those no newer than the stored total, so retries are safe."""
+        """Converts counter increments to totals. Ignores those that were already added, so retries are safe."""
         totals = []
         for position, (reference, time_ms, increment) in enumerate(self.increments):
             series_id = reference if reference > 0 else assigned[~reference]
-            last_ms, total = state.totals.get(series_id, (-1, 0.0))
-            if series_id and time_ms > last_ms:
-                state.totals[series_id] = (time_ms, total + increment)
-                state.put(record_key(records.TOTAL, series_id), encode_record(state.totals[series_id]))
-                totals.append((series_id, time_ms, total + increment))
-            elif time_ms < last_ms:
-                rejected[~position] = "a delta is older than the previous one of its series"
+            increment_id = self.increment_ids[position] if self.increment_ids else 0
+            try:
+                if series_id and (total := add_delta(state, series_id, time_ms, increment, increment_id)):
+                    totals.append((series_id, *total))
+            except LateDelta:
+                rejected[~position] = "a delta is older than the recent ones of its series"
         return totals
 
 
@@ -239,6 +241,7 @@ def _delete_series(state: TsdbState, ids: Column) -> Steps[None]:
             state.delete(record_key(records.SERIES, series_id))
             if state.totals.pop(series_id, None):
                 state.delete(record_key(records.TOTAL, series_id))
+                state.delete(record_key(records.RECENT_DELTAS, series_id))
         yield
     yield from state.series.remove(ids.tolist())
     previous_ids = state.read_series_ids(records.PREVIOUS_IDS)

@@ -6,11 +6,32 @@ merged, as in an LSM tree. Runs are immutable, so a query or a seal can read the
 
 import numpy as np
 
-from services.telemetry.tsdb.runs import Column, Run, sort_samples
+from services.telemetry.tsdb.runs import TIME_BITS, Column, Run, sort_samples
 
 RUN_SAMPLES_MAX = 1 << 17
 """The number of samples above which sorted runs are not merged, to bound event-loop blocking."""
 PENDING_BATCHES_MAX = 256
+_OVERLAP_SLOTS = 1 << 18
+
+
+class OverlapDetector:
+    """Counts the batches that may repeat the series and time of a sample, so that other writes need no lookup.
+
+    It misses no repetition, but also counts late samples, and series that share a slot.
+    """
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.sealed_ms = -1
+        """The newest time of the samples that were stored before the detector was created."""
+        self._newest_ms = np.zeros(_OVERLAP_SLOTS, np.int64)
+
+    def add(self, ids: Column, times_ms: Column) -> None:
+        slots = ids % _OVERLAP_SLOTS
+        keys = np.sort(slots << TIME_BITS | times_ms)
+        if (times_ms <= np.maximum(self._newest_ms[slots], self.sealed_ms)).any() or (keys[1:] == keys[:-1]).any():
+            self.count += 1
+        np.maximum.at(self._newest_ms, slots, times_ms)
 
 
 class Head:

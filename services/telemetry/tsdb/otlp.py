@@ -8,6 +8,7 @@
 | summary | `NAME` (by `quantile`), `NAME_sum`, `NAME_count` |
 | exponential histogram | dropped |
 | resource | the labels `job` and `instance`, and `target_info` with the other attributes |
+| scope | the labels `otel_scope_*` |
 
 Points with delta temporality become increments, which the replicas add to a running total.
 
@@ -15,18 +16,19 @@ A parsed message can be 60 times larger than its encoding, so a request is parse
 """
 
 import asyncio
-import base64
-from collections.abc import Generator, Iterator, Sequence
+import zlib
+from collections import Counter
+from collections.abc import Generator, Iterator
+from hashlib import blake2b
 from itertools import accumulate
-from typing import Any
+from typing import Any, NamedTuple
 
-import msgspec
 import numpy as np
 from google.protobuf.message import DecodeError
-from opentelemetry.proto.common.v1.common_pb2 import AnyValue, KeyValue
 from opentelemetry.proto.metrics.v1 import metrics_pb2 as pb
 
 from services.telemetry.promql import format_value
+from services.telemetry.records.truncation import truncate_text
 from services.telemetry.records.wire import (
     LENGTH_DELIMITED,
     PayloadTooLarge,
@@ -36,7 +38,8 @@ from services.telemetry.records.wire import (
 )
 from services.telemetry.series import NAME_LABEL, Labels
 from services.telemetry.tsdb.labels import LABEL_BYTES_MAX, LABELS_MAX, label_validation_error, make_labels
-from services.telemetry.tsdb.otlp_names import translate_label_name, translate_metric_name, unit_suffixes
+from services.telemetry.tsdb.otlp_labels import STREAM_LABEL, attribute_labels, rename_reserved, scope_labels
+from services.telemetry.tsdb.otlp_names import translate_metric_name, unit_suffixes
 from services.telemetry.tsdb.runs import STALE
 from services.telemetry.tsdb.state import FamilyMetadata
 from services.telemetry.tsdb.writer import SampleBatch, WriteResult
@@ -54,21 +57,60 @@ WORK_PER_STEP = 2000
 """The number of work units (attributes or samples) converted between yields to the event loop."""
 REQUEST_WORK_MAX = 6_000_000
 _DATA_FIELDS = frozenset(field.number for field in pb.Metric.DESCRIPTOR.oneofs_by_name["data"].fields)
-_IDENTITY_LABELS = ("service_name", "service_namespace", "service_instance_id")
+_IDENTITY_KEYS = ("service.name", "service.namespace", "service.instance.id")
+_INCREMENT_ID_MAX = 2**63 - 1
 _TARGET_INFO = "target_info"
+_TARGET_VALUE_BYTES = (LABEL_BYTES_MAX, 1024, 256, 64)
+"""The lengths to which the values of `target_info` are truncated in turn, until the series is within its limit."""
+_TARGET_ARRAY_BYTES_MAX = 32 << 10
+_BOUND_LABELS = {"histogram": ("le",), "summary": ("quantile",)}
+_ADDED_LABELS_MAX, _ADDED_BYTES_MAX = 3, 128
+"""The room that the name, a bound and STREAM_LABEL take in a series, besides the metric's name."""
+
+
+class _Origin(NamedTuple):
+    """The resource and scope of data points."""
+
+    identity: dict[str, str]
+    """The labels `job` and `instance`."""
+    scope: dict[str, str]
+    digest: bytes
+    """A hash of the encoded resource and scope."""
+
+
+class _Stream(NamedTuple):
+    """The parts of an OTLP stream's identity that its translation to labels can lose."""
+
+    name: str
+    unit: str
+    kind: str
+    is_delta: bool
+    scope: tuple[str, ...]
+    attributes: tuple[tuple[str, str], ...] = ()
+    """The key and the value type of each attribute."""
+
+    def label(self) -> tuple[str, str]:
+        """Returns a label that is the same in every request."""
+        return STREAM_LABEL, f"{self.name[:64]}#{zlib.crc32(repr(tuple(self)).encode()):08x}"
 
 
 class OtlpConverter:
     """Converts one OTLP metrics export request to Prometheus series and samples."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_scope_labels: bool) -> None:
+        self._has_scope_labels = has_scope_labels
         self.dropped = WriteResult()
+        self.omitted = Counter[str]()
+        """The number of dropped samples that are not data points of the request, by reason."""
         self.points = 0
         """The number of data points that were converted."""
         self._labels: list[Labels] = []
         self._times_ms: list[int] = []
         self._values: list[float] = []
-        self._is_increment: list[bool] = []
+        self._increment_ids: list[int] = []
+        """The ID of each delta sample, which is the same when it is retried, and 0 for every other sample."""
+        self._streams: list[_Stream] = []
+        """The stream of each sample of the current resource."""
         self._increments: dict[tuple[Labels, int], int] = {}
         """The index in `_values` of each delta sample, by series labels and timestamp in milliseconds."""
         self._descriptions: dict[str, FamilyMetadata] = {}
@@ -84,8 +126,9 @@ class OtlpConverter:
                 yielded_at = work
                 await asyncio.sleep(0)
         times_ms, values = np.array(self._times_ms, np.int64), np.array(self._values, np.float64)
-        is_increment = np.array(self._is_increment) if any(self._is_increment) else None
-        return SampleBatch(self._labels, times_ms, values, [*self._descriptions.items()], is_increment)
+        batch = SampleBatch(self._labels, times_ms, values, [*self._descriptions.items()])
+        ids = np.array(self._increment_ids, np.int64)
+        return batch._replace(is_increment=ids != 0, increment_ids=ids) if ids.any() else batch
 
     def _convert_request(self, payload: bytes) -> Iterator[int]:
         """Converts the metrics of an OTLP request incrementally, yielding the amount of work done in each step."""
@@ -95,23 +138,52 @@ class OtlpConverter:
     def _convert_resource(self, data: bytes) -> Iterator[int]:
         scopes, rest = yield from _split_repeated_field(data, 2)
         resource = pb.ResourceMetrics.FromString(_check_size_limit(rest, "a resource")).resource
-        attributes = _attribute_labels(resource.attributes[:ATTRIBUTES_MAX])
-        name, namespace, instance = (attributes.pop(label, "") for label in _IDENTITY_LABELS)
+        read = [
+            each for at, each in enumerate(resource.attributes) if at < ATTRIBUTES_MAX or each.key in _IDENTITY_KEYS
+        ]
+        attributes = attribute_labels(read, _TARGET_ARRAY_BYTES_MAX)
+        name, namespace, instance = (attributes.pop(key.replace(".", "_"), "") for key in _IDENTITY_KEYS)
         job = f"{namespace}/{name}" if namespace and name else name
         identity = {label: value for label, value in (("job", job), ("instance", instance)) if value}
-        first = len(self._labels)
-        yield len(attributes) + len(rest) // 100
+        first, digest, self._streams = len(self._labels), blake2b(rest).digest(), []
+        yield len(resource.attributes) + len(rest) // 10
         for scope in scopes:
-            for metric in (yield from _split_repeated_field(scope, 2))[0]:
+            metrics, header = yield from _split_repeated_field(scope, 2)
+            origin = _Origin(identity, _parse_scope(header), blake2b(digest + header).digest())
+            yield len(header) // 10
+            for metric in metrics:
                 for piece in [metric] if len(metric) <= PIECE_BYTES_MAX else (yield from self._split_metric(metric)):
                     yield len(piece) // 100
-                    yield from self._convert_metric(piece, identity)
+                    yield from self._convert_metric(piece, origin)
+        yield from self._separate_streams(first)
         if identity and attributes and len(self._labels) > first:
+            self._add_target_info(attributes, identity, max(self._times_ms[first:]))
+
+    def _separate_streams(self, first: int) -> Iterator[int]:
+        """Adds STREAM_LABEL to the streams that share a series from sample `first` on. Deltas can share a total."""
+        owners: dict[Labels, _Stream] = {}
+        colliding: dict[_Stream, tuple[str, str]] = {}
+        for position, stream in enumerate(self._streams, first):
+            owner = owners.setdefault(self._labels[position], stream)
+            if owner != stream and not (owner.is_delta and stream.is_delta):
+                colliding |= {each: each.label() for each in (owner, stream) if each not in colliding}
+            if not position % 100:
+                yield MESSAGE_WORK
+        for position, stream in enumerate(self._streams, first) if colliding else ():
+            if stream in colliding:
+                self._labels[position] = make_labels([*self._labels[position], colliding[stream]])
+            yield 1
+
+    def _add_target_info(self, attributes: dict[str, str], identity: dict[str, str], time_ms: int) -> None:
+        rename_reserved(attributes, (*identity, NAME_LABEL))
+        for bytes_max in _TARGET_VALUE_BYTES:
+            attributes = {name: truncate_text(value, bytes_max) for name, value in attributes.items()}
             labels = make_labels({**attributes, **identity, NAME_LABEL: _TARGET_INFO}.items())
-            # A resource with too many attributes loses its target_info, but keeps its metrics.
             if not label_validation_error(labels):
-                self._add_sample(labels, max(self._times_ms[first:]), 1.0, is_increment=False)
+                self._add_sample(labels, time_ms, 1.0, 0)
                 self._descriptions[_TARGET_INFO] = ("gauge", "Target metadata", "")
+                return
+        self.omitted["target_info_too_large"] += 1  # The resource keeps its metrics.
 
     def _split_metric(self, data: bytes) -> Generator[int, None, Iterator[bytes]]:
         """Splits a metric into several encoded metrics, each with a subset of its data points."""
@@ -133,7 +205,7 @@ class OtlpConverter:
             runs[-1] += _encode_field(1, point)
         return (header + _encode_field(kind, bytes(run)) for run in runs)
 
-    def _convert_metric(self, encoded: bytes, identity: dict[str, str]) -> Iterator[int]:
+    def _convert_metric(self, encoded: bytes, origin: _Origin) -> Iterator[int]:
         try:
             metric = pb.Metric.FromString(encoded)
         except DecodeError as error:
@@ -156,44 +228,83 @@ class OtlpConverter:
             return
         is_delta = getattr(data, "aggregation_temporality", None) == pb.AGGREGATION_TEMPORALITY_DELTA
         self._descriptions[name] = (kind, metric.description, "_".join(unit_suffixes(metric.unit)))
+        stream = _Stream(metric.name, metric.unit, kind, is_delta, tuple(origin.scope.values()))
         for point in data.data_points:
             before = len(self._labels)
             if before >= REQUEST_SAMPLES_MAX:
                 self.dropped.reject("too_large", f"the request has more than {REQUEST_SAMPLES_MAX} samples")
             else:
                 try:
-                    self._convert_point(point, name, kind, identity, is_delta=is_delta)
+                    self._convert_point(point, name, stream, origin)
                     self.points += 1
                 except ValueError as error:
                     self.dropped.reject("invalid_point", str(error))
             yield MESSAGE_WORK + len(point.attributes) + len(self._labels) - before
 
-    def _convert_point(self, point: Any, name: str, kind: str, identity: dict[str, str], *, is_delta: bool) -> None:
+    def _convert_point(self, point: Any, name: str, stream: _Stream, origin: _Origin) -> None:
         """Adds the samples of a data point. Raises ValueError before adding any."""
+        labels = self._point_labels(point, name, stream.kind, origin)
+        types = sorted([(each.key, each.value.WhichOneof("value") or "") for each in point.attributes])
+        stream = stream._replace(attributes=tuple(types))
+        is_stale = bool(point.flags & pb.DATA_POINT_FLAGS_NO_RECORDED_VALUE_MASK)
+        time_ms, increment_id = point.time_unix_nano // 1_000_000, 0
+        if stream.is_delta and not is_stale:
+            data = origin.digest + stream.name.encode() + point.SerializeToString()
+            increment_id = int.from_bytes(blake2b(data, digest_size=8).digest()) % _INCREMENT_ID_MAX + 1
+        for suffix, extra, value in _data_point_to_samples(point, stream.kind, is_stale=is_stale):
+            if increment_id and not np.isfinite(value):  # The running total would never recover.
+                self.dropped.reject("invalid_point", "a delta is not a finite number")
+                continue
+            series = make_labels({**labels, **extra, NAME_LABEL: name + suffix}.items())
+            if self._add_sample(series, time_ms, STALE if is_stale else value, increment_id):
+                self._streams.append(stream)
+
+    def _point_labels(self, point: Any, name: str, kind: str, origin: _Origin) -> dict[str, str]:
+        """Returns the labels that all samples of a data point have. Raises ValueError."""
         if len(point.attributes) > LABELS_MAX:
             raise ValueError(f"a data point has more than {LABELS_MAX} attributes")
-        labels = _attribute_labels(point.attributes) | identity
+        labels = attribute_labels(point.attributes)
+        rename_reserved(labels, (*origin.identity, NAME_LABEL, STREAM_LABEL, *_BOUND_LABELS.get(kind, ())))
+        labels |= origin.identity
         if sum(map(len, labels)) + sum(map(len, labels.values())) > LABEL_BYTES_MAX:
             raise ValueError(f"the labels of a series exceed {LABEL_BYTES_MAX} bytes")
-        is_stale = bool(point.flags & pb.DATA_POINT_FLAGS_NO_RECORDED_VALUE_MASK)
-        time_ms = point.time_unix_nano // 1_000_000
-        for suffix, extra, value in _data_point_to_samples(point, kind, is_stale=is_stale):
-            if is_delta and not is_stale and not np.isfinite(value):
-                continue  # The running total would never recover.
-            series = make_labels({**labels, **extra, NAME_LABEL: name + suffix}.items())
-            self._add_sample(series, time_ms, STALE if is_stale else value, is_increment=is_delta and not is_stale)
+        # A point that has no room for its scope is stored without it.
+        if (
+            self._has_scope_labels
+            and origin.scope
+            and len(labels) + len(origin.scope) + _ADDED_LABELS_MAX <= LABELS_MAX
+        ):
+            text = "".join([name, *labels, *labels.values(), *origin.scope, *origin.scope.values()])
+            if len(text.encode()) + _ADDED_BYTES_MAX <= LABEL_BYTES_MAX:
+                rename_reserved(labels, origin.scope)
+                labels |= origin.scope
+        return labels
 
-    def _add_sample(self, labels: Labels, time_ms: int, value: float, *, is_increment: bool) -> None:
-        if is_increment:
-            # Points of different scopes can belong to one series. The store would take the second for a retry.
+    def _add_sample(self, labels: Labels, time_ms: int, value: float, increment_id: int) -> bool:
+        """Adds a sample. Returns False if it is a delta that was added to an earlier one with its series and time."""
+        if increment_id:
             position = self._increments.setdefault((labels, time_ms), len(self._labels))
             if position < len(self._labels):
                 self._values[position] += value
-                return
+                self._increment_ids[position] = (self._increment_ids[position] + increment_id) % _INCREMENT_ID_MAX + 1
+                return False
         self._labels.append(labels)
         self._times_ms.append(time_ms)
         self._values.append(value)
-        self._is_increment.append(is_increment)
+        self._increment_ids.append(increment_id)
+        return True
+
+
+def _parse_scope(header: bytes) -> dict[str, str]:
+    """Returns the labels of an encoded `ScopeMetrics` without metrics, or none if it is invalid or too large."""
+    if len(header) > 2 * LABEL_BYTES_MAX:
+        return {}
+    try:
+        return scope_labels(pb.ScopeMetrics.FromString(header))
+    except DecodeError as error:
+        if not is_invalid_utf8(error):
+            raise
+        return {}
 
 
 def _split_repeated_field(data: bytes, number: int) -> Generator[int, None, tuple[list[bytes], bytes]]:
@@ -236,38 +347,3 @@ def _data_point_to_samples(point: Any, kind: str, *, is_stale: bool) -> list[tup
         raise ValueError("a histogram must have one more bucket than bounds")
     buckets = [*zip(point.explicit_bounds, accumulate(point.bucket_counts), strict=False), (np.inf, point.count)]
     return samples + [("_bucket", {"le": format_value(bound)}, float(count)) for bound, count in buckets]
-
-
-def _attribute_labels(attributes: Sequence[KeyValue]) -> dict[str, str]:
-    """Converts OTLP attributes to labels. Values whose keys map to one label are joined by semicolons."""
-    labels: dict[str, str] = {}
-    for key, value in sorted([(each.key, _attribute_text(each.value)) for each in attributes]):
-        if key and value:
-            name = translate_label_name(key[: LABEL_BYTES_MAX + 1])
-            labels[name] = f"{labels[name]};{value}" if name in labels else value
-    return labels
-
-
-def _attribute_text(value: AnyValue) -> str:
-    if text := value.string_value:
-        return text
-    if value.ByteSize() > LABEL_BYTES_MAX:
-        return "?" * (LABEL_BYTES_MAX + 1)  # The series is rejected for its size, without converting the value.
-    plain = _any_value_to_python(value)
-    if isinstance(plain, float):
-        return format_value(plain)
-    return plain if isinstance(plain, str) else msgspec.json.encode(plain).decode()
-
-
-def _any_value_to_python(value: AnyValue) -> object:
-    match value.WhichOneof("value"):
-        case None:
-            return ""
-        case "array_value":
-            return [_any_value_to_python(each) for each in value.array_value.values]
-        case "kvlist_value":
-            return {each.key: _any_value_to_python(each.value) for each in value.kvlist_value.values}
-        case "bytes_value":
-            return base64.b64encode(value.bytes_value).decode()
-        case field:
-            return getattr(value, field)

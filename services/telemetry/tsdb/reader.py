@@ -69,11 +69,7 @@ class SeriesReader:
         if start_ms > end_ms:
             return
         ids = await self.find_series_ids(matchers, start_ms, end_ms)
-        state = self._machine.state
-        keys = series_keys(state, ids)
-        size = series_per_read(_overlapping_blocks(state, start_ms, end_ms))
-        for first in range(0, len(keys), size):
-            run = await self._read_from_current_state(keys[first : first + size], start_ms, end_ms)
+        async for run in self._read_slices(ids, start_ms, end_ms):
             # A series that retention has deleted in the meantime has no labels.
             labels = [self._machine.state.series.labels.get(series_id, ()) for series_id in run.ids.tolist()]
             offsets, times_ms, values = run.offsets, run.times_ms, run.bits.view(np.float64)
@@ -90,6 +86,18 @@ class SeriesReader:
                 yield SeriesBlock(
                     [labels[row] for row in part.tolist()], bounds - bounds[0], times_ms[span], values[span]
                 )
+
+    def read_series(self, ids: Column, start_ms: int, end_ms: int) -> AsyncIterator[Run]:
+        """Yields the samples of the series `ids` in an inclusive time range. It skips unknown and repeated IDs."""
+        known = filter(self._machine.state.series.labels.__contains__, np.unique(ids).tolist())
+        return self._read_slices([*known], max(start_ms, 0), end_ms)
+
+    async def _read_slices(self, ids: Sequence[int], start_ms: int, end_ms: int) -> AsyncIterator[Run]:
+        state = self._machine.state
+        keys = series_keys(state, ids)
+        size = series_per_read(_overlapping_blocks(state, start_ms, end_ms))
+        for first in range(0, len(keys), size):
+            yield await self._read_from_current_state(keys[first : first + size], start_ms, end_ms)
             await asyncio.sleep(0)
 
     async def _read_from_current_state(self, keys: Sequence[SeriesKey], start_ms: int, end_ms: int) -> Run:

@@ -7,6 +7,7 @@
 | `g` | the scrape targets |
 | `s` series ID | the labels |
 | `t` series ID | the time and running total of a series that receives deltas |
+| `u` series ID | `RecentDeltas`: the IDs of that series' recent deltas |
 | `h` metric name | the descriptions of a metric family |
 | `r` log index | `StoredBatch`: samples of the head |
 | `b`, `d`, `i` block ID | a block's `Block`, its `PageDirectory` and its series IDs |
@@ -27,7 +28,7 @@ import numpy as np
 from cluster.replica.record_state import RecordEngine, RecordState
 from services.telemetry.series import Labels
 from services.telemetry.tsdb.codec import VERSION, delta_encode, pack_columns, strip_version, unpack_columns
-from services.telemetry.tsdb.head import Head
+from services.telemetry.tsdb.head import Head, OverlapDetector
 from services.telemetry.tsdb.index import LabelIndex
 from services.telemetry.tsdb.labels import make_labels
 from services.telemetry.tsdb.runs import Column, Run
@@ -40,6 +41,7 @@ FamilyMetadata: TypeAlias = tuple[str, str, str]
 
 MANIFEST, PREVIOUS_IDS, SERIES, TOTAL, DESCRIPTIONS, BATCH = b"m", b"a", b"s", b"t", b"h", b"r"
 BLOCK, DIRECTORY, BLOCK_IDS, PAGE, TARGETS = b"b", b"d", b"i", b"p", b"g"
+RECENT_DELTAS = b"u"
 BATCH_SIZE_MIN = 32
 """The minimum sample count charged for a batch, which bounds the number of batch records in the head."""
 SCAN_RECORDS_MAX = 256
@@ -142,6 +144,7 @@ class TsdbState(RecordState):
         self.head = Head()
         self.frozen = Head()
         """The previous head block (in-memory samples) while it is being written to an immutable block."""
+        self.overlaps = OverlapDetector()
         self.batch_indexes: list[int] = []
         """The Raft log indexes of the stored sample batches in the active head and the frozen head."""
         self.active: set[int] = set()
@@ -164,6 +167,7 @@ class TsdbState(RecordState):
             self.descriptions[key[1:].decode()] = decode_record(data, list[FamilyMetadata])
             yield _RECORD_COST_US
         self.set_blocks(decode_record(data, Block) for _, data in self._scan_numbered_records(BLOCK))
+        self.overlaps.sealed_ms = max((block.end_ms for block in self.blocks), default=-1)
         previous_ids = self.read_series_ids(PREVIOUS_IDS)
         for start in range(0, len(previous_ids), SCAN_RECORDS_MAX):
             self.mark_series_active(set(previous_ids[start : start + SCAN_RECORDS_MAX].tolist()))
@@ -187,6 +191,7 @@ class TsdbState(RecordState):
             ids, times_ms = np.append(ids, total_ids), np.append(times_ms, total_times_ms)
             bits = np.append(bits, np.array(totals, np.float64).view(np.int64))
         head.append(ids, times_ms, bits)
+        self.overlaps.add(ids, times_ms)
         self.batch_indexes.append(index)
         if added := set(ids.tolist()) - head.ids:
             head.ids |= added

@@ -16,15 +16,18 @@ from runtime.tasks import TaskScope
 from services.telemetry.api.prometheus import MetricMetadata
 from services.telemetry.series import Labels, Matcher, SeriesBlock
 from services.telemetry.tsdb.config import TsdbSection
+from services.telemetry.tsdb.conflicts import count_conflicts
 from services.telemetry.tsdb.maintenance import Maintenance
 from services.telemetry.tsdb.otlp import OtlpConverter
 from services.telemetry.tsdb.reader import SeriesReader
 from services.telemetry.tsdb.state import TsdbState
+from services.telemetry.tsdb.successors import continue_previous_series
 from services.telemetry.tsdb.writer import SampleBatch, SampleWriter, WriteResult
 
 BARRIER_TIMEOUT_S = 2.0
 SERIES_PER_STEP = 4096
 """The number of series whose labels a query lists before it yields to the event loop."""
+_CONFLICT = "a series already has another value at the same time; give each process its own service.instance.id"
 
 
 @dataclass(slots=True)
@@ -48,10 +51,14 @@ class TimeSeriesStore:
         reject_reason: Callable[[], str],
         registry: CollectorRegistry,
         update_clock: Callable[[], Awaitable[None]] | None = None,
+        supports_streams: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
         """Creates the store. `reject_reason` returns why the disks accept no writes, or "". `update_clock` runs before
-        each write, because a client does not retry the samples that an outdated `clock` rejects.
+        each write, because a client does not retry the samples that an outdated `clock` rejects. `supports_streams`
+        returns whether the other members, if any, write scope labels and apply the IDs of deltas.
         """
+        self._clock = clock
+        self._supports_streams = supports_streams
         self._update_clock = update_clock
         self.replicas = replicas
         self.replica, self._machine = replicas.shards[0]
@@ -84,7 +91,13 @@ class TimeSeriesStore:
         """Writes the valid samples and waits until they are durable. Raises ReplicaError; retrying is safe."""
         if self._update_clock is not None:
             await self._update_clock()
+        overlaps, earlier_count = self.state.overlaps, self.state.overlaps.count
         result = await self._writer.write(batch)
+        if self.state.overlaps is not overlaps or overlaps.count != earlier_count:
+            oldest_ms = int((self._clock.wall_s() - self._config.sample_age_s_max) * 1000)
+            result.conflicts = await count_conflicts(self.state, self._reader, batch, oldest_ms)
+            if result.conflicts:
+                self.counters.rejected_samples["conflicting_value"] += result.conflicts
         self.counters.accepted_samples += len(batch.labels) - result.rejected.total()
         self.counters.rejected_samples.update(result.rejected)
         if self.state.head.size >= self._config.head_samples_max:
@@ -101,11 +114,16 @@ class TimeSeriesStore:
 
         Each rejected sample of a histogram counts as a data point. Raises DecodeError, InvalidPayload, ReplicaError.
         """
-        converter = OtlpConverter()
-        result, dropped = await self.write(await converter.convert(payload)), converter.dropped
-        self.counters.rejected_samples.update(dropped.rejected)
-        count = dropped.rejected.total() + min(result.rejected.total(), converter.points)
-        return count, dropped.message or result.message
+        is_upgraded = self._supports_streams is None or await self._supports_streams()
+        converter = OtlpConverter(has_scope_labels=is_upgraded and self._config.otlp_scope_labels)
+        batch, dropped = await converter.convert(payload), converter.dropped
+        markers = await continue_previous_series(self.state, self._reader, batch, int(self._clock.wall_s() * 1000))
+        result = await self.write(batch if is_upgraded else batch._replace(increment_ids=None))
+        if markers:  # They are written last, because a retry carries over only the total of a live series.
+            await self.append(markers)
+        self.counters.rejected_samples.update(dropped.rejected + converter.omitted)
+        count = dropped.rejected.total() + min(result.rejected.total() + result.conflicts, converter.points)
+        return count, dropped.message or result.message or (_CONFLICT if result.conflicts else "")
 
     def select(self, matchers: Sequence[Matcher], start_ms: int, end_ms: int) -> AsyncIterator[SeriesBlock]:
         """Yields the matching series with samples in an inclusive time range, without a read barrier."""

@@ -44,6 +44,8 @@ class SampleBatch(NamedTuple):
     """The name and metadata of each metric family."""
     is_increment: NDArray[np.bool_] | None = None
     """A mask of the samples whose value is added to their series' running total, or None if there are none."""
+    increment_ids: Column | None = None
+    """The ID by which a retry of each increment is recognized. Without it, only the newest increment is accepted."""
 
 
 @dataclass(slots=True)
@@ -52,6 +54,8 @@ class WriteResult:
 
     rejected: Counter[str] = field(default_factory=Counter)
     """The number of rejected samples, by rejection category."""
+    conflicts: int = 0
+    """The number of further samples that were dropped, because their series already had another value at their time."""
     message: str = ""
     """The error message for the first rejected sample, or an empty string if none was rejected."""
 
@@ -114,7 +118,7 @@ class SampleWriter:
     ) -> tuple[_WriteChunk, int, int]:
         """Validates samples from index `start`. Returns a chunk of the valid ones, its size and the next index."""
         state, labels = self._machine.state, batch.labels[start : start + PART_SAMPLES_MAX]
-        ids = _look_up_series_ids(state, labels)
+        ids = look_up_series_ids(state, labels)
         is_valid, size = np.ones(len(labels), bool), 0
         errors: dict[Labels, tuple[str, str]] = {}
         # After a rejection the local state is current, so further new series need not go through the Raft log.
@@ -144,7 +148,9 @@ class SampleWriter:
         if not is_valid.all():
             labels = [*compress(labels, is_valid.tolist())]
         is_increment = None if batch.is_increment is None else batch.is_increment[span][is_valid]
-        valid = SampleBatch(labels, times_ms[is_valid], batch.values[span][is_valid], descriptions, is_increment)
+        increment_ids = None if batch.increment_ids is None else batch.increment_ids[span][is_valid]
+        values = batch.values[span][is_valid]
+        valid = SampleBatch(labels, times_ms[is_valid], values, descriptions, is_increment, increment_ids)
         size += _SAMPLE_BYTES * len(labels) + sum(len(name) + len("".join(texts)) for name, texts in descriptions)
         return _WriteChunk(valid, ids[is_valid], state.manifest.epoch, result), size, span.stop
 
@@ -173,7 +179,7 @@ class SampleWriter:
         new_series: dict[Labels, int] = {}
         references = []
         for batch, ids, epoch, _ in parts:
-            column = ids.copy() if epoch == state.manifest.epoch else _look_up_series_ids(state, batch.labels)
+            column = ids.copy() if epoch == state.manifest.epoch else look_up_series_ids(state, batch.labels)
             (unknown,) = np.nonzero(column == 0)
             column[unknown] = [
                 state.series.ids.get(labels) or ~new_series.setdefault(labels, len(new_series))
@@ -184,12 +190,17 @@ class SampleWriter:
         series, times_ms = np.concatenate(references), np.concatenate([batch.times_ms for batch in batches])
         values = np.concatenate([batch.values for batch in batches])
         increments: list[tuple[int, int, float]] = []
+        increment_ids: list[int] = []
         owners: list[int] = []
         if any(batch.is_increment is not None for batch in batches):
             masks = [np.zeros(len(b.labels), bool) if b.is_increment is None else b.is_increment for b in batches]
             mask = np.concatenate(masks)
             order = np.flatnonzero(mask)[np.argsort(times_ms[mask], kind="stable")]
             increments += zip(series[order].tolist(), times_ms[order].tolist(), values[order].tolist(), strict=True)
+            columns = [
+                np.zeros(len(b.labels), np.int64) if b.increment_ids is None else b.increment_ids for b in batches
+            ]
+            increment_ids += np.concatenate(columns)[order].tolist()
             owners += np.repeat(np.arange(len(parts)), [*map(len, masks)])[order].tolist()
             series, times_ms, values = series[~mask], times_ms[~mask], values[~mask]
         command = AppendSamples(
@@ -200,11 +211,13 @@ class SampleWriter:
             pack_columns([delta_encode(series), delta_encode(times_ms), values.view(np.int64)]),
             increments,
             [*dict.fromkeys(each for batch in batches for each in batch.descriptions)],
+            tuple(increment_ids),
         )
         return command, references, owners
 
 
-def _look_up_series_ids(state: TsdbState, labels: Sequence[Labels]) -> Column:
+def look_up_series_ids(state: TsdbState, labels: Sequence[Labels]) -> Column:
+    """Returns the ID of each series, or 0 if it has none."""
     get = state.series.ids.get
     return np.array([get(series, 0) for series in labels], np.int64)
 

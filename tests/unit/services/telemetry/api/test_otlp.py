@@ -94,14 +94,17 @@ async def test_json_round_trips_metrics():
 
 async def test_invalid_spans_are_a_partial_success():
     async with local_stores() as stores:
-        invalid = [span(0), span(2, 0), span(3, tags={"a": "x" * 300_000}), span(4, events=[{}] * 5000)]
+        invalid = [span(0), span(2, 0), span(3, events=[{}] * 100_001)]
         response = await stores.post(span_request("web", span(1), *invalid))
-        assert ExportTraceServiceResponse.FromString(response.body).partial_success.rejected_spans == 4
+        assert ExportTraceServiceResponse.FromString(response.body).partial_success.rejected_spans == 3
         assert len((await stores.api.search_traces(pb.SearchTracesRequest())).traces) == 1
         response = await stores.post(json_request({**JSON_SPAN, "spanId": "00"}), JSON)
         assert json.loads(response.body)["partialSuccess"]["rejectedSpans"] == "1"
         labels = {"signal": "traces"}
-        assert stores.registry.get_sample_value("orrery_telemetry_otlp_rejected_records_total", labels) == 5
+        assert stores.registry.get_sample_value("orrery_telemetry_otlp_rejected_records_total", labels) == 4
+        for reason, count in (("invalid_id", 3), ("too_large", 1)):
+            own = labels | {"reason": reason}
+            assert stores.registry.get_sample_value("orrery_telemetry_dropped_records_total", own) == count
         assert stores.registry.get_sample_value("orrery_telemetry_stored_records", labels) == 1
 
 

@@ -1,0 +1,29 @@
+"""Counts the samples that were dropped because their series already had another value at their time."""
+
+import numpy as np
+
+from services.telemetry.series import STALE_BITS
+from services.telemetry.tsdb.reader import SeriesReader
+from services.telemetry.tsdb.runs import TIME_BITS, TIME_MS_MAX
+from services.telemetry.tsdb.state import TsdbState
+from services.telemetry.tsdb.writer import PART_SAMPLES_MAX, SampleBatch, look_up_series_ids
+
+
+async def count_conflicts(state: TsdbState, reader: SeriesReader, batch: SampleBatch, oldest_ms: int) -> int:
+    """Compares a written batch with the store. It skips deltas, stale markers and times before `oldest_ms`."""
+    bits = batch.values.view(np.int64)
+    is_checked = (bits != STALE_BITS) & (batch.times_ms >= oldest_ms) & (batch.times_ms <= TIME_MS_MAX)
+    if batch.is_increment is not None:
+        is_checked &= ~batch.is_increment
+    checked, count = np.flatnonzero(is_checked), 0
+    for start in range(0, len(checked), PART_SAMPLES_MAX):
+        part = checked[start : start + PART_SAMPLES_MAX]
+        ids = look_up_series_ids(state, [batch.labels[position] for position in part.tolist()])
+        times_ms = batch.times_ms[part]
+        async for run in reader.read_series(ids, int(times_ms.min()), int(times_ms.max())):
+            if len(run.keys):
+                own, order = np.isin(ids, run.ids), np.argsort(run.ids)
+                keys = order[np.searchsorted(run.ids, ids[own], sorter=order)] << TIME_BITS | times_ms[own]
+                found = np.searchsorted(run.keys, keys).clip(max=len(run.keys) - 1)
+                count += int(((run.keys[found] == keys) & (run.bits[found] != bits[part][own])).sum())
+    return count

@@ -1,0 +1,54 @@
+"""Adds the delta points of a series to its running total, each exactly once.
+
+Several senders can share a series, so the time of a delta does not show whether it is a retry. A series therefore
+remembers the IDs of its recent deltas.
+"""
+
+import msgspec
+
+from services.telemetry.tsdb.state import RECENT_DELTAS, TOTAL, TsdbState, decode_record, encode_record, record_key
+
+RECENT_MS = 300_000
+"""The time for which a delta's ID is kept, measured from the newest delta of its series."""
+RECENT_DELTAS_MAX = 128
+
+
+class LateDelta(Exception):
+    """A delta is older than the remembered ones, so it cannot be distinguished from a retry."""
+
+
+class RecentDeltas(msgspec.Struct, array_like=True):
+    """The stored record of a series' recent deltas."""
+
+    total_ms: int
+    """The time of the running total when the record was written. A delta without an ID makes the record outdated."""
+    horizon_ms: int
+    """The time after which `deltas` has every delta that was added."""
+    deltas: list[tuple[int, int]]
+    """The time and ID of each delta, in ascending order."""
+
+
+def add_delta(state: TsdbState, series_id: int, time_ms: int, value: float, delta_id: int) -> tuple[int, float] | None:
+    """Adds a delta, and returns the time and value of the new total, or None for a retry. Raises LateDelta.
+
+    A delta whose ID is 0 is added only if it is the newest of its series.
+    """
+    last_ms, total = state.totals.get(series_id, (-1, 0.0))
+    key = record_key(RECENT_DELTAS, series_id)
+    recent = decode_record(stored, RecentDeltas) if delta_id and (stored := state.get(key)) else None
+    if recent is None or recent.total_ms != last_ms:
+        recent = RecentDeltas(last_ms, last_ms, [])
+    if (time_ms, delta_id) in recent.deltas or (time_ms == last_ms and not recent.deltas):
+        return None
+    if time_ms <= recent.horizon_ms:
+        raise LateDelta
+    # Stored totals never change, so a late delta appears just after the newest total.
+    recent.total_ms = max(time_ms, last_ms + 1)
+    state.totals[series_id] = (recent.total_ms, total + value)
+    state.put(record_key(TOTAL, series_id), encode_record(state.totals[series_id]))
+    if delta_id:
+        deltas = recent.deltas = sorted([*recent.deltas, (time_ms, delta_id)])
+        while len(deltas) > RECENT_DELTAS_MAX or deltas[0][0] < deltas[-1][0] - RECENT_MS:
+            recent.horizon_ms = deltas.pop(0)[0]
+        state.put(key, encode_record(recent))
+    return state.totals[series_id]
