@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster.replica import ReplicaError
+from cluster.replica.batching import split_batches
 from cluster.replica.shards import FixedShards
 from cluster.replica.state import QUERY_TIMEOUT_S
 from runtime import Randomness
@@ -27,7 +28,6 @@ from services.search.mapping.mapping import Mapping
 from services.search.permissions import Caller
 from services.search.records import Change, Outcome, Records, Write, WriteDocuments, group_of
 
-COMMAND_BYTES_MAX = 1 << 20
 COMMAND_WRITES_MAX = 1000
 INLINE_VALIDATION_BYTES_MAX = 16 << 10
 FAILURES = (SearchError, ReplicaError, IndexBusy, QueryFailed)
@@ -98,12 +98,7 @@ def _independent_runs(operations: list[Operation]) -> Iterator[list[Operation]]:
 
 
 def _batches(operations: list[Operation]) -> Iterator[list[Operation]]:
-    start = size = 0
-    for at, each in enumerate(operations):
-        size += len(each.source)
-        if size >= COMMAND_BYTES_MAX or at + 1 - start == COMMAND_WRITES_MAX or at + 1 == len(operations):
-            yield operations[start : at + 1]
-            start, size = at + 1, 0
+    return split_batches(operations, items_max=COMMAND_WRITES_MAX, size=lambda each: len(each.source))
 
 
 def _validate(mapping: Mapping, operations: list[Operation]) -> tuple[Mapping, list[tuple[Operation, SearchError]]]:

@@ -3,6 +3,7 @@
 from functools import partial
 
 from cluster.clients.objects import Credentials, S3Client
+from cluster.jobs import spawn_job
 from cluster.pb.orrery.tables.v1 import mirrors_pb2, tables_pb2
 from cluster.replica.state import LocalReplicatedState, StateReplica
 from cluster.service import Process
@@ -91,13 +92,13 @@ class TablesService(ReplicatedService[TablesConfig]):
 
     def start_tasks(self, scope: TaskScope) -> None:
         super().start_tasks(scope)
-        scope.spawn(purge_directories(self.catalog, self._due_purges), name="purges")
+        spawn_job(scope, "table purge", partial(purge_directories, self.catalog, self._due_purges))
         if self.process.runtime.worker is not None:  # The simulator cannot start processes.
             interval_s = self.config.tables.maintenance_interval_s
             mirrors = MirrorSupervisor(
                 self.catalog, self._leader_state, self._worker_connection, self._access, interval_s
             )
-            scope.spawn(mirrors.run(), name="mirrors")
+            spawn_job(scope, "mirrors", mirrors.run)
 
     async def close(self) -> None:
         self._http.close()
