@@ -20,6 +20,7 @@ MESSAGE_FIELDS_MAX = 100_000
 REQUEST_FIELDS_MAX = 1_000_000
 """Maximum number of protobuf fields that the truncation of one request visits."""
 _FIELD_COST_US = 2
+_BYTES_PER_US = 500
 
 
 class _Value(NamedTuple):
@@ -52,10 +53,12 @@ class Truncator:
             return None
         message = kind.FromString(data)
         message.DiscardUnknownFields()
+        await self._pacer.record_work(len(data) // _BYTES_PER_US)
         notice = kind(attributes=[{"key": TRUNCATED_ATTRIBUTE, "value": {"int_value": len(data)}}])
         items_max = elements_max
         while items_max and self._fields < REQUEST_FIELDS_MAX:
             values = await self._cut_lists(message, items_max, elements_max - 1)
+            await self._pacer.record_work(len(data) // _BYTES_PER_US)
             if values is not None and _cut_values(values, message.ByteSize() + notice.ByteSize() - bytes_max):
                 message.MergeFrom(notice)
                 return message

@@ -32,6 +32,9 @@ WRITE_DESCRIPTIONS_MAX = 1000
 """The maximum new metric metadata entries stored per write. Senders resend the rest in later writes."""
 ATTEMPTS_MAX = 4
 _SAMPLE_BYTES = 16
+PART_INCREMENTS_MAX = 2048
+_INCREMENT_BYTES = 256
+"""The size that an increment with an ID counts for in a command. It bounds the records that one `apply` rewrites."""
 
 
 class SampleBatch(NamedTuple):
@@ -117,7 +120,8 @@ class SampleWriter:
         self, batch: SampleBatch, start: int, descriptions: list[tuple[str, FamilyMetadata]], result: WriteResult
     ) -> tuple[_WriteChunk, int, int]:
         """Validates samples from index `start`. Returns a chunk of the valid ones, its size and the next index."""
-        state, labels = self._machine.state, batch.labels[start : start + PART_SAMPLES_MAX]
+        samples_max = PART_SAMPLES_MAX if batch.increment_ids is None else PART_INCREMENTS_MAX
+        state, labels = self._machine.state, batch.labels[start : start + samples_max]
         ids = look_up_series_ids(state, labels)
         is_valid, size = np.ones(len(labels), bool), 0
         errors: dict[Labels, tuple[str, str]] = {}
@@ -152,6 +156,7 @@ class SampleWriter:
         values = batch.values[span][is_valid]
         valid = SampleBatch(labels, times_ms[is_valid], values, descriptions, is_increment, increment_ids)
         size += _SAMPLE_BYTES * len(labels) + sum(len(name) + len("".join(texts)) for name, texts in descriptions)
+        size += 0 if increment_ids is None else _INCREMENT_BYTES * int(np.count_nonzero(increment_ids))
         return _WriteChunk(valid, ids[is_valid], state.manifest.epoch, result), size, span.stop
 
     async def _commit(self, parts: list[_WriteChunk]) -> list[None]:
