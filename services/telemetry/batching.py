@@ -11,14 +11,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Generic, NamedTuple, TypeVar
 
 from cluster.replica import NoLeader, Overloaded, ProposalTimeout
+from cluster.replica.batching import BATCH_BYTES_MAX, pop_batch
 from runtime.tasks import wait_for_event
 
 ItemT = TypeVar("ItemT")
 ResultT = TypeVar("ResultT")
 
 LINGER_S = 0.05
-BATCH_BYTES = 1 << 20
-"""Maximum size of a batch, unless it consists of one larger item."""
 BATCH_ITEMS_MAX = 256
 PENDING_BYTES_MAX = 32 << 20
 PENDING_ITEMS_MAX = 4096
@@ -65,19 +64,12 @@ class Batcher(Generic[ItemT, ResultT]):
             await self._commit_next_batch()
 
     def _is_batch_ready(self) -> bool:
-        return len(self._pending) >= self._expected_items or self.pending_bytes >= BATCH_BYTES
+        return len(self._pending) >= self._expected_items or self.pending_bytes >= BATCH_BYTES_MAX
 
     async def _commit_next_batch(self) -> None:
-        batch: list[_PendingItem[ItemT, ResultT]] = []
-        size = 0
-        while self._pending and len(batch) < BATCH_ITEMS_MAX:
-            if batch and size + self._pending[0].size > BATCH_BYTES:
-                break
-            pending = self._pending.popleft()
-            self.pending_bytes -= pending.size
-            if not pending.result.cancelled():
-                batch.append(pending)
-                size += pending.size
+        batch = pop_batch(self._pending, items_max=BATCH_ITEMS_MAX, size=lambda pending: pending.size)
+        self.pending_bytes -= sum(pending.size for pending in batch)
+        batch = [pending for pending in batch if not pending.result.cancelled()]
         if not batch:
             return
         try:

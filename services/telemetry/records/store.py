@@ -2,18 +2,20 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import NamedTuple
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
+from cluster.jobs import spawn_job
 from cluster.replica import Overloaded, ReplicaError
+from cluster.replica.batching import split_batches
 from cluster.replica.state import LocalReplicatedState
 from runtime import Clock
 from runtime.tasks import TaskScope
 from runtime.timers import aligned_delay_s
-from services.telemetry.batching import BATCH_BYTES, Batcher
+from services.telemetry.batching import Batcher
 from services.telemetry.records.batch import ROW, RecordChunk, encode_batch
 from services.telemetry.records.config import RetentionSection
 from services.telemetry.records.decoding import LogDecoder, Rejection, RequestDecoder, SpanDecoder
@@ -120,7 +122,7 @@ class RecordStore:
 
     def start_tasks(self, scope: TaskScope) -> None:
         scope.spawn(self._batcher.run(), name=f"{self._signal.name} batching")
-        scope.spawn(self._run_retention(), name=f"{self._signal.name} retention")
+        spawn_job(scope, "retention", self._run_retention)
 
     async def ingest_otlp(self, payload: bytes) -> Rejection:
         """Stores the valid records of an encoded export request, and returns once they are synced on a quorum.
@@ -131,8 +133,8 @@ class RecordStore:
             raise Overloaded(reason)
         decoder = self._signal.decoder(payload, int(self._clock.wall_s() * 1e9))
         await decoder.decode()
-        for chunks, size in _group_chunks(decoder.chunks):
-            await self._batcher.submit(chunks, size)
+        for chunks in split_batches(decoder.chunks, size=lambda chunk: chunk.size):
+            await self._batcher.submit(chunks, sum(chunk.size for chunk in chunks))
         for counter, counts in (
             (self._metrics.dropped, decoder.rejected),
             (self._metrics.truncated, decoder.truncated),
@@ -188,17 +190,3 @@ class RecordStore:
             if BatchScanner(self._machine, self._signal.content).last_position > after:
                 return True
         return False
-
-
-def _group_chunks(chunks: Sequence[RecordChunk]) -> Iterator[tuple[list[RecordChunk], int]]:
-    """Yields groups of consecutive chunks that fit into one batch, each with its total size in bytes."""
-    run, run_size = list[RecordChunk](), 0
-    for chunk in chunks:
-        size = chunk.size
-        if run and run_size + size > BATCH_BYTES:
-            yield run, run_size
-            run, run_size = [], 0
-        run.append(chunk)
-        run_size += size
-    if run:
-        yield run, run_size

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 import numpy as np
 from prometheus_client import CollectorRegistry
 
+from cluster.jobs import spawn_job
 from cluster.replica import ReplicaError
 from cluster.replica.state import LocalReplicatedState
 from cluster.telemetry.samples import GAUGE, Sample, ScrapeTimeCollector, counter
@@ -85,7 +86,7 @@ class TimeSeriesStore:
 
     def start_tasks(self, scope: TaskScope) -> None:
         scope.spawn(self._writer.batcher.run(), name="tsdb writes")
-        scope.spawn(self.maintenance.run(), name="tsdb maintenance")
+        spawn_job(scope, "time-series maintenance", self.maintenance.run)
 
     async def write(self, batch: SampleBatch) -> WriteResult:
         """Writes the valid samples and waits until they are durable. Raises ReplicaError; retrying is safe."""

@@ -3,8 +3,9 @@ import asyncio
 import pytest
 
 from cluster.replica import NoLeader, Overloaded
+from cluster.replica.batching import BATCH_BYTES_MAX
 from services.telemetry import batching
-from services.telemetry.batching import BATCH_BYTES, PENDING_BYTES_MAX, Batcher
+from services.telemetry.batching import PENDING_BYTES_MAX, Batcher
 
 
 @pytest.fixture
@@ -30,7 +31,7 @@ async def test_a_lone_client_never_lingers(running, monkeypatch):
 
 async def test_concurrent_requests_share_bounded_batches(running):
     batcher, batches = running
-    assert await asyncio.gather(*(batcher.submit(n, BATCH_BYTES // 3) for n in range(5))) == [0, 2, 4, 6, 8]
+    assert await asyncio.gather(*(batcher.submit(n, BATCH_BYTES_MAX // 3) for n in range(5))) == [0, 2, 4, 6, 8]
     assert batches == [[0, 1, 2], [3, 4]]
 
 
@@ -48,5 +49,7 @@ async def test_a_full_queue_rejects_requests(running):
 
 async def test_waiting_requests_fail_with_a_batch_that_has_no_quorum(running):
     batcher, batches = running
-    results = await asyncio.gather(*(batcher.submit(n, BATCH_BYTES) for n in ("fail", 1, 2)), return_exceptions=True)
+    results = await asyncio.gather(
+        *(batcher.submit(n, BATCH_BYTES_MAX) for n in ("fail", 1, 2)), return_exceptions=True
+    )
     assert ([type(each) for each in results], batches, batcher.pending_bytes) == ([NoLeader] * 3, [["fail"]], 0)
