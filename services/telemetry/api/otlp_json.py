@@ -17,7 +17,7 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
 from runtime.decode_errors import DECODE_ERRORS
-from services.telemetry.records.pacing import CooperativeYielder
+from runtime.pacing import CooperativeYielder
 from services.telemetry.records.wire import (
     FIXED32,
     FIXED64,

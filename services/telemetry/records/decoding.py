@@ -14,8 +14,8 @@ from opentelemetry.proto.logs.v1.logs_pb2 import LogRecord
 from opentelemetry.proto.resource.v1.resource_pb2 import Resource
 from opentelemetry.proto.trace.v1.trace_pb2 import Span
 
+from runtime.pacing import CooperativeYielder
 from services.telemetry.records.batch import Operation, RecordChunk, ResourceAndScope, pack_row
-from services.telemetry.records.pacing import CooperativeYielder
 from services.telemetry.records.truncation import MESSAGE_FIELDS_MAX, Truncator
 from services.telemetry.records.wire import InvalidPayload, PayloadTooLarge, is_invalid_utf8, iter_fields
 

@@ -16,9 +16,9 @@ from opentelemetry.proto.logs.v1.logs_pb2 import LogRecord
 from opentelemetry.proto.resource.v1.resource_pb2 import Resource
 from opentelemetry.proto.trace.v1.trace_pb2 import Span
 
+from runtime.pacing import CooperativeYielder
 from services.telemetry.records.batch import Batch, Header, Operation, hash_rows, hash_trace_ids
 from services.telemetry.records.decoding import NAME_CHARACTERS_MAX
-from services.telemetry.records.pacing import CooperativeYielder
 from services.telemetry.records.state import Segment
 from services.telemetry.records.values import format_value
 

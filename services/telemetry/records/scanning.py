@@ -8,9 +8,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from cluster.replica.command_machine import CommandStateMachine
+from runtime.pacing import CooperativeYielder
 from services.telemetry.records.batch import Batch, Header, Operation, ResourceAndScope
 from services.telemetry.records.filters import ContentMatcher, Filter, InvalidQuery, SearchableContent
-from services.telemetry.records.pacing import CooperativeYielder
 from services.telemetry.records.state import BatchStoreState
 
 ROW_BITS = 20

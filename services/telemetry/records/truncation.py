@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 
-from services.telemetry.records.pacing import CooperativeYielder
+from runtime.pacing import CooperativeYielder
 from services.telemetry.records.wire import iter_fields
 
 TRUNCATED_ATTRIBUTE = "orrery.truncated_from_bytes"

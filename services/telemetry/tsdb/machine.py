@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 
 from cluster.replica.command_machine import CommandStateMachine
 from cluster.replica.record_machine import RecordStateMachine, decode_batches
-from services.telemetry.records.pacing import CooperativeYielder
+from runtime.pacing import CooperativeYielder
 from services.telemetry.tsdb.state import TsdbState
 
 

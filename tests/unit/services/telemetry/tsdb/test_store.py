@@ -214,7 +214,7 @@ async def test_write_that_races_with_the_deletion_of_its_series_is_stored() -> N
 
 
 async def test_installing_a_snapshot_yields_and_never_exposes_a_partial_index(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("services.telemetry.records.pacing.SLICE_US", 10)
+    monkeypatch.setattr("runtime.pacing.SLICE_US", 10)
     async with local_store() as store:
         await store.append((labels, NOW_MS, 1.0) for labels in SERIES)
         old, turns = store.state, 0
