@@ -64,8 +64,8 @@ def _source_patterns(selection: Any) -> tuple[list[str], list[str]]:
     patterns = Options("_source", selection if isinstance(selection, dict) else {"includes": selection})
     includes, excludes = (patterns.texts(key) + patterns.texts(key + "s") for key in ("include", "exclude"))
     patterns.finish()
-    if max(len(includes), len(excludes)) > PATTERNS_MAX:
-        raise patterns.error(f"can have at most {PATTERNS_MAX} includes and {PATTERNS_MAX} excludes")
+    if len(includes) + len(excludes) > PATTERNS_MAX:
+        raise patterns.error(f"can have at most {PATTERNS_MAX} patterns")
     return includes, excludes
 
 
