@@ -129,7 +129,9 @@ class MessageMover:
     async def _repeat(self, name: str, step: Step, is_needed: Callable[[Queue], bool]) -> None:
         while (queue := self._led_queue(name)) is not None and is_needed(queue):
             try:
-                await step(name, queue)
+                async with self._node.backup_hold.transfer():
+                    if self._led_queue(name) is queue and is_needed(queue):
+                        await step(name, queue)
             except (ReplicaError, CommandRefused, LogCorrupted) as error:
                 _log.debug("moving messages failed; retrying", extra={"queue": name, "why": str(error)})
                 await asyncio.sleep(RETRY_S)
