@@ -10,7 +10,7 @@ from typing import Any
 
 from lab.sim.scenario_config import InvariantViolation
 from orrery.chaos.restore_check import RestoreCheck
-from orrery.chaos.runner import CLEAN_S_MAX, POLL_INTERVAL_S, STEADY_S_MAX, RecoveryFailed, RestoreResult
+from orrery.chaos.runner import FAULT_INTERVAL_S, POLL_INTERVAL_S, STEADY_S_MAX, RecoveryFailed, RestoreResult
 from orrery.chaos.traffic import ClusterAccess
 from orrery.errors import OperatorError
 from orrery.layout import PORT_SPAN
@@ -25,6 +25,7 @@ ATTEMPTS_WITHOUT_FAULTS = 2
 """A backup may fail during a fault, for example without a quorum. It is repeated this often after the last fault."""
 START_S_MAX = 300.0
 """Maximum seconds for the restored cluster to start, while the original still runs on the same machine."""
+CLEAN_S_MAX = 30.0
 
 ClusterAccessFactory = Callable[[ClusterDirectory, ClusterState, str], ClusterAccess]
 
@@ -87,6 +88,7 @@ class BackupCheck:
 
     async def _back_up(self, faults: "asyncio.Task[None]") -> None:
         """Repeats the backup until it succeeds, and then stops the checks' clients. Raises RecoveryFailed."""
+        await asyncio.sleep(FAULT_INTERVAL_S)  # The backup begins with the first fault.
         remaining = ATTEMPTS_WITHOUT_FAULTS
         while True:
             remaining -= faults.done()

@@ -13,8 +13,8 @@ from lab.sim.cluster import SimCluster
 from orrery.backup.create import _stateful_services
 from orrery.backup.service import ServiceBackup
 from orrery.chaos.traffic import ClusterAccess, client_addresses
+from orrery.errors import OperatorError
 from runtime.sim import SwarmOptions, World, run
-from runtime.sim.errors import SimulationFailed
 from services.broker.backup_hold import BackupHold
 from services.broker.shard.segment_transfer import SegmentServer
 from services.deployment.catalogue import import_service_module
@@ -22,16 +22,19 @@ from services.objects.simulation.client import KEY
 from services.search.operations.backup import CATALOG_GROUP, SearchBackup
 from tests.sim.test_backup import back_up_wipe_and_restore, boot_idle_runtime
 
+READ_DELAY_S = 0.5
+"""The time before each snapshot, in which each circulating message changes its queue once."""
 SETTINGS = {
     "broker": {"broker.shards": 3},
     "objects": {"objects.root_secret_key": KEY.secret, "objects.shards": 2},
 }
 
 
-def check_backup(monkeypatch, service, order, before_read=lambda cluster, group: asyncio.sleep(0.7)):
+def check_backup(monkeypatch, service, order, before_read=lambda cluster, group: asyncio.sleep(READ_DELAY_S)):
     """Returns the verdict and summary of a service's restore check on a backup of the services in `order`."""
     read_group, results = ServiceBackup.back_up_group, []
-    monkeypatch.setattr("orrery.chaos.restore_check.EFFECTS_S_MAX", 10.0)
+    monkeypatch.setattr("orrery.chaos.restore_check.EFFECTS_S_MAX", 5.0)
+    monkeypatch.setattr("services.broker.operations.restore_check.BrokerRestoreCheck.pause_s", READ_DELAY_S)
 
     async def scenario(world: World) -> None:
         cluster = SimCluster(world, dict.fromkeys(order, 3), ["client"], settings := {**SETTINGS})
@@ -56,8 +59,13 @@ def check_backup(monkeypatch, service, order, before_read=lambda cluster, group:
         while check.acknowledged < 10:
             await asyncio.sleep(0.1)
         check.on_backup_started()
-        await back_up_wipe_and_restore(cluster, ",".join(order), stop_clients, kills_member=False)
-        results.append(await host.spawn(check.verify(site), name="verify"))
+        try:
+            await back_up_wipe_and_restore(cluster, ",".join(order), stop_clients, kills_member=False)
+        except OperatorError as error:
+            await stop_clients()
+            results.append(("no", str(error)))
+        else:
+            results.append(await host.spawn(check.verify(site), name="verify"))
 
     run(1, scenario, options=SwarmOptions())
     return results[0]
@@ -82,13 +90,14 @@ def test_messages_that_move_between_queues_are_restored(monkeypatch):
 
 
 def test_the_hold_survives_the_restart_of_a_broker(monkeypatch):
+    monkeypatch.setattr("services.broker.operations.backup.PAUSE_MS", 2000)
     victims = ["broker-1"]
 
     async def restart_a_broker(cluster, group):
         if group == 3 and victims:
             cluster.world.host(victims.pop()).kill()
             cluster.boot_all()
-            await asyncio.sleep(15)  # Longer than the hold, which must be renewed.
+            await asyncio.sleep(5)  # Longer than the hold, which must be renewed.
         await asyncio.sleep(0.3)
 
     assert_passes(check_backup(monkeypatch, "broker", ["broker"], restart_a_broker))
@@ -97,8 +106,7 @@ def test_the_hold_survives_the_restart_of_a_broker(monkeypatch):
 
 def test_a_backup_fails_if_brokers_ignore_the_hold(monkeypatch, brokers_ignore_the_hold):
     monkeypatch.setattr("services.broker.operations.backup.ATTEMPTS_MAX", 1)
-    with pytest.raises(SimulationFailed, match="keeps ending transactions or moving messages"):
-        check_backup(monkeypatch, "broker", ["broker"])
+    assert_detects(check_backup(monkeypatch, "broker", ["broker"]), "keeps ending transactions or moving messages")
 
 
 def test_brokers_of_an_earlier_release_lose_moving_messages_with_a_warning(

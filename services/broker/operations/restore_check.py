@@ -1,10 +1,11 @@
 """The workload with which `orrery chaos` checks a backup of the broker."""
 
+import asyncio
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from typing import Any
 
-from cluster.clients.queue import QueueRefused
+from cluster.clients.queue import QueueError
 from orrery.chaos.restore_check import BROKERS, RestoreCheck
 from orrery.chaos.traffic import ClusterAccess
 from services.broker.operations.traffic import SEGMENT_BYTES
@@ -12,7 +13,7 @@ from services.broker.simulation.workload import BrokerWorkload
 
 PAIRS = 6
 """The number of queues that have a dead-letter queue. Most pairs span two shards, in either order."""
-DEAD_LETTERS_PER_WRITE = 10
+DEAD_LETTERS_MAX = 20
 KAFKA_CLIENTS = ("producer-1", "worker-1")
 
 
@@ -37,18 +38,25 @@ class BrokerRestoreCheck(RestoreCheck):
                 await queues.queue(source).create(deliveries_max=1, dead_letter_queue=dead)
 
     def clients(self) -> Sequence[Coroutine[Any, Any, None]]:
-        return [*super().clients(), *(self._kafka.clients()[name](self.site.runtime) for name in KAFKA_CLIENTS)]
+        kafka = [self._kafka.clients()[name](self.site.runtime) for name in KAFKA_CLIENTS]
+        return [*super().clients(), *kafka, *(self._circulate(*pair) for pair in self._pairs)]
 
     def stop(self) -> None:
         self.stopping = self._kafka.stopping = True
 
     async def write(self, number: int) -> None:
-        source, dead = self._pairs[number % PAIRS]
         async with self.queues() as queues:
-            await queues.queue(source).send(b"%d" % number)
-            with suppress(QueueRefused):  # The previous task is still running.
-                await queues.queue(dead).start_move()
-            await queues.queue(source).peek(DEAD_LETTERS_PER_WRITE)
+            await queues.queue(self._pairs[number % PAIRS][0]).send(b"%d" % number)
+
+    async def _circulate(self, source: str, dead: str) -> None:
+        """Alternately dead-letters a queue's messages, by delivering them, and moves them back."""
+        async with self.queues() as queues:
+            while not self.stopping:
+                with suppress(QueueError):  # The previous move task may still be running.
+                    await queues.queue(source).peek(DEAD_LETTERS_MAX)
+                    await asyncio.sleep(self.pause_s)
+                    await queues.queue(dead).start_move()
+                await asyncio.sleep(self.pause_s)
 
     async def find_problem(self) -> str:
         if problem := self.missing_writes({int(body) for body in await self.drain(*self._queues)}):
