@@ -82,6 +82,9 @@ groups:
       - alert: MirrorStalled
         expr: orrery_tables_mirrors{state!="running"} > 0
         for: 10m
+      - alert: TableMaintenanceFailing
+        expr: orrery_tables_maintenance_errors > 0
+        for: 10m
       - alert: CatalogRequestsFailing
         expr: rate(orrery_tables_requests_total{status=~"5.."}[5m]) > 0
         for: 10m

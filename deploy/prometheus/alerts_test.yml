@@ -193,12 +193,17 @@ tests:
     input_series:
       - {series: 'orrery_tables_requests_total{status="503", node="tables-1"}', values: '0+1x40'}
       - {series: 'orrery_tables_requests_total{status="409", node="tables-1"}', values: '0+1x40'}
+      - {series: 'orrery_tables_maintenance_errors{node="tables-1"}', values: '1x40'}
+      - {series: 'orrery_tables_maintenance_errors{node="tables-2"}', values: '0x40'}
       - {series: 'orrery_tables_mirrors{state="failed", node="tables-1"}', values: '1x40'}
       - {series: 'orrery_tables_mirrors{state="running", node="tables-1"}', values: '1x40'}
     alert_rule_test:
       - eval_time: 15m
         alertname: MirrorStalled
         exp_alerts: [{exp_labels: {state: failed, node: tables-1}}]
+      - eval_time: 15m
+        alertname: TableMaintenanceFailing
+        exp_alerts: [{exp_labels: {node: tables-1}}]
       - eval_time: 15m
         alertname: CatalogRequestsFailing
         exp_alerts: [{exp_labels: {status: "503", node: tables-1}}]

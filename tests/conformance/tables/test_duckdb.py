@@ -15,7 +15,10 @@ from tests.unit.services.tables.random_tables import RandomTable
 HERE = Path(__file__).resolve().parent
 PYTHON = HERE.parents[2] / "build" / "clients" / "bin" / "python"
 SEEDS = range(104, 124)
-"""DuckDB 1.5.5 cannot read about one random table in ten, even before a compaction. The unit tests' model reads all."""
+"""DuckDB 1.5.5 misreads about one random table in five before any compaction. It fails on some partitioned tables and
+nested lists, reorders the bytes of a UUID partition value, and reads some missing structs as structs of NULLs.
+`tests/unit/services/tables/test_random_tables.py` compares any seed with the model alone.
+"""
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,7 @@
-"""Queries and compaction must return the rows of a model, for random nested schemas and schema changes."""
+"""Queries and compaction must return the rows of a model, for random nested schemas and schema changes.
+
+`TABLE_SEEDS=300` runs more seeds.
+"""
 
 import os
 
