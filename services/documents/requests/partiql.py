@@ -15,7 +15,7 @@ from services.documents.model.errors import RequestError, invalid
 from services.documents.model.values import DEPTH_MAX, TOO_DEEP, Item, Normalizer
 
 _TOKEN = re.compile(
-    r"""--[^\r\n]*|/\*(?s:.*?)(?:\*/|\Z)|'[^']*'?|"[^"]*"?"""
+    r"""--[^\r\n]*|/\*(?>[^*]|\*(?!/))*+(?:\*/)?|'[^']*'?|"[^"]*"?"""
     r"|[0-9]+(?:\.[0-9]*)?(?:[eE][+-]?[0-9]+)?|\w+|<<|>>|<>|<=|>=|!=|\S"
 )
 _OPERATORS = ("AND", "OR", "NOT", "BETWEEN", "IN", "=", "<>", "<", "<=", ">", ">=", "(", ")", ",", "+", "-")
