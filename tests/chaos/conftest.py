@@ -12,6 +12,7 @@ from tests.unit.free_ports import AUTO_PORT_RANGE
 LONG_FILES = (
     *("test_chaos.py", "test_objects.py", "test_command.py", "test_broker.py", "test_stable_addresses.py"),
     *("test_rebuild.py", "test_backup.py", "test_remote_commands.py", "test_registration.py", "test_telemetry.py"),
+    "test_partition.py",
 )
 """The files that run first, roughly the longest first. The short ones then even out the workers' finishing times."""
 

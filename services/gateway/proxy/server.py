@@ -208,15 +208,19 @@ class Proxy:
             self._sweeping.cancel()
 
     def drain_connections(self, reason: str) -> None:
-        """Makes clients reconnect, and shortens the timeout of their requests to the cluster's own services. Other
+        """Makes clients reconnect, and fails their stalled requests to the cluster's own services. Other
         upstreams may still be reachable, so their requests continue.
         """
         own = {name for name, upstream in self.routing.upstreams.items() if upstream.spec.service in CLUSTER_SERVICES}
         chains: set[object] = {chain for chain in self.routing.chains if chain.route.upstream in own}
         for connection in tuple(self._connections):
             for exchange in connection.drain_exchanges():
-                if exchange.upstream_target and exchange.chain in chains:
-                    exchange.timeout_s = min(exchange.timeout_s, STREAM_IDLE_S_MAX)
+                is_own = exchange.upstream_target and exchange.chain in chains
+                if is_own and self.now_s - exchange.touched_s >= STREAM_IDLE_S_MAX:
+                    if exchange.responder is not None:
+                        exchange.responder.cancel()
+                    # Not 504: its gRPC status is DEADLINE_EXCEEDED, which clients do not retry.
+                    exchange.respond(GatewayResponse(502, reason))
 
     def is_trusted_proxy(self, host: str) -> bool:
         if not self._trusted:
