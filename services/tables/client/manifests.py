@@ -70,6 +70,6 @@ def resolve_spec(metadata: TableMetadata, spec_id: int) -> PartitionSpec:
         if source is None or isinstance(field.transform, UnknownTransform):
             raise UnsupportedTableError(f"the type of the partition field {field.name} is unknown")
         fields.append(NestedField(field.field_id, field.name, field.transform.result_type(source), required=False))
-    resolved = _ResolvedSpec(*spec.fields, **{"spec-id": spec_id})
+    resolved = _ResolvedSpec(*spec.fields, spec_id=spec_id)  # type: ignore[call-arg]
     resolved._partition_type = StructType(*fields)
     return resolved
