@@ -27,7 +27,7 @@ $(BIN)/python:
 	  || { echo "make: Python 3.11 or later is needed; $(PYTHON) is $$($(PYTHON) --version). Set PYTHON=..." >&2; exit 1; }
 	@echo "setup: creating $(VENV)"
 	@$(PYTHON) -m venv $(VENV) \
-	  || { echo "make: python's venv module is missing; on Debian: apt-get install python3-venv" >&2; rm -rf $(VENV); exit 1; }
+	  || { echo "make: python's venv module is missing; on Debian: apt-get install python3-venv" >&2; rm -rf "$(VENV)"; exit 1; }
 
 # Large directories of the dependencies that Orrery does not import. Compiling them would double the time of the setup.
 NOT_COMPILED := /(hive_metastore|mypyc?|narwhals|plotly|setuptools|tests|virtualenv)/
@@ -87,7 +87,7 @@ example: setup build/client/.stamp ## run an application from examples/ with its
 EXAMPLE_REQUIREMENTS = $(wildcard $(PROGRAMS:%=examples/%/requirements.txt))
 $(EXAMPLE)/.stamp: build/client/.stamp requirements/clients.lock $(EXAMPLE_REQUIREMENTS)
 	@echo "example: installing the packages of $(NAME)"
-	@rm -rf $(EXAMPLE) && $(PYTHON) -m venv --without-pip $(EXAMPLE)
+	@rm -rf "$(EXAMPLE)" && $(PYTHON) -m venv --without-pip $(EXAMPLE)
 	@sed -n 's/^\([a-z].*\) \\$$/\1/p' requirements/clients.lock >$(EXAMPLE)/constraints.txt
 	@$(BIN)/python -m pip --python $(EXAMPLE)/bin/python install --quiet --disable-pip-version-check \
 		--constraint $(EXAMPLE)/constraints.txt build/client/*.whl $(EXAMPLE_REQUIREMENTS:%=--requirement %)
@@ -420,4 +420,4 @@ ci: ## run all checks and test suites
 	@.ci/run
 
 clean: ## remove the virtual environment and everything generated
-	rm -rf $(VENV) cluster/pb build .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
+	rm -rf "$(VENV)" cluster/pb build .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache

@@ -7,10 +7,13 @@ from collections.abc import Sequence
 from orrery.chaos import faults
 from orrery.errors import OperatorError
 from orrery.layout import resolve_node
+from orrery.owned_files import remove_owned_files
 from orrery.rolling import rolling_restart
 from orrery.state import ClusterDirectory, ClusterState
 from orrery.supervisor import Supervisor
 from runtime.terminal import Progress, print_error
+
+KEPT_NAMES_MAX = 10
 
 
 def down(directory: ClusterDirectory) -> int:
@@ -37,8 +40,11 @@ def reset(directory: ClusterDirectory, yes: bool) -> int:
         return 1
     with directory.locked_state() as state:
         _stop_all(supervisor, state)
-        supervisor.wipe()
+        kept = remove_owned_files(directory.root)
     print(f"Wiped {directory.root}.")
+    if kept:
+        names = ", ".join(str(path.relative_to(directory.root)) for path in kept[:KEPT_NAMES_MAX])
+        print(f"Kept files that Orrery did not create: {names}{', ...' if len(kept) > KEPT_NAMES_MAX else ''}")
     return 0
 
 

@@ -7,7 +7,6 @@ command depends on an earlier one having finished.
 import json
 import os
 import secrets
-import shutil
 import signal
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -386,16 +385,6 @@ class Supervisor:
         processes.send_signal(node.pid, node.start, signal.SIGKILL)
         if not self._wait_for_exit(name, node, KILL_S_MAX):
             raise OperatorError(f"{name} (pid {node.pid}) was killed, but the kernel has not ended it yet")
-
-    def wipe(self) -> None:
-        """Removes Orrery's files from the directory, and the directory itself if it is then empty."""
-        for name in ("config", "logs", "data", "secrets"):
-            if (self.directory.root / name).exists():
-                shutil.rmtree(self.directory.root / name)
-        self.directory.state_file.unlink(missing_ok=True)
-        self.directory.lock_file.unlink(missing_ok=True)
-        if not any(self.directory.root.iterdir()):
-            self.directory.root.rmdir()
 
     # Helpers.
 

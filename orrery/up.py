@@ -10,6 +10,7 @@ from typing import Literal
 
 from orrery import layout, processes
 from orrery.errors import OperatorError
+from orrery.owned_files import hide_from_git
 from orrery.port_ranges import reserve_ports
 from orrery.rolling import rolling_restart
 from orrery.settings import Settings, parse_settings
@@ -57,6 +58,7 @@ def up(
         )
     wanted, changes = layout.parse_services(services), parse_settings(settings)
     directory.create()
+    hide_from_git(directory.root)
     supervisor = Supervisor(directory, ready_s_max=timeout)
     running: list[str] = []
     try:

@@ -13,6 +13,7 @@ import shutil
 import statistics
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 from bench import prerequisites
@@ -124,13 +125,12 @@ def main() -> None:
         raise SystemExit(f"unknown engines: {', '.join(unknown)}; choose from {', '.join(ENGINES)}")
     if any(engine in PEERS for engine in engines):
         prerequisites.require(prerequisites.STORAGE_PEERS)
-    root = arguments.data or arguments.out / "data"
-    root.mkdir(parents=True, exist_ok=True)
-    try:
+    parent = arguments.data or arguments.out / "data"
+    parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=parent) as name:
+        root = Path(name)
         syncs = run_worker("disk", "syncs", root / "disk", 0)["disk syncs"]
         results = measure(engines, arguments.keys, arguments.repeats, root)
-    finally:
-        shutil.rmtree(root, ignore_errors=True)
     lines = [
         f"There are {arguments.keys:,} keys. The disk completes {syncs:,.0f} synced 4 KiB appends per second.",
         "Parentheses show the ratio to RocksDB with the same durability. Before cold reads, `posix_fadvise` evicts the",

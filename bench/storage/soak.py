@@ -7,7 +7,7 @@ or reopens the engine. Ends with a full comparison and, for the B+tree, the engi
 import argparse
 import asyncio
 import random
-import shutil
+import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -163,8 +163,6 @@ if __name__ == "__main__":
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--data", type=Path, default=Path("build/soak-storage"))
     options = parser.parse_args()
-    shutil.rmtree(options.data, ignore_errors=True)
-    try:
-        asyncio.run(main(options.engine, str(options.data), options.keys, options.operations, options.seed))
-    finally:
-        shutil.rmtree(options.data, ignore_errors=True)
+    options.data.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=options.data) as directory:
+        asyncio.run(main(options.engine, directory, options.keys, options.operations, options.seed))

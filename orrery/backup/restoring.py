@@ -15,6 +15,7 @@ from orrery.backup.settings import secret_file_settings
 from orrery.backup.staging import conflicting_file_names, staged_directory
 from orrery.errors import OperatorError
 from orrery.layout import services_with_dependencies
+from orrery.owned_files import hide_from_git
 from orrery.state import ClusterDirectory, ClusterState
 from orrery.supervisor import Supervisor
 from runtime.config import iter_values
@@ -101,6 +102,7 @@ async def _staging_directories(directory: ClusterDirectory) -> AsyncIterator[tup
                 directory.root.chmod(0o700)
             unfinished = ClusterDirectory(str(data))
             unfinished.create()
+            hide_from_git(data)
             yield unfinished, scratch
     except (DamagedBackup, ReplicaCorrupted) as damage:
         raise OperatorError(f"{damage}; nothing was restored") from damage

@@ -28,6 +28,7 @@ from orrery.chaos.runner import ChaosOutcome, ChaosRun, unready_reasons
 from orrery.chaos.traffic import ClusterAccess, client_addresses
 from orrery.errors import OperatorError
 from orrery.layout import PORT_BASE, cluster_nodes
+from orrery.owned_files import hide_from_git
 from orrery.ports import port_unavailable_reason
 from orrery.state import ClusterDirectory, ClusterState
 from orrery.status import secret_env_variables
@@ -80,6 +81,7 @@ def run(
         name = f"chaos-{time.strftime('%Y%m%d-%H%M%S')}-{seed}"
         histories = home.root / "chaos" / name
         histories.mkdir(parents=True)
+        hide_from_git(home.root)
         print_line(f"{', '.join(chosen)} in {directory.root}; --seed {seed}")
         site = local_cluster_access(directory, state, name)
         playing = ChaosRun(directory, site, chosen, histories, print_line)

@@ -20,6 +20,7 @@ from dataclasses import asdict
 from orrery import layout, processes, status
 from orrery.chaos import faults
 from orrery.errors import OperatorError
+from orrery.owned_files import hide_from_git
 from orrery.port_ranges import reserve_ports
 from orrery.settings import parse_settings
 from orrery.state import ClusterDirectory, ClusterState
@@ -76,6 +77,7 @@ class Controller:
         self._cleanup.callback(shutil.rmtree, root, ignore_errors=True)
         self._directory, self._timeout_s = ClusterDirectory(root), timeout_s
         self._directory.create()
+        hide_from_git(self._directory.root)
         self._supervisor = Supervisor(self._directory, timeout_s)
         wanted = layout.parse_services(services)
         state = self._supervisor.prepare_state(wanted, HOST, port_base, profile, secure, parse_settings(settings))

@@ -274,6 +274,7 @@ def test_env_prints_client_variables(cluster: Cluster, capsys: Capture) -> None:
 
 def test_reset_needs_confirmation_and_keeps_foreign_files(cluster: Cluster, capsys: Capture) -> None:
     assert cluster.up() == 0
+    assert (cluster.directory.root / ".gitignore").read_text().endswith("\n*\n")
     stranger = cluster.directory.root / "mine.txt"
     stranger.write_text("not Orrery's")
     assert cluster.run("reset") == 2

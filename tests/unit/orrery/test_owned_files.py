@@ -1,0 +1,63 @@
+import subprocess
+
+import pytest
+
+from orrery.owned_files import hide_from_git, remove_owned_files
+
+OWNED = (
+    "config/kv-1.toml",
+    "config/.kv-1.toml.x81k",
+    "data/objects-12/drives/0/volume",
+    "logs/kv-1.log.1",
+    "secrets/membership.keys",
+    "secrets/objects.root_secret_key",
+    "secrets/certificates/ca.key",
+)
+FOREIGN = ("config/settings.toml", "data/kv-1-copy/wal", "data/users.csv", "logs/app.log", "secrets/api.key")
+
+
+def create(root, names):
+    for name in names:
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(name)
+
+
+def files_in(root):
+    return sorted(str(path.relative_to(root)) for path in root.rglob("*") if path.is_file())
+
+
+def untracked(repository):
+    subprocess.run(["git", "init", "-q"], cwd=repository, check=True)
+    command = ["git", "ls-files", "--others", "--exclude-per-directory=.gitignore"]
+    return subprocess.check_output(command, cwd=repository, text=True).splitlines()
+
+
+@pytest.mark.parametrize("foreign", [(), FOREIGN, ("README.md", ".gitignore", "data/.gitignore")])
+def test_removal_keeps_only_foreign_files(tmp_path, foreign):
+    root = tmp_path / "my cluster"
+    create(root, (*OWNED, *foreign, "state.json", "lock"))
+    hide_from_git(root)
+    remove_owned_files(root)
+    assert files_in(root) == sorted(foreign)
+    assert root.exists() == bool(foreign)
+
+
+def test_removal_does_not_follow_the_link_of_a_node(tmp_path):
+    create(tmp_path, ["elsewhere/photo.jpg", "cluster/data/kv-2/wal"])
+    (tmp_path / "cluster/data/kv-1").symlink_to(tmp_path / "elsewhere")
+    assert remove_owned_files(tmp_path / "cluster") == []
+    assert files_in(tmp_path) == ["elsewhere/photo.jpg"]
+
+
+def test_git_ignores_a_dedicated_directory(tmp_path):
+    (tmp_path / ".orrery").mkdir()
+    hide_from_git(tmp_path / ".orrery")
+    create(tmp_path / ".orrery", (*OWNED, "state.json"))
+    assert untracked(tmp_path) == []
+
+
+def test_git_still_sees_the_files_of_an_application_that_shares_the_directory(tmp_path):
+    create(tmp_path, FOREIGN)
+    hide_from_git(tmp_path)
+    create(tmp_path, [name for name in OWNED if "/." not in name])
+    assert untracked(tmp_path) == sorted(FOREIGN)
