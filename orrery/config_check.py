@@ -1,6 +1,7 @@
 """`orrery config check FILE`: validates a configuration file without starting anything."""
 
 import json
+import shlex
 
 from orrery.errors import OperatorError
 from runtime.config import TOML_BYTES_MAX, load
@@ -36,7 +37,7 @@ def _infer_service(file: str, text: str) -> str:
     except ValueError as error:
         raise ValueError(f"{file}: {error}") from error
     if "routes" in document or "upstreams" in document:
-        raise ValueError(f"{file} contains gateway routes; check it with `orrery gateway check {file}`")
+        raise ValueError(f"{file} contains gateway routes; check it with `orrery gateway check {shlex.quote(file)}`")
     for name in (*document, str(document.get("node", "")).rpartition("-")[0]):
         if name in SERVICES:
             return name

@@ -1,6 +1,7 @@
 """The output of `orrery up`: live progress on a terminal, and a summary that fits on one screen."""
 
 import os
+import shlex
 import shutil
 import sys
 import time
@@ -106,8 +107,8 @@ def format_summary(
         lines.append("Browsers warn about the cluster's own certificate authority. Other pages need a certificate:")
         lines.append(f"import {bundle}, password {BUNDLE_PASSWORD.decode()}.")
     lines += ["", "Try:"] if lines[-1] else ["Try:"]
-    where = "" if directory.root == Path.cwd() / ".orrery" else f" --data-dir {directory.root}"
-    orrery = "orrery" if sys.argv[0].endswith(("main.py", "pytest")) else sys.argv[0]
+    where = "" if directory.root == Path.cwd() / ".orrery" else f" --data-dir {shlex.quote(str(directory.root))}"
+    orrery = "orrery" if sys.argv[0].endswith(("main.py", "pytest")) else shlex.quote(sys.argv[0])
     examples = _example_commands(state, stable, LINES_MAX - len(lines) - 3)
     commands = [f'eval "$({orrery} env{where})"', *examples, f"{orrery} status{where}", f"{orrery} down{where}"]
     return "\n".join([*lines, *(f"  {colourize(command, 'cyan', sys.stdout)}" for command in commands)])
@@ -141,8 +142,8 @@ def _example_commands(state: ClusterState, stable: Sequence[Node], count: int) -
         commands = [command for command in commands if not command.startswith("dig ")]
     if (files := client_certificate(state.certificates)) is None:
         return commands
-    tls = f"--cacert {files.ca} --cert {files.certificate} --key {files.key}"
-    kafka = " ".join(f"-X ssl.{name}.location={file}" for name, file in files._asdict().items())
+    tls = shlex.join(["--cacert", files.ca, "--cert", files.certificate, "--key", files.key])
+    kafka = " ".join(f"-X ssl.{name}.location={shlex.quote(file)}" for name, file in files._asdict().items())
     options = {"curl": f"--proto-default https {tls}", "redis-cli": tls, "kcat": f"-X security.protocol=ssl {kafka}"}
     for program, added in options.items():
         commands = [command.replace(f"{program} ", f"{program} {added} ") for command in commands]

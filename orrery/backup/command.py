@@ -2,6 +2,7 @@
 
 import argparse
 import re
+import shlex
 from pathlib import Path
 
 from orrery.arguments import add_data_dir
@@ -126,7 +127,8 @@ def run(
                 cluster, repository, split_service_names(services), keep, verifies=not skip_verify, secrets_dir=secrets
             )
         if result.repaired:
-            print_error(f"warning: rewrote {result.repaired} damaged chunk(s); run `orrery backup verify {to}`")
+            advice = shlex.join(["orrery", "backup", "verify", to])
+            print_error(f"warning: rewrote {result.repaired} damaged chunk(s); run `{advice}`")
         print_rows(result.manifest.summary_rows(), as_json=json)
         if not json:
             state = "encrypted" if result.manifest.key else "not encrypted"

@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import shlex
 
 from orrery.arguments import DATA_DIR
 from orrery.backup.command import REPOSITORY_HELP, SERVICES_HELP, add_passphrase_file_option, split_service_names
@@ -82,7 +83,7 @@ def run(
         raise OperatorError("--config and --node need --member", code=2)
     data_dir = data_dir or os.environ.get("ORRERY_DATA_DIR") or DATA_DIR
     directory = ClusterDirectory(data_dir)
-    hint = f"is in {directory.root}. `orrery up --data-dir {data_dir}` starts it."
+    hint = f"is in {directory.root}. `orrery up --data-dir {shlex.quote(data_dir)}` starts it."
     if (path := Path(source)).is_file():
         try:
             service = asyncio.run(restore_foreign_snapshot(path, directory, port_base, exact=exact))

@@ -1,0 +1,21 @@
+import shlex
+import sys
+
+from orrery.state import ClusterDirectory
+from orrery.status import collect_status
+from orrery.summary import format_summary
+from orrery.supervisor import Supervisor
+
+
+def test_suggested_commands_quote_their_paths(tmp_path, monkeypatch):
+    directory, program = ClusterDirectory(str(tmp_path / "it's my cluster")), str(tmp_path / "my projects/orrery")
+    directory.create()
+    state = Supervisor(directory).prepare_state(["cache", "broker"], "127.0.0.1", None, None, secure=True)
+    monkeypatch.setattr(sys, "argv", [program])
+    summary = format_summary(directory, state, collect_status(directory, state), "", "The cluster is ready.")
+
+    evaluation, *commands = [line.strip() for line in summary.partition("Try:\n")[2].splitlines()]
+    commands.append(evaluation.removeprefix('eval "$(').removesuffix(')"'))
+    words = {word for command in commands for word in shlex.split(command)}
+    ca = str(directory.certificates / "ca.crt")
+    assert {program, str(directory.root), ca, f"ssl.ca.location={ca}"} <= words
