@@ -83,11 +83,11 @@ def test_hold_delays_transaction_decisions() -> None:
         async with LocalBroker.running() as broker, running_transaction_coordinator(broker) as coordinator:
             producer = await init(coordinator)
             await transact(broker, coordinator, producer)
-            await coordinator.pause_decisions(60)
+            await coordinator.hold_for_backup(60)
             ending = asyncio.create_task(coordinator.end_transaction("x", producer, committed=True, next_epoch=False))
             await asyncio.sleep(30)
             assert {broker.partition(number).log.end for number in range(SHARDS)} == {1}
-            await coordinator.pause_decisions(0)
+            await coordinator.hold_for_backup(0)
             assert (await ending).error is ErrorCode.NONE
             assert markers(broker) == {(True, 2)}
 
