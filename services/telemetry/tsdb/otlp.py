@@ -8,7 +8,7 @@
 | summary | `NAME` (by `quantile`), `NAME_sum`, `NAME_count` |
 | exponential histogram | dropped |
 | resource | the labels `job` and `instance`, and `target_info` with the other attributes |
-| scope | the labels `otel_scope_*` |
+| scope | the labels `otel_scope_*`, if they are enabled |
 
 Points with delta temporality become increments, which the replicas add to a running total.
 
@@ -16,7 +16,7 @@ A parsed message can be 60 times larger than its encoding, so a request is parse
 """
 
 import asyncio
-import zlib
+import math
 from collections import Counter
 from collections.abc import Generator, Iterator
 from hashlib import blake2b
@@ -37,9 +37,18 @@ from services.telemetry.records.wire import (
     iter_fields,
 )
 from services.telemetry.series import NAME_LABEL, Labels
+from services.telemetry.tsdb.index import LabelIndex
 from services.telemetry.tsdb.labels import LABEL_BYTES_MAX, LABELS_MAX, label_validation_error, make_labels
-from services.telemetry.tsdb.otlp_labels import STREAM_LABEL, attribute_labels, rename_reserved, scope_labels
+from services.telemetry.tsdb.otlp_labels import (
+    STREAM_LABEL,
+    Attribute,
+    attribute_labels,
+    read_attributes,
+    rename_reserved,
+    scope_labels,
+)
 from services.telemetry.tsdb.otlp_names import translate_metric_name, unit_suffixes
+from services.telemetry.tsdb.otlp_streams import ResourceStreams, Stream
 from services.telemetry.tsdb.runs import STALE
 from services.telemetry.tsdb.state import FamilyMetadata
 from services.telemetry.tsdb.writer import SampleBatch, WriteResult
@@ -78,27 +87,14 @@ class _Origin(NamedTuple):
     """A hash of the encoded resource and scope."""
 
 
-class _Stream(NamedTuple):
-    """The parts of an OTLP stream's identity that its translation to labels can lose."""
-
-    name: str
-    unit: str
-    kind: str
-    is_delta: bool
-    scope: tuple[str, ...]
-    attributes: tuple[tuple[str, str], ...] = ()
-    """The key and the value type of each attribute."""
-
-    def label(self) -> tuple[str, str]:
-        """Returns a label that is the same in every request."""
-        return STREAM_LABEL, f"{self.name[:64]}#{zlib.crc32(repr(tuple(self)).encode()):08x}"
-
-
 class OtlpConverter:
     """Converts one OTLP metrics export request to Prometheus series and samples."""
 
-    def __init__(self, *, has_scope_labels: bool) -> None:
+    def __init__(self, stored: LabelIndex, *, has_scope_labels: bool) -> None:
+        self._stored = stored
         self._has_scope_labels = has_scope_labels
+        self.has_added_labels = False
+        """Whether a series has a label that `previous_label_sets` removes."""
         self.dropped = WriteResult()
         self.omitted = Counter[str]()
         """The number of dropped samples that are not data points of the request, by reason."""
@@ -109,8 +105,7 @@ class OtlpConverter:
         self._values: list[float] = []
         self._increment_ids: list[int] = []
         """The ID of each delta sample, which is the same when it is retried, and 0 for every other sample."""
-        self._streams: list[_Stream] = []
-        """The stream of each sample of the current resource."""
+        self._streams = ResourceStreams(stored, self._labels)
         self._increments: dict[tuple[Labels, int], int] = {}
         """The index in `_values` of each delta sample, by series labels and timestamp in milliseconds."""
         self._descriptions: dict[str, FamilyMetadata] = {}
@@ -141,11 +136,12 @@ class OtlpConverter:
         read = [
             each for at, each in enumerate(resource.attributes) if at < ATTRIBUTES_MAX or each.key in _IDENTITY_KEYS
         ]
-        attributes = attribute_labels(read, _TARGET_ARRAY_BYTES_MAX)
+        attributes = attribute_labels(read_attributes(read, _TARGET_ARRAY_BYTES_MAX))
         name, namespace, instance = (attributes.pop(key.replace(".", "_"), "") for key in _IDENTITY_KEYS)
         job = f"{namespace}/{name}" if namespace and name else name
         identity = {label: value for label, value in (("job", job), ("instance", instance)) if value}
-        first, digest, self._streams = len(self._labels), blake2b(rest).digest(), []
+        first, digest = len(self._labels), blake2b(rest).digest()
+        self._streams = ResourceStreams(self._stored, self._labels)
         yield len(resource.attributes) + len(rest) // 10
         for scope in scopes:
             metrics, header = yield from _split_repeated_field(scope, 2)
@@ -155,27 +151,12 @@ class OtlpConverter:
                 for piece in [metric] if len(metric) <= PIECE_BYTES_MAX else (yield from self._split_metric(metric)):
                     yield len(piece) // 100
                     yield from self._convert_metric(piece, origin)
-        yield from self._separate_streams(first)
+        self.has_added_labels |= yield from self._streams.separate()
         if identity and attributes and len(self._labels) > first:
             self._add_target_info(attributes, identity, max(self._times_ms[first:]))
 
-    def _separate_streams(self, first: int) -> Iterator[int]:
-        """Adds STREAM_LABEL to the streams that share a series from sample `first` on. Deltas can share a total."""
-        owners: dict[Labels, _Stream] = {}
-        colliding: dict[_Stream, tuple[str, str]] = {}
-        for position, stream in enumerate(self._streams, first):
-            owner = owners.setdefault(self._labels[position], stream)
-            if owner != stream and not (owner.is_delta and stream.is_delta):
-                colliding |= {each: each.label() for each in (owner, stream) if each not in colliding}
-            if not position % 100:
-                yield MESSAGE_WORK
-        for position, stream in enumerate(self._streams, first) if colliding else ():
-            if stream in colliding:
-                self._labels[position] = make_labels([*self._labels[position], colliding[stream]])
-            yield 1
-
     def _add_target_info(self, attributes: dict[str, str], identity: dict[str, str], time_ms: int) -> None:
-        rename_reserved(attributes, (*identity, NAME_LABEL))
+        self.has_added_labels |= rename_reserved(attributes, (*identity, NAME_LABEL))
         for bytes_max in _TARGET_VALUE_BYTES:
             attributes = {name: truncate_text(value, bytes_max) for name, value in attributes.items()}
             labels = make_labels({**attributes, **identity, NAME_LABEL: _TARGET_INFO}.items())
@@ -228,7 +209,7 @@ class OtlpConverter:
             return
         is_delta = getattr(data, "aggregation_temporality", None) == pb.AGGREGATION_TEMPORALITY_DELTA
         self._descriptions[name] = (kind, metric.description, "_".join(unit_suffixes(metric.unit)))
-        stream = _Stream(metric.name, metric.unit, kind, is_delta, tuple(origin.scope.values()))
+        stream = Stream(metric.name, metric.unit, kind, is_delta, tuple(origin.scope.values()))
         for point in data.data_points:
             before = len(self._labels)
             if before >= REQUEST_SAMPLES_MAX:
@@ -241,30 +222,31 @@ class OtlpConverter:
                     self.dropped.reject("invalid_point", str(error))
             yield MESSAGE_WORK + len(point.attributes) + len(self._labels) - before
 
-    def _convert_point(self, point: Any, name: str, stream: _Stream, origin: _Origin) -> None:
+    def _convert_point(self, point: Any, name: str, metric: Stream, origin: _Origin) -> None:
         """Adds the samples of a data point. Raises ValueError before adding any."""
-        labels = self._point_labels(point, name, stream.kind, origin)
-        types = sorted([(each.key, each.value.WhichOneof("value") or "") for each in point.attributes])
-        stream = stream._replace(attributes=tuple(types))
+        if len(point.attributes) > LABELS_MAX:
+            raise ValueError(f"a data point has more than {LABELS_MAX} attributes")
+        attributes = read_attributes(point.attributes)
+        labels = self._point_labels(attributes, name, metric.kind, origin)
+        stream = self._streams.stream_of(metric, attributes)
         is_stale = bool(point.flags & pb.DATA_POINT_FLAGS_NO_RECORDED_VALUE_MASK)
         time_ms, increment_id = point.time_unix_nano // 1_000_000, 0
         if stream.is_delta and not is_stale:
             data = origin.digest + stream.name.encode() + point.SerializeToString()
             increment_id = int.from_bytes(blake2b(data, digest_size=8).digest()) % _INCREMENT_ID_MAX + 1
         for suffix, extra, value in _data_point_to_samples(point, stream.kind, is_stale=is_stale):
-            if increment_id and not np.isfinite(value):  # The running total would never recover.
+            if increment_id and not math.isfinite(value):  # The running total would never recover.
                 self.dropped.reject("invalid_point", "a delta is not a finite number")
                 continue
             series = make_labels({**labels, **extra, NAME_LABEL: name + suffix}.items())
             if self._add_sample(series, time_ms, STALE if is_stale else value, increment_id):
-                self._streams.append(stream)
+                self._streams.of_samples.append(stream)
 
-    def _point_labels(self, point: Any, name: str, kind: str, origin: _Origin) -> dict[str, str]:
+    def _point_labels(self, attributes: list[Attribute], name: str, kind: str, origin: _Origin) -> dict[str, str]:
         """Returns the labels that all samples of a data point have. Raises ValueError."""
-        if len(point.attributes) > LABELS_MAX:
-            raise ValueError(f"a data point has more than {LABELS_MAX} attributes")
-        labels = attribute_labels(point.attributes)
-        rename_reserved(labels, (*origin.identity, NAME_LABEL, STREAM_LABEL, *_BOUND_LABELS.get(kind, ())))
+        labels = attribute_labels(attributes)
+        reserved = (*origin.identity, NAME_LABEL, STREAM_LABEL, *_BOUND_LABELS.get(kind, ()))
+        self.has_added_labels |= rename_reserved(labels, reserved)
         labels |= origin.identity
         if sum(map(len, labels)) + sum(map(len, labels.values())) > LABEL_BYTES_MAX:
             raise ValueError(f"the labels of a series exceed {LABEL_BYTES_MAX} bytes")
@@ -278,6 +260,7 @@ class OtlpConverter:
             if len(text.encode()) + _ADDED_BYTES_MAX <= LABEL_BYTES_MAX:
                 rename_reserved(labels, origin.scope)
                 labels |= origin.scope
+                self.has_added_labels = True
         return labels
 
     def _add_sample(self, labels: Labels, time_ms: int, value: float, increment_id: int) -> bool:

@@ -17,23 +17,28 @@ STREAM_LABEL = "otel_stream"
 """The label that separates streams whose names and attributes are equal only after their translation."""
 EXPORTED_PREFIX = "exported_"
 _RENAMED = frozenset(EXPORTED_PREFIX + name for name in ("job", "instance", "le", "quantile", "__name__"))
+Attribute = tuple[str, str, str]
+"""The key of an OTLP attribute, its value as text, and the type of the value."""
 
 
 def scope_labels(message: ScopeMetrics) -> dict[str, str]:
     """Returns the labels of an instrumentation scope."""
-    labels = attribute_labels(message.scope.attributes[:LABELS_MAX])
+    labels = attribute_labels(read_attributes(message.scope.attributes[:LABELS_MAX]))
     own = {"name": message.scope.name, "version": message.scope.version, "schema_url": message.schema_url}
     return {SCOPE_PREFIX + name: value for name, value in (labels | own).items() if value}
 
 
-def rename_reserved(labels: dict[str, str], reserved: Iterable[str]) -> None:
-    """Prefixes each label that has a reserved name with `exported_`, as a scrape does."""
+def rename_reserved(labels: dict[str, str], reserved: Iterable[str]) -> bool:
+    """Prefixes each reserved label name with `exported_`, as a scrape does. Returns whether it found one."""
+    has_renamed = False
     for name in reserved:
         if name in labels:
             renamed = EXPORTED_PREFIX + name
             while renamed in labels:
                 renamed = EXPORTED_PREFIX + renamed
             labels[renamed] = labels.pop(name)
+            has_renamed = True
+    return has_renamed
 
 
 def previous_label_sets(labels: Labels) -> Iterator[Labels]:
@@ -43,22 +48,32 @@ def previous_label_sets(labels: Labels) -> Iterator[Labels]:
             yield (labels := fewer)
 
 
-def attribute_labels(attributes: Sequence[KeyValue], value_bytes_max: int = LABEL_BYTES_MAX) -> dict[str, str]:
-    """Converts OTLP attributes to labels. Values whose keys map to one label are joined by semicolons.
+def read_attributes(attributes: Sequence[KeyValue], value_bytes_max: int = LABEL_BYTES_MAX) -> list[Attribute]:
+    """Returns the attributes in ascending order.
 
     An array or map of more than `value_bytes_max` bytes gets a placeholder that is too long for a series.
     """
+    return sorted([_read_attribute(each, value_bytes_max) for each in attributes])
+
+
+def attribute_labels(attributes: list[Attribute]) -> dict[str, str]:
+    """Converts attributes to labels. Values whose keys map to one label are joined by semicolons."""
     labels: dict[str, str] = {}
-    for key, value in sorted([(each.key, _attribute_text(each.value, value_bytes_max)) for each in attributes]):
+    for key, value, _ in attributes:
         if key and value:
             name = translate_label_name(key[: LABEL_BYTES_MAX + 1])
             labels[name] = f"{labels[name]};{value}" if name in labels else value
     return labels
 
 
-def _attribute_text(value: AnyValue, bytes_max: int) -> str:
+def _read_attribute(attribute: KeyValue, bytes_max: int) -> Attribute:
+    value = attribute.value
     if text := value.string_value:
-        return text
+        return attribute.key, text, "string_value"
+    return attribute.key, _attribute_text(value, bytes_max), value.WhichOneof("value") or ""
+
+
+def _attribute_text(value: AnyValue, bytes_max: int) -> str:
     if value.ByteSize() > bytes_max:
         return "?" * (LABEL_BYTES_MAX + 1)  # The series is rejected for its size, without converting the value.
     plain = _any_value_to_python(value)

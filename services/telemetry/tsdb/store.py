@@ -116,9 +116,11 @@ class TimeSeriesStore:
         Each rejected sample of a histogram counts as a data point. Raises DecodeError, InvalidPayload, ReplicaError.
         """
         is_upgraded = self._supports_streams is None or await self._supports_streams()
-        converter = OtlpConverter(has_scope_labels=is_upgraded and self._config.otlp_scope_labels)
+        converter = OtlpConverter(self.state.series, has_scope_labels=is_upgraded and self._config.otlp_scope_labels)
         batch, dropped = await converter.convert(payload), converter.dropped
-        markers = await continue_previous_series(self.state, self._reader, batch, int(self._clock.wall_s() * 1000))
+        markers = []
+        if converter.has_added_labels:
+            markers = await continue_previous_series(self.state, self._reader, batch, int(self._clock.wall_s() * 1000))
         result = await self.write(batch if is_upgraded else batch._replace(increment_ids=None))
         if markers:  # They are written last, because a retry carries over only the total of a live series.
             await self.append(markers)

@@ -37,7 +37,7 @@ def set_upgraded(store: LocalStore, is_upgraded: bool) -> None:
 async def test_each_scope_has_its_own_series() -> None:
     scope = {"name": "c", "version": "1.2", "attributes": attributes({"db.system": "redis"})}
     entry: Any = {"scope_metrics": [{"scope": scope, "metrics": [gauge(1, labels={"otel.scope.name": "own"})]}]}
-    async with local_store() as store:
+    async with local_store(otlp_scope_labels=True) as store:
         assert await store.ingest_otlp(from_libraries(a=gauge(3), b=gauge(7))) == STORED
         await store.ingest_otlp(ExportMetricsServiceRequest(resource_metrics=[entry]).SerializeToString())
         described = {"otel_scope_version": "1.2", "otel_scope_db_system": "redis", "exported_otel_scope_name": "own"}
@@ -48,17 +48,44 @@ async def test_each_scope_has_its_own_series() -> None:
         }
 
 
-async def test_without_scope_labels_only_colliding_streams_get_a_label() -> None:
-    async with local_store(otlp_scope_labels=False) as store:
+async def test_by_default_only_colliding_streams_get_a_label() -> None:
+    async with local_store() as store:
         assert await store.ingest_otlp(from_libraries(a=gauge(3), b=gauge(7), c=gauge(1, name="h"))) == STORED
         found = await store.read()
         assert found.pop(series("h")) == [1]
         assert sorted(found.values()) == [[3], [7]]
 
 
+async def test_by_default_an_upgrade_adds_no_series() -> None:
+    async with local_store(active_series_max=2) as store:
+        for offset_ms, is_upgraded in ((0, False), (10, True)):
+            set_upgraded(store, is_upgraded)
+            assert await store.ingest_otlp(from_libraries(a=gauge(3, offset_ms), b=delta(offset_ms, 5))) == STORED
+        assert await store.read() == {series("g"): [3, 3], series("c"): [5, 10]}
+
+
+async def test_streams_that_have_collided_stay_separate_in_different_requests() -> None:
+    async with local_store() as store:
+        for metrics in ({"a": gauge(3), "b": gauge(7)}, {"a": gauge(4, 5)}, {"b": gauge(8, 5)}):
+            assert await store.ingest_otlp(from_libraries(**metrics)) == STORED
+        assert sorted((await store.read()).values()) == [[3, 4], [7, 8]]
+        await store.ingest_otlp(from_libraries(a=gauge(1, labels={"route": "/"})))
+        assert (await store.read())[series("g", route="/")] == [1]
+
+
+async def test_a_stream_that_gains_a_label_ends_its_previous_series() -> None:
+    async with local_store() as store:
+        await store.ingest_otlp(from_libraries(a=gauge(3)))
+        await store.ingest_otlp(from_libraries(a=gauge(4, 10), b=gauge(7, 10)))
+        await store.ingest_otlp(export(gauge(1, name="h"), resource=SHOP))
+        await store.ingest_otlp(export(gauge(2, 10, "h", {"job": "own"}), resource=SHOP))
+        old = await store.read_bits([Matcher("otel_stream", "=", ""), Matcher("exported_job", "=", "")])
+        assert [samples[1:] for samples in old.values()] == [[(NOW_MS + 9, STALE_BITS)]] * 2
+
+
 async def test_a_point_without_room_for_its_scope_is_stored() -> None:
     labels = {f"a{number}": "x" for number in range(63)}
-    async with local_store() as store:
+    async with local_store(otlp_scope_labels=True) as store:
         assert await store.ingest_otlp(from_libraries(a=gauge(3, labels=labels))) == STORED
         assert await store.read() == {series("g", **labels): [3]}
 
@@ -99,7 +126,7 @@ async def test_streams_with_equal_translations_are_separated(first: Any, second:
 
 
 async def test_an_upgrade_ends_the_series_without_a_scope_and_keeps_its_total() -> None:
-    async with local_store() as store:
+    async with local_store(otlp_scope_labels=True) as store:
         for offset_ms, is_upgraded in ((0, False), (10, True), (10, True), (20, True)):
             set_upgraded(store, is_upgraded)
             payload = from_libraries(a=gauge(offset_ms, offset_ms), b=delta(offset_ms, 5))
