@@ -49,6 +49,8 @@ Int8 = Annotated[int, FixedSizeFormat("b")]
 Int16 = Annotated[int, FixedSizeFormat("h")]
 Int32 = Annotated[int, FixedSizeFormat("i")]
 Int64 = Annotated[int, FixedSizeFormat("q")]
+PartitionIndex = Annotated[int, FixedSizeFormat("i"), "partition"]
+"""An Int32 in a request's array. The response has a structure for each, so it counts as a non-numeric element."""
 Uuid = Annotated[bytes, FixedSizeFormat("16s")]
 Buffer = bytes | bytearray | memoryview
 """A variable-length byte string. When decoded, it is a view into the message."""
@@ -327,7 +329,8 @@ def _emit_read_numbers(source: _SourceBuilder, formats: str, count: int) -> list
 
 def _emit_read_array(source: _SourceBuilder, element: object, length: str, value: str) -> None:
     number = _wire_type(element).format
-    source.add(f"elements += {length}" if number is not None else f"elements += {length} * {ELEMENT_WEIGHT}")
+    is_weighted = number is None or element == PartitionIndex
+    source.add(f"elements += {length} * {ELEMENT_WEIGHT}" if is_weighted else f"elements += {length}")
     with source.block(f"if {length} > len(data) - position or elements > {ELEMENTS_MAX}:"):
         source.add(f"refuse(f'an array of {{{length}}} elements')")
     if number is not None and len(number) == 1:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from typing import Any, Generic, TypeVar
 
-from services.broker.wire.codec import Int16, Int32, KafkaMessage
+from services.broker.wire.codec import Int16, Int32, KafkaMessage, PartitionIndex
 
 PartT = TypeVar("PartT")
 
@@ -30,7 +30,7 @@ class PartitionOutcome(KafkaMessage):
     error_message: str | None = None
 
 
-TopicPartitions = ByTopic[Int32]
+TopicPartitions = ByTopic[PartitionIndex]
 TopicErrors = ByTopic[PartitionError]
 
 

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from services.broker.catalog import PARTITIONS_MAX
 from services.broker.wire.codec import (
     COPY_BYTES_MAX,
     ELEMENT_WEIGHT,
@@ -18,8 +19,9 @@ from services.broker.wire.codec import (
 )
 from services.broker.wire.messages.cluster import CreateTopicsRequest, MetadataRequest, MetadataResponse
 from services.broker.wire.messages.connection import ApiVersionsResponse
+from services.broker.wire.messages.groups import OffsetFetchRequest
 from services.broker.wire.messages.records import DeleteRecordsRequest, FetchResponse, ProduceRequest
-from services.broker.wire.messages.topics import ByTopic
+from services.broker.wire.messages.topics import ByTopic, TopicPartitions
 from tests.unit.services.broker.wire.strategies import all_messages, messages_of, versions_of
 
 KINDS = st.sampled_from(all_messages())
@@ -90,6 +92,16 @@ def test_element_limit_applies_across_all_arrays() -> None:
     read([most // 2, most // 2])
     with pytest.raises(MalformedMessage, match="elements"):
         read([most // 2, most // 2 + 1])
+
+
+def test_requested_partitions_count_like_their_responses() -> None:
+    def read(count: int) -> None:
+        request = OffsetFetchRequest("g", [TopicPartitions("t", [0] * count)])
+        decode(OffsetFetchRequest, memoryview(encode_to_bytes(request, 2)), 2)
+
+    read(PARTITIONS_MAX)
+    with pytest.raises(MalformedMessage, match="elements"):
+        read(ELEMENTS_MAX // ELEMENT_WEIGHT)
 
 
 def test_null_in_non_nullable_field_is_malformed() -> None:
