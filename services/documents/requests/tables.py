@@ -14,7 +14,7 @@ from services.documents.model.catalog import (
 )
 from services.documents.model.errors import RequestError, invalid, invalid_parameter, not_found
 from services.documents.model.tables import Index, KeyAttribute, Table
-from services.documents.requests.fields import Fields, Tables, table_name_of
+from services.documents.requests.fields import Fields, Tables, decode_body, table_name_of
 
 ELEMENTS_MAX = 200
 """The limit on the lists for which the API model has none."""
@@ -23,14 +23,9 @@ _VIEWS = ("NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES", "KEYS_ONLY")
 _ITERATOR_TYPES = ("AFTER_SEQUENCE_NUMBER", "LATEST", "AT_SEQUENCE_NUMBER", "TRIM_HORIZON")
 _BILLING_MODES = ("PROVISIONED", "PAY_PER_REQUEST")
 _TABLE_CLASSES = ("STANDARD", "STANDARD_INFREQUENT_ACCESS")
-_GLOBAL_TABLE_PARAMETERS = (
-    "ReplicaUpdates",
-    "MultiRegionConsistency",
-    "GlobalTableWitnessUpdates",
-    "GlobalTableSourceArn",
-    "GlobalTableSettingsReplicationMode",
-    "DisassociationProtectionEnabled",
-)
+_GLOBAL_TABLE_PARAMETERS = ("ReplicaUpdates", "GlobalTableWitnessUpdates", "GlobalTableSourceArn")
+"""The parameters that create or change replicas. The other settings of global tables have no effect without them."""
+POLICY_CHARACTERS_MAX = 64 << 10
 _Schema = list[tuple[str, str]]
 _Keys = tuple[KeyAttribute, ...]
 
@@ -81,6 +76,19 @@ def _reject_unsupported(fields: Fields, *names: str) -> None:
     for name in names:
         if fields.raw.get(name):
             raise invalid(f"The parameter {name} is not supported")
+
+
+def _check_resource_policy(fields: Fields) -> None:
+    """Rejects a policy unless it only allows access. Policies are not enforced, so a denial would deny nothing."""
+    if not (text := fields.get("ResourcePolicy", str, None, POLICY_CHARACTERS_MAX)):
+        return
+    try:
+        statements = decode_body(text.encode()).get("Statement")
+    except RequestError:
+        raise invalid("The parameter ResourcePolicy must be a JSON object") from None
+    for statement in statements if isinstance(statements, list) else [statements]:
+        if not isinstance(statement, dict) or statement.get("Effect") != "Allow":
+            raise invalid("Each statement of ResourcePolicy must have the effect Allow. Use a grant to deny access")
 
 
 def _throughput(fields: Fields) -> tuple[int, int] | None:
@@ -182,7 +190,8 @@ def create_table(fields: Fields, _: Tables) -> CreateTable:
     if fields.raw.get("TableName") is None:
         raise invalid("The parameter 'TableName' is required but was not present in the request")
     name = fields.table_name(3)
-    _reject_unsupported(fields, "ResourcePolicy", "VectorIndexes", *_GLOBAL_TABLE_PARAMETERS)
+    _reject_unsupported(fields, "VectorIndexes", *_GLOBAL_TABLE_PARAMETERS)
+    _check_resource_policy(fields)
     definitions, schema = _definitions(fields, required=True), _schema(fields, 2)
     billing, throughput = fields.choice("BillingMode", _BILLING_MODES), _throughput(fields)
     parsed = [

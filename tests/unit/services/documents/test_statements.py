@@ -1,5 +1,7 @@
 """PartiQL statements and request parameters are executed as written, or rejected."""
 
+import json
+
 import pytest
 
 from services.documents.model.errors import RequestError
@@ -82,11 +84,26 @@ def test_a_batch_returns_columns_and_consumed_capacity():
 
 @pytest.mark.parametrize(
     ("action", "parameter"),
-    [("CreateTable", "ResourcePolicy"), ("CreateTable", "VectorIndexes"), ("UpdateTable", "ReplicaUpdates")],
+    [("CreateTable", "VectorIndexes"), ("UpdateTable", "ReplicaUpdates")],
 )
 def test_unsupported_table_parameters_are_rejected(action, parameter):
     with pytest.raises(RequestError, match=f"{parameter} is not supported"):
         filled_store().call(action, **CREATE, **{parameter: [{}]})
+
+
+def test_table_parameters_without_an_effect_are_accepted():
+    store, allow = filled_store(), {"Effect": "Allow", "Principal": "*", "Action": "dynamodb:*"}
+    for position, statement in enumerate([allow, [allow]]):
+        options = {"TableName": f"table{position}", "ResourcePolicy": json.dumps({"Statement": statement})}
+        store.call("CreateTable", **CREATE | options, GlobalTableSettingsReplicationMode="DISABLED")
+    store.call("UpdateTable", TableName="things", DeletionProtectionEnabled=True, MultiRegionConsistency="EVENTUAL")
+    assert sorted(store.tables) == ["table0", "table1", "things"]
+
+
+@pytest.mark.parametrize("policy", ['{"Statement": [{"Effect": "Allow"}, {"Effect": "Deny"}]}', "{}", "[]", "{"])
+def test_a_resource_policy_that_may_deny_access_is_rejected(policy):
+    with pytest.raises(RequestError, match="ResourcePolicy must"):
+        filled_store().call("CreateTable", **CREATE, ResourcePolicy=policy)
 
 
 @pytest.mark.parametrize("in_transaction", [False, True])
