@@ -66,6 +66,13 @@ CASES = [
     ({"range": {"count": {"gte": 5, "include_lower": False}}}, ""),
     ({"range": {"count": {"gt": 5, "from": 1}}}, "5"),
 ]
+DIFFERENCES = [
+    (parsed("_id:1*"), "1"),
+    (parsed("_exists_:ti*"), "25"),
+    (parsed("hidden:z*"), "7"),
+    (parsed("*", fields=["*", "price"]), ALL),
+]
+"""OpenSearch matches fewer documents or none, so a deletion by the negation would remove more."""
 
 
 @pytest.fixture
@@ -79,7 +86,7 @@ async def hits(index, **body):
 
 
 async def test_a_query_and_its_negation_divide_the_documents(index):
-    for query, expected in CASES:
+    for query, expected in CASES + DIFFERENCES:
         for own, ids in ((query, set(expected)), ({"bool": {"must_not": query}}, set(ALL) - set(expected))):
             assert {hit["_id"] for hit in await hits(index, query=own)} == ids, own
 
