@@ -40,7 +40,15 @@ class Scenario:
         return [request for _, request in self.requests if request.path == path]
 
     async def call(self, method, path, body=None):
-        url = parse_url(f"http://{self.cluster.addresses()[0]}/v1/scheduler/schedules{path}")
+        return await self.request(method, f"{self.cluster.addresses()[0]}/v1/scheduler/schedules{path}", body)
+
+    async def eventbridge(self, method, path, body):
+        config = self.cluster.services[self.cluster.members[0].name].config
+        host, port = self.cluster.addresses()[0].split(":")[0], config.scheduler.eventbridge_listen.split(":")[1]
+        return await self.request(method, f"{host}:{port}/schedules{path}", body)
+
+    async def request(self, method, target, body):
+        url = parse_url(f"http://{target}")
         request = prepare_request(url, method, body=b"" if body is None else json.dumps(body).encode())
         while True:
             with suppress(FetchFailed):
@@ -202,6 +210,32 @@ def test_changing_a_schedule_does_not_repeat_its_runs():
         await asyncio.sleep(2)
         assert len(scenario.received("/once")) == 2
 
+    simulate(test)
+
+
+def test_update_schedule_does_not_repeat_runs(monkeypatch):
+    bodies = []
+
+    async def send_to_broker(_sender, _target, _deduplication_id, body, _headers, _sqs_rules):
+        bodies.append(body)
+
+    async def test(scenario):
+        async def send(method, name, expression, **fields):
+            target = {"Arn": "arn:aws:sqs:us-east-1:000000000000:jobs", "RoleArn": "role", "Input": name}
+            body = {"ScheduleExpression": expression, "Target": target, "FlexibleTimeWindow": {"Mode": "OFF"}}
+            assert "ScheduleArn" in await scenario.eventbridge(method, f"/{name}", body | fields)
+            await asyncio.sleep(2)
+
+        await scenario.call("GET", "")  # It waits for a leader.
+        changes = [{"ScheduleExpressionTimezone": "Asia/Tokyo"}, {"EndDate": 4e9}, {"State": "DISABLED"}, {}]
+        for name, expression in (("once", "at(2020-01-01T00:00:00)"), ("daily", "rate(1 day)")):
+            start = {"StartDate": int(scenario.runtime.clock.wall_s()) + 2}
+            await send("POST", name, expression, **start)
+            for change in changes:
+                await send("PUT", name, expression, **start | change)
+        assert bodies == [b"once", b"daily"]
+
+    monkeypatch.setattr(TargetSender, "_send_to_broker", send_to_broker)
     simulate(test)
 
 
