@@ -88,6 +88,7 @@ class Statement:
     """The statement's resource ARN patterns, without the prefix `arn:aws:s3:::`."""
     excludes_resources: bool
     conditions: tuple[NullCondition | ComparisonCondition, ...]
+    names_other_services: bool
 
     def applies_to(self, request: AccessRequest) -> bool:
         is_denied = not self.allows and not self.excludes_principals
@@ -222,7 +223,10 @@ def _parse_statement(read: _StatementDocument, bucket: str | None) -> Statement:
         )
     except ValueError as error:
         raise _malformed_policy_error("Policy has an invalid condition") from error
-    resources = (_parse_resource(resource, bucket) for resource in _as_list(read.resource or read.not_resource))
+    arns = _as_list(read.resource or read.not_resource)
+    resources = [_parse_resource(arn, bucket) for arn in arns]
+    services = {action.lower().partition(":")[0] for action in actions if action != "*"}
+    services |= {arn.split(":")[2] for arn in arns if arn != "*"}
     return Statement(
         allows=allows,
         principals=_parse_principals(read.principal or read.not_principal),
@@ -233,6 +237,7 @@ def _parse_statement(read: _StatementDocument, bucket: str | None) -> Statement:
         resources=tuple(resource for resource in resources if resource is not None),
         excludes_resources=bool(read.not_resource),
         conditions=conditions,
+        names_other_services=bool(services - {"s3"}),
     )
 
 

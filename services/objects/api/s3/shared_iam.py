@@ -15,6 +15,7 @@ from services.objects.access.denials import parse_new_policy
 from services.objects.access.shared_users import IMPORTED, POLICY_PREFIX
 from services.objects.api.s3.operation import S3Request
 from services.objects.errors import S3Error
+from services.objects.features import MULTI_SERVICE_POLICIES
 from services.objects.metadata.cluster import DeleteAccessKey, ListAccessKeys, ListUsers
 from services.objects.xml_documents import Content
 
@@ -58,6 +59,8 @@ async def run_shared_action(call: S3Request, users: "ProcessUsers", form: dict[s
             return [("User", _user(name, (await _commit(users, lambda change: change.add_user(name))).id))]
         if user is None:
             return None
+        if action == "PutUserPolicy":
+            await _validate_policy_document(call, form.get("PolicyDocument", ""))
         result = _read(action, user, form) or await _commit(users, partial(_edit, action, name, form))
         # An imported user also has a record in the metadata.
         return None if action == "DeleteUser" and any(each.id == name for each in own) else result
@@ -122,7 +125,7 @@ def _edit(action: str, name: str, form: dict[str, str], change: Change) -> Conte
             change.update_user(name, access_keys=kept)
         case "PutUserPolicy":
             document = form.get("PolicyDocument", "")
-            _validate_policy(user, policy, document)
+            _validate_policy_name(user, policy)
             change.update_user(name, attributes=user.attributes | {POLICY_PREFIX + policy: document})
         case "DeleteUserPolicy":
             _find_policy(user, policy)
@@ -133,15 +136,22 @@ def _edit(action: str, name: str, form: dict[str, str], change: Change) -> Conte
     return []
 
 
-def _validate_policy(user: User, name: str, document: str) -> None:
+def _validate_policy_name(user: User, name: str) -> None:
     if not (0 < len(name) <= POLICY_NAME_CHARACTERS_MAX and name.isascii() and name.isprintable()):
         raise ChangeRejected("invalid", f"A policy name has 1 to {POLICY_NAME_CHARACTERS_MAX} ASCII characters.")
     if len({name, *_policy_names(user)}) > POLICIES_MAX:
         raise ChangeRejected("limit", f"A user can have at most {POLICIES_MAX} policies.")
+
+
+async def _validate_policy_document(call: S3Request, document: str) -> None:
     try:
-        parse_new_policy(document.encode(), None)
+        statements = parse_new_policy(document.encode(), None).statements
     except S3Error as error:
         raise AwsError("MalformedPolicyDocument", error.message) from error
+    if any(each.names_other_services for each in statements) and not await call.store.supports(MULTI_SERVICE_POLICIES):
+        raise AwsError(
+            "MalformedPolicyDocument", "A policy can name other services once all members have been upgraded."
+        )
 
 
 async def _import_users(call: S3Request, users: "ProcessUsers", own: list[records.User]) -> Content:
