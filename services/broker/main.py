@@ -39,6 +39,7 @@ from services.broker.api.offsets import OffsetsApi
 from services.broker.api.produce import ProduceApi
 from services.broker.api.replicas import ReplicasApi
 from services.broker.api.route import discover_routes
+from services.broker.api.sqs.denials import denial_warnings
 from services.broker.api.sqs.port import sqs_port
 from services.broker.api.topics import TopicsApi
 from services.broker.api.transactions import TransactionsApi
@@ -309,4 +310,8 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         return Check("registered", is_listed, "" if is_listed else "waiting for the catalog to list this broker")
 
     def notices(self) -> list[str]:
-        return [*super().notices(), *(self._stalls.stall_warnings() if self._stalls is not None else ())]
+        notices = [*super().notices(), *(self._stalls.stall_warnings() if self._stalls is not None else ())]
+        if self._node is not None and self.process.users is not None:
+            queues = {name: queue for shard in self._node.shards for name, queue in shard.queues.queues.items()}
+            notices += denial_warnings(queues)
+        return notices

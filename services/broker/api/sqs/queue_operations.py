@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -9,6 +10,7 @@ from msgspec.structs import replace
 
 from cluster.replica.commands import CommandRefused
 from services.broker.api.sqs import attributes, inputs
+from services.broker.api.sqs.denials import ADVICE, has_denial
 from services.broker.api.sqs.errors import invalid_parameter, invalid_value, missing_parameter, sqs_error, unavailable
 from services.broker.api.sqs.identifiers import (
     authorized_queue_name,
@@ -50,7 +52,7 @@ class QueueOperations:
                 "only if the attribute FifoQueue is true."
             )
         wanted = attributes.normalize(request.attributes, fifo=fifo)
-        self._reject_denials(request.attributes)
+        await self._reject_new_denial(name, request.attributes)
         definition = _with_tags(attributes.with_attributes(attributes.new_definition(fifo=fifo), wanted), request.tags)
         await self._validate_dead_letter_queue(call, name, definition)
         if reason := self._node.lacks_room():
@@ -62,16 +64,20 @@ class QueueOperations:
                 raise sqs_error("QueueNameExists", message)
         return {"QueueUrl": queue_url(call, name)}
 
-    def _reject_denials(self, wanted: dict[str, str]) -> None:
-        """Rejects a queue policy with a Deny statement in a cluster with users, because policies are not enforced."""
+    async def _reject_new_denial(self, name: str, wanted: dict[str, str]) -> None:
+        """Rejects a queue policy with a Deny statement in a cluster with users, because policies are not enforced.
+
+        The policy that the queue already has is accepted, because applications declare their queues at each start.
+        """
         if not (self._has_users and wanted.get("Policy")):
             return
-        policy = msgspec.json.decode(attributes.normalize({"Policy": wanted["Policy"]}, fifo=False)["Policy"])
-        statements = policy.get("Statement", [])
-        for each in statements if isinstance(statements, list) else [statements]:
-            if isinstance(each, dict) and each.get("Effect") == "Deny":
-                message = "Queue policies are not enforced. Use `orrery users grants add --deny` instead of a Deny."
-                raise sqs_error("InvalidAttributeValue", message)
+        policy = attributes.normalize({"Policy": wanted["Policy"]}, fifo=False)["Policy"]
+        if not has_denial(policy):
+            return
+        with suppress(CommandRefused):
+            if (await self._queues.get_queue(name)).record.attributes.get("Policy") == policy:
+                return
+        raise sqs_error("InvalidAttributeValue", f"A Deny in a queue policy is not enforced; {ADVICE}.")
 
     async def _validate_dead_letter_queue(self, call: Call, source: str, definition: QueueDefinition) -> None:
         if not (name := definition.policy.dead_letter_queue):
@@ -120,7 +126,7 @@ class QueueOperations:
 
     async def set_queue_attributes(self, call: Call, request: inputs.SetQueueAttributes) -> None:
         name = authorized_queue_name(call, request.queue_url, "admin")
-        self._reject_denials(request.attributes)
+        await self._reject_new_denial(name, request.attributes)
 
         def change(definition: QueueDefinition) -> QueueDefinition:
             wanted = attributes.normalize(request.attributes, fifo=attributes.is_fifo(definition.attributes))

@@ -10,6 +10,7 @@ from cluster.aws.protocols import AwsError
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from net.http import Headers, Request
 from services.broker.api.grpc.queues import QueueServicer
+from services.broker.api.sqs.denials import denial_warnings
 from services.broker.api.sqs.handler import SqsHandler
 from services.broker.api.sqs.messages import attributes_md5
 from services.broker.api.sqs.metrics import SqsMetrics
@@ -35,8 +36,9 @@ class FakeAuthenticator:
 
 
 class Client:
-    def __init__(self, node, queues):
+    def __init__(self, node, queues, *, has_users=True):
         self.queues, self.caller = queues, FakeAuthenticator()
+        self.caller.has_users = has_users
         self.handler = SqsHandler(node, queues, self.caller, "http://", SqsMetrics())
 
     async def call(self, action, **document):
@@ -77,6 +79,30 @@ def test_a_queue_policy_with_a_denial_is_rejected():
                 policy = {"Policy": json.dumps({"Statement": [{"Effect": effect}]})}
                 assert (await client.call("CreateQueue", QueueName=effect, Attributes=policy))[0] == status
                 assert (await client.call("SetQueueAttributes", QueueUrl="/0/jobs", Attributes=policy))[0] == status
+
+    run_simulated(main)
+
+
+def test_a_queue_policy_may_require_tls():
+    async def main():
+        async with connected() as client:
+            denial = {"Effect": "Deny", "Condition": {"Bool": {"aws:SecureTransport": "false"}}}
+            policy = {"Policy": json.dumps({"Statement": denial})}
+            assert (await client.call("CreateQueue", QueueName="a", Attributes=policy))[0] == 200
+            assert denial_warnings(await client.queues.list_queues()) == []
+
+    run_simulated(main)
+
+
+def test_a_stored_denial_is_reported_and_can_be_declared_again():
+    async def main():
+        async with LocalBroker.running() as broker, serving(broker) as queues:
+            policy = {"Policy": json.dumps({"Statement": [{"Effect": "Deny"}]})}
+            for has_users in False, True:
+                client = Client(broker.node, queues, has_users=has_users)
+                assert (await client.call("CreateQueue", QueueName="a", Attributes=policy))[0] == 200
+                assert (await client.call("SetQueueAttributes", QueueUrl="/0/a", Attributes=policy))[0] == 200
+            assert "queue policy of a has no effect" in denial_warnings(await queues.list_queues())[0]
 
     run_simulated(main)
 

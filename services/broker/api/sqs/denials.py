@@ -1,0 +1,33 @@
+"""Finds the Deny statements of queue policies, which are stored but not enforced."""
+
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Any
+
+import msgspec
+
+from services.broker.queues.queue import Queue
+
+ADVICE = "use `orrery users grants add --deny` instead"
+LISTED_QUEUES_MAX = 5
+_WITHOUT_TLS = [{"Bool": {"aws:SecureTransport": value}} for value in ("false", False, ["false"])]
+
+
+@lru_cache(maxsize=1024)
+def has_denial(policy: str) -> bool:
+    """Returns whether a normalized policy, which may be empty, has a Deny statement that restricts users.
+
+    A denial of connections without TLS does not count. Deployment tools add it to queues, and `--secure` enforces it.
+    """
+    statements: Any = msgspec.json.decode(policy).get("Statement", []) if policy else []
+    return any(
+        isinstance(each, dict) and each.get("Effect") == "Deny" and each.get("Condition") not in _WITHOUT_TLS
+        for each in (statements if isinstance(statements, list) else [statements])
+    )
+
+
+def denial_warnings(queues: Mapping[str, Queue]) -> list[str]:
+    """Returns a warning for `orrery status` if the stored policy of any queue has a denial."""
+    names = sorted(name for name, queue in queues.items() if has_denial(queue.record.attributes.get("Policy", "")))
+    listed = ", ".join(names[:LISTED_QUEUES_MAX]) + " and others" * (len(names) > LISTED_QUEUES_MAX)
+    return [f"a Deny in the queue policy of {listed} has no effect; {ADVICE}"] if names else []
