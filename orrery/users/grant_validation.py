@@ -1,9 +1,10 @@
-"""Rejects grants that can never match a request. A misspelled denial would otherwise deny nothing."""
+"""Finds grants that can never match a request. A misspelled denial would otherwise deny nothing."""
 
 from string import ascii_letters, digits
 
 from cluster.users.records import ALL, Grant
 from orrery.errors import OperatorError
+from runtime.terminal import print_error
 from services.broker.security.operations import DENIAL_CODES, Operation
 
 _COMMON_ACTIONS = ("read", "write", "admin", ALL)
@@ -27,25 +28,34 @@ _SERVICES_WITH_ARBITRARY_NAMES = ("cache", "kv", "lock")
 
 
 def validate_grant(grant: Grant) -> None:
-    """Raises OperatorError for a grant that cannot match what it appears to name."""
-    if problem := find_problem(grant):
+    """Raises OperatorError for an unknown action or kind, an uppercase name, or a denial that cannot match.
+
+    Any other allowance that cannot match is harmless. It gets a warning, so that the script that adds it continues.
+    """
+    problem = find_problem(grant)
+    if problem and (grant.deny or _check_spelling(grant)):
         raise OperatorError(problem, code=2)
+    if problem:
+        print_error(f"warning: the grant is invalid: {problem}")
 
 
 def find_problem(grant: Grant) -> str:
     """Returns the reason why a grant is invalid, or an empty string."""
-    if problem := _check_actions(grant):
+    if problem := _check_spelling(grant):
         return problem
-    is_range = not (grant.is_for_name or grant.is_for_prefix)
-    name = (grant.start + grant.end if is_range else grant.start).decode(errors="replace")
-    if (grant.service == "registry" or grant.kind in ("service", "node", "command")) and name != name.lower():
-        return "the names of services, nodes and commands must be lowercase in a grant"
-    if is_range:
+    if not {*grant.actions} <= {*(own := _ACTIONS_BY_KIND.get(grant.kind, grant.actions))}:
+        return f"the actions on a {grant.kind} are: {', '.join(own)}"
+    if _is_for_range(grant):
         return "the range is empty; START must sort before END" if b"" < grant.end <= grant.start else ""
+    name = grant.start.decode(errors="replace")
     return _check_name(grant, name) or _check_service_name(grant, name)
 
 
-def _check_actions(grant: Grant) -> str:
+def _is_for_range(grant: Grant) -> bool:
+    return not (grant.is_for_name or grant.is_for_prefix)
+
+
+def _check_spelling(grant: Grant) -> str:
     actions = dict.fromkeys([*_COMMON_ACTIONS, *_values_for(_ACTIONS_BY_SERVICE, grant.service)])
     kinds = _values_for(_KINDS_BY_SERVICE, grant.service)
     if unknown := [action for action in grant.actions if action not in actions]:
@@ -55,8 +65,9 @@ def _check_actions(grant: Grant) -> str:
         return f"{grant.service} has no resource kind {grant.kind!r}; {advice}"
     if "execute" in grant.actions and grant.kind != "command":
         return "the action execute requires --kind command"
-    if not {*grant.actions} <= {*(own := _ACTIONS_BY_KIND.get(grant.kind, actions))}:
-        return f"the actions on a {grant.kind} are: {', '.join(own)}"
+    names = (grant.start + grant.end if _is_for_range(grant) else grant.start).decode(errors="replace")
+    if (grant.service == "registry" or grant.kind in ("service", "node", "command")) and names != names.lower():
+        return "the names of services, nodes and commands must be lowercase in a grant"
     return ""
 
 

@@ -70,6 +70,17 @@ def test_an_invalid_grant_can_be_removed(change):
     assert change.role("app").grants == ()
 
 
+@pytest.mark.parametrize(
+    "grant",
+    [Grant("objects", ("read",)).for_name(b"photos"), Grant("broker", ("read", "describe"), kind="queue")],
+)
+def test_an_allowance_that_cannot_match_is_accepted_with_a_warning(grant, capsys):
+    validate_grant(grant)
+    assert "warning: the grant is invalid" in capsys.readouterr().err
+    with pytest.raises(OperatorError, match="no action 'wirte'"):
+        validate_grant(Grant(grant.service, ("wirte",)))
+
+
 def test_an_empty_range_is_rejected():
     with pytest.raises(OperatorError, match="range is empty"):
         validate_grant(Grant("kv", ("read",), b"b", b"a", deny=True))
