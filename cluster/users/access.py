@@ -249,6 +249,8 @@ class AccessControl:
         """Returns the owner of a client certificate that TLS has verified, or None."""
         if common_name == ROOT_CERTIFICATE:
             return self.root
+        if is_gateway_certificate(common_name):
+            return None
         user = self.directory.certificates.get(common_name) if self.directory is not None else None
         return self.principal(user) if user is not None and self.find_user(user.name) else None
 
@@ -279,6 +281,11 @@ class AccessControl:
             return None
         found = self.directory.access_keys.get(key_id) if self.directory is not None else None
         return (found[1].secret, self.principal(found[0])) if found and self.find_user(found[0].name) else None
+
+
+def is_gateway_certificate(common_name: str) -> bool:
+    """Returns whether a gateway node presents this name. It does so for anonymous clients, so it identifies no user."""
+    return common_name.startswith("gateway-") and common_name.removeprefix("gateway-").isdecimal()
 
 
 def _session_credentials(key: bytes, payload: str) -> Credentials:

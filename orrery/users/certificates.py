@@ -19,8 +19,8 @@ Fields = dict[str, str]
 
 def check_common_name(name: str) -> None:
     """Raises OperatorError for the name of a node's certificate. The gateway presents one for anonymous clients."""
-    service, dash, number = name.rpartition("-")
-    if (service if dash and number.isdecimal() else name) in (*SERVICES, "console"):
+    service, _, number = name.rpartition("-")
+    if (service in SERVICES and number.isdecimal()) or name in ("gateway", "console"):
         raise OperatorError(
             f"the certificate {name!r} belongs to the cluster's own processes; use `orrery users certificates issue`",
             code=2,

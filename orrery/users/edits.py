@@ -6,6 +6,7 @@ import time
 from argparse import Namespace
 from typing import Any
 
+from cluster.users.access import is_gateway_certificate
 from cluster.users.changes import Change
 from cluster.users.directory import Directory
 from cluster.users.passwords import CREDENTIAL_BYTES_MAX, make_verifiers
@@ -116,6 +117,12 @@ def _parse_grant(options: Namespace) -> Grant:
 
 def list_rows(options: Namespace, directory: Directory) -> list[Row]:
     """Returns the rows of a `list` subcommand. They contain no secrets. Raises OperatorError."""
+    if options.action in ("list", "certificates"):
+        for name in filter(is_gateway_certificate, directory.certificates):
+            owner = directory.certificates[name].name
+            print_error(
+                f"warning: the certificate {name} of the user {owner} is ignored, because a gateway presents it"
+            )
     if options.action == "list":
         return [
             {"name": each.name, "roles": list(each.roles), "scope": each.scope or ALL}
