@@ -15,7 +15,7 @@ from services.registry.domain import Instance, fold_case
 from services.registry.interface import Endpoint, HealthCheck, NodeView, PermissionDenied
 from services.registry.records import CheckRecord, Key, KeyKind
 from services.registry.registrar import CatalogueRegistrar
-from services.registry.route_ownership import authorize_route_tags
+from services.registry.route_ownership import authorize_route_tags, serialize_route_changes
 from services.registry.write_plans import WritePlan
 
 if TYPE_CHECKING:
@@ -92,7 +92,11 @@ class _WriteAuthorizer:
         self._principal = principal
 
     def authorize(self, plan: WritePlan) -> None:
-        """Requires write access to the stored and the new owner of each record. Raises PermissionDenied."""
+        """Requires write access to the stored and the new owner of each record. Raises PermissionDenied.
+
+        Adds the guards and writes on which the ownership of routes depends to `plan`.
+        """
+        serialize_route_changes(self._principal, plan, self._catalogue)
         if self._principal.holds_cluster_key:
             return
         for key in {**plan.guards, **plan.writes}:

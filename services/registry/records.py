@@ -6,6 +6,7 @@
     /orrery/registry/v1/beats/<node>/<check id>          attached to the lease of a TTL check
     /orrery/registry/v1/processes/<process>              attached to the lease of a process
     /orrery/registry/v1/gone-services/<service>          tombstones
+    /orrery/registry/v1/gone-services/route=<number>     markers that serialize new routes
     /orrery/registry/v1/gone-nodes/<node>
     /orrery/registry/v1/gone-floor/                      the watermark of removed tombstones
 

@@ -2,6 +2,10 @@
 
 The registry decides, because only it knows the user. The decision is thereby stored with the instance, and all gateways
 agree on it.
+
+Routes that can overlap share a marker record. A registration that adds a route writes the marker, and one that was
+checked against other services commits only if the marker is unchanged. A marker is a service tombstone, which has no
+content and which every release can read.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -9,16 +13,38 @@ from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING
+from zlib import crc32
 
 from cluster.discovery.route_tags import TAG, RouteTarget, is_gateway_host, parse_route_target
 from cluster.users.records import ALL
+from services.registry.catalogue import MemoryCatalogue
 from services.registry.domain import Instance, fold_case
 from services.registry.interface import PermissionDenied
+from services.registry.records import Key, KeyKind
+from services.registry.write_plans import TOMBSTONE, WritePlan, add_revision_guard
 
 if TYPE_CHECKING:
     from cluster.users.access import AccessControl, Principal
 
+MARKERS_MAX = 64
+"""The number of marker records. It limits the operations that they add to a transaction."""
 _KIND = "service"
+_ANY_GROUP = "*."
+
+
+def serialize_route_changes(principal: "Principal", plan: WritePlan, catalogue: MemoryCatalogue) -> None:
+    """Adds the markers of a plan's routes, so that it is checked again if an overlapping route is added first."""
+    for write in list(plan.writes.values()):
+        if not isinstance(instance := write.value, Instance) or not (targets := _route_targets(instance.tags)):
+            continue
+        held = _route_targets(_own_tags(instance, catalogue.services()))
+        is_checked = not principal.allows("write", None, _KIND)
+        for target in targets:
+            marker = Key(KeyKind.SERVICE_TOMBSTONE, f"{TAG}{crc32(_overlap_group(target).encode()) % MARKERS_MAX}")
+            if is_checked:
+                add_revision_guard(plan, catalogue, marker)
+            if target not in held:
+                plan.put(marker, TOMBSTONE)
 
 
 def authorize_route_tags(
@@ -28,20 +54,34 @@ def authorize_route_tags(
     wanted = _route_targets(instance.tags)
     if not wanted or principal.allows("write", None, _KIND):
         return
-    foreign: list[tuple[str, RouteTarget]] = []
-    for service, tags in tags_by_service().items():
-        if fold_case(service) == fold_case(instance.service):
-            for target in _route_targets(tags):
-                wanted.pop(target, None)
-        elif not principal.allows("write", fold_case(service), _KIND):
-            foreign += [(fold_case(service), target) for target in _route_targets(tags)]
+    registered = tags_by_service()
+    for target in _route_targets(_own_tags(instance, registered)):
+        wanted.pop(target, None)
+    foreign: dict[str, list[tuple[str, RouteTarget]]] = {}
+    for service, tags in registered.items() if wanted else ():
+        if (targets := _route_targets(tags)) and not principal.allows("write", fold_case(service), _KIND):
+            for target in targets:
+                # Only a user with all permissions can add a pattern such as `*.localhost`, which spans groups.
+                group = _ANY_GROUP if _overlap_group(target).startswith("*.") else _overlap_group(target)
+                foreign.setdefault(group, []).append((fold_case(service), target))
     for target, tag in wanted.items():
-        needed = next((service for service, other in foreign if target.overlaps(other)), None)
+        others = chain(foreign.get(_overlap_group(target), ()), foreign.get(_ANY_GROUP, ()))
+        needed = next((service for service, other in others if target.overlaps(other)), None)
         reason = "it overlaps a route of another service"
         if needed is None:
             needed, reason = _required_name(principal.access, target)
         if reason and not principal.authorize("write", needed, _KIND):
             raise PermissionDenied(f'Permission denied: the tag "{tag}" is rejected: {reason}')
+
+
+def _own_tags(instance: Instance, tags_by_service: Mapping[str, AbstractSet[str]]) -> Iterable[str]:
+    service = fold_case(instance.service)
+    return next((tags for name, tags in tags_by_service.items() if fold_case(name) == service), ())
+
+
+def _overlap_group(target: RouteTarget) -> str:
+    """Returns the last two labels of the host, or else the first path segment. Overlapping routes have the same."""
+    return ".".join(target.host.split(".")[-2:]) or f"/{target.prefix.lower().partition('/')[0]}"
 
 
 def _required_name(access: "AccessControl", target: RouteTarget) -> tuple[str | None, str]:

@@ -1,13 +1,17 @@
 """The route tags that a user may register."""
 
+import asyncio
+
 import pytest
 
 from cluster.users.records import Grant
 from runtime.real import SystemClock
+from services.registry.authorization import authorized_registrar
 from services.registry.domain import Instance
 from services.registry.interface import PermissionDenied
 from services.registry.route_ownership import authorize_route_tags
 from tests.unit.cluster.users.local_users import LocalUsers
+from tests.unit.services.registry.memory_registry import memory_registry
 
 WRITE = Grant("registry", ("write",), kind="service")
 REGISTERED = {
@@ -37,7 +41,7 @@ def test_free_and_own_routes_are_accepted(target: str) -> None:
     ("target", "reason"),
     [
         *((each, "overlaps") for each in ("/api/shop/*", "/API/shop/cart", "/api", "/", "store.localhost/cart")),
-        *((each, "overlaps") for each in ("*.localhost/",)),
+        ("*.localhost/", "all services"),
         *((each, "reserved") for each in ("/shop", "/shop/cart", "shop.localhost/", "*.shop.localhost/")),
         *((each, "all services") for each in ("127.0.0.1/", "[::1]/api/shop", "localhost/", "a.s3.localhost/")),
         *((each, "all services") for each in ("gateway-1/", "*.example.org/a")),
@@ -48,3 +52,38 @@ def test_routes_of_others_need_a_wider_grant(target: str, reason: str) -> None:
     with pytest.raises(PermissionDenied, match=reason):
         register(target, WRITE.for_prefix(b"blog"))
     register(target, WRITE)
+
+
+@pytest.mark.parametrize("first_user", ["shop", "root"])
+@pytest.mark.parametrize(
+    ("first", "second", "is_accepted"),
+    [("/api", "/API/cart", False), ("*.a.localhost/", "b.a.localhost/c", False), ("/api/a", "/api/b", True)],
+)
+async def test_concurrent_registrations_are_checked_against_each_other(
+    monkeypatch: pytest.MonkeyPatch, first_user: str, first: str, second: str, is_accepted: bool
+) -> None:
+    users = LocalUsers("registry", SystemClock())
+    catalogue, registrar, store = memory_registry(SystemClock())
+    await registrar.register(Instance("", "", "web", port=1), [])  # Creates the shared node.
+    commit = store.commit
+
+    async def commit_later(plan):
+        await asyncio.sleep(0)
+        return await commit(plan)
+
+    def add(user: str, service: str, target: str):
+        users.set_user(service, WRITE.for_name(service.encode()))
+        principal = users.access.root if user == "root" else users.access.principal(users.directory.users[user])
+        instance = Instance("", "", service, port=1, tags=(f"route={target}",))
+        return authorized_registrar(registrar, principal).register(instance, [])
+
+    monkeypatch.setattr(store, "commit", commit_later)
+    results = await asyncio.gather(add(first_user, "shop", first), add("blog", "blog", second), return_exceptions=True)
+    assert [type(each) for each in results] == [int, int if is_accepted else PermissionDenied]
+    assert {*catalogue.services()} == {"web", "shop", *(["blog"] if is_accepted else [])}
+
+
+def test_a_pattern_for_all_local_hosts_belongs_to_its_service(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(REGISTERED, "portal", {"route=*.localhost/"})
+    with pytest.raises(PermissionDenied, match="overlaps"):
+        register("news.localhost/", WRITE.for_prefix(b"blog"))
