@@ -175,7 +175,7 @@ class MessageMover:
 
     async def _restore_dead_letters(self, name: str, queue: Queue) -> None:
         """Requeues the messages that reached the delivery limit. Rejected and expired ones remain dead letters."""
-        if batch := first_batch(filter(queue.is_exhausted, queue.dead), items_max=RESTORE_MESSAGES_MAX):
+        if batch := first_batch(queue.exhausted, items_max=RESTORE_MESSAGES_MAX):
             await self._queues.restore_dead_letters(name, queue.record.id, batch)
         else:
             await asyncio.sleep(RETRY_S)

@@ -58,6 +58,8 @@ class Queue:
         record = self.record
         self.live = IdSet(record.live)
         self.dead = IdSet()
+        self.exhausted = IdSet()
+        """The dead letters that reached `deliveries_max`, as opposed to those that were rejected or have expired."""
         self._ready: dict[int, _ReadyMessageIds] = {}
         """Messages that can be delivered, by priority, the highest first."""
         for priority in record.plain:
@@ -283,14 +285,9 @@ class Queue:
                 count += 1
         return count
 
-    def is_exhausted(self, number: int) -> bool:
-        """Returns whether a message is a dead letter because it reached `deliveries_max`."""
-        message = self.record.messages.get(number)
-        return message is not None and number in self.dead and message.reason == _exhausted_reason(message)
-
     def restore_dead_letters(self, numbers: Iterable[int], now_ms: int) -> None:
         """Requeues exhausted dead letters. They keep their delivery count and their expiry."""
-        for number in filter(self.is_exhausted, numbers):
+        for number in (each for each in numbers if each in self.exhausted):
             message = self.record.messages[number]
             message.reason = ""
             self._set_state(number, message, MessageState.BEHIND, 0)
@@ -509,6 +506,8 @@ class Queue:
                 ready.others.add(number)
         elif message.state is MessageState.DEAD:
             self.dead.add(number)
+            if message.reason == _exhausted_reason(message):
+                self.exhausted.add(number)
         if message.deadline_ms and message.state is not MessageState.BEHIND:
             self._timers.set(number, message.deadline_ms)
 
@@ -519,6 +518,7 @@ class Queue:
             self.record.requeued.pop(number, None)
         elif message.state is MessageState.DEAD:
             self.dead.discard(number)
+            self.exhausted.discard(number)
         self._timers.remove(number)
 
     # ---- bodies and statistics

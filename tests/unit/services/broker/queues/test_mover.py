@@ -1,10 +1,12 @@
 """Dead letters and move tasks with large messages, with messages that cannot be copied, and with deleted queues."""
 
 import asyncio
+from unittest.mock import MagicMock
 
 import pytest
 
 from services.broker.queues.commands import DeleteQueue, ReceiptHandle, RejectMessages
+from services.broker.queues.queue import Queue
 from services.broker.queues.records import MoveStatus, QueueDefinition, QueuePolicy, QueueSettings, SendOptions
 from services.broker.queues.service import RESPONSE_BYTES_MAX, RESTORE_DEAD_LETTERS
 from services.broker.wire.records import KafkaRecord
@@ -109,9 +111,24 @@ def test_rejected_message_is_not_restored_and_older_brokers_are_awaited():
         await queues.propose(RejectMessages("source", [ReceiptHandle(0, first.lease)], "bad", broker.node.now_ms()))
         await asyncio.sleep(5)
         assert list(source.dead) == [0, 1]
+        assert list(Queue(source.record).exhausted) == [1], "a checkpoint restores the index"
         missing.clear()
         await asyncio.sleep(5)
         assert (list(source.dead), source.ready_count) == ([0], 1)
+
+    with_queues(test)
+
+
+def test_dead_letters_are_not_scanned_while_the_dead_letter_queue_is_missing():
+    async def test(broker, queues):
+        source, _ = await create_pair(queues)
+        await queues.propose(DeleteQueue("dead"))
+        await queues.send("source", [SMALL] * 100, [])
+        receipts = [ReceiptHandle(each.number, each.lease) for each, _ in await queues.receive("source", 100)]
+        await queues.propose(RejectMessages("source", receipts, "bad", broker.node.now_ms()))
+        source.record.messages = messages = MagicMock(wraps=source.record.messages)
+        await asyncio.sleep(10)
+        assert (len(source.dead), messages.mock_calls) == (100, [])
 
     with_queues(test)
 
