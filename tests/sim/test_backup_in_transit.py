@@ -5,6 +5,7 @@ Method: a service's restore check runs during a backup whose reads are slow. Eac
 
 import asyncio
 from contextlib import nullcontext
+from itertools import cycle
 
 import grpc
 import pytest
@@ -20,6 +21,7 @@ from services.broker.shard.segment_transfer import SegmentServer
 from services.deployment.catalogue import import_service_module
 from services.objects.simulation.client import KEY
 from services.search.operations.backup import CATALOG_GROUP, SearchBackup
+from services.search.operations.restore_check import SearchRestoreCheck
 from tests.sim.test_backup import back_up_wipe_and_restore, boot_idle_runtime
 
 READ_DELAY_S = 0.5
@@ -157,6 +159,26 @@ def test_a_search_backup_starts_again_if_an_index_is_dropped_before_it_is_read(m
 
     assert_passes(check_backup(monkeypatch, "search", ["search"], delay_the_first_attempt))
     assert len(catalog_reads) == 4
+
+
+@pytest.mark.parametrize("aliases", [{}, {"scratch-alias": {}}])
+def test_indexes_that_are_deleted_in_every_attempt_fail_a_backup_only_if_they_have_aliases(monkeypatch, aliases):
+    monkeypatch.setattr("services.search.operations.backup.ATTEMPTS_MAX", 2)
+    checks, calls = [], cycle([("PUT", "/scratch", {"aliases": aliases}), ("DELETE", "/scratch")])
+
+    async def remember(check):
+        checks.append(check)
+
+    async def create_or_delete_an_empty_index(cluster, group):
+        if group == CATALOG_GROUP:
+            await cluster.world.host("client").spawn(checks[0].request("search", *next(calls)), name="scratch")
+
+    monkeypatch.setattr(SearchRestoreCheck, "prepare", remember)
+    result = check_backup(monkeypatch, "search", ["search"], create_or_delete_an_empty_index)
+    if aliases:
+        assert_detects(result, "keep being deleted")
+    else:
+        assert_passes(result)
 
 
 def test_reading_the_search_catalog_only_last_loses_documents(monkeypatch):

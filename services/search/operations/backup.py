@@ -35,7 +35,7 @@ class SearchBackup(ServiceBackup):
     """Backs up the catalog and the documents, so that every index has its documents and every document its mapping."""
 
     async def back_up(self, source: PeerClient, backup: BackupWriter, scratch: Disk) -> dict[int, GroupRecord]:
-        for _ in range(ATTEMPTS_MAX):
+        for attempt in range(1, ATTEMPTS_MAX + 1):
             backup.begin_service()
             groups = [group for group in await source.list_groups() if group != CATALOG_GROUP]
             first, before = await self._read_catalog(source, scratch)
@@ -43,11 +43,15 @@ class SearchBackup(ServiceBackup):
             last, after = await self._read_catalog(source, scratch)
             remaining = {index.id: index for index in after.indexes.values()}
             deleted = [index for index in before.indexes.values() if index.id not in remaining]
-            if deleted and not _are_complete(deleted, await self._read_headers(backup, records, scratch)):
+            headers = await self._read_headers(backup, records, scratch) if deleted else {}
+            incomplete = {index.name: index for index in deleted if not _is_complete(index, headers)}
+            # The last attempt records the deletions, because short-lived indexes would otherwise prevent every backup.
+            if incomplete and (attempt < ATTEMPTS_MAX or any(index.aliases for index in incomplete.values())):
                 continue
             indexes = {
                 name: replace(remaining.get(index.id, index), aliases=index.aliases, is_closed=index.is_closed)
                 for name, index in before.indexes.items()
+                if name not in incomplete
             }
             await backup.add_file(last.file, _snapshot_file(scratch, Catalog(after.version, indexes, before.templates)))
             return {CATALOG_GROUP: replace(last, taken_ms=(first.taken_ms[0], last.taken_ms[1])), **records}
@@ -85,16 +89,12 @@ class SearchBackup(ServiceBackup):
         return headers
 
 
-def _are_complete(indexes: list[Index], headers: Mapping[bytes, Header]) -> bool:
-    """Returns whether all shards of the indexes still existed, and had only documents that these entries map.
+def _is_complete(index: Index, headers: Mapping[bytes, Header]) -> bool:
+    """Returns whether all shards of an index still existed, and had only documents that this entry maps.
 
     A shard that was never written cannot be distinguished from a dropped one.
     """
-    return all(
-        key in headers and headers[key].mapping_version <= index.version
-        for index in indexes
-        for key in index.shard_keys
-    )
+    return all(key in headers and headers[key].mapping_version <= index.version for key in index.shard_keys)
 
 
 async def _download_catalog(scratch: Disk, name: str, pieces: AsyncIterator[bytes]) -> None:
