@@ -296,8 +296,12 @@ class OrreryCluster:
         """`host:port` of the brokers' gRPC ports."""
         return addresses(self._base, "broker", "grpc")
 
+    def pids(self) -> dict[str, int]:
+        """Returns the process ID of each running node."""
+        return dict(self._running_pids())
+
     def pid(self, node: str) -> int:
-        return dict(self._running_pids())[node]
+        return self.pids()[node]
 
     def kill(self, *nodes: str) -> None:
         pids = dict(self._running_pids())
