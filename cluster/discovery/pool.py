@@ -291,7 +291,8 @@ class ChannelPool(EndpointPool[SubChannel]):
         for watcher in watchers:
             watcher.cancel()
         self._wake_waiters()
-        closing = [target.channel.close(grace) for target in self]
-        await asyncio.gather(self._subscription.close(), *closing)
+        closing = [asyncio.create_task(self._subscription.close())]
+        closing += [asyncio.create_task(target.channel.close(grace)) for target in self]
+        await asyncio.gather(*closing)
         await asyncio.gather(*watchers, return_exceptions=True)
         await self._draining.close()
