@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 
 from net.http.address import split_address
+from net.http.client_connection import NoResponse
 from services.documents.execution import transactions
 from tests.sim.documents_cluster import ErrorResponse, key, number, simulate
 from tests.sim.test_documents import balances, create_accounts, error_code, transfer
@@ -55,7 +56,7 @@ def test_reads_continue_and_writes_recover_after_the_last_byte_is_used():
         await cluster.settle()
         for host in cluster.members:
             host.disk.capacity_bytes = host.disk.used_bytes
-        with suppress(ErrorResponse):
+        with suppress(ErrorResponse, NoResponse):  # A node without a quorum ends a request that has no response.
             await cluster.things("PutItem", Item={**key("b"), "x": {"S": "x" * 300_000}})
         await cluster.until(lambda: all(store.disk_full_reason() for store in cluster.stores()))
         assert await error_code(cluster.things("PutItem", Item=key("c"))) == "ServiceUnavailable"
