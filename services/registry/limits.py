@@ -40,4 +40,6 @@ WAIT_MS_MAX = 10 * 60 * 1000
 """The maximum wait of a blocking query in milliseconds, as in Consul."""
 RECORD_BYTES_MAX = 256 * 1024
 """Maximum size of a record in kv: an instance with all its tags, or a check with its notes and output."""
+CHECK_DEFINITION_BYTES_MAX = RECORD_BYTES_MAX - 512
+"""Maximum size of a check's encoded definition. The rest of its record holds any state with a shortened output."""
 NAMED_PORTS_MAX = 64

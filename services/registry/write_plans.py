@@ -30,7 +30,8 @@ from services.registry.domain import (
     initial_check_state,
 )
 from services.registry.interface import AlreadyExists, InvalidRequest, NotFound
-from services.registry.records import CheckRecord, Key, KeyKind, Record, Tombstone
+from services.registry.limits import CHECK_DEFINITION_BYTES_MAX, RECORD_BYTES_MAX
+from services.registry.records import CheckRecord, Key, KeyKind, Record, Tombstone, encode_value
 
 TOMBSTONE = Tombstone()
 
@@ -200,8 +201,17 @@ def plan_check_state(
     plan = WritePlan(guards={key: index})
     if unless_beating:
         plan.guards[Key(KeyKind.BEAT, node, definition.id)] = 0
-    plan.put(key, CheckRecord(definition, state))
+    plan.put(key, _check_record(definition, state))
     return plan
+
+
+def _check_record(definition: CheckDefinition, state: CheckState) -> CheckRecord:
+    """Returns a check's record, with its output shortened if the record would otherwise be too large to write."""
+    record = CheckRecord(definition, state)
+    while record.state.output and len(encode_value(record)) > RECORD_BYTES_MAX:
+        output = record.state.output
+        record = CheckRecord(definition, msgspec.structs.replace(state, output=output[: len(output) // 2]))
+    return record
 
 
 def _add_node_writes(plan: WritePlan, catalogue: MemoryCatalogue, name: str, node: RegistryNode | None) -> str:
@@ -241,6 +251,8 @@ def _add_check_writes(
 ) -> bool:
     """Adds a check's writes to the plan. Returns whether the check is new or its definition has changed."""
     key = Key(KeyKind.CHECK, node, definition.id)
+    if (size := len(msgspec.json.encode(definition))) > CHECK_DEFINITION_BYTES_MAX:
+        raise InvalidRequest(f"the check {definition.id!r} takes {size} bytes; at most {CHECK_DEFINITION_BYTES_MAX}")
     before = catalogue.get_record(key, CheckRecord)
     if before is not None and fold_case(before.definition.instance_id) != fold_case(definition.instance_id):
         if not take_over:
@@ -260,7 +272,7 @@ def _add_check_writes(
         state = initial_check_state(definition, now_ms)
     if before is None or before.definition != definition or before.state != state:
         add_revision_guard(plan, catalogue, key)
-        plan.put(key, CheckRecord(definition, state))
+        plan.put(key, _check_record(definition, state))
     beat = Key(KeyKind.BEAT, node, definition.id)
     if definition.kind is CheckKind.TTL:
         # Start the TTL now, unless the check is critical: then it waits for its first heartbeat.

@@ -39,10 +39,14 @@ def write(clients: Clients, content: Content) -> Verify:
     http("PUT", "/v1/catalog/deregister", {"Node": node["Node"]})
     eventually("the node is removed", lambda: not read(removed))
 
+    check = {"ID": content.name(255), "Name": "c", "ServiceID": expired["ID"], "Notes": content.text(255 * KIB - 128)}
+    http("PUT", "/v1/agent/check/register", {**check, "TTL": "24h", "Status": "passing"})
+    http("PUT", f"/v1/agent/check/update/{check['ID']}", {"Status": "critical", "Output": content.text(4 * KIB)})
+
     def count_critical() -> int:
         return sum(check["Status"] == "critical" for entry in read(expiring) for check in entry["Checks"])
 
-    eventually("the checks expire", lambda: count_critical() == 32)
+    eventually("the checks expire", lambda: count_critical() == 33)
     http("PUT", f"/v1/agent/service/deregister/{expired['ID']}", ignore=[404])
 
     def verify() -> None:
