@@ -10,6 +10,8 @@ from cluster.delivery.sender import TIMEOUT_S_MAX
 from services.scheduler.timing import NEVER, TIME_MS_MAX, Interval, OneTime, format_time, parse_timing
 
 BODY_BYTES_MAX = 256 * 1024
+DEAD_LETTER_BYTES_MAX = 1000 * 1024
+"""The largest body that fits into a queue message together with the attributes of a dead letter."""
 DESCRIPTION_CHARACTERS_MAX = 512
 ATTEMPTS_MAX = 1000
 MISSED_AFTER_MS = 60_000
@@ -71,7 +73,10 @@ class Schedule(Struct, frozen=True, omit_defaults=True):
             raise ValueError("the end time is before the start time")
 
     def render_body(self, run: "Run") -> bytes:
-        """Returns the message of an attempt, with EventBridge's context attributes replaced."""
+        """Returns the message of an attempt, with EventBridge's context attributes replaced.
+
+        A dead letter keeps the placeholders if their values would make it too large for a queue.
+        """
         body = self.body
         if self.eventbridge:
             values = {
@@ -81,7 +86,8 @@ class Schedule(Struct, frozen=True, omit_defaults=True):
             }
             for attribute, value in values.items():
                 body = body.replace(f"<aws.scheduler.{attribute}>", value)
-        return body.encode()
+        rendered = body.encode()
+        return self.body.encode() if run.exhausted and len(rendered) > DEAD_LETTER_BYTES_MAX else rendered
 
     def has_same_timing(self, other: "Schedule") -> bool:
         fields = ("expression", "time_zone", "start_ms", "end_ms", "paused")
