@@ -64,6 +64,7 @@ def write(clients: Clients, content: Content) -> Verify:
         return set(map(_fingerprint, messages))
 
     expired = send(expiring, 8, 0, 1, MIB, 0) | send(expiring, 8, 0, KIB, 24, 1000) | send(expiring, 8, MIB, 0, 0, 0)
+    expired |= send(expiring, 1, 0, 100_000, 5, 5)
     rejected = send(rejecting, 1000, 8 * MIB // 1000, 0, 0, 0)
 
     def reject() -> bool:

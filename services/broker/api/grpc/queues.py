@@ -37,6 +37,8 @@ MESSAGES_MAX = 1000
 MESSAGE_BYTES_MAX = 1 << 20
 """Maximum bytes of a message body plus its headers."""
 SEND_BYTES_MAX = 8 << 20
+HEADERS_MAX = 100_000
+"""Maximum number of headers in a call. Each send, move and receive processes them without yielding."""
 DURATION_MS_MAX = 366 * 86_400_000
 """Maximum duration in milliseconds that a client may specify."""
 WAIT_MS_MAX = 60_000
@@ -280,6 +282,8 @@ def _parse_outgoing_messages(
     """Converts messages to records and send options (empty if all are defaults). Raises GrpcStatusError."""
     if not 1 <= len(messages) <= MESSAGES_MAX:
         raise invalid_argument(f"{len(messages)} messages; it must be 1 to {MESSAGES_MAX}")
+    if (headers := sum(len(message.headers) for message in messages)) > HEADERS_MAX:
+        raise invalid_argument(f"the messages have {headers} headers; at most {HEADERS_MAX}")
     # Count payload bytes as a client would, without the protobuf encoding.
     sizes = [
         len(message.body) + sum(len(header.name) + len(header.value) for header in message.headers)

@@ -9,7 +9,7 @@ from grpc import StatusCode
 
 from cluster.clients.queue import QueueRefused
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
-from services.broker.api.grpc.queues import MESSAGE_BYTES_MAX
+from services.broker.api.grpc.queues import HEADERS_MAX, MESSAGE_BYTES_MAX
 from tests.unit.services.broker.queue_server import QueueServer, serving_queues
 from tests.waiting import until
 
@@ -147,6 +147,7 @@ async def test_configure_changes_only_given_settings(served: QueueServer) -> Non
         ("Send", pb.SendRequest(queue="jobs", messages=[pb.OutgoingMessage(delay_ms=1 << 63)])),
         ("Send", pb.SendRequest(queue="jobs", messages=[pb.OutgoingMessage(body=bytes(MESSAGE_BYTES_MAX + 1))])),
         ("Send", pb.SendRequest(queue="jobs", messages=[pb.OutgoingMessage(group="g" * 300)])),
+        ("Send", pb.SendRequest(queue="jobs", messages=[{"headers": [pb.Header()] * (HEADERS_MAX // 2 + 1)}] * 2)),
         ("Receive", pb.ReceiveRequest(queue="jobs", lease_ms=1 << 63)),
     ],
 )
