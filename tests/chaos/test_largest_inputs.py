@@ -56,6 +56,8 @@ CASES = {
     "queues": ("broker", queues.write),
     "etcd": ("kv", etcd.write),
     "otlp": ("telemetry", telemetry.write_records),
+    "group": ("broker", kafka.write_group),
+    "webhook": ("scheduler", scheduler.write_http_target),
     "gateway": ("gateway", etcd.write_through_gateway),
 }
 SETTINGS = (

@@ -1,11 +1,13 @@
-"""Kafka's protocol and the gRPC topics: batches, transactions, compaction and committed offsets."""
+"""Kafka's protocol and the gRPC topics: batches, transactions, compaction, groups and committed offsets."""
 
 from contextlib import closing
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from kafka import KafkaConsumer
+from kafka.coordinator.assignors.range import ConsumerProtocolSubscription, RangePartitionAssignor
 
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
-from cluster.pb.orrery.broker.v1.broker_pb2_grpc import TopicsStub
+from cluster.pb.orrery.broker.v1.broker_pb2_grpc import GroupsStub, TopicsStub
 from tests.chaos.largest_inputs.clients import WAIT_S_MAX, Clients, Retryable, Verify, eventually, retry
 from tests.chaos.largest_inputs.content import KIB, MIB, Content, assert_same, digest
 
@@ -91,3 +93,44 @@ def write(clients: Clients, content: Content) -> Verify:
         assert_same("committed offsets", {each.partition: each.metadata for each in offsets}, metadata)
 
     return verify
+
+
+def write_group(clients: Clients, content: Content) -> Verify:
+    """Joins a group with the most member metadata, and stays in it as a static member."""
+    topic, group, user_data = (
+        create_topic(clients, content.name(249)),
+        content.name(1024),
+        content.randbytes(4 * MIB - 512),
+    )
+
+    class Assignor(RangePartitionAssignor):
+        @classmethod
+        def metadata(cls, topics):
+            return ConsumerProtocolSubscription(cls.version, list(topics), user_data)
+
+    consumer = KafkaConsumer(
+        topic,
+        group_id=group,
+        group_instance_id=content.name(249),
+        partition_assignment_strategy=[Assignor],
+        session_timeout_ms=1_800_000,
+        max_poll_interval_ms=1_800_000,
+        request_timeout_ms=1_900_000,
+        connections_max_idle_ms=2_000_000,
+        receive_message_max_bytes=16 * MIB,
+        enable_auto_commit=False,
+        bootstrap_servers=clients.variables["ORRERY_KAFKA_BOOTSTRAP"],
+        security_protocol="SASL_PLAINTEXT",
+        sasl_mechanism="PLAIN",
+        sasl_plain_username="root",
+        sasl_plain_password=clients.token,
+    )
+    with closing(consumer):
+        eventually("the member has its partition", lambda: consumer.poll(1000) or consumer.assignment())
+
+    def members() -> set[str]:
+        described = clients.grpc("ORRERY_BROKER_ENDPOINTS", GroupsStub).Describe(pb.GroupRequest(group=group))
+        return {member.id for member in described.members}
+
+    expected = members()
+    return lambda: assert_same("members", members(), expected)

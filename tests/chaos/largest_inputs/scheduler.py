@@ -1,6 +1,8 @@
-"""The scheduler's gRPC and EventBridge APIs: runs that are due together, their dead letters, and groups."""
+"""The scheduler's gRPC and EventBridge APIs: simultaneous runs, dead letters, groups and HTTP targets."""
 
+import threading
 from datetime import UTC, datetime, timedelta
+from http.server import BaseHTTPRequestHandler, HTTPServer
 
 from cluster.pb.orrery.scheduler.v1 import scheduler_pb2 as pb
 from cluster.pb.orrery.scheduler.v1.scheduler_pb2_grpc import SchedulerStub
@@ -70,5 +72,38 @@ def write(clients: Clients, content: Content) -> Verify:
         assert_same("dead letters", {each.body for each in drain(clients, dead)}, bodies[dead])
         listed = eventbridge.list_tags_for_resource(ResourceArn=eventbridge.get_schedule_group(Name=group)["Arn"])
         assert_same("tags", {each["Key"]: each["Value"] for each in listed["Tags"]}, tags)
+
+    return verify
+
+
+def write_http_target(clients: Clients, content: Content) -> Verify:
+    scheduler, received = clients.grpc("ORRERY_SCHEDULER_ENDPOINTS", SchedulerStub), set()
+    name, body = content.name(64), content.text(256 * KIB)
+    headers = {content.name(8): content.text(115) for _ in range(64)}
+
+    class Receiver(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            data = self.rfile.read(int(self.headers["content-length"]))
+            received.add((self.path, data.decode(), *(self.headers[each] for each in headers)))
+            self.send_response_only(204)
+            self.end_headers()
+
+    def runs() -> list[pb.Run]:
+        return scheduler.ListRuns(pb.ScheduleRequest(name=name)).runs
+
+    with HTTPServer(("127.0.0.1", 0), Receiver) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            origin = f"http://127.0.0.1:{server.server_port}"
+            path = content.name(8 * KIB - len(origin) - 64, "/")
+            target = {"http": {"url": origin + path, "headers": headers, "secret": content.wide(128)}}
+            scheduler.Put(pb.Schedule(name=name, expression="at 2020-01-01T00:00", target=target, body=body))
+            eventually("the run finishes", lambda: runs()[0].state not in ("upcoming", "pending"))
+        finally:
+            server.shutdown()
+
+    def verify() -> None:
+        assert [run.state for run in runs()] == ["succeeded"], runs()
+        assert_same("requests", received, {(path, body, *headers.values())})
 
     return verify
