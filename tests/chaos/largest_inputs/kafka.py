@@ -74,8 +74,11 @@ def write(clients: Clients, content: Content) -> Verify:
         assert not any(each.error for each in committed)
 
     topics = clients.grpc("ORRERY_BROKER_ENDPOINTS", TopicsStub)
+    latest[digest(b"filler")] = b"filler"
 
     def is_compacted() -> bool:
+        # `segment.bytes` applies from the cleaner's next pass, and only a later record closes the active segment.
+        topics.Produce([pb.ProduceRequest(topic=compacted, key=b"filler", value=b"filler")])
         request = pb.ConsumeRequest(topic=compacted, offset=0, until_end=True)
         return all(each.value != b"old" for each in topics.Consume(request))
 
