@@ -96,13 +96,17 @@ class Schedule(Struct, frozen=True, omit_defaults=True):
     def first_due_ms(self, now_ms: int, previous: "Progress | None" = None, *, resuming: bool = False) -> int:
         """Returns the first due time of a new, changed or resumed schedule, or NEVER.
 
-        It is later than every run that has started. It is in the past only for a past `at` time, for a past start time
-        with `missed=all` before the first run, or if the previous definition has overdue runs.
+        It is later than every run that has started, unless the expression changes to an `at` time that has had no run.
+        It is in the past only for a past `at` time, for a past start time with `missed=all` before the first run, or if
+        the previous definition has overdue runs.
         """
         timing = parse_timing(self.expression, self.time_zone)
         if self.paused:
             return NEVER
-        old, next_ms, last_ms = previous or Progress(self, NEVER, NEVER)
+        old, next_ms, last_ms, started_ms = previous or Progress(self, NEVER, NEVER)
+        if isinstance(timing, OneTime) and self.expression != old.expression:
+            due_ms = self.due_after(self.start_ms - 1, 0)
+            return NEVER if due_ms in started_ms else due_ms
         backfills = isinstance(timing, OneTime) or (self.missed == "all" and self.start_ms > 0 and not last_ms)
         earliest_ms = 0 if backfills and not resuming else min(now_ms, next_ms or now_ms)
         delay_ms = timing.interval_ms if isinstance(timing, Interval) and not timing.starts_immediately else 0
@@ -129,6 +133,8 @@ class Progress(NamedTuple):
     next_due_ms: int
     last_due_ms: int
     """The latest due time that has had its run, or NEVER."""
+    started_ms: frozenset[int] = frozenset()
+    """The due times of the pending runs and of those in the history."""
 
 
 class Run(Struct, frozen=True, omit_defaults=True, gc=False):

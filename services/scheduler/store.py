@@ -131,4 +131,5 @@ def _progress(state: SchedulerState, name: str, now_ms: int) -> Progress | None:
     cursor, runs = state.cursors[name], [*state.pending.get(name, {}).values(), *state.history(name)]
     # If manual runs have displaced the others from the history, any past due time may have had its run.
     unknown_ms = min(now_ms, cursor.due_ms or now_ms) - 1 if cursor.finished_runs > HISTORY_RUNS else 0
-    return Progress(schedule, cursor.due_ms, max((run.due_ms for run in runs if not run.is_manual), default=unknown_ms))
+    started_ms = frozenset(run.due_ms for run in runs if not run.is_manual)
+    return Progress(schedule, cursor.due_ms, max(started_ms, default=unknown_ms), started_ms)

@@ -235,6 +235,10 @@ def test_update_schedule_does_not_repeat_runs(monkeypatch):
                 await send("PUT", name, expression, **start | change)
         assert bodies == [b"once", b"daily"]
 
+        for expression in ("at(2020-01-01T00:00:00)", "at(2019-01-01T00:00:00)", "at(2020-01-01T00:00:00)"):
+            await send("PUT", "daily", expression)
+        assert bodies == [b"once", *[b"daily"] * 3]
+
     monkeypatch.setattr(TargetSender, "_send_to_broker", send_to_broker)
     simulate(test)
 
