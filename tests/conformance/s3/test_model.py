@@ -43,6 +43,7 @@ BODIES = {
     "</CompleteMultipartUpload>",
     "DeleteObjects": "<Delete><Object><Key>k</Key></Object></Delete>",
     "PutObjectRetention": "<Retention/>",
+    "PutObjectTagging": "<Tagging><TagSet/></Tagging>",
 }
 """Request bodies, without which these operations fail before reading their parameters."""
 VALUES = {"x-amz-copy-source": "bkt/k", "partNumber": "1", "uploadId": "A" * 22, "x-amz-object-attributes": "ETag"}
