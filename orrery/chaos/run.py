@@ -4,7 +4,6 @@ import asyncio
 import json
 import logging
 import random
-import shutil
 import signal
 import sys
 import tempfile
@@ -24,12 +23,12 @@ from net.bearer import with_token
 from net.security.tls import TlsFiles, TlsNet, TlsSection
 from orrery.chaos.backup import BackupCheck
 from orrery.chaos.plan import DESTRUCTIVE_FAULTS, FAULTS
-from orrery.chaos.runner import ChaosOutcome, ChaosRun, unready_reasons
+from orrery.chaos.runner import POLL_INTERVAL_S, ChaosOutcome, ChaosRun, unready_reasons
 from orrery.chaos.traffic import ClusterAccess, client_addresses
 from orrery.errors import OperatorError
-from orrery.layout import PORT_BASE, cluster_nodes
+from orrery.layout import PORT_SPAN, cluster_nodes
 from orrery.owned_files import hide_from_git
-from orrery.ports import port_unavailable_reason
+from orrery.port_ranges import reserve_ports
 from orrery.state import ClusterDirectory, ClusterState
 from orrery.status import secret_env_variables
 from orrery.supervisor import Supervisor
@@ -39,8 +38,8 @@ from services.deployment.catalogue import default_services, services_with_module
 from services.deployment.topology import client_certificate
 
 SEED_MAX = 1_000_000
-PORT_BASES = range(PORT_BASE + 1000, 32_000, 500)
-"""Candidate first ports for a temporary cluster, below the kernel's ephemeral port range."""
+HOST = "127.0.0.1"
+HEALTHY_S_MAX = 20.0
 COLOURS = {"yes": "green", "no": "red", "unknown": "yellow"}
 INTERRUPTED = 130
 
@@ -142,36 +141,36 @@ def _target_cluster(
             raise OperatorError(
                 f"{', '.join(losses)} destroys data; stop this cluster, and chaos starts its own", code=2
             )
-        if known.cuts or (missing := unready_reasons(cluster_nodes(known))):
-            raise OperatorError(f"the cluster is not healthy: {missing if not known.cuts else 'links are cut'}")
+        if reason := _unhealthy_reason(home, known):
+            raise OperatorError(f"the cluster is not healthy: {reason}")
         yield home
         return
-    root = Path(tempfile.mkdtemp(prefix="orrery-chaos-"))
-    directory = ClusterDirectory(str(root))
-    directory.create()
-    supervisor = Supervisor(directory)
-    tell(f"No cluster is running in {home.root}; starting a temporary one in {root}.")
     defaults = [name for name in services_with_module("operations.traffic") if name in default_services()]
-    state = _prepare_on_free_ports(supervisor, list(services) or defaults)
-    try:
-        with directory.locked():
-            supervisor.start_all(state, lambda node, text, colour: None)
-        yield directory
-    finally:
-        with directory.locked():
-            state = directory.load() or state
-            supervisor.stop(state, list(state.nodes))
-        shutil.rmtree(root)
+    with reserve_ports(HOST, PORT_SPAN) as port_base, tempfile.TemporaryDirectory(prefix="orrery-chaos-") as root:
+        directory = ClusterDirectory(root)
+        directory.create()
+        supervisor = Supervisor(directory)
+        tell(f"No cluster is running in {home.root}; starting a temporary one in {root}.")
+        state = supervisor.prepare_state(list(services) or defaults, HOST, port_base, None)
+        try:
+            with directory.locked():
+                supervisor.start_all(state, lambda node, text, colour: None)
+            yield directory
+        finally:
+            with directory.locked():
+                state = directory.load() or state
+                supervisor.stop(state, list(state.nodes))
 
 
-def _prepare_on_free_ports(supervisor: Supervisor, services: Sequence[str]) -> ClusterState:
-    for port_base in PORT_BASES:
-        state = supervisor.prepare_state(services, "127.0.0.1", port_base, None)
-        if not any(
-            port_unavailable_reason(state.host, port) for node in cluster_nodes(state) for port in node.ports.values()
-        ):
-            return state
-    raise OperatorError("there are no free ports for a cluster")
+def _unhealthy_reason(directory: ClusterDirectory, state: ClusterState) -> str:
+    """Returns why a cluster is not healthy, or an empty string. Running nodes get time to finish an election."""
+    if state.cuts:
+        return "links are cut"
+    are_all_running = len(Supervisor(directory).running_nodes(state)) >= len(state.nodes)
+    end_s = time.monotonic() + (HEALTHY_S_MAX if are_all_running else 0.0)
+    while (reasons := unready_reasons(cluster_nodes(state))) and time.monotonic() < end_s:
+        time.sleep(POLL_INTERVAL_S)
+    return reasons
 
 
 def local_cluster_access(directory: ClusterDirectory, state: ClusterState, name: str) -> ClusterAccess:

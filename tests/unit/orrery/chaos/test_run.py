@@ -4,6 +4,7 @@ from typing import Protocol
 
 import pytest
 
+from orrery.chaos import run
 from orrery.state import ClusterDirectory
 
 
@@ -42,3 +43,12 @@ def test_degraded_cluster_is_rejected(cluster: Cluster, capsys: pytest.CaptureFi
     assert cluster.run("chaos", "kv") == 1
     assert "kv-3: waiting for its admin port" in capsys.readouterr().err
     assert cluster.directory.require_state().nodes["kv-3"].desired == "killed"
+
+
+def test_running_nodes_get_time_to_become_ready(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert cluster.up() == 0
+    reasons = ["", "kv-2: waiting for a leader"]
+    monkeypatch.setattr(run, "unready_reasons", lambda _nodes: reasons.pop())
+    with run._target_cluster(cluster.directory, ["kv"], ["kill"], print) as directory:
+        assert directory is cluster.directory
+    assert not reasons
