@@ -20,6 +20,7 @@ def chaos(directory: Path, *arguments: str) -> tuple[int, dict[str, Any]]:
     command = [str(ORRERY), "chaos", *arguments, "--hold", "2", "--json", "--data-dir", str(directory)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=RUN_SECONDS_MAX, check=False)
     print(done.stderr)
+    assert done.stdout, f"exit code {done.returncode}: {done.stderr[-1500:]}"
     return done.returncode, json.loads(done.stdout)
 
 
