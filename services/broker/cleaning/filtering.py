@@ -28,6 +28,7 @@ from services.broker.wire.records import (
 from storage.log import Buffer
 
 _DIGEST_BYTES = 32
+_TIMESTAMP_MS_MAX = 2**63 - 1
 _first_offset = attrgetter("first_offset")
 
 
@@ -90,7 +91,7 @@ class CompactionFilter:
         self._newest = newest
         self._aborted = aborted
         self._now_ms = now_ms
-        self._new_horizon_ms = now_ms + delete_retention_ms
+        self._new_horizon_ms = min(now_ms + delete_retention_ms, _TIMESTAMP_MS_MAX)
         self._in_transaction: set[int] = set()
         """The producers that have records in their current transaction."""
 

@@ -27,11 +27,20 @@ async def replica_of(*commands: LogCommand) -> Replica:
     return replica
 
 
-async def compact(replica: Replica, now_ms: int) -> None:
+async def compact(replica: Replica, now_ms: int, delete_retention_ms: int = DELETE_RETENTION_MS) -> None:
     end = replica.partition.log.capture_state().segments[-1].first_offset
-    replica.commands.append(command(ScheduleCompactions(now_ms, [(TOPIC, 0, end, DELETE_RETENTION_MS)])))
+    replica.commands.append(command(ScheduleCompactions(now_ms, [(TOPIC, 0, end, delete_retention_ms)])))
     replica.catch_up()
     await replica.compact()
+
+
+async def test_largest_delete_retention_keeps_a_tombstone() -> None:
+    records = [KafkaRecord(b"k", None, 7), KafkaRecord(b"other", b"v", -1)]
+    replica = await replica_of(append(encode_batch([KafkaRecord(b"k", b"v", 5)])), append(encode_batch(records)))
+    for now_ms in (1000, 2**62):
+        await compact(replica, now_ms, delete_retention_ms=2**63 - 1)
+        _, batch, _ = await replica.batches()
+        assert decode_batch(batch) == [KafkaRecord(b"k", None, 7, [], 2), KafkaRecord(b"other", b"v", -1, [], 3)]
 
 
 async def test_tombstone_is_kept_for_delete_retention() -> None:
