@@ -19,7 +19,7 @@ from cluster.replica.commands import CommandRefused
 from cluster.replica.engine_directory import open_or_rebuild
 from cluster.replica.leadership_balance import LeadershipBalancer
 from cluster.service import Process
-from cluster.service.features import Features
+from cluster.service.features import FeatureGate, Features
 from cluster.service.members import Member
 from cluster.service.replicated import ReplicatedService
 from cluster.telemetry import Check
@@ -134,10 +134,6 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         member = membership.member(name) if membership is not None else None
         return member is not None and member.status >= Status.FAILED
 
-    async def _is_feature_supported(self, feature: str) -> bool:
-        channels = [self.channel(member.id) for member in self.identity.others]
-        return await FEATURES.is_supported(feature, [each for each in channels if each is not None])
-
     def _add_apis(self, node: BrokerNode) -> None:
         transactions = TransactionCoordinator(node)
         local_shards = [each for group, each in self._local_shards.items() if group != CATALOG_GROUP]
@@ -155,7 +151,8 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         groups = GroupCoordinator(node, group_settings)
         stalls = self._stalls = StallDetector(node, groups)
         GroupMetrics(self.process.metrics, node, groups, stalls)
-        queue_service = QueueService(node, self._is_feature_supported)
+        gate = FeatureGate(FEATURES, lambda: [self.channel(member.id) for member in self.identity.others])
+        queue_service = QueueService(node, gate.is_supported)
         TransactionMetrics(self.process.metrics, transactions)
         if self.config.broker.auto_leader_rebalance:
             balancer = LeadershipBalancer(node.leader_preferences, node.clock, self.full_disks.members)

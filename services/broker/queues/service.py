@@ -96,8 +96,6 @@ class QueueService:
         """Creates the service. `is_supported` returns whether the other brokers, if any, support a feature."""
         self._node = node
         self._is_supported = is_supported
-        self._features: set[str] = set()
-        """The features that all brokers are known to support."""
         self._mover = MessageMover(node, self)
         self._sends = QueueBatcher(self._commit_sends)
         self._receives = QueueBatcher(self._commit_receives)
@@ -128,10 +126,8 @@ class QueueService:
         await self._require_feature(QUEUE_POLICIES)
 
     async def _require_feature(self, feature: str) -> None:
-        if self._is_supported is not None and feature not in self._features:
-            if not await self._is_supported(feature):
-                raise CommandRefused("UPGRADING")
-            self._features.add(feature)
+        if self._is_supported is not None and not await self._is_supported(feature):
+            raise CommandRefused("UPGRADING")
 
     async def define(self, name: str, definition: QueueDefinition) -> Queue:
         """Creates a queue unless one of that name exists. Returns the queue, whose definition may therefore differ."""
