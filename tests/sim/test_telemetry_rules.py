@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from unittest.mock import patch
 
 import pytest
 
@@ -205,3 +206,18 @@ def test_default_rules_fire_only_after_a_process_crashes():
 
     settings = {"rules.default_rules": True, "rules.webhook_urls": ("http://client:9093/hook",)}
     simulate(6, settings, client, with_registry=True)
+
+
+def test_restarted_rules_job_adds_no_callback_and_evaluates_again():
+    async def client(scenario):
+        assert (await scenario.request(FILE, "PUT", {"text": RULES % "0s"}))[0] == 200
+        service = scenario.cluster.services[scenario.leader().name]
+        service.process.jobs.fail_fast = False
+        callbacks = len(service.rules.replica._callbacks)
+        with patch.object(service.rules, "_due_time_ms", side_effect=KeyError):
+            await asyncio.sleep(10)
+        assert "'rules'" in service.process.jobs.notices()[0]
+        assert len(service.rules.replica._callbacks) == callbacks
+        await scenario.wait_for_alert("firing")
+
+    simulate(1, {}, client)

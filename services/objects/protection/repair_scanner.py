@@ -95,6 +95,8 @@ class RepairScanner:
         self._saved_s = -SAVE_S
         self._is_fully_rebalanced = False
         """Whether the current scan has been able to rebalance all blobs so far."""
+        self._leadership_changed = asyncio.Event()
+        metadata.shards[number].replica.on_leadership(lambda _: self._leadership_changed.set())
 
     @property
     def unrepairable_count(self) -> int:
@@ -134,18 +136,17 @@ class RepairScanner:
 
     async def run(self) -> None:
         """Scans while this process leads the shard. Never returns."""
-        replica, leadership_changed = self._metadata.shards[self._number].replica, asyncio.Event()
-        replica.on_leadership(lambda _: leadership_changed.set())
+        replica = self._metadata.shards[self._number].replica
         while True:
             await asyncio.sleep(aligned_delay_s(STEP_INTERVAL_S))
             if not replica.leadership.is_self:
-                leadership_changed.clear()
+                self._leadership_changed.clear()
                 self._scan = None
                 # A repair that is still running can fail, and its failure must be dropped too.
                 has_repairs = not self._repairs.pending_id_prefixes().isdisjoint(self._firsts)
                 await self._repairs.drop_blob_id_range(self._firsts)
                 if not has_repairs:
-                    await leadership_changed.wait()
+                    await self._leadership_changed.wait()
                 continue
             try:
                 await self.step()

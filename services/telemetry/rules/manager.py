@@ -73,6 +73,8 @@ class RuleManager:
         # Rules have their own engine, so that clients' queries cannot occupy all of its slots.
         self._engine = Engine(store, clock, QueryLimits(concurrent_max=CONCURRENT_GROUPS_MAX))
         self._slots = asyncio.Semaphore(CONCURRENT_GROUPS_MAX)
+        self._leadership_changed = asyncio.Event()
+        self.replica.on_leadership(lambda _: self._leadership_changed.set())
         ScrapeTimeCollector(registry, "orrery_telemetry_rules_", self.counters)
         ScrapeTimeCollector(
             registry,
@@ -97,14 +99,12 @@ class RuleManager:
 
     async def run(self) -> None:
         """Evaluates rules and delivers alerts whenever this member is the leader. Never returns."""
-        changed = asyncio.Event()
-        self.replica.on_leadership(lambda _: changed.set())
         while True:
-            changed.clear()
+            self._leadership_changed.clear()
             async with TaskScope("rules") as scope:
                 if self.replica.leadership.is_self:
                     scope.spawn(self._run_as_leader(scope), name="schedule")
-                await changed.wait()
+                await self._leadership_changed.wait()
                 scope.cancel()
 
     async def _run_as_leader(self, scope: TaskScope) -> None:
