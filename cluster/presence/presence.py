@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from prometheus_client import CollectorRegistry
 
 from cluster.clients.registry import InstanceCondition, Registration, RegistrationTiming, RegistryClient
+from cluster.jobs import spawn_job
 from cluster.membership.config import MembershipSection, membership_keys, membership_options
 from cluster.membership.driver import Membership, MemberView
 from cluster.presence.config import RegistrationSection
@@ -162,7 +163,7 @@ class Presence:
         """
         async with TaskScope("presence") as scope:
             if self._registration is not None:
-                self._registering = scope.spawn(self._registration.run(), name="registration")
+                self._registering = spawn_job(scope, "registration", self._registration.run)
             if self._membership is not None:
                 raise await self._membership.wait_name_taken()
 

@@ -11,6 +11,7 @@ import logging
 from collections.abc import Iterator
 from contextlib import suppress
 
+from cluster.jobs import job_item
 from cluster.replica import ReplicaError
 from cluster.replica.shards import FixedShards, Shard
 from cluster.service.free_space import FreeSpaceMonitor
@@ -159,16 +160,19 @@ class Feeder:
             self._metrics.indexes.set(len(catalog.indexes))
             self._metrics.documents.set(sum(header.documents for key, header in headers.items() if key in owners))
             for shard in [*map(self.local, dict.fromkeys([*self.shards, *headers]))]:
-                try:
-                    if shard.key in owners and shard.key in headers:
-                        is_busy |= await self._feed(shard, owners[shard.key])
-                    elif shard.key not in headers and self._is_settled():
-                        await self._discard(shard)
-                except OSError as error:
-                    _log.warning("failed to update an index", extra={"index": shard.directory, "error": str(error)})
-                    self._metrics.index_errors.inc()
-                    shard.failed_s = self._now_s()
-                    await shard.close()
+                with job_item("feeder", shard.directory):
+                    try:
+                        if shard.key in owners and shard.key in headers:
+                            is_busy |= await self._feed(shard, owners[shard.key])
+                        elif shard.key not in headers and self._is_settled():
+                            await self._discard(shard)
+                    except Exception as error:
+                        self._metrics.index_errors.inc()
+                        shard.failed_s = self._now_s()
+                        await shard.close()  # The next attempt starts from the last commit.
+                        if not isinstance(error, OSError):
+                            raise
+                        _log.warning("failed to update an index", extra={"index": shard.directory, "error": str(error)})
             self._detect_idleness()
             self._metrics.lag.set(sum(self.lag(key) for key in headers if key in owners))
             has_waiters = any(shard.waiters for shard in self.shards.values())

@@ -89,7 +89,7 @@ class SearchService(ShardedService[SearchConfig]):
         scope.spawn(self.groups.run(), name="documents")
         scope.spawn(self.groups.run_on_leaders(self.feeder.collect_deleted, "index deletion"), name="deleted indexes")
         scope.spawn(self.groups.run_on_leaders(self.feeder.purge_tombstones, "tombstone removal"), name="tombstones")
-        scope.spawn(self.feeder.run(), name="feeder")
+        spawn_job(scope, "feeder", self.feeder.run)
         spawn_job(scope, "scroll expiry", self._expire_scrolls)
         scope.spawn(self.feeder.release_memory(), name="idle memory")
         scope.spawn(self.searches.rounds.run(), name="read rounds")

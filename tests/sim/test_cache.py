@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import itertools
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -45,6 +46,39 @@ def test_command_failing_midway_leaves_no_partial_effects(monkeypatch: pytest.Mo
     result = run_seed("cache-owner", 1)
     assert result.passed, result.failure
     assert len(failed) > 3
+
+
+@pytest.mark.parametrize(("method", "command"), [("propose", ("SET", "key", "lost")), ("read_barrier", ("GET", "key"))])
+def test_failed_journal_task_is_reported_and_the_primary_recovers(method: str, command: tuple[str, ...]) -> None:
+    async def scenario(world: World) -> None:
+        cluster = CacheCluster(world, {})
+
+        async def work(runtime: Runtime) -> None:
+            client = await Client.connect(runtime, NODES[0])
+            await client.execute(("SET", "key", "kept"))
+            await asyncio.sleep(5)  # The read lease expires.
+            monitors = [service.process.jobs for service in cluster.services.values()]
+            for monitor in monitors:
+                monitor.fail_fast = False
+            original, errors = getattr(replica.Replica, method), [ValueError()]
+
+            async def fail_once(*arguments: object, **options: object) -> object:
+                if errors and "Journal." in repr(asyncio.current_task().get_coro()):
+                    raise errors.pop()
+                return await original(*arguments, **options)
+
+            with patch.object(replica.Replica, method, fail_once), pytest.raises(NoReply):
+                await client.execute(command)
+            assert any("'journal'" in notice for monitor in monitors for notice in monitor.notices())
+            await asyncio.sleep(5)
+            assert await (await Client.connect(runtime, NODES[0])).execute(("GET", "key")) == b"kept"
+
+        cluster.boot_all()
+        await cluster.wait_until_writable()
+        await cluster.clients[0].boot(work)
+        assert not cluster.broken
+
+    run(1, scenario, options=SwarmOptions())
 
 
 def test_graceful_stop_leaves_no_indeterminate_commands(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -273,3 +273,19 @@ def test_an_idle_node_releases_its_log_once_unless_a_member_needs_it():
 
     with patch.object(SimulatedIndexes, "release_memory", release := AsyncMock()):
         run_books(steps, nodes=3)
+
+
+@pytest.mark.parametrize(("owner", "name"), [(feeder, "index_entries"), (feeder.Feeder, "_detect_idleness")])
+def test_feeder_reports_an_unexpected_error_and_loses_no_document(owner, name):
+    async def steps(books):
+        jobs = books.cluster.services["search-1"].process.jobs
+        jobs.fail_fast = False
+        await books.add(3, "?refresh=true")
+        with patch.object(owner, name, side_effect=OverflowError):
+            await books.add(4)
+            await asyncio.sleep(5)
+        assert "'feeder'" in jobs.notices()[0]
+        await asyncio.sleep(30)
+        assert await books.count() == 7
+
+    run_books(steps)

@@ -8,6 +8,7 @@ pending.
 import asyncio
 import logging
 
+from cluster.jobs import job_item
 from runtime import Runtime, SyncFailed
 from runtime.failpoints import failpoint, register
 from runtime.timers import coalesced_delay_s
@@ -44,22 +45,35 @@ class Compactor:
             for partition in [each for each in self._partitions if each.compactions]:
                 if not self._is_current_partition(partition):
                     continue
-                try:
-                    await self.compact(partition)
-                except SyncFailed:
-                    raise
-                except (OSError, DamagedSegment, LogCorrupted) as error:
-                    _log.error(
-                        "a partition cannot be compacted", extra={"log": partition.log.name, "reason": str(error)}
-                    )
-                    if isinstance(error, DamagedSegment) and self._is_current_partition(partition):
-                        await self._store.verify_log(partition.log.name)
+                compacted = None
+                with job_item("log compaction", partition.log.name):
+                    compacted = await self._try_write_segments(partition)
+                if compacted is None:
                     # Free space may return, or a peer's copy may replace the corrupt segment.
                     await asyncio.sleep(RETRY_DELAY_S)
+                else:
+                    # A failure here must stop the process, because it can leave the log partly replaced.
+                    self._swap_segments(partition, compacted)
             await asyncio.sleep(coalesced_delay_s(POLL_INTERVAL_S))
 
     async def compact(self, partition: Partition) -> None:
         """Executes the partition's first pending compaction. Raises OSError, DamagedSegment and LogCorrupted."""
+        self._swap_segments(partition, await self._write_segments(partition))
+
+    async def _try_write_segments(self, partition: Partition) -> CompactionResult | None:
+        """Returns the result of `_write_segments`, or None after a disk error or if a segment is damaged."""
+        try:
+            return await self._write_segments(partition)
+        except SyncFailed:
+            raise
+        except (OSError, DamagedSegment, LogCorrupted) as error:
+            _log.error("a partition cannot be compacted", extra={"log": partition.log.name, "reason": str(error)})
+            if isinstance(error, DamagedSegment) and self._is_current_partition(partition):
+                await self._store.verify_log(partition.log.name)
+            return None
+
+    async def _write_segments(self, partition: Partition) -> CompactionResult:
+        """Writes the output of the partition's first pending compaction, and leaves its log unchanged."""
         compaction, log, directory = partition.compactions[0], partition.log, self._store.directory
         # The job reads the files, so recent appends must be written first.
         await self._store.pause()
@@ -84,6 +98,11 @@ class Compactor:
                 await self._store.install_file(log.name, output.segment, output.path)
         finally:
             await self._remove_temp_files(job.target)
+        return compacted
+
+    def _swap_segments(self, partition: Partition, compacted: CompactionResult) -> None:
+        """Completes a compaction with the result of `_write_segments`."""
+        log = partition.log
         failpoint(BEFORE_REPLACE)
         if self._is_current_partition(partition):
             before_bytes = log.size_bytes

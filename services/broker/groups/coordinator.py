@@ -6,11 +6,12 @@ A group is kept in memory while it has members. Its replicated state is enough t
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
-from cluster.jobs import spawn_job
+from cluster.jobs import job_item, spawn_job
 from cluster.replica import ReplicaError
 from runtime.tasks import TaskScope
 from services.broker.api.route import RequestContext
@@ -45,6 +46,7 @@ GROUPS_MAX = 100_000
 RETRY_S = 1.0
 EXPIRY_INTERVAL_S = 600.0
 GROUPS_PER_YIELD = 1000
+JOB = "group coordinator"
 
 ResponseT = TypeVar("ResponseT", JoinGroupResponse, SyncGroupResponse)
 
@@ -277,15 +279,33 @@ class GroupCoordinator:
         """Processes the group's timeouts after a read barrier. This process may have been paused, so it must first
         confirm that it is still the leader and read the heartbeats that have arrived.
         """
-        try:
-            await owner.shard.read_barrier()
-        except ReplicaError:
-            await asyncio.sleep(RETRY_S)
-        else:
-            live.group.tick(self.now_ms())
-        self._execute_group_effects(owner, live)
+        with self._unload_on_failure(owner, live):
+            try:
+                await owner.shard.read_barrier()
+            except ReplicaError:
+                await asyncio.sleep(RETRY_S)
+            else:
+                live.group.tick(self.now_ms())
+            self._execute_group_effects(owner, live)
+
+    @contextmanager
+    def _unload_on_failure(self, owner: _CoordinatorShard, live: ActiveGroup) -> Iterator[None]:
+        """Reports an unexpected error and unloads the group. The next request loads it again, as after a failover."""
+        with job_item(JOB, live.name):
+            try:
+                yield
+            except Exception:
+                if owner.live.get(live.name) is live:
+                    self._unload_group(owner, live)
+                raise
 
     async def _store_generation(self, owner: _CoordinatorShard, live: ActiveGroup, store: ReplicateGeneration) -> None:
+        with self._unload_on_failure(owner, live):
+            await self._propose_generation(owner, live, store)
+
+    async def _propose_generation(
+        self, owner: _CoordinatorShard, live: ActiveGroup, store: ReplicateGeneration
+    ) -> None:
         generation = store.generation
         try:
             revision = await owner.shard.propose(
@@ -348,7 +368,8 @@ class GroupCoordinator:
             owner.led_term = term
             for name, record in owner.shard.groups.groups.items():
                 if record.generation.members:
-                    self._get_or_load_group(owner, name)
+                    with job_item(JOB, name):
+                        self._get_or_load_group(owner, name)
 
     async def _expire_offsets_loop(self) -> None:
         while True:

@@ -10,6 +10,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 
+from cluster.jobs import job_item
 from cluster.replica import Replica, ReplicaError
 from cluster.replica.commands import encode
 from runtime import Clock
@@ -310,35 +311,50 @@ class Journal:
 
     async def _compact_log(self) -> None:
         _log.warning("clients wait for a snapshot: the log grows faster than snapshots are written")
-        while self.is_open and self._replica.group.log.size_bytes > LOG_BYTES_MAX:
-            self._take_snapshot()
-            await asyncio.sleep(POLL_INTERVAL_S)
-        self._is_log_long = False
+        try:
+            while self.is_open and self._replica.group.log.size_bytes > LOG_BYTES_MAX:
+                self._take_snapshot()
+                await asyncio.sleep(POLL_INTERVAL_S)
+        finally:
+            self._is_log_long = False
         self._wake_capacity_waiters()
 
     # ---- reads
 
     async def _renew_lease(self) -> None:
+        try:
+            while self._readers:
+                await self._renew_lease_once()
+        finally:
+            self._is_renewing = False
+
+    async def _renew_lease_once(self) -> None:
         """Confirms with a majority that this node still serves its keys, and releases the waiting replies."""
-        roles = self._roles
-        while self._readers:
-            readers, count, requested_s = self._readers, len(self._readers), self._clock.monotonic_s()
-            try:
-                # A delegate must also have applied a revocation that was committed before.
-                await self._replica.read_barrier(timeout_s=self._timeout_s, applied=roles.role is not Role.PRIMARY)
-            except ReplicaError as error:
-                if readers is self._readers and self.is_open:
-                    _log.warning("the read lease was not renewed", extra={"reason": str(error)})
-                    self._dispatch(Event.REPLICATION_FAILED)
-            else:
-                if readers is self._readers and self.is_open:
-                    self._leased_until_s = requested_s + self._lease_s
-                    for release in readers[:count]:
-                        release()
-            del readers[:count]  # They are answered or disconnected. Later readers need another round.
-        self._is_renewing = False
+        readers, count, requested_s = self._readers, len(self._readers), self._clock.monotonic_s()
+        try:
+            # A delegate must also have applied a revocation that was committed before.
+            await self._replica.read_barrier(timeout_s=self._timeout_s, applied=self._roles.role is not Role.PRIMARY)
+        except ReplicaError as error:
+            if readers is self._readers and self.is_open:
+                _log.warning("the read lease was not renewed", extra={"reason": str(error)})
+                self._dispatch(Event.REPLICATION_FAILED)
+        else:
+            if readers is self._readers and self.is_open:
+                self._leased_until_s = requested_s + self._lease_s
+                for release in readers[:count]:
+                    release()
+        del readers[:count]  # They are answered or disconnected. Later readers need another round.
 
     def spawn(self, work: Coroutine[None, None, None]) -> None:
+        """Starts a task. If it fails, the journal closes, because replies could otherwise wait for it forever."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(self._on_task_done)
+
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            if self.is_open:
+                self._dispatch(Event.REPLICATION_FAILED)
+            with job_item("journal", f"epoch {self._state.epoch}"):
+                raise error

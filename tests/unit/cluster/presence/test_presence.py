@@ -18,6 +18,7 @@ from cluster.presence.presence import registry_addresses
 from cluster.telemetry import Check
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness
 from tests.unit.cluster.clients.registry.fake_registry import fake_registry
+from tests.unit.cluster.test_jobs import install_monitor
 from tests.unit.free_ports import free_port
 from tests.waiting import until
 
@@ -167,6 +168,26 @@ async def test_discovers_registry_by_gossip_and_reports_health() -> None:
                 await one.leave()
                 assert not fake.instances
                 assert task.done() is False  # it runs until the process's scope ends
+                task.cancel()
+
+
+async def test_registration_is_restarted_after_an_unexpected_error() -> None:
+    monitor, errors = install_monitor(), [KeyError()]
+
+    def checks() -> list[Check]:
+        if errors:
+            raise errors.pop()
+        return []
+
+    async with fake_registry() as fake:
+        one = presence("kv-1", checks=checks)
+        async with running(one):
+            task = asyncio.create_task(one.run())
+            async with running(presence("registry-1", address_of(one), address=fake.address, protocol="registry")):
+                await until(lambda: fake.health("kv-1", "service:kv-1") == PASSING)
+                assert "'registration'" in monitor.notices()[0]
+                await one.leave()
+                assert not fake.instances
                 task.cancel()
 
 

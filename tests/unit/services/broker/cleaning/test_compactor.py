@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Coroutine, Sequence
 from pathlib import Path
 from typing import TypeVar
+from unittest.mock import patch
 
 import pytest
 from hypothesis import settings
@@ -11,12 +12,13 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
 from runtime.real import real_runtime
-from services.broker.cleaning.compactor import KEYS_MAX, Compactor
+from services.broker.cleaning.compactor import KEYS_MAX, RETRY_DELAY_S, Compactor
 from services.broker.shard.framing import RecordBatchFraming
 from services.broker.shard.partitions import AdvanceLogStart, Partitions, ScheduleCompactions
 from services.broker.wire.compression import Compression
 from services.broker.wire.records import KafkaRecord, encode_batch
 from storage.log import LogStore
+from tests.unit.cluster.test_jobs import install_monitor
 from tests.unit.services.broker.cleaning.replica import (
     TOPIC,
     LogCommand,
@@ -304,3 +306,30 @@ async def test_failed_compaction_leaves_no_files() -> None:
             await replica.compact()
         assert replica.disk.paths() == paths
     await replica.compact()
+
+
+def test_unexpected_error_is_reported_and_the_compaction_is_retried() -> None:
+    async def main() -> None:
+        monitor, replica = install_monitor(), await filled_replica()
+        paths = replica.disk.paths()
+        compacting = asyncio.create_task(replica.compactor.run())
+        with patch("services.broker.cleaning.filtering.CompactionFilter.filter", side_effect=OverflowError):
+            await asyncio.sleep(RETRY_DELAY_S / 2)
+        assert "'log compaction'" in monitor.notices()[0]
+        assert (len(replica.partition.compactions), replica.disk.paths()) == (1, paths)
+        await asyncio.sleep(RETRY_DELAY_S)
+        assert not replica.partition.compactions
+        compacting.cancel()
+
+    run_simulated(main)
+
+
+def test_failure_to_replace_segments_stops_the_compactor() -> None:
+    async def main() -> None:
+        install_monitor()
+        replica = await filled_replica()
+        failing = patch.object(type(replica.partition.log), "replace_segments", side_effect=KeyError)
+        with failing, pytest.raises(KeyError):
+            await asyncio.wait_for(replica.compactor.run(), RETRY_DELAY_S)
+
+    run_simulated(main)
