@@ -9,24 +9,33 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
 
+from orrery.state import BACKUP_SCRATCH
 from services.deployment.catalogue import SERVICES
 
 _IGNORE_FILE = ".gitignore"
 _IGNORE_HEADER = "# Created by Orrery: a cluster's directory contains secrets.\n"
 _ROOT_FILES = ("state.json", "lock")
 _HISTORIES = "chaos"
+_NODES = [f"{service}-{'[0-9]' * digits}" for service in SERVICES for digits in (1, 2)]
+_SHARED_DIRECTORIES = {
+    "certificates": [
+        *(f"{name}.{suffix}" for name in (*_NODES, "ca", "client", "console") for suffix in ("crt", "key")),
+        *("client.p12", "users"),
+    ],
+    "backup": [],  # Earlier releases leave it empty after a backup.
+}
+"""The patterns of Orrery's entries in those of its directories whose names an application may also use."""
 
 
 def _patterns() -> dict[str, list[str]]:
     """Returns the glob patterns of Orrery's entries in each subdirectory."""
-    nodes = [f"{service}-{'[0-9]' * digits}" for service in SERVICES for digits in (1, 2)]
-    configs = [f"{node}.{suffix}" for node in nodes for suffix in ("toml", "cut-links.json", "room")]
-    logs = [f"{process}.{suffix}" for process in (*nodes, "console") for suffix in ("log", "log.1")]
+    configs = [f"{node}.{suffix}" for node in _NODES for suffix in ("toml", "cut-links.json", "room")]
+    logs = [f"{process}.{suffix}" for process in (*_NODES, "console") for suffix in ("log", "log.1")]
     secrets = sorted({name for spec in SERVICES.values() for name in (*spec.secrets, *spec.secret_files)})
     return {
         "config": [*configs, "console.json", "shared-ports"],
         "logs": [*logs, "console.history", "console.history.1"],
-        "data": [*nodes, "backup"],
+        "data": [*_NODES, BACKUP_SCRATCH, "backup"],
         "secrets": [*secrets, "certificates", "console", "membership.keys"],
     }
 
@@ -43,6 +52,14 @@ def _entries(directory: Path) -> list[Path]:
     return sorted(directory.iterdir()) if directory.is_dir() else []
 
 
+def _has_only_owned(directory: Path, patterns: list[str]) -> bool:
+    return all(
+        _is_owned(entry, patterns)
+        and (entry.name not in _SHARED_DIRECTORIES or _has_only_owned(entry, _SHARED_DIRECTORIES[entry.name]))
+        for entry in _entries(directory)
+    )
+
+
 def hide_from_git(root: Path) -> None:
     """Writes a `.gitignore` that hides the whole directory, or only Orrery's files if the directory has others.
 
@@ -52,12 +69,9 @@ def hide_from_git(root: Path) -> None:
     with suppress(OSError):  # A cluster must start on a full disk.
         if _is_owned(root / _IGNORE_FILE, []):
             return
-        is_dedicated = all(_is_owned(entry, [*patterns, *_ROOT_FILES, _HISTORIES]) for entry in _entries(root)) and all(
-            _is_owned(entry, [*own, "console-login.toml"])
-            for name, own in patterns.items()
-            for entry in _entries(root / name)
-        )
-        if is_dedicated:
+        if _has_only_owned(root, [*patterns, *_ROOT_FILES, _HISTORIES]) and all(
+            _has_only_owned(root / name, [*own, "console-login.toml"]) for name, own in patterns.items()
+        ):
             (root / _IGNORE_FILE).write_text(f"{_IGNORE_HEADER}*\n")
             return
         for name, own in patterns.items():
@@ -66,19 +80,27 @@ def hide_from_git(root: Path) -> None:
                 file.write(_IGNORE_HEADER + "".join(f"/{pattern}\n" for pattern in (*own, _IGNORE_FILE)))
 
 
+def _remove_entries(directory: Path, patterns: list[str]) -> list[Path]:
+    """Removes the matching entries, and the directory if it is then empty. Returns the entries that remain."""
+    kept = []
+    for entry in _entries(directory):
+        is_shared = entry.name in _SHARED_DIRECTORIES
+        if not _is_owned(entry, patterns) or (is_shared and entry.is_symlink()):
+            kept.append(entry)
+        elif is_shared:
+            kept += _remove_entries(entry, _SHARED_DIRECTORIES[entry.name])
+        elif entry.is_dir() and not entry.is_symlink():
+            shutil.rmtree(entry)
+        else:
+            entry.unlink()
+    with suppress(OSError):  # It is not empty, or it is a link or a mount point.
+        directory.rmdir()
+    return kept
+
+
 def remove_owned_files(root: Path) -> list[Path]:
     """Removes the cluster's files and the directories that are then empty. Returns the entries that remain."""
-    kept = []
-    for name, own in _patterns().items():
-        for entry in _entries(root / name):
-            if not _is_owned(entry, own):
-                kept.append(entry)
-            elif entry.is_dir() and not entry.is_symlink():
-                shutil.rmtree(entry)
-            else:
-                entry.unlink()
-        with suppress(OSError):  # It is not empty, or it is a link or a mount point.
-            (root / name).rmdir()
+    kept = [entry for name, own in _patterns().items() for entry in _remove_entries(root / name, own)]
     for name in _ROOT_FILES:
         (root / name).unlink(missing_ok=True)
     if _is_owned(root / _IGNORE_FILE, []) and not kept:

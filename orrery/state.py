@@ -27,6 +27,9 @@ FORMAT_WITH_USERS = 2
 LOCK_WAIT_S_MAX = 90.0
 """Maximum seconds to wait for another command that is changing the cluster. It exceeds the start timeout."""
 
+BACKUP_SCRATCH = "orrery-backup-scratch"
+"""The directory in `data` for a backup's temporary files. Leftovers in it are deleted, so its name is distinctive."""
+
 MOVED_NODES = {"objects-5": 190}
 """The former port offset of each node that release 22bb1ed0 moved. Existing clusters keep those ports."""
 

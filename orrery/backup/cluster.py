@@ -14,7 +14,7 @@ from orrery.backup.source import PeerClient
 from orrery.connection import create_authenticated_net, create_client_net, load_membership_keys
 from orrery.layout import cluster_nodes, services_with_dependencies
 from orrery.registry_discovery import RegistryDiscovery, parse_addresses
-from orrery.state import ClusterDirectory
+from orrery.state import BACKUP_SCRATCH, ClusterDirectory
 from runtime import Net
 from runtime.real import SystemRandomness
 from services.deployment.topology import Node
@@ -53,7 +53,7 @@ def local_cluster(directory: ClusterDirectory) -> SourceCluster:
         identity,
         bool(state.users_keys_file),
     )
-    return SourceCluster(record, nodes, net, directory.data_path("backup"), directory.secrets)
+    return SourceCluster(record, nodes, net, directory.data_path(BACKUP_SCRATCH), directory.secrets)
 
 
 def discover_cluster(registries: str) -> SourceCluster:

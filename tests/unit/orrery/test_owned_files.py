@@ -12,8 +12,12 @@ OWNED = (
     "secrets/membership.keys",
     "secrets/objects.root_secret_key",
     "secrets/certificates/ca.key",
+    "secrets/certificates/kv-1.crt",
+    "secrets/certificates/users/ada.key",
+    "data/orrery-backup-scratch/4711/kv-0",
 )
 FOREIGN = ("config/settings.toml", "data/kv-1-copy/wal", "data/users.csv", "logs/app.log", "secrets/api.key")
+IN_SHARED = ("data/backup/2026/dump.sql", "secrets/certificates/shop.key")
 
 
 def create(root, names):
@@ -32,10 +36,11 @@ def untracked(repository):
     return subprocess.check_output(command, cwd=repository, text=True).splitlines()
 
 
-@pytest.mark.parametrize("foreign", [(), FOREIGN, ("README.md", ".gitignore", "data/.gitignore")])
+@pytest.mark.parametrize("foreign", [(), FOREIGN, IN_SHARED, ("README.md", ".gitignore", "data/.gitignore")])
 def test_removal_keeps_only_foreign_files(tmp_path, foreign):
     root = tmp_path / "my cluster"
     create(root, (*OWNED, *foreign, "state.json", "lock"))
+    (root / "data/backup").mkdir(exist_ok=True)
     hide_from_git(root)
     remove_owned_files(root)
     assert files_in(root) == sorted(foreign)
