@@ -44,6 +44,7 @@ CASES = {
     "metrics": ("telemetry", telemetry.write_metrics),
     "opensearch": ("search", opensearch.write),
     "kafka": ("broker", kafka.write),
+    "numbers": ("broker", kafka.write_extreme_numbers),
     "lock": ("lock", lock.write),
     "sqs": ("broker", sqs.write),
     "scheduler": ("scheduler", scheduler.write),

@@ -71,6 +71,7 @@ def write(clients: Clients, content: Content) -> Verify:
     write_batch(expiring, 25)
     write_batch(expiring, 17)
     dynamodb.put_item(TableName=table, Item=item(kept))
+    dynamodb.put_item(TableName=table, Item=item(kept, 8 * KIB) | {"t": {"N": "9" * 38 + "E88"}})  # The latest expiry.
     # Numbers are stored without an exponent, so this item's JSON has almost 4 MiB.
     item(kept)["v"] = {"L": [{"N": f"{content.randrange(1, 10)}E125"} for _ in range(30_000)]}
     dynamodb.put_item(TableName=table, Item=kept[-1])
@@ -90,6 +91,13 @@ def write(clients: Clients, content: Content) -> Verify:
     eventually(
         "the transaction commits",
         lambda: dynamodb.transact_write_items(TransactItems=actions, ClientRequestToken=token, ignore=conflicts),
+    )
+
+    statements = [{"Statement": statement, "Parameters": [*item(kept, 32 * KIB).values()]} for _ in range(100)]
+    token = content.text(36)
+    eventually(
+        "the statements commit",
+        lambda: dynamodb.execute_transaction(TransactStatements=statements, ClientRequestToken=token, ignore=conflicts),
     )
 
     create = {"IndexName": index, "KeySchema": [{"AttributeName": "g", "KeyType": "HASH"}]}

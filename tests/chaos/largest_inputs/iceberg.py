@@ -5,7 +5,7 @@ import uuid
 
 from tests.chaos.largest_inputs.clients import Clients, Verify, eventually
 from tests.chaos.largest_inputs.content import KIB, MIB, Content, assert_same
-from tests.chaos.largest_inputs.kafka import RECORD_BYTES, create_topic, produce
+from tests.chaos.largest_inputs.kafka import LONG_MAX, RECORD_BYTES, create_topic, produce
 
 
 def _schema(names: list[str]) -> dict:
@@ -73,7 +73,7 @@ def write_mirror(clients: Clients, content: Content) -> Verify:
     http, topic = clients.http("ORRERY_TABLES_ENDPOINTS"), create_topic(clients, content.name(249))
     columns = [content.name(255) for _ in range(500)]
     rows = [{name: content.text(RECORD_BYTES // 500 - 264) for name in columns} for _ in range(2)]
-    produce(clients, topic, [{"value": json.dumps(row).encode()} for row in rows])
+    produce(clients, topic, [{"value": json.dumps(row).encode(), "timestamp": LONG_MAX} for row in rows])
     mirror = {"topic": topic, "interval_s": 1, "columns": [{"name": name, "type": "string"} for name in columns]}
     table = http("POST", "/v1/tables/mirrors", mirror)["table"]
 

@@ -14,6 +14,7 @@ from tests.chaos.largest_inputs.content import KIB, MIB, Content, assert_same, d
 RECORD_BYTES = 14 * MIB - 256
 """The batch limit, less the headers of a batch and a record."""
 PARTITIONS = 300
+LONG_MAX = 2**63 - 1
 
 
 def create_topic(clients: Clients, name: str, partitions: int = 1, configs: dict[str, str] | None = None) -> str:
@@ -51,6 +52,19 @@ def _call(request, *arguments, **options):
         raise
 
 
+def _wait_for_compaction(clients: Clients, topic: str, filler: bytes) -> None:
+    """Waits until no record has the value `old`. Meanwhile it writes the value `filler` with the key `filler`."""
+    topics = clients.grpc("ORRERY_BROKER_ENDPOINTS", TopicsStub)
+
+    def is_compacted() -> bool:
+        # `segment.bytes` applies from the cleaner's next pass, and only a later record closes the active segment.
+        topics.Produce([pb.ProduceRequest(topic=topic, key=b"filler", value=filler)])
+        request = pb.ConsumeRequest(topic=topic, offset=0, until_end=True)
+        return all(each.value != b"old" for each in topics.Consume(request))
+
+    eventually("the topic is compacted", is_compacted)
+
+
 def write(clients: Clients, content: Content) -> Verify:
     topic = create_topic(clients, content.name(249))
     value, key, header = (content.randbytes(size) for size in (RECORD_BYTES, RECORD_BYTES // 2, RECORD_BYTES // 2))
@@ -73,16 +87,8 @@ def write(clients: Clients, content: Content) -> Verify:
         committed = retry(_call, consumer.commit, offsets=offsets, asynchronous=False)
         assert not any(each.error for each in committed)
 
-    topics = clients.grpc("ORRERY_BROKER_ENDPOINTS", TopicsStub)
     latest[digest(b"filler")] = b"filler"
-
-    def is_compacted() -> bool:
-        # `segment.bytes` applies from the cleaner's next pass, and only a later record closes the active segment.
-        topics.Produce([pb.ProduceRequest(topic=compacted, key=b"filler", value=b"filler")])
-        request = pb.ConsumeRequest(topic=compacted, offset=0, until_end=True)
-        return all(each.value != b"old" for each in topics.Consume(request))
-
-    eventually("the topic is compacted", is_compacted)
+    _wait_for_compaction(clients, compacted, b"filler")
 
     def verify() -> None:
         records = read_topic(clients, topic)
@@ -94,6 +100,38 @@ def write(clients: Clients, content: Content) -> Verify:
         with closing(Consumer(group)) as consumer:
             offsets = retry(_call, consumer.committed, [TopicPartition(wide, each) for each in metadata], WAIT_S_MAX)
         assert_same("committed offsets", {each.partition: each.metadata for each in offsets}, metadata)
+
+    return verify
+
+
+def write_extreme_numbers(clients: Clients, content: Content) -> Verify:
+    """Compacts a topic with the largest durations and timestamps, an aborted transaction and a compressed batch."""
+    durations = ("delete.retention.ms", "retention.ms", "retention.bytes", "segment.ms", "max.compaction.lag.ms")
+    configs = {"cleanup.policy": "compact,delete", "segment.bytes": str(KIB), "min.cleanable.dirty.ratio": "0.01"}
+    topic = create_topic(clients, content.name(249), configs=configs | dict.fromkeys(durations, str(LONG_MAX)))
+    group, metadata = clients.kafka({"group.id": content.name(1024)}), content.text(4 * KIB - 1)
+    expected = {b"deleted": b"", b"compressed": content.randbytes(KIB) * (14 * KIB), b"filler": bytes(KIB)}
+    settings = {"transactional.id": content.name(255), "transaction.timeout.ms": 900_000, "compression.type": "zstd"}
+    producer = Producer(clients.kafka(settings))
+    producer.init_transactions(WAIT_S_MAX)
+    producer.begin_transaction()
+    producer.produce(topic, b"old", b"aborted")
+    producer.flush(WAIT_S_MAX)
+    producer.abort_transaction(WAIT_S_MAX)
+    producer.begin_transaction()
+    for key, value in ((b"deleted", b"old"), (b"compressed", expected[b"compressed"]), (b"deleted", None)):
+        producer.produce(topic, value, key, timestamp=1 if value is None else LONG_MAX)
+    with closing(Consumer(group)) as consumer:
+        offsets = [TopicPartition(topic, 0, LONG_MAX, metadata)]
+        producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), WAIT_S_MAX)
+    producer.commit_transaction(WAIT_S_MAX)
+    _wait_for_compaction(clients, topic, expected[b"filler"])
+
+    def verify() -> None:
+        assert_same("records", {each.key: each.value for each in read_topic(clients, topic)}, expected)
+        with closing(Consumer(group)) as consumer:
+            (offset,) = retry(_call, consumer.committed, [TopicPartition(topic, 0)], WAIT_S_MAX)
+        assert_same("the committed offset", {offset.offset: offset.metadata}, {LONG_MAX: metadata})
 
     return verify
 

@@ -33,7 +33,8 @@ def write(clients: Clients, content: Content) -> Verify:
     send = partial(retry, _send, clients)
     value = content.randbytes(VALUE_BYTES)
     send(("SET", "string", value))
-    expected = {("GET", "string"): digest(value)}
+    send(("PEXPIREAT", "string", 2**63 - 1))
+    expected = {("GET", "string"): digest(value), ("PEXPIRETIME", "string"): digest(2**63 - 1)}
 
     # Collections have no size limit. The transaction, and the expiring keys together, exceed one Raft command.
     a, b, c, d = sorted(content.randbytes(MIB) for _ in range(4))
@@ -48,15 +49,18 @@ def write(clients: Clients, content: Content) -> Verify:
     expected |= {read: digest(reply) for _, read, reply in writes}
     send(("EVAL", "return redis.call('SET', KEYS[1], string.rep(ARGV[1], 17))", 1, "script", a))
     expected["GET", "script"] = digest(a * 17)
+    send(("RESTORE", "restored", 0, send(("DUMP", "hash")), "REPLACE"))
+    expected["HMGET", "restored", a, c] = digest([b, d])
+    send(("PUBLISH", a, value[: 17 * MIB]))
     text = content.text(MIB)
     library = f"#!lua name=large\nredis.register_function('text', function() return '{text}' end)"
     send(("FUNCTION", "LOAD", "REPLACE", library))
     expected["FCALL", "text", 0] = digest(text.encode())
     send(("MULTI",), *(("SET", content.randbytes(MIB), "", "PX", 1000) for _ in range(17)), ("EXEC",))
-    eventually("the keys expire", lambda: send(("DBSIZE",)) == 7)
+    eventually("the keys expire", lambda: send(("DBSIZE",)) == 8)
 
     def verify() -> None:
         assert_same("replies", {read: digest(send(read)) for read in expected}, expected)
-        assert send(("DBSIZE",)) == 7
+        assert send(("DBSIZE",)) == 8
 
     return verify

@@ -21,8 +21,10 @@ def _settings(content: Content, bucket: str) -> dict[str, tuple[dict, dict]]:
     tags = {"TagSet": [{"Key": f"{n:02}{content.wide(126)}", "Value": content.wide(256)} for n in range(50)]}
     origins = [{"AllowedMethods": ["GET"], "AllowedOrigins": [content.name(10_000)]} for _ in range(100)]
     expiry = {"Status": "Enabled", "Expiration": {"Date": datetime(2020, 1, 1, tzinfo=UTC)}}
-    prefixes = ["expired/", *(content.text(600) for _ in range(999))]
+    prefixes = ["expired/", *(content.text(600) for _ in range(998))]
     rules = {"Rules": [{"ID": content.text(255), "Filter": {"Prefix": each}, **expiry} for each in prefixes]}
+    latest = {"Expiration": {"Days": 2**31 - 1}, "NoncurrentVersionExpiration": {"NoncurrentDays": 2**31 - 1}}
+    rules["Rules"].append({"ID": "latest", "Filter": {"Prefix": "objects/"}, "Status": "Enabled", **latest})
     return {
         "policy": ({"Policy": json.dumps(policy)}, {"Policy": json.dumps(policy)}),
         "tagging": ({"Tagging": tags}, tags),
@@ -64,8 +66,10 @@ def write(clients: Clients, content: Content) -> Verify:
     upload["UploadId"] = s3.create_multipart_upload(Key=multipart, **attributes)["UploadId"]
     parts = {9_999: content.randbytes(5 * MIB), 10_000: content.randbytes(MIB)}
     etags = [{"PartNumber": n, "ETag": s3.upload_part(PartNumber=n, Body=parts[n], **upload)["ETag"]} for n in parts]
+    copied = s3.upload_part_copy(PartNumber=1, CopySource={"Bucket": bucket, "Key": large}, **upload)
+    etags.insert(0, {"PartNumber": 1, "ETag": copied["CopyPartResult"]["ETag"]})
     s3.complete_multipart_upload(MultipartUpload={"Parts": etags}, **upload, ignore=["NoSuchUpload"])
-    bodies |= {copy: bodies[small], multipart: b"".join(parts.values())}
+    bodies |= {copy: bodies[small], multipart: b"".join([bodies[large], *parts.values()])}
 
     deleted = [new_key("deleted/") for _ in range(1000)]
     deletion = {"Objects": [{"Key": key} for key in deleted], "Quiet": True}
