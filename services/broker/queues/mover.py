@@ -5,8 +5,9 @@ messages under deduplication IDs, and then removes them from the source. After a
 leader repeats the copy and the destination drops it. A message is never lost. It is duplicated only if the repetition
 comes later than the destination's deduplication window.
 
-While a dead-letter queue does not exist, the messages that reached the delivery limit return to their own queue. A
-message that cannot be copied stays in its queue and is reported, and the others continue.
+While a dead-letter queue does not exist, the messages that reached the delivery limit return to their own queue. So do
+those that are still waiting when an SQS queue's redrive policy is removed. A message that cannot be copied stays in its
+queue and is reported, and the others continue.
 """
 
 import asyncio
@@ -149,7 +150,7 @@ class MessageMover:
     async def _forward_dead_letters(self, name: str, queue: Queue) -> None:
         record = queue.record
         destination = record.policy.dead_letter_queue
-        if (target := await self._find_queue(destination)) is None:
+        if not destination or (target := await self._find_queue(destination)) is None:
             await self._restore_dead_letters(name, queue)
             return
         letters = await self._next_dead_letters(name, queue, min(_free_slots(target), self._read_count(name, queue)))
@@ -227,7 +228,11 @@ class MessageMover:
 
 
 def _has_dead_letters_to_forward(queue: Queue) -> bool:
-    return bool(queue.record.policy.dead_letter_queue and queue.dead)
+    policy = queue.record.policy
+    if policy.dead_letter_queue:
+        return bool(queue.dead)
+    # An SQS queue without a redrive policy has no delivery limit, and SQS clients cannot reach its dead letters.
+    return policy.drop_expired and not queue.record.settings.deliveries_max and bool(queue.exhausted)
 
 
 def _has_running_move(queue: Queue) -> bool:

@@ -5,6 +5,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from services.broker.api.sqs.attributes import with_attributes
 from services.broker.queues.commands import DeleteQueue, ReceiptHandle, RejectMessages
 from services.broker.queues.queue import Queue
 from services.broker.queues.records import MoveStatus, QueueDefinition, QueuePolicy, QueueSettings, SendOptions
@@ -92,6 +93,22 @@ def test_message_stays_receivable_without_its_dead_letter_queue(group, is_in_tra
             await asyncio.sleep(5)
         await asyncio.sleep(100)
         assert (len(source.live), source.record.groups) == (0, {}), "the retention period still applies"
+
+    with_queues(test)
+
+
+@pytest.mark.parametrize("group", [None, "g"])
+def test_waiting_dead_letters_return_when_the_redrive_policy_is_removed(group):
+    async def test(broker, queues):
+        source, dead = await create_pair(queues)
+        await queues.send("source", [SMALL] * 2, [SendOptions(group=group)] * 2)
+        await broker.node.backup_hold.hold(10)
+        await queues.receive_batched("source", 10, 0, 0)
+        await queues.redefine("source", lambda definition: with_attributes(definition, {"RedrivePolicy": ""}))
+        assert len(source.dead) == 2
+        await asyncio.sleep(20)
+        received = await queues.receive_batched("source", 10, 1000, 0)
+        assert ([each.number for each, _ in received], len(dead.live)) == ([0, 1], 0)
 
     with_queues(test)
 
