@@ -110,8 +110,9 @@ class Schedule(Struct, frozen=True, omit_defaults=True):
         backfills = isinstance(timing, OneTime) or (self.missed == "all" and self.start_ms > 0 and not last_ms)
         earliest_ms = 0 if backfills and not resuming else min(now_ms, next_ms or now_ms)
         delay_ms = timing.interval_ms if isinstance(timing, Interval) and not timing.starts_immediately else 0
-        keeps_phase = next_ms and (old.expression, old.start_ms) == (self.expression, self.start_ms)
-        anchor_ms = self.start_ms or (next_ms if keeps_phase else now_ms + delay_ms)
+        phase_ms = next_ms or last_ms  # A paused or ended schedule has no next due time.
+        keeps_phase = phase_ms and (old.expression, old.start_ms) == (self.expression, self.start_ms)
+        anchor_ms = self.start_ms or (phase_ms if keeps_phase else now_ms + delay_ms)
         return self.due_after(max(self.start_ms - 1, earliest_ms - 1, last_ms), anchor_ms)
 
     def due_after(self, after_ms: int, anchor_ms: int) -> int:

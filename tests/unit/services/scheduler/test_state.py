@@ -10,6 +10,7 @@ from services.scheduler.commands import DeleteSchedule, DueRun, PutSchedule, Rec
 from services.scheduler.pool import SHARED_WORKERS_MAX, TARGET_WORKERS_MAX, WORKERS_MAX, WorkerSlots
 from services.scheduler.schedule import Progress, Run, Schedule
 from services.scheduler.state import HISTORY_RUNS, PENDING_RUNS_MAX, Cursor, SchedulerState, decode_record
+from services.scheduler.timing import NEVER
 
 JOB = Schedule("job", "every 1s", QueueTarget("jobs"))
 
@@ -67,6 +68,13 @@ def test_a_change_is_rejected_if_a_run_has_started_meanwhile():
 def test_a_new_end_time_keeps_the_phase_of_an_interval(expression):
     old = replace(JOB, expression=expression)
     assert replace(old, end_ms=10**10).first_due_ms(5000, Progress(old, 3_601_000, 1000)) == 3_601_000
+
+
+@pytest.mark.parametrize("expression", ["rate(1 hour)", "every 1h"])
+@pytest.mark.parametrize(("now_ms", "due_ms"), [(5000, 3_601_000), (4_000_000, 7_201_000)])
+def test_resuming_keeps_the_phase_of_an_interval(expression, now_ms, due_ms):
+    schedule = replace(JOB, expression=expression)
+    assert schedule.first_due_ms(now_ms, Progress(replace(schedule, paused=True), NEVER, 1000)) == due_ms
 
 
 def test_outdated_decisions_and_results_are_ignored():
