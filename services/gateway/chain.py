@@ -138,13 +138,18 @@ def _make_chain(
     if (route.request_headers, route.reply_headers) != (HeaderEdits(), HeaderEdits()):
         # After `auth`, so that a route can edit the headers that it sets.
         filters.append(HeaderFilter(route.request_headers, route.reply_headers))
+    stripping: dict[str, list[HandlerWrapper]] = {name: [] for _, name in route.upstreams()}
     if (users := context.trust.users) is not None:
         # After `auth` and `request_headers`, whose credentials take precedence. Only a cluster with users loads this.
-        from services.gateway.auth.cluster_credentials import create_credential_filter
+        from services.gateway.auth import cluster_credentials
 
-        credentials = create_credential_filter(route, file, users, has_tls=context.verifies_certificates)
+        has_tls = context.verifies_certificates
+        credentials = cluster_credentials.create_credential_filter(route, file, users, has_tls=has_tls)
         if credentials is not None:
             filters.append(credentials)
+        for name, wrappers in stripping.items():
+            if not cluster_credentials.receives_credentials(route, file, name):
+                wrappers.append(cluster_credentials.CredentialStrippingHandler)
     if route.maps_paths:
         # After `reply_headers`, whose edits to the response must be applied last.
         balancings = [file.upstreams[name].balancing for _, name in route.upstreams()]
@@ -169,11 +174,12 @@ def _make_chain(
         first.append(partial(CompressionHandler, route.compression))
     if route.upstream and route.mirror is not None:
         # Before the split, so that requests to all of the route's upstreams are mirrored.
-        first.append(partial(MirrorHandler, route.mirror.share, upstreams[route.mirror.upstream], random))
+        mirrored = _wrap_handler(stripping[route.mirror.upstream], upstreams[route.mirror.upstream], watching)
+        first.append(partial(MirrorHandler, route.mirror.share, mirrored, random))
     sides: dict[str, Handler] = {}
     for name in [name for key, name in route.upstreams() if key != "mirror"]:
         upstream = upstreams[name]
-        before: list[HandlerWrapper] = []
+        before = list(stripping[name])
         if upstream.spec.held_bytes_max:
             # Before all stages that wait for a server or measure its latency.
             before.append(partial(BodyBufferingHandler, upstream.spec.held_bytes_max))

@@ -10,7 +10,7 @@ from cluster.users.logins import LoginThrottled
 from cluster.users.tokens import TOKEN_PREFIXES
 from services.gateway.auth.browser_tokens import is_unsafe_cross_origin, trusted_origins
 from services.gateway.cors import CorsOptions
-from services.gateway.proxy.exchange import Exchange, Filter, GatewayResponse
+from services.gateway.proxy.exchange import Exchange, Filter, GatewayResponse, Handler
 from services.gateway.proxy.heads import CREDENTIAL_HEADERS, parse_header_lines
 from services.gateway.routing.defaults import accepts_cluster_tokens, is_registered_application
 from services.gateway.routing.route import Route, RouteFile
@@ -30,12 +30,23 @@ def create_credential_filter(route: Route, file: RouteFile, users: "ProcessUsers
     """Returns the filter that a route needs in a cluster with users, or None."""
     if not route.upstream:
         return None
-    is_application = is_registered_application(file.upstreams[route.upstream])
-    if route.forwards_credentials is False or (route.forwards_credentials is None and is_application):
-        return CredentialStrippingFilter(users)
+    if not all(receives_credentials(route, file, name) for _, name in route.upstreams()):
+        return CredentialDetectionFilter(users)
     if has_tls and all(accepts_cluster_tokens(file.upstreams[name]) for _, name in route.upstreams()):
         return CertificateFilter(users, route.cors)
     return None
+
+
+def receives_credentials(route: Route, file: RouteFile, name: str) -> bool:
+    """Returns whether the upstream `name` of a route receives the tokens and passwords of the cluster's users."""
+    if route.forwards_credentials is False:
+        return False
+    if route.forwards_credentials and name == route.upstream:
+        return True
+    upstream = file.upstreams[name]
+    if upstream.receives_credentials is not None:
+        return upstream.receives_credentials
+    return not is_registered_application(upstream)
 
 
 class CertificateFilter(Filter):
@@ -63,8 +74,25 @@ class CertificateFilter(Filter):
         exchange.has_session = True
 
 
-class CredentialStrippingFilter(Filter):
-    """Strips the cluster's tokens and passwords from a request. An application's own credentials pass through."""
+class CredentialStrippingHandler:
+    """A `Handler` that strips the credentials that `CredentialDetectionFilter` found before one upstream sees them."""
+
+    def __init__(self, handler: Handler) -> None:
+        self._handler = handler
+
+    def handle(self, exchange: Exchange) -> None:
+        if exchange.cluster_credentials:
+            found = [[(header, value.strip())] for header, value in exchange.cluster_credentials]
+            lines = exchange.lines.splitlines(keepends=True)
+            exchange.lines = b"".join(line for line in lines if parse_header_lines(line) not in found)
+        self._handler.handle(exchange)
+
+
+class CredentialDetectionFilter(Filter):
+    """Finds the cluster's tokens and passwords in a request, as opposed to an application's own credentials.
+
+    It does not strip them, because filters run before a split or a mirror selects the upstream.
+    """
 
     def __init__(self, users: "ProcessUsers") -> None:
         self._users = users
@@ -83,15 +111,15 @@ class CredentialStrippingFilter(Filter):
             basic = parse_basic(text)
             token = text.rpartition(" ")[2] if basic is None else basic[1].decode("latin-1")
             if token.startswith(TOKEN_PREFIXES) or self._users.access.find_token(token) is not None:
-                _strip(exchange, header, value)
+                exchange.cluster_credentials += ((header, value),)
             elif basic is not None and self._users.access.find_user(basic[0]) is not None:
                 if self._users.logins.find_cached(*basic, _peer(exchange)) is not None:
-                    _strip(exchange, header, value)
+                    exchange.cluster_credentials += ((header, value),)
                 elif not self._foreign.get(self._foreign_key(value)):
                     unverified.append((header, value, basic))
-        return asyncio.ensure_future(self._strip_passwords(exchange, unverified)) if unverified else None
+        return asyncio.ensure_future(self._verify_passwords(exchange, unverified)) if unverified else None
 
-    async def _strip_passwords(
+    async def _verify_passwords(
         self, exchange: Exchange, candidates: list[tuple[bytes, bytes, tuple[str, bytes]]]
     ) -> GatewayResponse | None:
         """Verifies passwords as logins, with their limits, because the application can observe the result."""
@@ -104,7 +132,7 @@ class CredentialStrippingFilter(Filter):
             except LoginFailed:
                 self._foreign.put(key, True)
             else:
-                _strip(exchange, header, value)
+                exchange.cluster_credentials += ((header, value),)
         return None
 
     def _foreign_key(self, value: bytes) -> tuple[int, bytes]:
@@ -113,8 +141,3 @@ class CredentialStrippingFilter(Filter):
 
 def _peer(exchange: Exchange) -> str:
     return f"{exchange.original_client.address}:0"
-
-
-def _strip(exchange: Exchange, header: bytes, value: bytes) -> None:
-    lines = exchange.lines.splitlines(keepends=True)
-    exchange.lines = b"".join(line for line in lines if parse_header_lines(line) != [(header, value.strip())])

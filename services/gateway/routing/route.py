@@ -86,8 +86,8 @@ class Route(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     auth: AuthOptions | None = None
     """The route's authentication and authorization settings, or None to allow all clients."""
     forwards_credentials: bool | None = None
-    """Whether the upstream receives the tokens and passwords of the cluster's users. None: Orrery's own services and
-    fixed `addresses` do, and other services in the registry do not.
+    """Overrides `receives_credentials` on this route. True applies only to `upstream`; false also applies to the
+    upstreams of `split` and `mirror`.
     """
     networks: NetworkOptions | None = None
     """Allowed and denied client networks. None: no restriction."""
@@ -217,6 +217,10 @@ class UpstreamSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     endpoint: str = ""
     """The instance metadata key that holds the address to use. Instances without it use their registered address.
     Empty: `grpc` if `protocol` is `h2`, else no key.
+    """
+    receives_credentials: bool | None = None
+    """Whether the servers receive the tokens and passwords of the cluster's users. None: Orrery's own services and
+    fixed `addresses` do, and other services in the registry do not.
     """
     weights: dict[str, Annotated[int, Meta(ge=0, le=65_535)]] = {}
     """Load-balancing weights by address, such as `{"10.0.0.5:8080" = 3}`. The default weight is 1."""

@@ -13,6 +13,7 @@ class ExchangeCopy(Exchange):
         self.cached_original_client = original.original_client
         self.upstream_target = original.upstream_target
         self.lines = original.lines
+        self.cluster_credentials = original.cluster_credentials
         self.timeout_s = original.timeout_s
         self.deadline_s = original.deadline_s
         self.has_body = original.has_body

@@ -84,10 +84,13 @@ async def running_proxy(
     cache_bytes: int = 1 << 20,
     held_bytes_max: int = 0,
     balancing: BalancingOptions = BALANCING,
+    receives_credentials: bool | None = None,
+    others: dict[str, Upstream] | None = None,
 ) -> AsyncIterator[LocalProxy]:
     """Runs a proxy in front of a server that calls `serve` for each connection.
 
     `addresses` precede that server in the upstream's list. `service` is the upstream's name in the registry.
+    Routes refer to that upstream as `u`, and can also use the running upstreams in `others`.
     """
 
     open_: set[asyncio.StreamWriter] = set()
@@ -111,21 +114,24 @@ async def running_proxy(
         pool=pool,
         held_bytes_max=held_bytes_max,
         balancing=balancing,
+        receives_credentials=receives_credentials,
     )
     net = EventLoopNet()
     upstream = Upstream("u", spec, StaticSource(addresses), net, SystemRandomness())
     upstream.start()
     proxy = Proxy(net, clock, "127.0.0.1:0", limits, trusted=[ip_network(trusted)], tls=tls)
-    file = RouteFile(routes or (Route(path="/*", upstream="u"),), {"u": spec}, issuers or {}, logins=logins or {})
+    upstreams = {"u": upstream, **(others or {})}
+    specs = {name: each.spec for name, each in upstreams.items()}
+    file = RouteFile(routes or (Route(path="/*", upstream="u"),), specs, issuers or {}, logins=logins or {})
     trust = AuthProviders(net, clock, api_keys_file)
     store = ResponseStore(cache_bytes)
-    made = build_route_chains(file, {"u": upstream}, ChainContext(clock, SystemRandomness(), trust, replies=store))
+    made = build_route_chains(file, upstreams, ChainContext(clock, SystemRandomness(), trust, replies=store))
     chains = [
         RouteChain(each.route, each.handler, (*each.filters, *filters), each.watching, speaks_json=each.speaks_json)
         for each in made
     ]
     table = RouteTable((chain.route, chain) for chain in chains)
-    proxy.routing = CompiledRoutes(table, chains, {"u": upstream}, token_parameter_pattern(file))
+    proxy.routing = CompiledRoutes(table, chains, upstreams, token_parameter_pattern(file))
     await proxy.start()
     trusting = asyncio.create_task(trust.run())
     try:
