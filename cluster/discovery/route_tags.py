@@ -15,16 +15,6 @@ class RouteTarget(NamedTuple):
     prefix: str
     """The path prefix without its outer slashes. Empty matches any path."""
 
-    def overlaps(self, other: "RouteTarget") -> bool:
-        """Returns whether one target lies within the other. `/` is a fallback, so it overlaps only itself.
-
-        A target with a host does not overlap one without a host. Case is ignored, as some servers do.
-        """
-        if not (self.host or self.prefix) or not (other.host or other.prefix):
-            return self == other
-        shorter, longer = sorted((f"{each.prefix.lower()}/".lstrip("/") for each in (self, other)), key=len)
-        return longer.startswith(shorter) and (host_covers(self.host, other.host) or host_covers(other.host, self.host))
-
 
 def parse_route_target(text: str) -> RouteTarget:
     """Splits `[HOST]/PREFIX`. The gateway validates the two parts. Raises ValueError."""

@@ -8,10 +8,11 @@ checked against other services commits only if the marker is unchanged. A marker
 content and which every release can read.
 """
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
-from itertools import chain
+from itertools import accumulate
 from typing import TYPE_CHECKING
 from zlib import crc32
 
@@ -21,6 +22,7 @@ from services.registry.catalogue import MemoryCatalogue
 from services.registry.domain import Instance, fold_case
 from services.registry.interface import PermissionDenied
 from services.registry.records import Key, KeyKind
+from services.registry.route_index import RouteIndex
 from services.registry.write_plans import TOMBSTONE, WritePlan, add_revision_guard
 
 if TYPE_CHECKING:
@@ -29,7 +31,6 @@ if TYPE_CHECKING:
 MARKERS_MAX = 64
 """The number of marker records. It limits the operations that they add to a transaction."""
 _KIND = "service"
-_ANY_GROUP = "*."
 
 
 def serialize_route_changes(principal: "Principal", plan: WritePlan, catalogue: MemoryCatalogue) -> None:
@@ -57,19 +58,20 @@ def authorize_route_tags(
     registered = tags_by_service()
     for target in _route_targets(_own_tags(instance, registered)):
         wanted.pop(target, None)
-    foreign: dict[str, list[tuple[str, RouteTarget]]] = {}
-    for service, tags in registered.items() if wanted else ():
-        if (targets := _route_targets(tags)) and not principal.allows("write", fold_case(service), _KIND):
-            for target in targets:
-                # Only a user with all permissions can add a pattern such as `*.localhost`, which spans groups.
-                group = _ANY_GROUP if _overlap_group(target).startswith("*.") else _overlap_group(target)
-                foreign.setdefault(group, []).append((fold_case(service), target))
+    if not wanted:
+        return
+    foreign = RouteIndex(
+        (target, fold_case(service))
+        for service, tags in registered.items()
+        if (targets := _route_targets(tags)) and not principal.allows("write", fold_case(service), _KIND)
+        for target in targets
+    )
+    reserved = _ReservedNames(principal.access)
     for target, tag in wanted.items():
-        others = chain(foreign.get(_overlap_group(target), ()), foreign.get(_ANY_GROUP, ()))
-        needed = next((service for service, other in others if target.overlaps(other)), None)
-        reason = "it overlaps a route of another service"
-        if needed is None:
-            needed, reason = _required_name(principal.access, target)
+        needed, reason = _required_name(reserved, target)
+        needs_all_services = needed is None and bool(reason)
+        if not needs_all_services and (owner := foreign.find_overlap(target)) is not None:
+            needed, reason = owner, "it overlaps a route of another service"
         if reason and not principal.authorize("write", needed, _KIND):
             raise PermissionDenied(f'Permission denied: the tag "{tag}" is rejected: {reason}')
 
@@ -84,7 +86,7 @@ def _overlap_group(target: RouteTarget) -> str:
     return ".".join(target.host.split(".")[-2:]) or f"/{target.prefix.lower().partition('/')[0]}"
 
 
-def _required_name(access: "AccessControl", target: RouteTarget) -> tuple[str | None, str]:
+def _required_name(reserved: "_ReservedNames", target: RouteTarget) -> tuple[str | None, str]:
     """Returns the service (None: all services) on which a free route needs `write`, and the reason, if it needs any."""
     host = target.host
     if is_gateway_host(host) or (host.startswith("*.") and not host.endswith(".localhost")):
@@ -94,27 +96,36 @@ def _required_name(access: "AccessControl", target: RouteTarget) -> tuple[str | 
         name = host.partition(".")[0]
         return name, f"this host requires 'service:write' on \"{name}\""
     name = fold_case(host.split(".")[-2] if host else target.prefix.partition("/")[0])
-    if name and _is_named_by_a_grant(access, name):
+    if name and name in reserved:
         return name, f"it is reserved for users with 'service:write' on \"{name}\""
     return None, ""
 
 
-def _is_named_by_a_grant(access: "AccessControl", name: str) -> bool:
-    """Returns whether a grant for some services, as opposed to all of them, allows writing this one."""
-    directory, key = access.directory, name.encode()
-    if directory is None:
-        return True
-    return any(
-        grant.start <= key < grant.end
-        and not grant.deny
-        and grant.service in (access.service, ALL)
-        and grant.kind in ("", _KIND)
-        and not {"write", ALL}.isdisjoint(grant.actions)
-        for grants in chain(
-            (user.grants for user in directory.users.values()), (role.grants for role in directory.roles.values())
+class _ReservedNames:
+    """The service names that a grant for some services, as opposed to all of them, allows writing."""
+
+    def __init__(self, access: "AccessControl") -> None:
+        directory = access.directory
+        self._is_unknown = directory is None
+        holders = () if directory is None else (directory.users.values(), directory.roles.values())
+        ranges = sorted(
+            (grant.start, grant.end)
+            for each in holders
+            for holder in each
+            for grant in holder.grants
+            if not grant.deny
+            and grant.service in (access.service, ALL)
+            and grant.kind in ("", _KIND)
+            and not {"write", ALL}.isdisjoint(grant.actions)
         )
-        for grant in grants
-    )
+        self._starts = [start for start, _ in ranges]
+        self._ends = list(accumulate((end for _, end in ranges), max))
+        """The greatest end of the ranges up to each position."""
+
+    def __contains__(self, name: str) -> bool:
+        key = name.encode()
+        count = bisect_right(self._starts, key)
+        return self._is_unknown or (count > 0 and key < self._ends[count - 1])
 
 
 def _route_targets(tags: Iterable[str]) -> dict[RouteTarget, str]:

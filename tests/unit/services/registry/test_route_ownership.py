@@ -1,6 +1,7 @@
 """The route tags that a user may register."""
 
 import asyncio
+import cProfile
 
 import pytest
 
@@ -52,6 +53,23 @@ def test_routes_of_others_need_a_wider_grant(target: str, reason: str) -> None:
     with pytest.raises(PermissionDenied, match=reason):
         register(target, WRITE.for_prefix(b"blog"))
     register(target, WRITE)
+
+
+@pytest.mark.parametrize("form", ["/z/{}", "/{}", "{}.z.localhost/", "*.{}.z.localhost/"])
+def test_work_is_linear_in_the_number_of_routes_and_grants(form: str) -> None:
+    def count_calls(size: int) -> int:
+        users = LocalUsers("registry", SystemClock())
+        users.set_user("ann", *(WRITE.for_name(b"shop%d" % number) for number in range(size // 4)))
+        users.set_user("bob", WRITE.for_name(b"blog"))
+        principal = users.access.principal(users.directory.users["bob"])
+        own, foreign = ([f"route={form.format(f'{side}{number}')}" for number in range(size)] for side in "ab")
+        with cProfile.Profile() as profile:
+            authorize_route_tags(
+                principal, Instance("node", "1", "blog", tags=tuple(own)), lambda: {"shop": {*foreign}}
+            )
+        return sum(entry.callcount for entry in profile.getstats())
+
+    assert count_calls(400) < 5 * count_calls(100)
 
 
 @pytest.mark.parametrize("first_user", ["shop", "root"])
