@@ -7,8 +7,8 @@ import grpc.aio
 from cluster.service.features import Features
 from runtime import Clock
 
-STREAMS = "otlp-streams"
-"""The feature of members that write scope labels and apply the IDs of deltas."""
+STREAMS = "otlp-series-owners"
+"""The feature of members that store the owners of series and apply the IDs of deltas."""
 FEATURES = Features("orrery.telemetry.v1.Features", "List", (STREAMS,))
 CHECK_INTERVAL_S = 10.0
 

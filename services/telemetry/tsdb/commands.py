@@ -12,7 +12,7 @@ import numpy as np
 from cluster.replica import Command, CommandRefused, Steps
 from services.telemetry.series import NAME_LABEL, Labels
 from services.telemetry.tsdb import state as records
-from services.telemetry.tsdb.deltas import LateDelta, add_delta
+from services.telemetry.tsdb.deltas import LateDelta, RecentDeltas, add_delta
 from services.telemetry.tsdb.head import Head
 from services.telemetry.tsdb.index import REMOVALS_PER_STEP
 from services.telemetry.tsdb.labels import make_labels, metric_name
@@ -20,11 +20,13 @@ from services.telemetry.tsdb.runs import Column
 from services.telemetry.tsdb.state import (
     Block,
     FamilyMetadata,
+    Owner,
     StoredBatch,
     TargetStatus,
     TsdbState,
     compress_series_ids,
     encode_record,
+    owner_key,
     record_key,
 )
 
@@ -106,11 +108,12 @@ class AppendSamples(Command[TsdbState, dict[int, str]], tag="TsdbAppend"):
     ) -> list[tuple[int, int, float]]:
         """Converts counter increments to totals. Ignores those that were already added, so retries are safe."""
         totals = []
+        written: dict[int, RecentDeltas] = {}
         for position, (reference, time_ms, increment) in enumerate(self.increments):
             series_id = reference if reference > 0 else assigned[~reference]
             increment_id = self.increment_ids[position] if self.increment_ids else 0
             try:
-                if series_id and (total := add_delta(state, series_id, time_ms, increment, increment_id)):
+                if series_id and (total := add_delta(state, series_id, time_ms, increment, increment_id, written)):
                     totals.append((series_id, *total))
             except LateDelta:
                 rejected[~position] = "a delta is older than the recent ones of its series"
@@ -121,6 +124,35 @@ def should_store_metadata(state: TsdbState, name: str, description: FamilyMetada
     """Returns whether a metric family's metadata (type, help, unit) is new and within the family limit."""
     known = state.descriptions.get(name)
     return len(state.descriptions) < FAMILIES_MAX if known is None else description not in known
+
+
+class Claim(NamedTuple):
+    """A request to make an OTLP stream the owner of all of `series`, or of none."""
+
+    series: tuple[Labels, ...]
+    owner: Owner
+    replaced: list[int]
+    """The streams that the proposer has found to have ended. Any other owner makes the claim fail."""
+
+
+class ClaimSeries(Command[TsdbState, bool], tag="TsdbClaimSeries"):
+    """Stores the owners of series. Returns whether no claim has failed. All members must support this command."""
+
+    claims: list[Claim]
+    owners_max: int
+    """The number of owners at which further series stay without one."""
+
+    def apply(self, state: TsdbState) -> bool:
+        is_granted = True
+        for series, owner, replaced in self.claims:
+            current = {state.owners[labels].stream for labels in series if labels in state.owners}
+            if not current <= {owner.stream, *replaced}:
+                is_granted = False
+            elif current or len(state.owners) < self.owners_max:
+                for labels in series:
+                    state.owners[make_labels(labels)] = owner
+                    state.put(owner_key(labels), encode_record((labels, owner)))
+        return is_granted
 
 
 class BeginBlock(Command[TsdbState, int], tag="TsdbBeginBlock"):
@@ -187,7 +219,7 @@ class CommitBlock(Command[TsdbState, None], tag="TsdbCommitBlock"):
 
 
 class DeleteBlocks(Command[TsdbState, None], tag="TsdbDeleteBlocks"):
-    """Deletes blocks, and the series and descriptions that no remaining sample refers to.
+    """Deletes blocks, and the series, owners and descriptions that no remaining sample refers to.
 
     Queries run between the steps, and see the series disappear gradually. The epoch changes in the last step, which
     invalidates every ID that was looked up before. The blocks are also deleted in that step: otherwise retention could
@@ -197,6 +229,7 @@ class DeleteBlocks(Command[TsdbState, None], tag="TsdbDeleteBlocks"):
     block_ids: list[int]
 
     def apply(self, state: TsdbState) -> Steps[None]:
+        yield from _delete_unused_owners(state)
         unused = state.series.all_ids()
         unused = unused[~np.isin(unused, np.fromiter(state.head.ids | state.frozen.ids, np.int64))]
         for block in reversed(state.blocks):
@@ -231,6 +264,16 @@ def _delete_blocks(state: TsdbState, block_ids: list[int]) -> None:
             for number in range(block.pages):
                 state.delete(record_key(records.PAGE, block.id, number))
     state.set_blocks(block for block in state.blocks if block.id not in block_ids)
+
+
+def _delete_unused_owners(state: TsdbState) -> Steps[None]:
+    """Deletes the owners of series that were deleted earlier, or whose first write failed."""
+    for count, labels in enumerate([*state.owners], 1):
+        if labels not in state.series.ids:
+            del state.owners[labels]
+            state.delete(owner_key(labels))
+        if count % REMOVALS_PER_STEP == 0:
+            yield
 
 
 def _delete_series(state: TsdbState, ids: Column) -> Steps[None]:

@@ -30,5 +30,3 @@ class TsdbSection(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
     """Maximum number of series in all blocks. Above 90% of it, the oldest blocks are deleted early."""
     sample_age_s_max: _Positive = 3600
     """Maximum age in seconds that a sample may have when it is written."""
-    otlp_scope_labels: bool = False
-    """Whether OTLP metrics get the labels `otel_scope_*`, which name the library that produced them."""

@@ -28,14 +28,19 @@ class RecentDeltas(msgspec.Struct, array_like=True):
     """The time and ID of each delta, in ascending order."""
 
 
-def add_delta(state: TsdbState, series_id: int, time_ms: int, value: float, delta_id: int) -> tuple[int, float] | None:
+def add_delta(
+    state: TsdbState, series_id: int, time_ms: int, value: float, delta_id: int, written: dict[int, RecentDeltas]
+) -> tuple[int, float] | None:
     """Adds a delta, and returns the time and value of the new total, or None for a retry. Raises LateDelta.
 
-    A delta whose ID is 0 is added only if it is the newest of its series.
+    A delta whose ID is 0 is added only if it is the newest of its series. `written` collects the records that the
+    current command has written, by series ID, because `state.get` does not return them.
     """
     last_ms, total = state.totals.get(series_id, (-1, 0.0))
     key = record_key(RECENT_DELTAS, series_id)
-    recent = decode_record(stored, RecentDeltas) if delta_id and (stored := state.get(key)) else None
+    recent = written.get(series_id) if delta_id else None
+    if delta_id and recent is None and (stored := state.get(key)):
+        recent = decode_record(stored, RecentDeltas)
     if recent is None or recent.total_ms != last_ms:
         recent = RecentDeltas(last_ms, last_ms, [])
     if (time_ms, delta_id) in recent.deltas or (time_ms == last_ms and not recent.deltas):
@@ -51,4 +56,5 @@ def add_delta(state: TsdbState, series_id: int, time_ms: int, value: float, delt
         while len(deltas) > RECENT_DELTAS_MAX or deltas[0][0] < deltas[-1][0] - RECENT_MS:
             recent.horizon_ms = deltas.pop(0)[0]
         state.put(key, encode_record(recent))
+        written[series_id] = recent
     return state.totals[series_id]

@@ -8,7 +8,7 @@
 | summary | `NAME` (by `quantile`), `NAME_sum`, `NAME_count` |
 | exponential histogram | dropped |
 | resource | the labels `job` and `instance`, and `target_info` with the other attributes |
-| scope | the labels `otel_scope_*`, if they are enabled |
+| scope | no label, unless `otlp_streams` must separate two streams |
 
 Points with delta temporality become increments, which the replicas add to a running total.
 
@@ -37,18 +37,19 @@ from services.telemetry.records.wire import (
     iter_fields,
 )
 from services.telemetry.series import NAME_LABEL, Labels
-from services.telemetry.tsdb.index import LabelIndex
+from services.telemetry.tsdb.deltas import RECENT_DELTAS_MAX
 from services.telemetry.tsdb.labels import LABEL_BYTES_MAX, LABELS_MAX, label_validation_error, make_labels
 from services.telemetry.tsdb.otlp_labels import (
     STREAM_LABEL,
-    Attribute,
     attribute_labels,
     read_attributes,
     rename_reserved,
-    scope_labels,
+    text_size_bytes,
+    truncate_labels,
+    truncate_value,
 )
 from services.telemetry.tsdb.otlp_names import translate_metric_name, unit_suffixes
-from services.telemetry.tsdb.otlp_streams import ResourceStreams, Stream
+from services.telemetry.tsdb.otlp_streams import Stream, StreamPoints, stable_hash
 from services.telemetry.tsdb.runs import STALE
 from services.telemetry.tsdb.state import FamilyMetadata
 from services.telemetry.tsdb.writer import SampleBatch, WriteResult
@@ -73,8 +74,21 @@ _TARGET_VALUE_BYTES = (LABEL_BYTES_MAX, 1024, 256, 64)
 """The lengths to which the values of `target_info` are truncated in turn, until the series is within its limit."""
 _TARGET_ARRAY_BYTES_MAX = 32 << 10
 _BOUND_LABELS = {"histogram": ("le",), "summary": ("quantile",)}
-_ADDED_LABELS_MAX, _ADDED_BYTES_MAX = 3, 128
-"""The room that the name, a bound and STREAM_LABEL take in a series, besides the metric's name."""
+_SCOPE_NAME_BYTES_MAX = 96
+_ADDED_BYTES_MAX = 256
+"""The room that a name's suffix, a bound and STREAM_LABEL can take in a series."""
+_SIMULTANEOUS_DELTAS_MAX = RECENT_DELTAS_MAX // 2
+"""The number of deltas with one series and time in a request that get their own IDs. The last includes all others."""
+
+
+class _Scope(NamedTuple):
+    """An instrumentation scope."""
+
+    name: str
+    library: int
+    """A hash of the name and the attributes."""
+    version: int
+    """A hash of the version and the schema URL."""
 
 
 class _Origin(NamedTuple):
@@ -82,32 +96,51 @@ class _Origin(NamedTuple):
 
     identity: dict[str, str]
     """The labels `job` and `instance`."""
-    scope: dict[str, str]
+    scope: _Scope
     digest: bytes
     """A hash of the encoded resource and scope."""
+
+
+class _Metric(NamedTuple):
+    """The properties that the data points of a metric share."""
+
+    otlp_name: str
+    name: str
+    unit: str
+    kind: str
+    is_delta: bool
+    streams: dict[tuple[tuple[str, str], ...], Stream]
+    """The metric's streams by the keys and value types of their attributes."""
+
+    def stream(self, scope: _Scope, types: tuple[tuple[str, str], ...]) -> Stream:
+        """Returns the stream of the points whose attributes have the given keys and value types."""
+        if (stream := self.streams.get(types)) is None:
+            instrument = stable_hash((scope.library, self.otlp_name, [key for key, _ in types]))
+            stream_id = 0 if self.is_delta else stable_hash((instrument, scope.version, self.unit, self.kind, types))
+            stream = self.streams[types] = Stream(scope.name, instrument, stream_id)
+        return stream
 
 
 class OtlpConverter:
     """Converts one OTLP metrics export request to Prometheus series and samples."""
 
-    def __init__(self, stored: LabelIndex, *, has_scope_labels: bool) -> None:
-        self._stored = stored
-        self._has_scope_labels = has_scope_labels
-        self.has_added_labels = False
-        """Whether a series has a label that `previous_label_sets` removes."""
+    def __init__(self, *, has_delta_ids: bool) -> None:
+        self._has_delta_ids = has_delta_ids
+        self.groups: dict[tuple[tuple[Labels, ...], int], StreamPoints] = {}
+        """The converted points by their series and stream ID."""
         self.dropped = WriteResult()
         self.omitted = Counter[str]()
         """The number of dropped samples that are not data points of the request, by reason."""
         self.points = 0
         """The number of data points that were converted."""
-        self._labels: list[Labels] = []
+        self.labels: list[Labels] = []
+        """The series of each sample. The converted batch refers to this list."""
         self._times_ms: list[int] = []
         self._values: list[float] = []
         self._increment_ids: list[int] = []
         """The ID of each delta sample, which is the same when it is retried, and 0 for every other sample."""
-        self._streams = ResourceStreams(stored, self._labels)
-        self._increments: dict[tuple[Labels, int], int] = {}
-        """The index in `_values` of each delta sample, by series labels and timestamp in milliseconds."""
+        self._increments: dict[tuple[Labels, int], list[int]] = {}
+        """The positions of the delta samples, by series labels and timestamp in milliseconds."""
         self._descriptions: dict[str, FamilyMetadata] = {}
 
     async def convert(self, payload: bytes) -> SampleBatch:
@@ -121,9 +154,11 @@ class OtlpConverter:
                 yielded_at = work
                 await asyncio.sleep(0)
         times_ms, values = np.array(self._times_ms, np.int64), np.array(self._values, np.float64)
-        batch = SampleBatch(self._labels, times_ms, values, [*self._descriptions.items()])
+        batch = SampleBatch(self.labels, times_ms, values, [*self._descriptions.items()])
         ids = np.array(self._increment_ids, np.int64)
-        return batch._replace(is_increment=ids != 0, increment_ids=ids) if ids.any() else batch
+        if not ids.any():
+            return batch
+        return batch._replace(is_increment=ids != 0, increment_ids=ids if self._has_delta_ids else None)
 
     def _convert_request(self, payload: bytes) -> Iterator[int]:
         """Converts the metrics of an OTLP request incrementally, yielding the amount of work done in each step."""
@@ -139,9 +174,12 @@ class OtlpConverter:
         attributes = attribute_labels(read_attributes(read, _TARGET_ARRAY_BYTES_MAX))
         name, namespace, instance = (attributes.pop(key.replace(".", "_"), "") for key in _IDENTITY_KEYS)
         job = f"{namespace}/{name}" if namespace and name else name
-        identity = {label: value for label, value in (("job", job), ("instance", instance)) if value}
-        first, digest = len(self._labels), blake2b(rest).digest()
-        self._streams = ResourceStreams(self._stored, self._labels)
+        identity = {
+            label: truncate_value(value, 1024) if len(value) > LABEL_BYTES_MAX else value
+            for label, value in (("job", job), ("instance", instance))
+            if value
+        }
+        first, digest = len(self.labels), blake2b(rest).digest()
         yield len(resource.attributes) + len(rest) // 10
         for scope in scopes:
             metrics, header = yield from _split_repeated_field(scope, 2)
@@ -151,12 +189,11 @@ class OtlpConverter:
                 for piece in [metric] if len(metric) <= PIECE_BYTES_MAX else (yield from self._split_metric(metric)):
                     yield len(piece) // 100
                     yield from self._convert_metric(piece, origin)
-        self.has_added_labels |= yield from self._streams.separate()
-        if identity and attributes and len(self._labels) > first:
+        if identity and attributes and len(self.labels) > first:
             self._add_target_info(attributes, identity, max(self._times_ms[first:]))
 
     def _add_target_info(self, attributes: dict[str, str], identity: dict[str, str], time_ms: int) -> None:
-        self.has_added_labels |= rename_reserved(attributes, (*identity, NAME_LABEL))
+        rename_reserved(attributes, (*identity, NAME_LABEL))
         for bytes_max in _TARGET_VALUE_BYTES:
             attributes = {name: truncate_text(value, bytes_max) for name, value in attributes.items()}
             labels = make_labels({**attributes, **identity, NAME_LABEL: _TARGET_INFO}.items())
@@ -209,85 +246,88 @@ class OtlpConverter:
             return
         is_delta = getattr(data, "aggregation_temporality", None) == pb.AGGREGATION_TEMPORALITY_DELTA
         self._descriptions[name] = (kind, metric.description, "_".join(unit_suffixes(metric.unit)))
-        stream = Stream(metric.name, metric.unit, kind, is_delta, tuple(origin.scope.values()))
+        shared = _Metric(metric.name, name, metric.unit, kind, is_delta, {})
         for point in data.data_points:
-            before = len(self._labels)
+            before = len(self.labels)
             if before >= REQUEST_SAMPLES_MAX:
                 self.dropped.reject("too_large", f"the request has more than {REQUEST_SAMPLES_MAX} samples")
             else:
                 try:
-                    self._convert_point(point, name, stream, origin)
+                    self._convert_point(point, shared, origin)
                     self.points += 1
                 except ValueError as error:
                     self.dropped.reject("invalid_point", str(error))
-            yield MESSAGE_WORK + len(point.attributes) + len(self._labels) - before
+            yield MESSAGE_WORK + len(point.attributes) + len(self.labels) - before
 
-    def _convert_point(self, point: Any, name: str, metric: Stream, origin: _Origin) -> None:
+    def _convert_point(self, point: Any, metric: _Metric, origin: _Origin) -> None:
         """Adds the samples of a data point. Raises ValueError before adding any."""
         if len(point.attributes) > LABELS_MAX:
             raise ValueError(f"a data point has more than {LABELS_MAX} attributes")
         attributes = read_attributes(point.attributes)
-        labels = self._point_labels(attributes, name, metric.kind, origin)
-        stream = self._streams.stream_of(metric, attributes)
+        labels = attribute_labels(attributes)
+        reserved = (*origin.identity, NAME_LABEL, STREAM_LABEL, *_BOUND_LABELS.get(metric.kind, ()))
+        has_renamed_labels = rename_reserved(labels, reserved)
         is_stale = bool(point.flags & pb.DATA_POINT_FLAGS_NO_RECORDED_VALUE_MASK)
+        samples = _data_point_to_samples(point, metric.kind, is_stale=is_stale)
+        labels = _fit_labels(labels | origin.identity, metric.name, samples)
+        series = [make_labels({**labels, **extra, NAME_LABEL: metric.name + end}.items()) for end, extra, _ in samples]
         time_ms, increment_id = point.time_unix_nano // 1_000_000, 0
-        if stream.is_delta and not is_stale:
-            data = origin.digest + stream.name.encode() + point.SerializeToString()
+        if metric.is_delta and not is_stale:
+            data = origin.digest + metric.otlp_name.encode() + point.SerializeToString()
             increment_id = int.from_bytes(blake2b(data, digest_size=8).digest()) % _INCREMENT_ID_MAX + 1
-        for suffix, extra, value in _data_point_to_samples(point, stream.kind, is_stale=is_stale):
+        stream = metric.stream(origin.scope, tuple([(key, value_type) for key, _, value_type in attributes]))
+        owned = tuple([each for each, (_, extra, _) in zip(series, samples, strict=True) if not extra])
+        start_ms = point.start_time_unix_nano // 1_000_000
+        group = self.groups.setdefault(
+            (owned, stream.id), StreamPoints(stream, owned, start_ms, time_ms, time_ms, has_renamed_labels)
+        )
+        group.first_ms, group.last_ms = min(group.first_ms, time_ms), max(group.last_ms, time_ms)
+        for each, (_, _, value) in zip(series, samples, strict=True):
             if increment_id and not math.isfinite(value):  # The running total would never recover.
                 self.dropped.reject("invalid_point", "a delta is not a finite number")
-                continue
-            series = make_labels({**labels, **extra, NAME_LABEL: name + suffix}.items())
-            if self._add_sample(series, time_ms, STALE if is_stale else value, increment_id):
-                self._streams.of_samples.append(stream)
-
-    def _point_labels(self, attributes: list[Attribute], name: str, kind: str, origin: _Origin) -> dict[str, str]:
-        """Returns the labels that all samples of a data point have. Raises ValueError."""
-        labels = attribute_labels(attributes)
-        reserved = (*origin.identity, NAME_LABEL, STREAM_LABEL, *_BOUND_LABELS.get(kind, ()))
-        self.has_added_labels |= rename_reserved(labels, reserved)
-        labels |= origin.identity
-        if sum(map(len, labels)) + sum(map(len, labels.values())) > LABEL_BYTES_MAX:
-            raise ValueError(f"the labels of a series exceed {LABEL_BYTES_MAX} bytes")
-        # A point that has no room for its scope is stored without it.
-        if (
-            self._has_scope_labels
-            and origin.scope
-            and len(labels) + len(origin.scope) + _ADDED_LABELS_MAX <= LABELS_MAX
-        ):
-            text = "".join([name, *labels, *labels.values(), *origin.scope, *origin.scope.values()])
-            if len(text.encode()) + _ADDED_BYTES_MAX <= LABEL_BYTES_MAX:
-                rename_reserved(labels, origin.scope)
-                labels |= origin.scope
-                self.has_added_labels = True
-        return labels
+            elif self._add_sample(each, time_ms, STALE if is_stale else value, increment_id):
+                group.positions.append(len(self.labels) - 1)
 
     def _add_sample(self, labels: Labels, time_ms: int, value: float, increment_id: int) -> bool:
         """Adds a sample. Returns False if it is a delta that was added to an earlier one with its series and time."""
         if increment_id:
-            position = self._increments.setdefault((labels, time_ms), len(self._labels))
-            if position < len(self._labels):
-                self._values[position] += value
-                self._increment_ids[position] = (self._increment_ids[position] + increment_id) % _INCREMENT_ID_MAX + 1
+            # Each delta keeps its own ID, because a collector can retry the deltas of one request separately.
+            earlier, ids = self._increments.setdefault((labels, time_ms), []), self._increment_ids
+            if len(earlier) >= (_SIMULTANEOUS_DELTAS_MAX if self._has_delta_ids else 1):
+                self._values[earlier[-1]] += value
+                ids[earlier[-1]] = (ids[earlier[-1]] + increment_id) % _INCREMENT_ID_MAX + 1
                 return False
-        self._labels.append(labels)
+            used = {ids[position] for position in earlier}
+            while increment_id in used:  # Equal points of one request are not retries of each other.
+                increment_id = increment_id % _INCREMENT_ID_MAX + 1
+            earlier.append(len(self.labels))
+        self.labels.append(labels)
         self._times_ms.append(time_ms)
         self._values.append(value)
         self._increment_ids.append(increment_id)
         return True
 
 
-def _parse_scope(header: bytes) -> dict[str, str]:
-    """Returns the labels of an encoded `ScopeMetrics` without metrics, or none if it is invalid or too large."""
-    if len(header) > 2 * LABEL_BYTES_MAX:
-        return {}
+def _fit_labels(labels: dict[str, str], name: str, samples: list[tuple[str, dict[str, str], float]]) -> dict[str, str]:
+    """Returns the labels of a point, truncated if one of its series would exceed the limit. Raises ValueError."""
+    room, size = LABEL_BYTES_MAX - len(NAME_LABEL) - len(name), text_size_bytes(labels)
+    if size + _ADDED_BYTES_MAX <= room or all(size + len(end) + text_size_bytes(b) <= room for end, b, _ in samples):
+        return labels
+    return truncate_labels(labels, room - _ADDED_BYTES_MAX)
+
+
+def _parse_scope(header: bytes) -> _Scope:
+    """Parses an encoded `ScopeMetrics` without metrics. An invalid or oversized scope is identified by its bytes."""
     try:
-        return scope_labels(pb.ScopeMetrics.FromString(header))
+        if len(header) <= PIECE_BYTES_MAX:
+            message = pb.ScopeMetrics.FromString(header)
+            name, attributes = message.scope.name, read_attributes(message.scope.attributes[:ATTRIBUTES_MAX])
+            version = stable_hash((message.scope.version, message.schema_url))
+            return _Scope(truncate_text(name, _SCOPE_NAME_BYTES_MAX), stable_hash((name, attributes)), version)
     except DecodeError as error:
         if not is_invalid_utf8(error):
             raise
-        return {}
+    return _Scope("", stable_hash(blake2b(header).digest()), 0)
 
 
 def _split_repeated_field(data: bytes, number: int) -> Generator[int, None, tuple[list[bytes], bytes]]:

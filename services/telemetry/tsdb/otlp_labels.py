@@ -1,31 +1,27 @@
-"""Converts OTLP attributes and scopes to labels, so that different streams have different series."""
+"""Converts OTLP attributes to labels."""
 
 import base64
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
+from hashlib import blake2b
 
 import msgspec
 from opentelemetry.proto.common.v1.common_pb2 import AnyValue, KeyValue
-from opentelemetry.proto.metrics.v1.metrics_pb2 import ScopeMetrics
 
 from services.telemetry.promql import format_value
+from services.telemetry.records.truncation import MARKER, truncate_text
 from services.telemetry.series import Labels
-from services.telemetry.tsdb.labels import LABEL_BYTES_MAX, LABELS_MAX
+from services.telemetry.tsdb.labels import LABEL_BYTES_MAX
 from services.telemetry.tsdb.otlp_names import translate_label_name
 
-SCOPE_PREFIX = "otel_scope_"
 STREAM_LABEL = "otel_stream"
-"""The label that separates streams whose names and attributes are equal only after their translation."""
+"""The label that separates a stream from the owner of the series with its other labels."""
 EXPORTED_PREFIX = "exported_"
 _RENAMED = frozenset(EXPORTED_PREFIX + name for name in ("job", "instance", "le", "quantile", "__name__"))
+_VALUE_BYTES = (1024, 256, 64, 32)
+"""The lengths to which the values of oversized labels are truncated in turn."""
+_HASH_CHARACTERS = 16
 Attribute = tuple[str, str, str]
 """The key of an OTLP attribute, its value as text, and the type of the value."""
-
-
-def scope_labels(message: ScopeMetrics) -> dict[str, str]:
-    """Returns the labels of an instrumentation scope."""
-    labels = attribute_labels(read_attributes(message.scope.attributes[:LABELS_MAX]))
-    own = {"name": message.scope.name, "version": message.scope.version, "schema_url": message.schema_url}
-    return {SCOPE_PREFIX + name: value for name, value in (labels | own).items() if value}
 
 
 def rename_reserved(labels: dict[str, str], reserved: Iterable[str]) -> bool:
@@ -41,17 +37,40 @@ def rename_reserved(labels: dict[str, str], reserved: Iterable[str]) -> bool:
     return has_renamed
 
 
-def previous_label_sets(labels: Labels) -> Iterator[Labels]:
-    """Yields the labels that a series' stream has without STREAM_LABEL, without scope labels, and without renaming."""
-    for is_added in (STREAM_LABEL.__eq__, lambda name: name.startswith(SCOPE_PREFIX), _RENAMED.__contains__):
-        if len(fewer := tuple([pair for pair in labels if not is_added(pair[0])])) < len(labels):
-            yield (labels := fewer)
+def without_renamed_labels(labels: Labels) -> Labels:
+    """Returns the series that releases without `rename_reserved` write for a stream."""
+    return tuple([pair for pair in labels if pair[0] not in _RENAMED])
+
+
+def truncate_value(value: str, bytes_max: int) -> str:
+    """Truncates a label value. A truncated value ends with a hash, so that different values stay different."""
+    if len(data := value.encode()) <= bytes_max:
+        return value
+    return truncate_text(value, bytes_max - _HASH_CHARACTERS) + _hash_text(data)
+
+
+def truncate_labels(labels: dict[str, str], bytes_max: int) -> dict[str, str]:
+    """Truncates the longest values until the labels have at most `bytes_max` bytes. Raises ValueError."""
+    for value_bytes_max in _VALUE_BYTES:
+        truncated = {name: truncate_value(value, value_bytes_max) for name, value in labels.items()}
+        if text_size_bytes(truncated) <= bytes_max:
+            return truncated
+    raise ValueError(f"the labels of a series exceed {LABEL_BYTES_MAX} bytes, even with truncated values")
+
+
+def text_size_bytes(labels: dict[str, str]) -> int:
+    """Returns the total bytes of all label names and values."""
+    return len("".join([*labels, *labels.values()]).encode())
+
+
+def _hash_text(data: bytes) -> str:
+    return blake2b(data, digest_size=_HASH_CHARACTERS // 2).hexdigest()
 
 
 def read_attributes(attributes: Sequence[KeyValue], value_bytes_max: int = LABEL_BYTES_MAX) -> list[Attribute]:
     """Returns the attributes in ascending order.
 
-    An array or map of more than `value_bytes_max` bytes gets a placeholder that is too long for a series.
+    An array or map of more than `value_bytes_max` bytes is replaced by a marker and its hash.
     """
     return sorted([_read_attribute(each, value_bytes_max) for each in attributes])
 
@@ -75,7 +94,7 @@ def _read_attribute(attribute: KeyValue, bytes_max: int) -> Attribute:
 
 def _attribute_text(value: AnyValue, bytes_max: int) -> str:
     if value.ByteSize() > bytes_max:
-        return "?" * (LABEL_BYTES_MAX + 1)  # The series is rejected for its size, without converting the value.
+        return MARKER.decode() + _hash_text(value.SerializeToString())
     plain = _any_value_to_python(value)
     if isinstance(plain, float):
         return format_value(plain)

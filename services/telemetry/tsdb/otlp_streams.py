@@ -1,94 +1,199 @@
-"""Separates OTLP streams that are translated to the same series."""
+"""Gives each OTLP stream its own series, although several streams can be translated to the same labels.
 
-import zlib
-from collections.abc import Generator
+The first stream that writes a series becomes its owner in the replicated state. Other streams get STREAM_LABEL, so no
+stream changes its series when another one appears. Decision: docs/decisions/0113-otlp-stream-identity.md.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from hashlib import blake2b
 from typing import NamedTuple
 
-from services.telemetry.series import Labels
-from services.telemetry.tsdb.index import LabelIndex
-from services.telemetry.tsdb.labels import make_labels
-from services.telemetry.tsdb.otlp_labels import STREAM_LABEL, Attribute
+import numpy as np
 
-_SAMPLES_PER_STEP = 2000
+from cluster.replica import Overloaded
+from cluster.replica.batching import split_batches
+from cluster.replica.state import LocalReplicatedState
+from runtime.pacing import CooperativeYielder
+from services.telemetry.promql.limits import LOOKBACK_MS
+from services.telemetry.series import Labels
+from services.telemetry.tsdb.commands import Claim, ClaimSeries
+from services.telemetry.tsdb.labels import make_labels
+from services.telemetry.tsdb.otlp_labels import STREAM_LABEL
+from services.telemetry.tsdb.reader import SeriesReader
+from services.telemetry.tsdb.runs import TIME_MS_MAX
+from services.telemetry.tsdb.state import Owner, TsdbState
+from services.telemetry.tsdb.writer import SampleWriter
+
+IDLE_MS = 3_600_000
+"""The time without samples after which any stream can replace the owner of a series."""
+ATTEMPTS_MAX = 8
+CLAIMS_MAX = 1024
+"""Maximum number of claims in one command."""
+_LOOKUP_COST_US, _CLAIM_COST_US = 2, 30
+
+
+def stable_hash(value: object) -> int:
+    """Returns a positive 63-bit hash of a value's `repr`, which is the same in every process."""
+    return int.from_bytes(blake2b(repr(value).encode(), digest_size=8).digest()) >> 1 or 1
 
 
 class Stream(NamedTuple):
-    """The parts of an OTLP stream's identity that its translation to labels can lose."""
+    """The parts of an OTLP stream's identity that its translation to labels loses."""
 
-    name: str
-    unit: str
-    kind: str
-    is_delta: bool
-    scope: tuple[str, ...]
-    attributes: tuple[tuple[str, str], ...] = ()
-    """The key and the value type of each attribute."""
+    scope_name: str
+    instrument: int
+    """A hash of the parts that a new version of a library keeps: the scope's name and attributes, the metric's name
+    and the attribute keys.
+    """
+    id: int
+    """A hash of all parts. It is 0 for every delta stream, because deltas can share a running total."""
 
-    def label(self) -> tuple[str, str]:
-        """Returns a label that is the same in every request."""
-        return STREAM_LABEL, f"{self.name[:64]}#{zlib.crc32(repr(tuple(self)).encode()):08x}"
+    def label_values(self) -> tuple[str, ...]:
+        """Returns the values of STREAM_LABEL that the stream can have, in order of preference. The last is unique."""
+        if not self.id:
+            return "", "#delta"
+        name = self.scope_name or "#unnamed"
+        return "", name, f"{name}#{self.id:016x}"
 
 
-_StreamLabels = dict[Stream, tuple[str, str]]
+@dataclass(slots=True)
+class StreamPoints:
+    """The data points of a request that have the same stream and labels."""
+
+    stream: Stream
+    series: tuple[Labels, ...]
+    """The series that have an owner. Buckets and quantiles have none, and get the same label as `_count`."""
+    start_ms: int
+    """The start time of the first point, or 0 if it has none."""
+    first_ms: int
+    last_ms: int
+    has_renamed_labels: bool
+    positions: list[int] = field(default_factory=list)
+    """The positions of the samples in the request's batch."""
+    label_value: str = ""
+    """The assigned value of STREAM_LABEL, or an empty string for none."""
+
+    def series_with(self, label_value: str) -> tuple[Labels, ...]:
+        """Returns `series` with a value of STREAM_LABEL."""
+        return tuple([_add_label(each, label_value) for each in self.series]) if label_value else self.series
 
 
-class ResourceStreams:
-    """The streams of one resource in a request. Its generators yield the converter's work units."""
+class StreamAssigner:
+    """Assigns the streams of OTLP requests to series."""
 
-    def __init__(self, stored: LabelIndex, labels: list[Labels]) -> None:
-        """`labels` has the series of the request's samples. The caller appends those of the resource to it."""
-        self._stored = stored
-        self._labels = labels
-        self._first = len(labels)
-        self._streams: dict[tuple[Stream, tuple[tuple[str, str], ...]], Stream] = {}
-        self.of_samples: list[Stream] = []
-        """The stream of each sample of the resource."""
+    def __init__(self, replicas: LocalReplicatedState[TsdbState], reader: SeriesReader, writer: SampleWriter) -> None:
+        self._replicas = replicas
+        self._machine = replicas.shards[0].machine
+        self._reader = reader
+        self._writer = writer
 
-    def stream_of(self, metric: Stream, attributes: list[Attribute]) -> Stream:
-        """Returns the stream of a metric's data point."""
-        types = tuple([(key, value_type) for key, _, value_type in attributes])
-        if (stream := self._streams.get((metric, types))) is None:
-            stream = self._streams[metric, types] = metric._replace(attributes=types)
-        return stream
+    async def assign(self, groups: Sequence[StreamPoints], labels: list[Labels], *, stores_owners: bool) -> None:
+        """Adds STREAM_LABEL to the `labels` of streams whose series has another owner. Raises ReplicaError.
 
-    def separate(self) -> Generator[int, None, bool]:
-        """Adds STREAM_LABEL to the streams that share a series or have shared one. Returns whether there are any."""
-        separated = (yield from self._find_colliding_streams()) | (yield from self._find_separated_streams())
-        for position, stream in enumerate(self.of_samples, self._first) if separated else ():
-            if stream in separated:
-                self._labels[position] = make_labels([*self._labels[position], separated[stream]])
-            yield 1
-        return bool(separated)
+        Without `stores_owners`, new owners apply only to this request.
+        """
+        pacer = CooperativeYielder()
+        for _ in range(ATTEMPTS_MAX):
+            claims = await self._plan(groups, pacer)
+            if not stores_owners or await self._propose(claims):
+                break
+        else:
+            raise Overloaded("other requests are claiming the same series")
+        for group in groups:
+            for position in group.positions if group.label_value else ():
+                labels[position] = _add_label(labels[position], group.label_value)
+                await pacer.record_work(_LOOKUP_COST_US * len(labels[position]))
 
-    def _find_colliding_streams(self) -> Generator[int, None, _StreamLabels]:
-        """Returns the streams that share a series in this request. Deltas can share a total."""
-        distinct: set[Labels] = set()
-        for start in range(self._first, len(self._labels), _SAMPLES_PER_STEP):
-            distinct.update(part := self._labels[start : start + _SAMPLES_PER_STEP])
-            yield len(part) // 10
-        if len(distinct) == len(self.of_samples):
-            return {}
-        owners: dict[Labels, Stream] = {}
-        colliding: _StreamLabels = {}
-        for position, stream in enumerate(self.of_samples, self._first):
-            owner = owners.setdefault(self._labels[position], stream)
-            if owner != stream and not (owner.is_delta and stream.is_delta):
-                colliding |= {each: each.label() for each in (owner, stream) if each not in colliding}
-            if not position % 100:
-                yield 10
-        return colliding
+    async def _propose(self, claims: list[Claim]) -> bool:
+        """Returns whether all claims were granted. If not, the local replica has the owners that prevented it."""
+        is_granted = True
+        for batch in split_batches(claims, items_max=CLAIMS_MAX):
+            is_granted &= await self._replicas.propose(ClaimSeries(batch, self._writer.limits.retained))
+        return is_granted
 
-    def _find_separated_streams(self) -> Generator[int, None, _StreamLabels]:
-        """Returns the streams that are stored with STREAM_LABEL. A collector can send them in different requests."""
-        values = self._stored.postings.get(STREAM_LABEL, {})
-        candidates: _StreamLabels = {}
-        for stream in self._streams.values() if values else ():
-            if (label := stream.label())[1] in values:
-                candidates[stream] = label
-            yield 1 + len(stream.attributes) // 10
-        separated: _StreamLabels = {}
-        for position, stream in enumerate(self.of_samples, self._first) if candidates else ():
-            # The label does not identify the resource, so it can belong to another process.
-            if stream in candidates and make_labels([*self._labels[position], candidates[stream]]) in self._stored.ids:
-                separated[stream] = candidates.pop(stream)
-            yield 1
-        return separated
+    async def _plan(self, groups: Sequence[StreamPoints], pacer: CooperativeYielder) -> list[Claim]:
+        """Sets the label value of each group, and returns the claims that these values require."""
+        unassigned = []
+        for group in groups:
+            if (value := self._find_owned_value(group)) is None:
+                unassigned.append(group)
+            group.label_value = value or ""
+            await pacer.record_work(_LOOKUP_COST_US if value == "" else _CLAIM_COST_US)
+        if not unassigned:
+            return []
+        stored_ms = await self._read_last_times(unassigned, pacer)
+        request_ms: dict[Labels, int] = {}
+        for group in groups:
+            for series in group.series_with(group.label_value):
+                if (owner := self._machine.state.owners.get(series)) and owner.stream == group.stream.id:
+                    request_ms[series] = group.last_ms
+            await pacer.record_work(_LOOKUP_COST_US)
+        claims, claimed = list[Claim](), dict[Labels, int]()
+        for group in unassigned:
+            stream = group.stream
+            for value in stream.label_values():
+                candidate, group.label_value = group.series_with(value), value
+                others = dict(_other_owners(self._machine.state.owners, candidate, stream))
+                if all(claimed.get(each, stream.id) == stream.id for each in candidate) and all(
+                    _can_replace(group, owner, stored_ms.get(each, 0), request_ms.get(each, -1))
+                    for each, owner in others.items()
+                ):
+                    claimed |= dict.fromkeys(candidate, stream.id)
+                    if self._writer.accepts(candidate[0], group.last_ms):
+                        owner = Owner(stream.id, stream.instrument, group.last_ms)
+                        claims.append(Claim(candidate, owner, [each.stream for each in others.values()]))
+                    break
+            await pacer.record_work(_CLAIM_COST_US)
+        return claims
+
+    def _find_owned_value(self, group: StreamPoints) -> str | None:
+        """Returns the value of STREAM_LABEL with which a stream owns all its series, or None."""
+        owners, stream = self._machine.state.owners, group.stream
+        for value in stream.label_values():
+            if all((owner := owners.get(each)) and owner.stream == stream.id for each in group.series_with(value)):
+                return value
+        return None
+
+    async def _read_last_times(self, groups: Sequence[StreamPoints], pacer: CooperativeYielder) -> dict[Labels, int]:
+        """Returns the time of the last recent sample of each series that `groups` can use and another stream owns."""
+        contested: dict[int, Labels] = {}
+        for group in groups:
+            state = self._machine.state
+            for value in group.stream.label_values() if any(each in state.owners for each in group.series) else ():
+                for series, _ in _other_owners(state.owners, group.series_with(value), group.stream):
+                    contested[state.series.ids.get(series, 0)] = series
+            await pacer.record_work(_CLAIM_COST_US)
+        last_ms = {}
+        start_ms = min(max(min(group.first_ms for group in groups), self._writer.oldest_ms()), TIME_MS_MAX) - IDLE_MS
+        async for run in self._reader.read_series(np.fromiter(contested, np.int64), start_ms, TIME_MS_MAX):
+            offsets, times_ms = run.offsets, run.times_ms
+            for row in np.flatnonzero(np.diff(offsets)).tolist():
+                last_ms[contested[int(run.ids[row])]] = int(times_ms[offsets[row + 1] - 1])
+        return last_ms
+
+
+def _add_label(labels: Labels, value: str) -> Labels:
+    return make_labels([*labels, (STREAM_LABEL, value)])
+
+
+def _other_owners(
+    owners: Mapping[Labels, Owner], series: Sequence[Labels], stream: Stream
+) -> Iterator[tuple[Labels, Owner]]:
+    return ((each, owner) for each in series if (owner := owners.get(each)) and owner.stream != stream.id)
+
+
+def _can_replace(group: StreamPoints, owner: Owner, stored_ms: int, request_ms: int) -> bool:
+    """Returns whether the owner of a series has ended, so that the stream of `group` continues the series.
+
+    `stored_ms` and `request_ms` are the times of the owner's last sample in the store, and in this request or -1.
+    """
+    last_ms = max(owner.claimed_ms, stored_ms, request_ms)
+    if group.first_ms > last_ms + IDLE_MS:
+        return True
+    if group.stream.instrument != owner.instrument:
+        return False
+    if group.start_ms:
+        return group.start_ms > last_ms
+    # Gauges often have no start time. If the replaced stream has not ended, its next point finds a recent claim.
+    return request_ms < 0 and group.first_ms > max(last_ms, owner.claimed_ms + LOOKBACK_MS)

@@ -8,6 +8,7 @@
 | `s` series ID | the labels |
 | `t` series ID | the time and running total of a series that receives deltas |
 | `u` series ID | `RecentDeltas`: the IDs of that series' recent deltas |
+| `o` hash of labels | the labels and the `Owner` of a series that an OTLP stream has claimed |
 | `h` metric name | the descriptions of a metric family |
 | `r` log index | `StoredBatch`: samples of the head |
 | `b`, `d`, `i` block ID | a block's `Block`, its `PageDirectory` and its series IDs |
@@ -19,6 +20,7 @@ and its `load` method rebuilds all in-memory structures. Commands must keep them
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from hashlib import blake2b
 from itertools import islice
 from typing import NamedTuple, TypeAlias, TypeVar
 
@@ -41,7 +43,7 @@ FamilyMetadata: TypeAlias = tuple[str, str, str]
 
 MANIFEST, PREVIOUS_IDS, SERIES, TOTAL, DESCRIPTIONS, BATCH = b"m", b"a", b"s", b"t", b"h", b"r"
 BLOCK, DIRECTORY, BLOCK_IDS, PAGE, TARGETS = b"b", b"d", b"i", b"p", b"g"
-RECENT_DELTAS = b"u"
+RECENT_DELTAS, OWNER = b"u", b"o"
 BATCH_SIZE_MIN = 32
 """The minimum sample count charged for a batch, which bounds the number of batch records in the head."""
 SCAN_RECORDS_MAX = 256
@@ -106,6 +108,20 @@ class TargetStatus(NamedTuple):
     error: str
 
 
+class Owner(NamedTuple):
+    """The OTLP stream that writes a series. `stream` and `instrument` are the hashes of `otlp_streams.Stream`."""
+
+    stream: int
+    instrument: int
+    claimed_ms: int
+    """The time of the data point with which the stream claimed the series."""
+
+
+def owner_key(labels: Labels) -> bytes:
+    """Returns the engine key of a series' owner. A series is claimed before it has an ID."""
+    return OWNER + blake2b(msgspec.msgpack.encode(labels), digest_size=16).digest()
+
+
 def record_key(prefix: bytes, *numbers: int) -> bytes:
     """Returns an engine key: `prefix` followed by `numbers` as big-endian 64-bit integers."""
     return prefix + b"".join([number.to_bytes(8, "big") for number in numbers])
@@ -138,6 +154,7 @@ class TsdbState(RecordState):
         self.targets = [] if stored is None else decode_record(stored, list[TargetStatus])
         self.series = LabelIndex()
         self.totals: dict[int, tuple[int, float]] = {}
+        self.owners: dict[Labels, Owner] = {}
         self.descriptions: dict[str, list[FamilyMetadata]] = {}
         self.blocks: list[Block] = []
         """All blocks, in the order in which their samples were written. The list is replaced, never modified."""
@@ -163,6 +180,10 @@ class TsdbState(RecordState):
         for series_id, data in self._scan_numbered_records(TOTAL):
             self.totals[series_id] = decode_record(data, tuple[int, float])
             yield _RECORD_COST_US
+        for _, data in self._scan_prefix(OWNER):
+            labels, owner = decode_record(data, tuple[Labels, Owner])
+            self.owners[make_labels(labels)] = owner
+            yield _RECORD_COST_US + _LABEL_COST_US * len(labels)
         for key, data in self._scan_prefix(DESCRIPTIONS):
             self.descriptions[key[1:].decode()] = decode_record(data, list[FamilyMetadata])
             yield _RECORD_COST_US
@@ -226,7 +247,8 @@ class TsdbState(RecordState):
     def live_bytes(self) -> int:
         """Returns the estimated bytes of all blocks, unsealed samples and series."""
         unsealed_bytes = (self.head.size + self.frozen.size) * _SAMPLE_BYTES
-        return sum(block.size_bytes for block in self.blocks) + unsealed_bytes + len(self.series.ids) * _SERIES_BYTES
+        series_bytes = (len(self.series.ids) + len(self.owners)) * _SERIES_BYTES
+        return sum(block.size_bytes for block in self.blocks) + unsealed_bytes + series_bytes
 
     def unsealed_sample_runs(self) -> list[Run]:
         """Returns the unsealed samples, oldest run first."""

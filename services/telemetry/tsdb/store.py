@@ -20,6 +20,7 @@ from services.telemetry.tsdb.config import TsdbSection
 from services.telemetry.tsdb.conflicts import count_conflicts
 from services.telemetry.tsdb.maintenance import Maintenance
 from services.telemetry.tsdb.otlp import OtlpConverter
+from services.telemetry.tsdb.otlp_streams import StreamAssigner
 from services.telemetry.tsdb.reader import SeriesReader
 from services.telemetry.tsdb.state import TsdbState
 from services.telemetry.tsdb.successors import continue_previous_series
@@ -56,7 +57,7 @@ class TimeSeriesStore:
     ) -> None:
         """Creates the store. `reject_reason` returns why the disks accept no writes, or "". `update_clock` runs before
         each write, because a client does not retry the samples that an outdated `clock` rejects. `supports_streams`
-        returns whether the other members, if any, write scope labels and apply the IDs of deltas.
+        returns whether the other members, if any, store the owners of series and apply the IDs of deltas.
         """
         self._clock = clock
         self._supports_streams = supports_streams
@@ -66,6 +67,7 @@ class TimeSeriesStore:
         self._config = config
         self._writer = SampleWriter(replicas, config, clock, reject_reason)
         self._reader = SeriesReader(self._machine)
+        self._streams = StreamAssigner(replicas, self._reader, self._writer)
         self.maintenance = Maintenance(replicas.shards[0], config, clock, retention_clock)
         self.counters = TsdbCounters()
         ScrapeTimeCollector(
@@ -95,8 +97,7 @@ class TimeSeriesStore:
         overlaps, earlier_count = self.state.overlaps, self.state.overlaps.count
         result = await self._writer.write(batch)
         if self.state.overlaps is not overlaps or overlaps.count != earlier_count:
-            oldest_ms = int((self._clock.wall_s() - self._config.sample_age_s_max) * 1000)
-            result.conflicts = await count_conflicts(self.state, self._reader, batch, oldest_ms)
+            result.conflicts = await count_conflicts(self.state, self._reader, batch, self._writer.oldest_ms())
             if result.conflicts:
                 self.counters.rejected_samples["conflicting_value"] += result.conflicts
         self.counters.accepted_samples += len(batch.labels) - result.rejected.total()
@@ -116,12 +117,18 @@ class TimeSeriesStore:
         Each rejected sample of a histogram counts as a data point. Raises DecodeError, InvalidPayload, ReplicaError.
         """
         is_upgraded = self._supports_streams is None or await self._supports_streams()
-        converter = OtlpConverter(self.state.series, has_scope_labels=is_upgraded and self._config.otlp_scope_labels)
+        converter = OtlpConverter(has_delta_ids=is_upgraded)
         batch, dropped = await converter.convert(payload), converter.dropped
+        groups = [*converter.groups.values()]
+        if self._update_clock is not None:
+            await self._update_clock()
+        self._writer.check_writable()
+        await self._streams.assign(groups, converter.labels, stores_owners=is_upgraded)
         markers = []
-        if converter.has_added_labels:
-            markers = await continue_previous_series(self.state, self._reader, batch, int(self._clock.wall_s() * 1000))
-        result = await self.write(batch if is_upgraded else batch._replace(increment_ids=None))
+        if renamed := [group for group in groups if group.has_renamed_labels]:
+            now_ms = int(self._clock.wall_s() * 1000)
+            markers = await continue_previous_series(self.state, self._reader, batch, renamed, now_ms)
+        result = await self.write(batch)
         if markers:  # They are written last, because a retry carries over only the total of a live series.
             await self.append(markers)
         self.counters.rejected_samples.update(dropped.rejected + converter.omitted)

@@ -1,15 +1,18 @@
-"""Continues an OTLP stream whose series gains labels, as after an upgrade or when a second stream gets its name.
+"""Continues an OTLP stream that an older release stored without its attribute `job`, or another reserved one.
 
+The previous series is recognized by having no owner: a stream that really lacks the attribute claims its series.
 Without a stale marker on the previous series, instant queries would count the stream twice for the lookback period.
 """
 
 import asyncio
+from collections.abc import Sequence
 
 import numpy as np
 
 from services.telemetry.promql.limits import LOOKBACK_MS
 from services.telemetry.series import STALE_BITS, Labels
-from services.telemetry.tsdb.otlp_labels import previous_label_sets
+from services.telemetry.tsdb.otlp_labels import without_renamed_labels
+from services.telemetry.tsdb.otlp_streams import StreamPoints
 from services.telemetry.tsdb.reader import SeriesReader
 from services.telemetry.tsdb.runs import STALE, TIME_MS_MAX
 from services.telemetry.tsdb.state import TsdbState
@@ -19,12 +22,12 @@ SAMPLES_PER_STEP = 2048
 
 
 async def continue_previous_series(
-    state: TsdbState, reader: SeriesReader, batch: SampleBatch, now_ms: int
+    state: TsdbState, reader: SeriesReader, batch: SampleBatch, groups: Sequence[StreamPoints], now_ms: int
 ) -> list[tuple[Labels, int, float]]:
-    """Returns stale markers for the live series that new series of `batch` replace, and adds the running total of each
-    to its successor's first delta.
+    """Returns stale markers for the live series that new series of `groups` replace, and adds the running total of
+    each to its successor's first delta.
     """
-    successors = await _find_successors(state, batch)
+    successors = await _find_successors(state, batch, groups)
     markers = []
     async for run in reader.read_series(np.fromiter(successors, np.int64), now_ms - LOOKBACK_MS, TIME_MS_MAX):
         offsets, times_ms = run.offsets, run.times_ms
@@ -40,19 +43,24 @@ async def continue_previous_series(
     return markers
 
 
-async def _find_successors(state: TsdbState, batch: SampleBatch) -> dict[int, tuple[Labels, int]]:
+async def _find_successors(
+    state: TsdbState, batch: SampleBatch, groups: Sequence[StreamPoints]
+) -> dict[int, tuple[Labels, int]]:
     """Returns the labels of each replaced series and the position of its successor's first sample, by series ID."""
     ids, found = state.series.ids, dict[int, tuple[Labels, int]]()
-    continued = set[int]()
-    for position, labels in enumerate(batch.labels):
-        if position % SAMPLES_PER_STEP == SAMPLES_PER_STEP - 1:
+    for count, (group, position) in enumerate(((each, at) for each in groups for at in each.positions), 1):
+        if count % SAMPLES_PER_STEP == 0:
             await asyncio.sleep(0)
-        if own_id := ids.get(labels):
-            continued.add(own_id)
+        if batch.labels[position] in ids or without_renamed_labels(group.series[0]) in state.owners:
             continue
-        for previous in previous_label_sets(labels):
-            if (series_id := ids.get(previous, 0)) in state.active:
-                if series_id not in found or batch.times_ms[position] < batch.times_ms[found[series_id][1]]:
-                    found[series_id] = previous, position
-                break
-    return {series_id: each for series_id, each in found.items() if series_id not in continued}
+        previous = without_renamed_labels(batch.labels[position])
+        if (series_id := ids.get(previous, 0)) in state.active and (
+            series_id not in found or batch.times_ms[position] < batch.times_ms[found[series_id][1]]
+        ):
+            found[series_id] = previous, position
+    # During an upgrade no series has an owner, but the request itself can show that one is still in use.
+    for start in range(0, len(batch.labels) if found else 0, SAMPLES_PER_STEP):
+        for labels in batch.labels[start : start + SAMPLES_PER_STEP]:
+            found.pop(ids.get(labels, 0), None)
+        await asyncio.sleep(0)
+    return found

@@ -92,18 +92,37 @@ class SampleWriter:
         self._replicas = replicas
         self._machine = replicas.shards[0].machine
         self._config = config
-        self._limits = SeriesLimits(config.active_series_max, config.metric_series_max, config.retained_series_max)
+        self.limits = SeriesLimits(config.active_series_max, config.metric_series_max, config.retained_series_max)
         self._clock = clock
         self._reject_reason = reject_reason
         self.batcher = Batcher[_WriteChunk, None](self._commit)
 
-    async def write(self, batch: SampleBatch) -> WriteResult:
-        """Returns once the valid samples are durable. Raises ReplicaError, after which the write can be repeated."""
+    def check_writable(self) -> None:
+        """Raises Overloaded if the disks or the head are full."""
         if reason := self._reject_reason():
             raise Overloaded(reason)
-        state = self._machine.state
-        if state.head.size >= 2 * self._config.head_samples_max:
+        if self._machine.state.head.size >= 2 * self._config.head_samples_max:
             raise Overloaded("the head of the time-series store is full and is being sealed")
+
+    def oldest_ms(self) -> int:
+        """Returns the earliest time that a sample may have."""
+        return max(0, int(self._clock.wall_s() * 1000) - self._config.sample_age_s_max * 1000)
+
+    def _newest_ms(self) -> int:
+        return min(TIME_MS_MAX, int(self._clock.wall_s() * 1000) + AHEAD_MS_MAX)
+
+    def accepts(self, labels: Labels, time_ms: int) -> bool:
+        """Returns whether a sample is valid and, according to the local replica, within the series limits."""
+        state = self._machine.state
+        return self.oldest_ms() <= time_ms <= self._newest_ms() and (
+            labels in state.series.ids
+            or not (self.limits.error(state, metric_name(labels)) or label_validation_error(labels))
+        )
+
+    async def write(self, batch: SampleBatch) -> WriteResult:
+        """Returns once the valid samples are durable. Raises ReplicaError, after which the write can be repeated."""
+        self.check_writable()
+        state = self._machine.state
         result = WriteResult()
         descriptions = [*_new_family_metadata(state, batch.descriptions)][:WRITE_DESCRIPTIONS_MAX]
         start = 0
@@ -133,7 +152,7 @@ class SampleWriter:
                 if size >= PART_LABEL_BYTES:
                     labels, ids, is_valid = labels[:position], ids[:position], is_valid[:position]
                     break
-                reason = self._limits.error(state, metric_name(series)) if is_limited else ""
+                reason = self.limits.error(state, metric_name(series)) if is_limited else ""
                 errors[series] = (
                     ("series_limit", reason) if reason else ("invalid_labels", label_validation_error(series))
                 )
@@ -142,10 +161,10 @@ class SampleWriter:
                 result.reject(*errors[series])
                 is_valid[position] = False
         span = slice(start, start + len(labels))
-        times_ms, now_ms = batch.times_ms[span], int(self._clock.wall_s() * 1000)
+        times_ms = batch.times_ms[span]
         age_s = self._config.sample_age_s_max
-        too_old = is_valid & (times_ms < max(0, now_ms - age_s * 1000))
-        too_new = is_valid & (times_ms > min(TIME_MS_MAX, now_ms + AHEAD_MS_MAX))
+        too_old = is_valid & (times_ms < self.oldest_ms())
+        too_new = is_valid & (times_ms > self._newest_ms())
         result.reject("too_old", f"a sample is older than {age_s} s (tsdb.sample_age_s_max)", int(too_old.sum()))
         result.reject("too_new", f"a sample is over {AHEAD_MS_MAX // 1000} s in the future", int(too_new.sum()))
         is_valid &= ~(too_old | too_new)
@@ -211,7 +230,7 @@ class SampleWriter:
         command = AppendSamples(
             state.manifest.epoch,
             int(self._clock.wall_s() * 1000),
-            self._limits,
+            self.limits,
             [*new_series],
             pack_columns([delta_encode(series), delta_encode(times_ms), values.view(np.int64)]),
             increments,

@@ -107,7 +107,7 @@ async def test_deltas_with_one_time_in_a_request_are_added() -> None:
     async with local_store() as store:
         for _ in range(2):
             assert await store.ingest_otlp(export(delta(5, 1), delta(5, 2))) == (0, "")
-        assert await store.read() == {series("c"): [3]}
+        assert await store.read() == {series("c"): [1, 3]}
 
 
 async def test_large_metric_is_parsed_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -140,7 +140,7 @@ async def test_invalid_points_are_rejected_and_the_rest_are_kept() -> None:
     payload = export(
         {"name": "", "gauge": points(as_int=1)},
         {"name": "empty", "gauge": points()},
-        {"name": "long", "gauge": points(as_int=1, attributes=attributes({"a": "x" * 5000}))},
+        {"name": "long", "gauge": points(as_int=1, attributes=attributes({"a" * 5000: "x"}))},
         {"name": "old", "gauge": points(-(10**8), as_int=1)},
         {"name": "h", "histogram": points(explicit_bounds=[1], bucket_counts=[1])},
         {"name": "valid", "gauge": points(as_int=0)},

@@ -1,5 +1,6 @@
 """Different OTLP streams keep all their points, and every sample that is dropped is counted."""
 
+import asyncio
 import random
 from typing import Any
 
@@ -7,9 +8,11 @@ import msgspec
 import pytest
 from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportMetricsServiceRequest
 
+from services.telemetry.promql.limits import LOOKBACK_MS
 from services.telemetry.series import STALE_BITS, Matcher
-from services.telemetry.tsdb.commands import AppendSamples
+from services.telemetry.tsdb.commands import AppendSamples, DeleteBlocks
 from services.telemetry.tsdb.deltas import RECENT_MS
+from services.telemetry.tsdb.otlp_streams import IDLE_MS
 from tests.unit.services.telemetry.tsdb.fakes import NOW_MS, LocalStore, local_store, series
 from tests.unit.services.telemetry.tsdb.test_otlp import DELTA, attributes, delta, export, points
 
@@ -27,6 +30,15 @@ def from_libraries(**metrics: Any) -> bytes:
     return ExportMetricsServiceRequest(resource_metrics=[entry]).SerializeToString()
 
 
+def from_version(version: str, metric: Any) -> bytes:
+    entry: Any = {"scope_metrics": [{"scope": {"name": "a", "version": version}, "metrics": [metric]}]}
+    return ExportMetricsServiceRequest(resource_metrics=[entry]).SerializeToString()
+
+
+def cumulative(value: int, offset_ms: int, start_ms: int) -> Any:
+    return {"name": "c", "sum": points(offset_ms, as_int=value, start_time_unix_nano=(NOW_MS + start_ms) * 10**6)}
+
+
 def set_upgraded(store: LocalStore, is_upgraded: bool) -> None:
     async def supports_streams() -> bool:
         return is_upgraded
@@ -34,29 +46,98 @@ def set_upgraded(store: LocalStore, is_upgraded: bool) -> None:
     store._supports_streams = supports_streams
 
 
-async def test_each_scope_has_its_own_series() -> None:
-    scope = {"name": "c", "version": "1.2", "attributes": attributes({"db.system": "redis"})}
-    entry: Any = {"scope_metrics": [{"scope": scope, "metrics": [gauge(1, labels={"otel.scope.name": "own"})]}]}
-    async with local_store(otlp_scope_labels=True) as store:
-        assert await store.ingest_otlp(from_libraries(a=gauge(3), b=gauge(7))) == STORED
-        await store.ingest_otlp(ExportMetricsServiceRequest(resource_metrics=[entry]).SerializeToString())
-        described = {"otel_scope_version": "1.2", "otel_scope_db_system": "redis", "exported_otel_scope_name": "own"}
-        assert await store.read() == {
-            series("g", otel_scope_name="a"): [3],
-            series("g", otel_scope_name="b"): [7],
-            series("g", otel_scope_name="c", **described): [1],
-        }
-
-
-async def test_by_default_only_colliding_streams_get_a_label() -> None:
+@pytest.mark.parametrize("gap_ms", [0, 7])
+@pytest.mark.parametrize("delivery", ["one resource", "equal resources", "separate", "concurrent"])
+async def test_two_libraries_keep_their_points(delivery: str, gap_ms: int) -> None:
     async with local_store() as store:
-        assert await store.ingest_otlp(from_libraries(a=gauge(3), b=gauge(7), c=gauge(1, name="h"))) == STORED
-        found = await store.read()
-        assert found.pop(series("h")) == [1]
-        assert sorted(found.values()) == [[3], [7]]
+        for step, action in enumerate((store.install_snapshot, store.maintenance.seal_head, store.install_snapshot)):
+            a, b = cumulative(100 + step, step * 100, -5), cumulative(1 + step, step * 100 + gap_ms, 1)
+            payloads = [from_libraries(a=a), from_libraries(b=b)][:: -1 if step else 1]
+            if delivery == "concurrent":
+                results = await asyncio.gather(*map(store.ingest_otlp, payloads))
+            else:
+                joined = {"one resource": [from_libraries(a=a, b=b)], "equal resources": [b"".join(payloads)]}
+                results = [await store.ingest_otlp(each) for each in joined.get(delivery, payloads)]
+            assert set(results) == {STORED}
+            await action()
+        assert await store.read() == {series("c"): [100, 101, 102], series("c", otel_stream="b"): [1, 2, 3]}
 
 
-async def test_by_default_an_upgrade_adds_no_series() -> None:
+async def test_a_claim_from_an_outdated_replica_fails_and_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with local_store() as store:
+        propose = store._streams._propose
+
+        async def propose_after_another_member(claims: Any) -> bool:
+            monkeypatch.undo()
+            await store.ingest_otlp(from_libraries(a=gauge(3)))
+            return await propose(claims)
+
+        monkeypatch.setattr(store._streams, "_propose", propose_after_another_member)
+        assert await store.ingest_otlp(from_libraries(b=gauge(7))) == STORED
+        assert await store.read() == {series("g"): [3], series("g", otel_stream="b"): [7]}
+
+
+async def test_all_series_of_a_histogram_get_the_same_label() -> None:
+    async with local_store() as store:
+        await store.ingest_otlp(from_libraries(a=gauge(3, name="h_sum")))
+        for library, bound in (("b", 1), ("c", 2)):
+            data = points(count=1, sum=bound, explicit_bounds=[bound], bucket_counts=[1, 0])
+            assert await store.ingest_otlp(from_libraries(**{library: {"name": "h", "histogram": data}})) == STORED
+        assert sorted(dict(labels).get("otel_stream", "") for labels in await store.read()) == ["", *"bbbbcccc"]
+
+
+async def test_a_new_version_of_a_library_continues_its_series() -> None:
+    async with local_store() as store:
+        for version, offset_ms in (("1", -2 * LOOKBACK_MS), ("2", 0)):
+            for metric in (cumulative(int(version), offset_ms, offset_ms - 5), gauge(int(version), offset_ms)):
+                assert await store.ingest_otlp(from_version(version, metric)) == STORED
+        assert await store.read() == {series("c"): [1, 2], series("g"): [1, 2]}
+
+
+@pytest.mark.parametrize("has_start_time", [True, False])
+async def test_concurrent_versions_of_a_library_are_separated(has_start_time: bool) -> None:
+    async with local_store() as store:
+        for step in range(6):
+            metric = cumulative(step, step, -5) if has_start_time else gauge(step, step)
+            assert await store.ingest_otlp(from_version(str(step % 3), metric)) == STORED
+        assert sorted((await store.read()).values()) == [[0, 3], [1, 4], [2, 5]]
+
+
+async def test_another_library_continues_only_an_idle_series() -> None:
+    async with local_store() as store:
+        for library, offset_ms in (
+            ("a", 0),
+            ("a", IDLE_MS),
+            ("b", IDLE_MS + 9),
+            ("c", 3 * IDLE_MS),
+            ("b", 3 * IDLE_MS),
+        ):
+            store.now_ms = NOW_MS + offset_ms
+            assert await store.ingest_otlp(from_libraries(**{library: gauge(ord(library), offset_ms)})) == STORED
+        assert await store.read() == {series("g"): [*b"aac"], series("g", otel_stream="b"): [*b"bb"]}
+
+
+async def test_owners_exist_only_for_stored_series() -> None:
+    async with local_store(active_series_max=1) as store:
+        for metric in (gauge(1, -2 * IDLE_MS, "old"), gauge(1), gauge(1, name="over_limit")):
+            await store.ingest_otlp(export(metric))
+        assert [*store.state.owners] == [series("g")]
+        await store.maintenance.seal_head()
+        for _ in range(2):
+            await store.replicas.propose(DeleteBlocks([block.id for block in store.state.blocks]))
+        store.restart()
+        assert not store.state.owners
+
+
+async def test_during_an_upgrade_streams_are_separated_without_stored_owners() -> None:
+    async with local_store() as store:
+        set_upgraded(store, False)
+        assert await store.ingest_otlp(from_libraries(a=gauge(3), b=gauge(7))) == STORED
+        assert await store.read() == {series("g"): [3], series("g", otel_stream="b"): [7]}
+        assert not store.state.owners
+
+
+async def test_an_upgrade_adds_no_series() -> None:
     async with local_store(active_series_max=2) as store:
         for offset_ms, is_upgraded in ((0, False), (10, True)):
             set_upgraded(store, is_upgraded)
@@ -73,21 +154,77 @@ async def test_streams_that_have_collided_stay_separate_in_different_requests() 
         assert (await store.read())[series("g", route="/")] == [1]
 
 
-async def test_a_stream_that_gains_a_label_ends_its_previous_series() -> None:
+def delta_with_job(offset_ms: int, value: int) -> Any:
+    data = points(offset_ms, as_int=value, attributes=attributes({"job": "x"}))
+    return {"name": "c", "sum": {"aggregation_temporality": DELTA, **data}}
+
+
+async def test_a_stream_with_a_reserved_attribute_leaves_its_sibling_unchanged() -> None:
     async with local_store() as store:
-        await store.ingest_otlp(from_libraries(a=gauge(3)))
-        await store.ingest_otlp(from_libraries(a=gauge(4, 10), b=gauge(7, 10)))
-        await store.ingest_otlp(export(gauge(1, name="h"), resource=SHOP))
-        await store.ingest_otlp(export(gauge(2, 10, "h", {"job": "own"}), resource=SHOP))
-        old = await store.read_bits([Matcher("otel_stream", "=", ""), Matcher("exported_job", "=", "")])
-        assert [samples[1:] for samples in old.values()] == [[(NOW_MS + 9, STALE_BITS)]] * 2
+        await store.ingest_otlp(export(delta(0, 100), gauge(100), resource=SHOP))
+        await store.ingest_otlp(export(delta_with_job(10, 1), gauge(1, 10, labels={"job": "x"}), resource=SHOP))
+        await store.ingest_otlp(export(delta(20, 10), resource=SHOP))
+        assert sorted((await store.read(Matcher("exported_job", "=", ""))).values()) == [[100], [100, 110]]
+        assert [*(await store.read(Matcher("exported_job", "=", "x"))).values()] == [[1], [1]]
 
 
-async def test_a_point_without_room_for_its_scope_is_stored() -> None:
-    labels = {f"a{number}": "x" for number in range(63)}
-    async with local_store(otlp_scope_labels=True) as store:
-        assert await store.ingest_otlp(from_libraries(a=gauge(3, labels=labels))) == STORED
-        assert await store.read() == {series("g", **labels): [3]}
+async def test_a_stream_with_a_reserved_attribute_continues_its_series_of_an_older_release() -> None:
+    async with local_store() as store:
+        set_upgraded(store, False)
+        await store.ingest_otlp(export(delta(0, 5), resource=SHOP))  # An older release drops the attribute.
+        set_upgraded(store, True)
+        for offset_ms in (10, 10, 20):
+            assert await store.ingest_otlp(export(delta_with_job(offset_ms, 5), resource=SHOP)) == STORED
+        (old,) = (await store.read_bits([Matcher("exported_job", "=", "")])).values()
+        assert old[1:] == [(NOW_MS + 9, STALE_BITS)]
+        assert [*(await store.read(Matcher("exported_job", "=", "x"))).values()] == [[10, 15]]
+
+
+async def test_oversized_attributes_are_truncated_and_stay_distinct() -> None:
+    values: list[Any] = [{"string_value": "é" * 2500 + end} for end in "12"]
+    values += [{"array_value": {"values": [each]}} for each in values]
+    metrics = [
+        {"name": "g", "gauge": points(as_int=1, attributes=[{"key": "url", "value": each}, *attributes({"a": "b"})])}
+        for each in values
+    ]
+    async with local_store() as store:
+        for library in "aab":
+            for metric in metrics:
+                assert await store.ingest_otlp(from_libraries(**{library: metric})) == STORED
+        found = await store.read(Matcher("a", "=", "b"), Matcher("url", "=~", r"é*\.\.\.\[truncated\][0-9a-f]{16}"))
+        assert [*found.values()] == [[1]] * 8
+
+
+async def test_labels_that_fit_exactly_are_not_truncated() -> None:
+    labels = {"a": "x" * (4096 - len("__name__ga"))}
+    async with local_store() as store:
+        assert await store.ingest_otlp(export(gauge(1, labels=labels))) == STORED
+        assert await store.read() == {series("g", **labels): [1]}
+
+
+async def test_deltas_that_are_retried_in_parts_are_added_once() -> None:
+    a, b = delta(0, 5), delta(0, 7)
+    async with local_store() as store:
+        for metrics in ({"a": a, "b": b}, {"b": b}, {"a": a}):
+            assert await store.ingest_otlp(from_libraries(**metrics)) == STORED
+            assert await store.read() == {series("c"): [5, 12]}
+
+
+async def test_concurrent_deltas_of_one_series_are_added_once() -> None:
+    payloads = [export(delta(number // 2, 2**number)) for number in range(8)]
+    async with local_store() as store:
+        for _ in range(2):
+            assert set(await asyncio.gather(*map(store.ingest_otlp, payloads))) == {STORED}
+            assert (await store.read())[series("c")][-1] == 255
+
+
+@pytest.mark.parametrize("is_upgraded", [True, False])
+async def test_many_equal_deltas_in_a_request_are_all_added(is_upgraded: bool) -> None:
+    async with local_store() as store:
+        set_upgraded(store, is_upgraded)
+        for _ in range(2):
+            assert await store.ingest_otlp(export(*[delta(0, 1)] * 300)) == STORED
+        assert (await store.read())[series("c")][-1] == 300
 
 
 @pytest.mark.parametrize("name", ["job", "instance", "__name__", "le", "quantile"])
@@ -120,23 +257,10 @@ async def test_an_attribute_that_conflicts_with_no_label_keeps_its_name() -> Non
 )
 async def test_streams_with_equal_translations_are_separated(first: Any, second: Any) -> None:
     async with local_store() as store:
-        assert await store.ingest_otlp(export(gauge(3, **first), gauge(7, **second))) == STORED
+        assert await store.ingest_otlp(export(gauge(3, **first))) == STORED
+        assert await store.ingest_otlp(export(gauge(7, **second))) == STORED
         assert await store.ingest_otlp(export(gauge(8, 5, **second), gauge(4, 5, **first))) == STORED
         assert sorted((await store.read()).values()) == [[3, 4], [7, 8]]
-
-
-async def test_an_upgrade_ends_the_series_without_a_scope_and_keeps_its_total() -> None:
-    async with local_store(otlp_scope_labels=True) as store:
-        for offset_ms, is_upgraded in ((0, False), (10, True), (10, True), (20, True)):
-            set_upgraded(store, is_upgraded)
-            payload = from_libraries(a=gauge(offset_ms, offset_ms), b=delta(offset_ms, 5))
-            assert await store.ingest_otlp(payload) == STORED
-        old = await store.read_bits([Matcher("otel_scope_name", "=", "")])
-        assert [samples[1:] for samples in old.values()] == [[(NOW_MS + 9, STALE_BITS)]] * 2
-        assert await store.read(Matcher("otel_scope_name", "!=", "")) == {
-            series("g", otel_scope_name="a"): [10, 20],
-            series("c", otel_scope_name="b"): [10, 15],
-        }
 
 
 async def test_deltas_of_several_senders_are_added_once_in_any_order() -> None:
