@@ -36,7 +36,7 @@ from services.telemetry.records.store import LOGS, TRACES, RecordStore, StoreMet
 from services.telemetry.rules.catalog import RuleCatalog
 from services.telemetry.rules.manager import RuleManager
 from services.telemetry.rules.state import RulesState
-from services.telemetry.scrape.scraper import Scraper
+from services.telemetry.scrape.scraper import JOB_NAME, Scraper
 from services.telemetry.tsdb.machine import TsdbMachine
 from services.telemetry.tsdb.state import TsdbState
 from services.telemetry.tsdb.store import TimeSeriesStore
@@ -154,7 +154,7 @@ class TelemetryService(ShardedService[TelemetryConfig]):
         self.tsdb.start_tasks(scope)
         spawn_job(scope, "rules", self.rules.run)
         if self.config.scrape.enabled:
-            spawn_job(scope, "scrape", self._scraper.run)
+            spawn_job(scope, JOB_NAME, self._scraper.run)
         self.traces.start_tasks(scope)
         self.logs.start_tasks(scope)
         for name, reclaimer in self._reclaimers.items():

@@ -10,6 +10,7 @@
 
 import ssl
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -19,15 +20,18 @@ from net.http.url import parse_url
 from runtime import Net
 from runtime.decode_errors import DECODE_ERRORS
 from services.telemetry.series import Labels
-from services.telemetry.tsdb.labels import make_labels
+from services.telemetry.tsdb.labels import labels_size_bytes, make_labels
 
 TARGETS_MAX = 1000
+TARGET_BYTES_MAX = 4096
+"""Maximum size of a target's labels and URL. With TARGETS_MAX, it keeps `SetTargets` within the limit of a command."""
+RESPONSE_BYTES_MAX = 16 << 20
 TIMEOUT_S = 2.0
 ORRERY_JOB = "orrery"
-_LIMITS = FetchLimits(body_bytes_max=16 << 20)
 _REGISTRY_ALIAS = "consul"
 """The second name under which each registry process registers itself."""
 _PREFIX = "__meta_orrery_"
+_METRICS_KEY = _PREFIX + "metadata_metrics"
 
 
 class _TargetGroup(msgspec.Struct):
@@ -35,36 +39,57 @@ class _TargetGroup(msgspec.Struct):
     labels: dict[str, str]
 
 
-async def discover_targets(net: Net, registries: Sequence[str], tls: ssl.SSLContext | None) -> dict[Labels, str]:
-    """Returns the URL of each target by its labels, from the first registry that responds. Raises FetchFailed."""
+class DiscoveredTargets(NamedTuple):
+    """The result of a service discovery."""
+
+    urls: dict[Labels, str]
+    """The URL of each target, by its labels."""
+    is_complete: bool
+    """False if a response exceeded RESPONSE_BYTES_MAX, so that the instances at its end are missing."""
+    oversized: list[str]
+    """The services of the instances that were omitted for exceeding TARGET_BYTES_MAX."""
+
+
+def is_oversized(labels: Labels, url: str) -> bool:
+    """Returns whether a target exceeds TARGET_BYTES_MAX."""
+    return labels_size_bytes(labels) + len(url.encode()) > TARGET_BYTES_MAX
+
+
+async def discover_targets(net: Net, registries: Sequence[str], tls: ssl.SSLContext | None) -> DiscoveredTargets:
+    """Returns the targets of the first registry that responds. Raises FetchFailed."""
     scheme, failure = "http" if tls is None else "https", "no registry process is known"
     for address in registries:
         try:
             url = f"{scheme}://{address}/v1/sd/prometheus"
             # The admin ports are requested last, so that they include a process that registers between the requests.
-            groups = await _fetch_target_groups(net, url, tls)
-            groups = await _fetch_target_groups(net, f"{url}?port=admin", tls) + groups
-            if any(_PREFIX + "metadata_metrics" in group.labels for group in groups):
-                groups = await _fetch_target_groups(net, f"{url}?port=metrics", tls) + groups
+            groups, is_complete = await _fetch_target_groups(net, url, tls)
+            for port in ("admin", "metrics"):
+                if port == "admin" or not is_complete or any(_METRICS_KEY in group.labels for group in groups):
+                    preferred, has_all = await _fetch_target_groups(net, f"{url}?port={port}", tls)
+                    groups, is_complete = preferred + groups, is_complete and has_all
         except (FetchFailed, ValueError, *DECODE_ERRORS) as error:
             failure = f"{address}: {error}"
         else:
-            return _choose_targets(groups, scheme)
+            return _choose_targets(groups, scheme, is_complete=is_complete)
     raise FetchFailed(failure)
 
 
-async def _fetch_target_groups(net: Net, url: str, tls: ssl.SSLContext | None) -> list[_TargetGroup]:
+async def _fetch_target_groups(net: Net, url: str, tls: ssl.SSLContext | None) -> tuple[list[_TargetGroup], bool]:
+    """Returns the target groups within the first RESPONSE_BYTES_MAX bytes of a response, and whether that is all."""
     headers = [("authorization", token)] if (token := authorization_of(net)) else []
-    response = await fetch(
-        net, prepare_request(parse_url(url), headers=headers), within_s=TIMEOUT_S, limits=_LIMITS, tls=tls
-    )
+    request, limits = prepare_request(parse_url(url), headers=headers), FetchLimits(body_bytes_max=RESPONSE_BYTES_MAX)
+    response = await fetch(net, request, within_s=TIMEOUT_S, limits=limits, tls=tls)
     if response.status != 200:
         raise FetchFailed(f"HTTP status {response.status}")
-    return msgspec.json.decode(response.body, type=list[_TargetGroup])
+    body = response.body
+    if response.is_cut:  # The separator cannot occur in a JSON string, where quotes are escaped.
+        body = body.rpartition(b'{"targets":')[0].rstrip(b", ") + b"]"
+    return msgspec.json.decode(body, type=list[_TargetGroup]), not response.is_cut
 
 
-def _choose_targets(groups: Sequence[_TargetGroup], cluster_scheme: str) -> dict[Labels, str]:
-    """Returns one scrape URL per instance by target labels, up to TARGETS_MAX, preferring Orrery's processes."""
+def _choose_targets(groups: Sequence[_TargetGroup], cluster_scheme: str, *, is_complete: bool) -> DiscoveredTargets:
+    """Returns one scrape URL per instance, up to TARGETS_MAX, preferring Orrery's processes."""
+    oversized: list[str] = []
     targets: dict[Labels, str] = {}
     instances: set[tuple[str, str]] = set()
     for group in sorted(groups, key=lambda group: _PREFIX + "metadata_admin" not in group.labels):
@@ -80,7 +105,10 @@ def _choose_targets(groups: Sequence[_TargetGroup], cluster_scheme: str) -> dict
         scheme = meta.get("metadata_metrics_scheme", cluster_scheme if is_orrery else "http")
         path = meta.get("metadata_metrics_path", "/metrics").removeprefix("/")
         labels = make_labels({"job": job, "instance": address, "service": service, "node": node}.items())
-        targets.setdefault(labels, f"{scheme}://{address}/{path}")
+        if is_oversized(labels, url := f"{scheme}://{address}/{path}"):
+            oversized.append(service)
+            continue
+        targets.setdefault(labels, url)
         if len(targets) == TARGETS_MAX:
             break
-    return targets
+    return DiscoveredTargets(targets, is_complete, oversized)

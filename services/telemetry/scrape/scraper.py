@@ -13,6 +13,7 @@ from functools import cache
 
 import numpy as np
 
+from cluster.jobs import job_item
 from cluster.replica import ReplicaError
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from net.http.url import parse_url
@@ -20,7 +21,13 @@ from net.security.tls import TlsFiles
 from runtime import Clock, Net
 from services.telemetry.promql.limits import LOOKBACK_MS
 from services.telemetry.scrape.config import ScrapeSection
-from services.telemetry.scrape.discovery import discover_targets
+from services.telemetry.scrape.discovery import (
+    RESPONSE_BYTES_MAX,
+    TARGET_BYTES_MAX,
+    TARGETS_MAX,
+    discover_targets,
+    is_oversized,
+)
 from services.telemetry.scrape.exposition import Exposition, ExpositionParser
 from services.telemetry.series import NAME_LABEL, STALE_BITS, Labels, Matcher
 from services.telemetry.tsdb.commands import SetTargets
@@ -38,6 +45,9 @@ ALIGNMENT_MS = 1000
 """Maximum start delay in milliseconds at which a scrape's samples still get the scheduled timestamp."""
 TIMEOUT_SHARE = 2 / 3
 """The timeout of a scrape, as a share of the interval."""
+DISCOVERY_GRACE_S = 120.0
+"""The time for which service discovery may fail before the job counts as failing. It covers a registry's restart."""
+JOB_NAME = "scrape"
 ERROR_CHARACTERS_MAX = 300
 REPORT_NAMES = (
     "up",
@@ -87,6 +97,8 @@ class Scraper:
         self._targets: dict[Labels, _Target] = {}
         self._term = 0
         """The Raft term in which `_targets` was loaded."""
+        self._failing_since_s: float | None = None
+        """The monotonic time of the first of the consecutive failures of service discovery in this term."""
 
     async def run(self) -> None:
         """Scrapes all targets once per interval. Never returns."""
@@ -106,7 +118,7 @@ class Scraper:
         """Refreshes the list of scrape targets, and scrapes each target once. Raises ReplicaError."""
         if (term := self._store.replica.leadership.term) != self._term:
             await self._load_targets(round_ms)
-            self._term = term
+            self._term, self._failing_since_s = term, None
         await self._refresh_targets(round_ms)
         # Slow targets go last, so that they cannot keep the others from getting a slot.
         targets = sorted(self._targets.values(), key=lambda target: target.duration_s)
@@ -139,12 +151,35 @@ class Scraper:
                 if time_ms == scraped_ms and metric_name(series) not in REPORT_NAMES
             }
 
-    async def _refresh_targets(self, round_ms: int) -> None:
+    async def _discover_targets(self) -> dict[Labels, str] | None:
+        """Returns the URL of each target by its labels, or None if no registry responds."""
+        registries, now_s = self._registries(), self._clock.monotonic_s()
         try:
             tls = self._tls.client_context("http/1.1") if self._tls else None
-            found = await discover_targets(self._registry_net, self._registries(), tls)
+            found, is_complete, oversized = await discover_targets(self._registry_net, registries, tls)
         except FetchFailed as error:
-            _log.debug("scrape targets could not be refreshed", extra={"error": str(error)})
+            if not registries:  # The process is starting, or the cluster has no registry.
+                self._failing_since_s = None
+            elif self._failing_since_s is None:
+                self._failing_since_s = now_s
+                _log.warning("scrape targets could not be refreshed", extra={"error": str(error)})
+            elif now_s - self._failing_since_s >= DISCOVERY_GRACE_S:
+                _report_discovery_failure(str(error))
+            return None
+        self._failing_since_s = None
+        if not is_complete:
+            _report_discovery_failure(f"the registry's list of instances exceeds {RESPONSE_BYTES_MAX} bytes")
+            for labels, target in self._targets.items():  # They may be in the part that was not read.
+                if len(found) < TARGETS_MAX and not is_oversized(labels, target.url):
+                    found.setdefault(labels, target.url)
+        if oversized:
+            _report_discovery_failure(
+                f"the labels and URL of a target of {oversized[0]} exceed {TARGET_BYTES_MAX} bytes"
+            )
+        return found
+
+    async def _refresh_targets(self, round_ms: int) -> None:
+        if (found := await self._discover_targets()) is None:
             return
         for labels in [labels for labels in self._targets if labels not in found]:
             target, time_ms = self._targets[labels], self._sample_time_ms(round_ms)
@@ -207,6 +242,12 @@ class Scraper:
         if result.rejected:
             target.error = target.error or f"samples were rejected: {result.message}"
         return None
+
+
+def _report_discovery_failure(message: str) -> None:
+    """Reports a failure of the job, which continues with the targets that it has."""
+    with job_item(JOB_NAME, "service discovery"):
+        raise FetchFailed(message)
 
 
 async def latest_samples(

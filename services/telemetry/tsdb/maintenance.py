@@ -5,6 +5,7 @@ Each step is decided from the replicated state alone, so any leader can continue
 
 import asyncio
 import logging
+import sys
 from collections.abc import Iterator, Sequence
 from itertools import takewhile
 
@@ -36,6 +37,8 @@ PAGE_SERIES_MAX = 128
 PAGE_SAMPLES_MAX = 1 << 16
 COMMAND_BYTES = 512 << 10
 """The total size of buffered pages at which maintenance proposes a `PutBlockPages` command."""
+DIRECTORY_BYTES_MAX = 8 << 20
+"""The size above which the metric names in a block's directory are shortened, so that `CommitBlock` fits a command."""
 DOWNSAMPLED_SOURCES_MAX = 12
 """Maximum number of raw blocks that are downsampled into one block."""
 RETAINED_SERIES_SHARE = 0.9
@@ -162,11 +165,33 @@ class Maintenance:
         if pages:
             await self._replicas.propose(PutBlockPages(block_id, count - len(pages), pages))
         failpoint(PAGES_WRITTEN)
-        directory_data, id_data = encode_record(directory), compress_series_ids(ids)
+        directory_data, id_data = _encode_directory(directory), compress_series_ids(ids)
         size_bytes += len(directory_data) + len(id_data)
         block = Block(block_id, bool(sources), start_ms, end_ms, len(keys), samples, count, size_bytes)
         await self._replicas.propose(CommitBlock(block, directory_data, id_data, [source.id for source in sources]))
         failpoint(BLOCK_COMMITTED)
+
+
+def _encode_directory(directory: PageDirectory) -> bytes:
+    """Encodes a directory, with wider page ranges if it is too large.
+
+    A reader selects a page's samples by series ID, so a wider range only makes it read more pages.
+    """
+    data = encode_record(directory)
+    for length in (1024, 256, 64, 16, 0):
+        if len(data) <= DIRECTORY_BYTES_MAX:
+            break
+        firsts = [key if len(key[0]) <= length else (key[0][:length], 0) for key in directory.firsts]
+        lasts = [key if len(key[0]) <= length else (_upper_bound(key[0], length), 0) for key in directory.lasts]
+        data = encode_record(PageDirectory(firsts, lasts))
+    return data
+
+
+def _upper_bound(name: str, length: int) -> str:
+    """Returns a short text that sorts after a name. The bounds of ascending names never descend."""
+    highest = chr(sys.maxunicode)
+    rest = name[length:]
+    return name[:length] + highest * (len(rest) - len(rest.lstrip(highest)) + 1)
 
 
 def _encode_pages(run: Run, keys: Sequence[SeriesKey]) -> Iterator[tuple[SeriesKey, SeriesKey, bytes]]:

@@ -4,14 +4,16 @@ import asyncio
 import json
 from collections.abc import AsyncIterator
 from ipaddress import ip_network
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
+from cluster.jobs import JobMonitor
 from net.http import Request
 from net.http.message import Headers
 from net.security.egress_filter import EgressFilterNet
 from services.telemetry.api.targets import TargetsApi
+from services.telemetry.scrape import discovery
 from services.telemetry.scrape.config import ScrapeSection
 from services.telemetry.scrape.scraper import Scraper
 from services.telemetry.series import STALE_BITS, Matcher
@@ -60,6 +62,11 @@ class Site:
             target_net=EgressFilterNet(LoopbackNet(), [*map(ip_network, denied)]),
             tls=None,
         )
+
+    def monitor_jobs(self) -> JobMonitor:
+        monitor = JobMonitor(self.store, cast(Any, None))
+        monitor.install()
+        return monitor
 
     async def run_round(self, scraper: Scraper) -> None:
         self.store.now_ms += 60_000
@@ -143,3 +150,36 @@ async def test_target_in_a_denied_network_is_not_contacted(site: Site) -> None:
     await site.run_round(site.scraper("127.0.0.0/8"))
     assert await site.targets() == {"app": ("down", "connection failed: 127.0.0.1 is in a denied network")}
     assert "/app" not in site.requested
+
+
+async def test_oversized_target_is_omitted_and_reported(site: Site) -> None:
+    monitor = site.monitor_jobs()
+    site.instances, site.pages = {"app": {}, "long": {"metrics_path": "x" * 5000}}, {"app": b"x 1\n"}
+    await site.run_round(site.scraper())
+    assert await site.targets() == {"app": ("up", "")}
+    assert monitor.notices()
+
+
+async def test_oversized_list_of_instances_is_used_in_part_and_reported(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(discovery, "RESPONSE_BYTES_MAX", 2000)
+    monitor, scraper = site.monitor_jobs(), site.scraper()
+    site.instances = {"known": {}}
+    await site.run_round(scraper)
+    assert not monitor.notices()
+    large = {"text": '{"targets":' * 500}
+    site.instances = {"new": {}, "large": large, "known": {}, "kv": {"admin": site.address}}
+    await site.run_round(scraper)
+    assert (await site.targets()).keys() == {"new", "known", "kv"}
+    assert monitor.notices()
+
+
+async def test_lasting_failure_of_discovery_is_reported(site: Site) -> None:
+    monitor, scraper = site.monitor_jobs(), site.scraper()
+    site.pages, reported = {"app": b"x 1\n"}, []
+    for site.instances in (None, None, {"app": {}}, None, None, None):
+        await site.run_round(scraper)
+        reported.append(bool(monitor.notices()))
+    assert reported == [False] * 5 + [True]
+    assert await site.history("x") == [1] * 4

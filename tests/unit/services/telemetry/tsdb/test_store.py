@@ -15,7 +15,7 @@ from services.telemetry.series import STALE_BITS, Labels, Matcher
 from services.telemetry.tsdb import commands, head, index, maintenance, reader, writer
 from services.telemetry.tsdb.commands import BeginBlock, DeleteBlocks, PutBlockPages
 from services.telemetry.tsdb.index import LabelIndex
-from services.telemetry.tsdb.state import TsdbState
+from services.telemetry.tsdb.state import DIRECTORY, TsdbState, record_key
 from services.telemetry.tsdb.writer import SampleBatch
 from tests.unit.services.telemetry.tsdb.fakes import NOW_MS, LocalStore, local_store, series
 
@@ -342,3 +342,22 @@ async def test_label_listings_span_several_steps(monkeypatch: pytest.MonkeyPatch
         await store.append((labels, NOW_MS, 1.0) for labels in SERIES)
         assert await store.label_values("__name__", [], 0, NOW_MS) == {"x", "y", "z"}
         assert await store.label_names([Matcher("a", "=", "")], 0, NOW_MS) == {"__name__", "b"}
+
+
+@pytest.mark.parametrize("bytes_max", [20_000, 8000, 1500])
+async def test_a_large_directory_is_shortened_and_finds_all_series(
+    monkeypatch: pytest.MonkeyPatch, bytes_max: int
+) -> None:
+    monkeypatch.setattr(maintenance, "DIRECTORY_BYTES_MAX", bytes_max)
+    monkeypatch.setattr(maintenance, "PAGE_SERIES_MAX", 3)
+    pick = random.Random(bytes_max)
+    stems = ["", "m" * 15, "m" * 63, "m" * 255, "m" * 1023, "m" * 4000]
+    names = {pick.choice(stems) + "".join(pick.choices("am\U0010ffff", k=pick.randint(1, 3))) for _ in range(60)}
+    expected = {series(name, i=str(i)): [float(i)] for name in sorted(names) for i in range(2)}
+    async with local_store() as store:
+        await store.append((labels, NOW_MS, value) for labels, (value,) in expected.items())
+        await store.maintenance.seal_head()
+        assert len(store.state.get(record_key(DIRECTORY, store.state.blocks[0].id)) or b"") <= bytes_max
+        assert await store.read() == expected
+        for labels, values in expected.items():
+            assert await store.read(*[Matcher(name, "=", value) for name, value in labels]) == {labels: values}
