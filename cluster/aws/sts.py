@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 
 ACTIONS = frozenset({"GetCallerIdentity", "GetSessionToken", "AssumeRole"})
 DURATION_S_MIN = 900
+SESSION_DURATION_S_MAX = 129_600
 ACCOUNT_ID = "000000000000"
 """The account in all ARNs. A cluster is one account."""
 NAMESPACE = "https://sts.amazonaws.com/doc/2011-06-15/"
@@ -47,7 +48,8 @@ def sts_result(
     if any(name.startswith("Policy") for name in parameters):
         raise AwsError("ValidationError", "Session policies are not supported.")
     if action == "GetSessionToken":
-        return [("Credentials", _credentials(access, principal, _duration_s(parameters, 43_200, 129_600)))]
+        duration_s = _duration_s(parameters, 43_200, SESSION_DURATION_S_MAX)
+        return [("Credentials", _credentials(access, principal, duration_s))]
     role = parameters.get("RoleArn", "").partition(":role/")[2]
     if (assumed := access.assume_role(principal, role)) is None:
         principal.audit_denial(f"AssumeRole {role!r}")

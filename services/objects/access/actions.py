@@ -21,12 +21,37 @@ _ADMIN = """
     PutObjectVersionAcl PutReplicationConfiguration
 """
 _UNIMPLEMENTED = """
-    CreateAccessPoint CreateJob DeleteAccessPoint DeleteAccessPointPolicy DeleteBucketWebsite GetAccessPoint
-    GetAccessPointPolicy GetAccountPublicAccessBlock GetAnalyticsConfiguration GetIntelligentTieringConfiguration
-    GetInventoryConfiguration GetMetricsConfiguration GetObjectTorrent GetObjectVersionForReplication
-    GetObjectVersionTorrent InitiateReplication ListAccessPoints ListJobs ObjectOwnerOverrideToBucketOwner
-    PutAccessPointPolicy PutAccountPublicAccessBlock PutAnalyticsConfiguration PutIntelligentTieringConfiguration
-    PutInventoryConfiguration PutMetricsConfiguration ReplicateDelete ReplicateObject ReplicateTags RestoreObject
+    AllowVendedLogDeliveryForResource AssociateAccessGrantsIdentityCenter CreateAccessGrant CreateAccessGrantsInstance
+    CreateAccessGrantsLocation CreateAccessPoint CreateAccessPointForObjectLambda CreateBucketMetadataTableConfiguration
+    CreateJob CreateMultiRegionAccessPoint CreateStorageLensGroup DeleteAccessGrant DeleteAccessGrantsInstance
+    DeleteAccessGrantsInstanceResourcePolicy DeleteAccessGrantsLocation DeleteAccessPoint
+    DeleteAccessPointForObjectLambda DeleteAccessPointPolicy DeleteAccessPointPolicyForObjectLambda
+    DeleteBucketMetadataTableConfiguration DeleteBucketWebsite DeleteJobTagging DeleteMultiRegionAccessPoint
+    DeleteObjectAnnotation DeleteObjectVersionAnnotation DeleteStorageLensConfiguration
+    DeleteStorageLensConfigurationTagging DeleteStorageLensGroup DescribeJob DescribeMultiRegionAccessPointOperation
+    DissociateAccessGrantsIdentityCenter GetAccessGrant GetAccessGrantsInstance GetAccessGrantsInstanceForPrefix
+    GetAccessGrantsInstanceResourcePolicy GetAccessGrantsLocation GetAccessPoint
+    GetAccessPointConfigurationForObjectLambda GetAccessPointForObjectLambda GetAccessPointPolicy
+    GetAccessPointPolicyForObjectLambda GetAccessPointPolicyStatus GetAccessPointPolicyStatusForObjectLambda
+    GetAccountPublicAccessBlock GetAnalyticsConfiguration GetBucketAbac GetBucketMetadataTableConfiguration
+    GetDataAccess GetIntelligentTieringConfiguration GetInventoryConfiguration GetJobTagging GetMetricsConfiguration
+    GetMultiRegionAccessPoint GetMultiRegionAccessPointPolicy GetMultiRegionAccessPointPolicyStatus
+    GetMultiRegionAccessPointRoutes GetObjectAnnotation GetObjectTorrent GetObjectVersionAnnotation
+    GetObjectVersionAnnotationForReplication GetObjectVersionForReplication GetObjectVersionTorrent
+    GetStorageLensConfiguration GetStorageLensConfigurationTagging GetStorageLensDashboard GetStorageLensGroup
+    InitiateReplication ListAccessGrants ListAccessGrantsInstances ListAccessGrantsLocations ListAccessPoints
+    ListAccessPointsForObjectLambda ListCallerAccessGrants ListJobs ListMultiRegionAccessPoints ListObjectAnnotations
+    ListObjectVersionAnnotations ListStorageLensConfigurations ListStorageLensGroups ListTagsForResource
+    ObjectOwnerOverrideToBucketOwner PauseReplication PutAccessGrantsInstanceResourcePolicy
+    PutAccessPointConfigurationForObjectLambda PutAccessPointPolicy PutAccessPointPolicyForObjectLambda
+    PutAccessPointPublicAccessBlock PutAccountPublicAccessBlock PutAnalyticsConfiguration PutBucketAbac
+    PutIntelligentTieringConfiguration PutInventoryConfiguration PutJobTagging PutMetricsConfiguration
+    PutMultiRegionAccessPointPolicy PutObjectAnnotation PutObjectVersionAnnotation PutStorageLensConfiguration
+    PutStorageLensConfigurationTagging ReplicateDelete ReplicateObject ReplicateObjectAnnotation ReplicateTags
+    RestoreObject SubmitMultiRegionAccessPointRoutes TagResource UntagResource UpdateAccessGrantsLocation
+    UpdateBucketMetadataAnnotationTableConfiguration UpdateBucketMetadataInventoryTableConfiguration
+    UpdateBucketMetadataJournalTableConfiguration UpdateJobPriority UpdateJobStatus UpdateObjectEncryption
+    UpdateStorageLensGroup
 """
 
 REQUIRED_GRANTS = {
@@ -35,7 +60,7 @@ REQUIRED_GRANTS = {
     for action in actions.split()
 }
 UNIMPLEMENTED_ACTIONS = frozenset(f"s3:{action}" for action in _UNIMPLEMENTED.split())
-"""Actions of Amazon S3 that no operation here requires. A policy may deny them."""
+"""The other actions of Amazon S3, for which no operation here needs an allowance. A policy may deny them."""
 OBJECT_ACTIONS = frozenset(
     {action for action in REQUIRED_GRANTS if "Object" in action and "Bucket" not in action}
     | {"s3:AbortMultipartUpload", "s3:BypassGovernanceRetention", "s3:ListMultipartUploadParts"}

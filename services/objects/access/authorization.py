@@ -9,11 +9,12 @@ from msgspec.structs import replace
 from services.objects.access.acl import Permission, decode
 from services.objects.access.denials import parse_stored_policy
 from services.objects.access.ownership import Ownership, ownership_of
-from services.objects.access.policy import PolicyVerdict
+from services.objects.access.policy import Policy, PolicyVerdict
 from services.objects.access.public_access import public_access_block_of
 from services.objects.access.request import AccessRequest
 from services.objects.access.shared_users import SharedUser
 from services.objects.errors import ErrorCode, S3Error
+from services.objects.records import Bucket, User
 
 POLICY = "policy"
 ACL = "acl"
@@ -62,7 +63,7 @@ def authorize(request: AccessRequest) -> None:
     ):
         if not is_allowed(request):
             raise S3Error(ErrorCode.ACCESS_DENIED)
-    elif not can_reveal_missing_key(request):
+    elif not can_reveal_missing_key(request) or is_denied_by_policy(request):
         raise S3Error(ErrorCode.ACCESS_DENIED)
     elif not request.action.startswith("s3:Get"):
         # Fail now: the client is not authorized to modify an object that is created concurrently.
@@ -96,13 +97,25 @@ def is_allowed(request: AccessRequest) -> bool:
 
 def is_explicitly_denied(request: AccessRequest) -> bool:
     """Returns whether a denial in a grant, a user policy or the bucket's policy applies to a request."""
-    user, bucket = request.user, request.bucket
-    if user is not None and user.is_root:
-        return False
-    if isinstance(user, SharedUser) and user.evaluate(request) is PolicyVerdict.DENIED:
+    user = request.user
+    if isinstance(user, SharedUser) and not user.is_root and user.evaluate(request) is PolicyVerdict.DENIED:
         return True
+    return is_denied_by_policy(request)
+
+
+def is_denied_by_policy(request: AccessRequest) -> bool:
+    """Returns whether a denial in a user policy or the bucket's policy applies to a request."""
+    policies = applicable_policies(request.user, request.bucket)
+    return any(policy.evaluate(request) is PolicyVerdict.DENIED for policy in policies)
+
+
+def applicable_policies(user: User | None, bucket: Bucket) -> tuple[Policy, ...]:
+    """Returns the user's policies and the bucket's policy. No policy applies to root."""
+    if user is not None and user.is_root:
+        return ()
+    own = user.policies if isinstance(user, SharedUser) else ()
     document = bucket.settings.get(POLICY)
-    return document is not None and parse_stored_policy(document, bucket.name).evaluate(request) is PolicyVerdict.DENIED
+    return own if document is None else (*own, parse_stored_policy(document, bucket.name))
 
 
 def can_reveal_missing_key(request: AccessRequest) -> bool:

@@ -1,4 +1,7 @@
-"""Finds the parts of a policy's Deny statements that can never match a request, and would silently deny nothing."""
+"""Finds the errors in a policy's Deny statements that would make them silently deny nothing.
+
+A valid name of something that exists only in AWS, such as another account or a VPC endpoint, is not an error.
+"""
 
 import logging
 from functools import lru_cache
@@ -7,11 +10,12 @@ from cluster.aws.sts import ACCOUNT_ID
 from services.objects.access.actions import OBJECT_ACTIONS, REQUIRED_GRANTS, UNIMPLEMENTED_ACTIONS
 from services.objects.access.patterns import compile_wildcard
 from services.objects.access.policy import Policy, Statement, parse_policy
-from services.objects.access.request import is_supported_condition_key
+from services.objects.access.request import is_known_condition_key
 from services.objects.errors import ErrorCode, S3Error
 
 _NAMED_PRINCIPAL_TYPES = {"user": 1, "role": 1, "assumed-role": 2}
 """The number of slashes in the resource part of each type of principal ARN."""
+_SERVICE_DOMAINS = (".amazonaws.com", ".amazonaws.com.cn", ".aws.internal")
 
 _log = logging.getLogger(__name__)
 
@@ -43,13 +47,19 @@ def _check_principals(statement: Statement) -> str:
     principals = statement.principals
     if statement.excludes_principals or principals.everybody:
         return ""
-    if not principals.names:
-        return "Invalid principal in policy: a Deny must name a user, a role or the account"
+    if not (principals.names or principals.services or principals.identity_providers):
+        return "Invalid principal in policy: a Deny must name a principal"
+    for service in principals.services:
+        if "*" in service or not service.endswith(_SERVICE_DOMAINS):
+            return f"Invalid principal in policy: {service!r} is not a service"
     for account, name in principals.names:
-        if any(len(each) == len(ACCOUNT_ID) and each.isdigit() and each != ACCOUNT_ID for each in (account, name)):
-            return f"Invalid principal in policy: the cluster's only account is {ACCOUNT_ID}"
         kind, slash, _ = name.partition("/")
-        if not name or "*" in name or (slash and name.count("/") != _NAMED_PRINCIPAL_TYPES.get(kind)):
+        if len(account) == len(ACCOUNT_ID) and account.isdigit() and account != ACCOUNT_ID:
+            # The users and roles of other accounts can have paths.
+            is_valid = bool(slash) and kind in (*_NAMED_PRINCIPAL_TYPES, "federated-user")
+        else:
+            is_valid = not slash or name.count("/") == _NAMED_PRINCIPAL_TYPES.get(kind)
+        if not name or "*" in name or not is_valid:
             return f"Invalid principal in policy: {name!r} is not a user, a role or a role session"
     return ""
 
@@ -74,6 +84,6 @@ def _check_actions(statement: Statement) -> str:
 
 def _check_conditions(statement: Statement) -> str:
     for condition in statement.conditions:
-        if not is_supported_condition_key(condition.key) and not condition.holds_without_key:
-            return f"Policy has an invalid condition key: no request has {condition.key}, so the Deny cannot apply"
+        if not is_known_condition_key(condition.key) and not condition.holds_without_key:
+            return f"Policy has an invalid condition key: {condition.key} is unknown, so the Deny cannot apply"
     return ""

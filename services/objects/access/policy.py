@@ -16,7 +16,7 @@ from cluster.aws.sts import ACCOUNT_ID
 from services.objects.access.conditions import ComparisonCondition, NullCondition, parse_condition, substitute_variables
 from services.objects.access.identity import principal_names
 from services.objects.access.patterns import compile_wildcard
-from services.objects.access.request import AccessRequest
+from services.objects.access.request import ANONYMOUS_ACCOUNT, AccessRequest
 from services.objects.errors import ErrorCode, S3Error
 
 POLICY_BYTES_MAX = 20 * 1024
@@ -59,12 +59,14 @@ class _Principals:
     everybody: bool
     names: tuple[tuple[str, str], ...]
     """The account, which may be empty, and the ID or the ARN's resource part of each principal."""
+    services: tuple[str, ...] = ()
+    identity_providers: tuple[str, ...] = ()
 
     def matches(self, request: AccessRequest, *, is_denied: bool) -> bool:
         """Returns whether the sender is listed. `is_denied` is true for the `Principal` of a Deny.
 
         As in IAM, a denial for the account applies to all its users, but an allowance gives them nothing. A denial also
-        ignores the account in an ARN: new policies cannot name another account, and stored ones must keep denying.
+        ignores the account in an ARN, so that a policy with the wrong account ID still denies the user that it names.
         """
         if self.everybody or (user := request.user) is None:
             return self.everybody
@@ -160,6 +162,8 @@ def _restricts_principals(condition: NullCondition | ComparisonCondition) -> boo
     key = condition.key.lower()
     if key == "aws:sourceip":
         return all(map(_is_narrow_network, condition.values))
+    if key == "aws:principalaccount" and ANONYMOUS_ACCOUNT in map(str.lower, condition.values):
+        return False
     return key in _RESTRICTING_KEYS and not any(
         "*" in value or "?" in value or "${" in value for value in condition.values
     )
@@ -266,7 +270,12 @@ def _parse_principals(named: str | dict[str, _Texts] | None) -> _Principals:
     if not isinstance(named, dict) or not named.keys() <= {"AWS", "CanonicalUser", "Service", "Federated"}:
         raise _malformed_policy_error("Invalid principal in policy")
     names = [text for kind in ("AWS", "CanonicalUser") for text in _as_list(named.get(kind))]
-    return _Principals(everybody="*" in names, names=tuple(map(_parse_principal_name, names)))
+    return _Principals(
+        everybody="*" in names,
+        names=tuple(map(_parse_principal_name, names)),
+        services=tuple(_as_list(named.get("Service"))),
+        identity_providers=tuple(_as_list(named.get("Federated"))),
+    )
 
 
 def _parse_principal_name(name: str) -> tuple[str, str]:

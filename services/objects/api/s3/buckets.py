@@ -3,8 +3,8 @@
 import re
 from ipaddress import AddressValueError, IPv4Address
 
-from services.objects.access.acl import decode
-from services.objects.access.authorization import ACL
+from services.objects.access.acl import decode, has_grant_headers
+from services.objects.access.authorization import ACL, is_denied_by_policy
 from services.objects.access.ownership import SETTING as OWNERSHIP
 from services.objects.access.ownership import Ownership, check_acls_can_be_disabled, render_ownership
 from services.objects.access.policy import PolicyVerdict
@@ -40,7 +40,7 @@ def check_bucket_name(name: str) -> None:
 
 
 async def _list_buckets(call: S3Request) -> S3Response:
-    if call.user is None:
+    if call.user is None or is_denied_by_policy(call.creation_request("s3:ListAllMyBuckets")):
         raise S3Error(ErrorCode.ACCESS_DENIED)
     limit = call.int_parameter("max-buckets", BUCKETS_MAX, BUCKETS_MAX)
     prefix, after = call.query.get("prefix", ""), call.query.get("continuation-token", "")
@@ -89,21 +89,18 @@ async def _create_bucket(call: S3Request) -> S3Response:
     if call.user is None:
         raise S3Error(ErrorCode.ACCESS_DENIED)
     check_bucket_name(call.bucket)
-    authorize_initial_acl(call, "s3:PutBucketAcl")
+    region, tags = _parse_bucket_configuration(await call.read_document())
+    object_lock = call.headers.get("x-amz-bucket-object-lock-enabled", "").lower() == "true"
+    await _authorize_creation(call, region, tags, object_lock=object_lock)
     owner = ROOT.id if isinstance(call.user, SharedUser) and not owns_new_resources(call.user) else call.user.id
-    region, settings = "", await _initial_settings(call, owner)
-    if document := await call.read_document():
-        wanted = parse(document, "CreateBucketConfiguration")
-        if wanted.find("Location") or wanted.find("Bucket"):
-            raise S3Error(ErrorCode.NOT_IMPLEMENTED, "Directory buckets are not supported.")
-        region = wanted.child_text("LocationConstraint") or ""
-        if (tags := wanted.find("Tags")) and tags.children:
-            settings[TAGGING] = render_tagging(read_tags(tags.find_all("Tag"), BUCKET_TAGS_MAX))
+    settings = await _initial_settings(call, owner)
+    if tags is not None:
+        settings[TAGGING] = render_tagging(tags)
     create = CreateBucket(
         bucket=call.bucket,
         owner=owner,
         created_ms=call.store.now_ms(),
-        object_lock=call.headers.get("x-amz-bucket-object-lock-enabled", "").lower() == "true",
+        object_lock=object_lock,
         settings=settings,
     )
     try:
@@ -117,6 +114,39 @@ async def _create_bucket(call: S3Request) -> S3Response:
         if any(bucket.settings.get(name) != settings.get(name) for name in names):
             raise S3Error(ErrorCode.BUCKET_ALREADY_EXISTS, BucketName=call.bucket) from error
     return S3Response(200, {"location": f"/{call.bucket}"})
+
+
+def _parse_bucket_configuration(document: bytes) -> tuple[str, dict[str, str] | None]:
+    """Returns the location constraint, which may be empty, and the tags of a new bucket. Raises S3Error."""
+    if not document:
+        return "", None
+    wanted = parse(document, "CreateBucketConfiguration")
+    if wanted.find("Location") or wanted.find("Bucket"):
+        raise S3Error(ErrorCode.NOT_IMPLEMENTED, "Directory buckets are not supported.")
+    tags = wanted.find("Tags")
+    region = wanted.child_text("LocationConstraint") or ""
+    return region, read_tags(tags.find_all("Tag"), BUCKET_TAGS_MAX) if tags and tags.children else None
+
+
+async def _authorize_creation(call: S3Request, region: str, tags: dict[str, str] | None, *, object_lock: bool) -> None:
+    """Raises S3Error (AccessDenied) unless the client may create the bucket with the requested settings."""
+    call.context = {
+        "s3:locationconstraint": [region] if region else None,
+        "aws:tagkeys": list(tags) if tags else None,
+        **{f"aws:requesttag/{name}": [value] for name, value in (tags or {}).items()},
+    }
+    await call.authorize("s3:CreateBucket", call.bucket)
+    authorize_initial_acl(call, "s3:PutBucketAcl")
+    implied = {
+        "s3:PutBucketAcl": call.headers.get("x-amz-acl", "private") != "private" or has_grant_headers(call.headers),
+        "s3:PutBucketObjectLockConfiguration": object_lock,
+        "s3:PutBucketOwnershipControls": "x-amz-object-ownership" in call.headers,
+        "s3:PutBucketVersioning": object_lock,
+        "s3:TagResource": bool(tags),
+    }
+    for action, is_performed in implied.items():
+        if is_performed:
+            call.reject_if_denied(action)
 
 
 async def _initial_settings(call: S3Request, owner: str) -> dict[str, bytes]:
@@ -182,7 +212,7 @@ async def _put_versioning(call: S3Request) -> S3Response:
 
 OPERATIONS = (
     S3Operation("ListBuckets", "GET", ResourceLevel.SERVICE, "s3:ListAllMyBuckets", _list_buckets),
-    S3Operation("CreateBucket", "PUT", ResourceLevel.BUCKET, "s3:CreateBucket", _create_bucket),
+    S3Operation("CreateBucket", "PUT", ResourceLevel.BUCKET, "", _create_bucket),
     S3Operation("HeadBucket", "HEAD", ResourceLevel.BUCKET, "s3:ListBucket", _head_bucket),
     S3Operation("DeleteBucket", "DELETE", ResourceLevel.BUCKET, "s3:DeleteBucket", _delete_bucket),
     S3Operation("GetBucketLocation", "GET", ResourceLevel.BUCKET, "s3:GetBucketLocation", _get_location, "location"),

@@ -1,6 +1,7 @@
 """CopyObject, and the code it shares with UploadPartCopy."""
 
 from typing import NamedTuple
+from urllib.parse import urlencode
 
 from msgspec.structs import replace
 
@@ -88,7 +89,19 @@ def source_version_header(source: CopySource) -> dict[str, str]:
 
 async def _copy_object(call: S3Request) -> S3Response:
     source = await find_source(call)
+    if not _is_replace_directive(call, "x-amz-tagging-directive"):
+        await _authorize_copied_tags(call, source.version.tags)
+    await call.authorize_etag_comparison(call.key, write_condition(call.headers))
     return await with_keepalive(call, _perform_copy(call, source))
+
+
+async def _authorize_copied_tags(call: S3Request, tags: dict[str, str]) -> None:
+    """Authorizes a copy with the tags that it takes from its source, instead of those in its ignored header."""
+    ignored = call.headers.pop("x-amz-tagging", None)
+    if tags:
+        call.headers["x-amz-tagging"] = urlencode(tags)
+    if ignored is not None:
+        await call.authorize("s3:PutObject", call.bucket, call.key)
 
 
 async def _perform_copy(call: S3Request, source: CopySource) -> S3Response:

@@ -2,7 +2,8 @@
 
 from collections.abc import Mapping
 
-from services.objects.access.authorization import is_explicitly_denied
+from services.objects.access.acl import has_grant_headers
+from services.objects.access.authorization import is_denied_by_policy
 from services.objects.access.ownership import owner_of_new_object
 from services.objects.access.shared_users import owns_new_resources
 from services.objects.api.s3.acls import acl_from_request, authorize_initial_acl
@@ -36,8 +37,12 @@ async def new_version(call: S3Request) -> Version:
     if any(name.startswith(LOCK_PREFIX) for name in headers):
         await call.authorize("s3:PutObjectRetention", call.bucket, call.key)
     for header, action in _IMPLIED_ACTIONS.items():
-        if header in headers and is_explicitly_denied(call.access_request(action, bucket, call.key)):
-            raise S3Error(ErrorCode.ACCESS_DENIED)
+        if header in headers:
+            call.reject_if_denied(action)
+    # A denial of `admin` in a grant concerns only an ACL that opens the object to others.
+    has_acl = "x-amz-acl" in headers or has_grant_headers(headers)
+    if has_acl and is_denied_by_policy(call.creation_request("s3:PutObjectAcl")):
+        raise S3Error(ErrorCode.ACCESS_DENIED)
     # Uploads of anonymous clients, root and shared users belong to the bucket owner, so that it can manage them.
     writer = call.user.id if call.user is not None and owns_new_resources(call.user) else bucket.owner
     owner = owner_of_new_object(bucket, writer, headers)

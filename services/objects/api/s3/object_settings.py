@@ -1,5 +1,7 @@
 """Operations on a version's attributes, tags, retention and legal hold."""
 
+from collections.abc import Callable
+from typing import TypeVar
 from urllib.parse import urlencode
 
 from services.objects.api.s3.notifications import with_origin
@@ -15,7 +17,9 @@ from services.objects.metadata.objects import GetParts, SetLegalHold, SetObjectT
 from services.objects.records import Parts, Version
 from services.objects.rules.encryption import require_customer_key
 from services.objects.rules.locking import (
+    LOCK_PREFIX,
     check_lockable,
+    lock_headers,
     parse_legal_hold,
     parse_retention,
     render_legal_hold,
@@ -23,6 +27,8 @@ from services.objects.rules.locking import (
 )
 from services.objects.rules.tagging import parse_tagging, render_tagging
 from services.objects.xml_documents import Content
+
+_T = TypeVar("_T")
 
 PARTS_MAX = 1000
 _NAMES = frozenset({"ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"})
@@ -58,8 +64,12 @@ async def _get_retention(call: S3Request) -> S3Response:
 
 
 async def _put_retention(call: S3Request) -> S3Response:
-    check_lockable(await call.find_bucket())
-    retention = parse_retention(await call.read_document(), call.store.now_ms())
+    retention = await _read_lock_change(
+        call,
+        "s3:PutObjectRetention",
+        lambda document: parse_retention(document, call.store.now_ms()),
+        lambda requested: lock_headers(requested, legal_hold=False),
+    )
     set_retention = SetRetention(
         bucket=call.bucket,
         key=call.key,
@@ -78,17 +88,35 @@ async def _get_legal_hold(call: S3Request) -> S3Response:
 
 
 async def _put_legal_hold(call: S3Request) -> S3Response:
-    check_lockable(await call.find_bucket())
-    held = parse_legal_hold(await call.read_document())
+    held = await _read_lock_change(
+        call, "s3:PutObjectLegalHold", parse_legal_hold, lambda on: {f"{LOCK_PREFIX}legal-hold": "ON" if on else "OFF"}
+    )
     set_hold = SetLegalHold(bucket=call.bucket, key=call.key, version_id=call.version_id, held=held)
     return S3Response(200, version_headers(await call.store.metadata.propose(set_hold)))
+
+
+async def _read_lock_change(
+    call: S3Request, action: str, parse: Callable[[bytes], _T], to_headers: Callable[[_T], dict[str, str]]
+) -> _T:
+    """Parses and authorizes a change to a version's lock. Policy conditions read it in the form of upload headers."""
+    call.headers = {name: value for name, value in call.headers.items() if not name.startswith(LOCK_PREFIX)}
+    document = await call.read_document()
+    try:
+        requested = parse(document)
+        call.headers |= to_headers(requested)
+    finally:  # These errors take precedence over an invalid document.
+        await call.authorize(action, call.bucket, call.key, call.version_id)
+        check_lockable(await call.find_bucket())
+    return requested
 
 
 async def _get_attributes(call: S3Request) -> S3Response:
     names = {name.strip() for name in call.headers.get("x-amz-object-attributes", "").split(",")}
     if not names <= _NAMES:
         raise S3Error(ErrorCode.INVALID_ARGUMENT, "Invalid attribute name specified.")
-    _, version = await call.find_live_version()
+    bucket, version = await call.find_live_version()
+    if call.is_read_denied("s3:GetObject", bucket, version):
+        raise S3Error(ErrorCode.ACCESS_DENIED)
     require_customer_key(version.encryption, call.headers)
     content: list[tuple[str, Content]] = []
     if "ETag" in names:
@@ -149,15 +177,11 @@ _VERSION_OPERATIONS = (
     S3Operation(
         "GetObjectRetention", "GET", ResourceLevel.OBJECT, "s3:GetObjectRetention", _get_retention, "retention"
     ),
-    S3Operation(
-        "PutObjectRetention", "PUT", ResourceLevel.OBJECT, "s3:PutObjectRetention", _put_retention, "retention"
-    ),
+    S3Operation("PutObjectRetention", "PUT", ResourceLevel.OBJECT, "", _put_retention, "retention"),
     S3Operation(
         "GetObjectLegalHold", "GET", ResourceLevel.OBJECT, "s3:GetObjectLegalHold", _get_legal_hold, "legal-hold"
     ),
-    S3Operation(
-        "PutObjectLegalHold", "PUT", ResourceLevel.OBJECT, "s3:PutObjectLegalHold", _put_legal_hold, "legal-hold"
-    ),
+    S3Operation("PutObjectLegalHold", "PUT", ResourceLevel.OBJECT, "", _put_legal_hold, "legal-hold"),
 )
 OPERATIONS = (
     S3Operation(

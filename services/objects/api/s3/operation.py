@@ -11,9 +11,14 @@ from cluster.users.audit import DENIED
 from net.http import Request
 from net.s3.signature import ChunkSignatureVerifier
 from runtime import Clock, Randomness
-from services.objects.access.authorization import BUCKET_ACL_ACTIONS, authorize, is_explicitly_denied
+from services.objects.access.authorization import (
+    BUCKET_ACL_ACTIONS,
+    applicable_policies,
+    authorize,
+    is_explicitly_denied,
+)
 from services.objects.access.policy import PolicyVerdict
-from services.objects.access.request import AccessRequest
+from services.objects.access.request import AccessRequest, ConditionContext
 from services.objects.access.shared_users import SharedUser, SharedUsers
 from services.objects.api.s3.object_headers import format_version_id, parse_version_id
 from services.objects.api.s3.payload import Payload
@@ -21,7 +26,7 @@ from services.objects.data.blobs import BlobStore
 from services.objects.data.interface import Redundancy
 from services.objects.errors import ErrorCode, S3Error
 from services.objects.metadata.buckets import GetBucket
-from services.objects.metadata.interface import Metadata, query_local_first
+from services.objects.metadata.interface import Metadata, WriteCondition, query_local_first
 from services.objects.metadata.objects import GetObject, VersionLookup
 from services.objects.records import Bucket, User, Version
 from services.objects.xml_documents import Content, escape_text, render
@@ -89,6 +94,7 @@ class S3Request:
         "_cached_bucket",
         "_cached_lookup",
         "bucket",
+        "context",
         "headers",
         "key",
         "method",
@@ -119,6 +125,8 @@ class S3Request:
             headers[name] = f"{headers[name]},{value}" if name in headers else value
         self.headers = headers
         """The request headers, keyed by lower-case name."""
+        self.context: ConditionContext = {}
+        """The condition keys of the whole request that do not come from its headers or query."""
         self.user: User | None = None
         """The authenticated user, or None for an anonymous request."""
         self.signer: ChunkSignatureVerifier | None = None
@@ -174,12 +182,17 @@ class S3Request:
             raise S3Error(ErrorCode.ENTITY_TOO_LARGE)
         return document
 
-    async def authorize(self, action: str, bucket: str, key: str = "", version_id: int | None = None) -> None:
+    async def authorize(
+        self,
+        action: str,
+        bucket: str,
+        key: str = "",
+        version_id: int | None = None,
+        context: ConditionContext | None = None,
+    ) -> None:
         """Raises S3Error (AccessDenied) unless the client may perform `action`. With `version_id`, the corresponding
-        version action is checked.
+        version action is checked. `context` has the condition keys that apply only to this action.
         """
-        if version_id is not None:
-            action = _VERSION_ACTIONS.get(action, action)
         if not bucket or action == "s3:CreateBucket":
             if self.user is None:
                 raise S3Error(ErrorCode.ACCESS_DENIED)
@@ -195,29 +208,66 @@ class S3Request:
             record = await self.find_bucket()
         if bucket == self.bucket:
             self.check_owner(record, "x-amz-expected-bucket-owner")
-        authorize(self.access_request(action, record, key, version))
+        authorize(self.access_request(action, record, key, version, version_id, context))
 
     def require_grant(self, action: str) -> None:
         """Raises S3Error (AccessDenied) if a shared user may not perform `action` on the resource that it creates."""
         if isinstance(self.user, SharedUser) and not self.user.is_root:
-            bucket = self._cached_bucket or Bucket(name=self.bucket, number=0, owner="", created_ms=0)
-            request = self.access_request(action, bucket, self.key)
+            request = self.creation_request(action)
             if self.user.evaluate(request) is not PolicyVerdict.ALLOWED or is_explicitly_denied(request):
                 raise S3Error(ErrorCode.ACCESS_DENIED)
 
+    def reject_if_denied(self, action: str) -> None:
+        """Raises S3Error (AccessDenied) if an additional action on the request's resource is explicitly denied."""
+        if is_explicitly_denied(self.creation_request(action)):
+            raise S3Error(ErrorCode.ACCESS_DENIED)
+
+    async def authorize_etag_comparison(self, key: str, condition: WriteCondition) -> None:
+        """Raises S3Error (AccessDenied) if a write compares the ETag of an object whose reading is denied."""
+        if condition.matches in ("", "*"):
+            return
+        bucket, version = await self.find_bucket(), None
+        if applicable_policies(self.user, bucket):  # A policy can depend on the object's tags.
+            version = (await self.store.metadata.query(GetObject(bucket=self.bucket, key=key))).version
+        if is_explicitly_denied(self.access_request("s3:GetObject", bucket, key, version)):
+            raise S3Error(ErrorCode.ACCESS_DENIED)
+
+    def is_read_denied(self, action: str, bucket: Bucket, version: Version | None) -> bool:
+        """Returns whether an additional action on the requested version is explicitly denied."""
+        return is_explicitly_denied(self.access_request(action, bucket, self.key, version, self.version_id))
+
+    def creation_request(self, action: str) -> AccessRequest:
+        """Returns the input to authorization for an action on the request's resource, which need not exist."""
+        bucket = self._cached_bucket or Bucket(name=self.bucket or "*", number=0, owner="", created_ms=0)
+        return self.access_request(action, bucket, self.key)
+
     def access_request(
-        self, action: str, record: Bucket, key: str = "", version: Version | None = None
+        self,
+        action: str,
+        record: Bucket,
+        key: str = "",
+        version: Version | None = None,
+        version_id: int | None = None,
+        context: ConditionContext | None = None,
     ) -> AccessRequest:
         """Returns the input to authorization for an action of this request."""
+        context = {**self.context, **context} if context else self.context
+        if key and version_id is not None:
+            action = _VERSION_ACTIONS.get(action, action)
+            context = {**context, "s3:versionid": [format_version_id(version_id)]}
+        shared = self.user if isinstance(self.user, SharedUser) else None
         return AccessRequest(
             user=self.user,
-            session=self.user.session if isinstance(self.user, SharedUser) else None,
+            session=None if shared is None else shared.session,
+            credentials_expire_s=0 if shared is None else shared.principal.expires_s,
             action=action,
             bucket=record,
             key=key or None,
             version=version,
             headers=self.headers,
             query=self.query,
+            context=context,
+            region=self.store.region,
             source_address=self.request.peer.rpartition(":")[0].strip("[]"),
             is_secure=self.store.scheme == "https",
             now_ms=self.store.now_ms(),

@@ -5,6 +5,7 @@ from urllib.parse import quote, urlencode
 
 from cluster.aws.sigv4 import parse_credential
 from net.s3.signature import ALGORITHM, sign, signatures_equal, signing_key
+from services.objects.access.request import form_signature_context
 from services.objects.api.s3 import signature_v2
 from services.objects.api.s3.authentication import SESSION_TOKEN, find_access_key
 from services.objects.api.s3.chunks import BodySource
@@ -22,6 +23,8 @@ from services.objects.xml_documents import escape_text
 
 _URL_SAFE_CHARACTERS = ":/?#[]@!$&'()*+,;=%~"
 _STORED_FIELDS = frozenset({"cache-control", "content-disposition", "content-encoding", "content-type", "expires"})
+_KEPT_HEADERS = ("authorization", "host", "referer", "user-agent")
+"""The HTTP headers that describe the client. The form's fields replace all others."""
 
 
 class _FormFile(BodySource):
@@ -53,9 +56,11 @@ async def _post_object(call: S3Request) -> S3Response:
     policy = None
     if "policy" in fields:
         call.user = await _authenticate_form(call, fields)
+        call.context = form_signature_context(fields, call.store.now_ms())
         policy = PostPolicy(fields["policy"])
         policy.check(fields, call.bucket, call.store.now_ms())
-    call.headers = _headers_from_fields(fields) | {"host": call.headers.get("host", "")}
+    kept = {name: call.headers[name] for name in _KEPT_HEADERS if name in call.headers}
+    call.headers = {"host": ""} | _headers_from_fields(fields) | kept
     await call.authorize("s3:PutObject", call.bucket, call.key)
     version = await put_version(call, Payload(_FormFile(form, policy), call.headers, None), "Post")
     return _post_response(call, fields, headers_for_write_response(version))

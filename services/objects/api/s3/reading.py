@@ -30,6 +30,13 @@ _OVERRIDES = {
         "expires",
     )
 }
+_GUARDED_HEADERS = {
+    "x-amz-object-lock-legal-hold": "s3:GetObjectLegalHold",
+    "x-amz-object-lock-mode": "s3:GetObjectRetention",
+    "x-amz-object-lock-retain-until-date": "s3:GetObjectRetention",
+    "x-amz-tagging-count": "s3:GetObjectTagging",
+}
+"""The response headers that are omitted if an action is denied."""
 
 
 async def _get_object(call: S3Request) -> S3Response:
@@ -38,6 +45,9 @@ async def _get_object(call: S3Request) -> S3Response:
         return _delete_marker_response(call, version)
     reject_encryption_on_read(call.headers)
     headers = headers_for_read_response(version)
+    for name, action in _GUARDED_HEADERS.items():
+        if name in headers and call.is_read_denied(action, bucket, version):
+            del headers[name]
     if call.version_id is None:
         headers |= expiration_header(bucket, call.key, version)
     verdict = evaluate_preconditions(call.headers, version)

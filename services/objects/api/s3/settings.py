@@ -53,6 +53,8 @@ class BucketSetting(NamedTuple):
             return S3Response(self.put_status)
 
         async def delete(call: S3Request) -> S3Response:
+            if self.subresource == "website":
+                call.reject_if_denied("s3:DeleteBucketWebsite")
             await _store_setting(call, self.subresource, None)
             return S3Response(204)
 

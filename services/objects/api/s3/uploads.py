@@ -104,7 +104,25 @@ async def _find_upload(call: S3Request) -> Upload:
     return upload
 
 
+async def _authorize_continuation(call: S3Request) -> None:
+    """Authorizes a part or the completion of an upload. Clients send the encryption headers only when they create the
+    upload, so a policy that requires these headers also accepts the upload's encryption.
+    """
+    try:
+        await call.authorize("s3:PutObject", call.bucket, call.key)
+    except S3Error as denial:
+        if denial.code is not ErrorCode.ACCESS_DENIED:
+            raise
+        try:
+            encryption = (await _find_upload(call)).template.encryption
+        except S3Error as error:
+            raise denial if error.code is ErrorCode.NO_SUCH_UPLOAD else error from None
+        context = {f"s3:{name}": [value] for name, value in encryption_headers(encryption).items()}
+        await call.authorize("s3:PutObject", call.bucket, call.key, context=context)
+
+
 async def _upload_part(call: S3Request) -> S3Response:
+    await _authorize_continuation(call)
     number = parse_part_number(call.query.get("partNumber", ""))
     upload = await _find_upload(call)
     sealed = await _part_data_key(call, upload)
@@ -121,6 +139,7 @@ async def _part_data_key(call: S3Request, upload: Upload) -> DataKey | None:
 
 
 async def _copy_part(call: S3Request) -> S3Response:
+    await _authorize_continuation(call)
     number = parse_part_number(call.query.get("partNumber", ""))
     upload = await _find_upload(call)
     source = await find_source(call)
@@ -165,6 +184,7 @@ async def _put_part(
 
 
 async def _complete_upload(call: S3Request) -> S3Response:
+    await _authorize_continuation(call)
     body = await call.read_document(has_checksum=False, size_max=LIST_BYTES_MAX)
     document = await parse_large(body, "CompleteMultipartUpload")
     parts = {}
@@ -197,6 +217,7 @@ async def _complete_upload(call: S3Request) -> S3Response:
         expected=_expected_checksum(call),
         condition=write_condition(call.headers),
     )
+    await call.authorize_etag_comparison(call.key, complete.condition)
 
     async def commit_and_respond() -> S3Response:
         failpoint(BEFORE_COMPLETE)
@@ -345,11 +366,9 @@ def _decode_upload_id(text: str) -> bytes:
 _NUMBER = ("partNumber",)
 OPERATIONS = (
     S3Operation("CreateMultipartUpload", "POST", ResourceLevel.OBJECT, "s3:PutObject", _create_upload, "uploads"),
-    S3Operation(
-        "UploadPart", "PUT", ResourceLevel.OBJECT, "s3:PutObject", _upload_part, "uploadId", parameters=_NUMBER
-    ),
-    S3Operation("UploadPartCopy", "PUT", ResourceLevel.OBJECT, "s3:PutObject", _copy_part, "uploadId", True, _NUMBER),
-    S3Operation("CompleteMultipartUpload", "POST", ResourceLevel.OBJECT, "s3:PutObject", _complete_upload, "uploadId"),
+    S3Operation("UploadPart", "PUT", ResourceLevel.OBJECT, "", _upload_part, "uploadId", parameters=_NUMBER),
+    S3Operation("UploadPartCopy", "PUT", ResourceLevel.OBJECT, "", _copy_part, "uploadId", True, _NUMBER),
+    S3Operation("CompleteMultipartUpload", "POST", ResourceLevel.OBJECT, "", _complete_upload, "uploadId"),
     S3Operation(
         "AbortMultipartUpload", "DELETE", ResourceLevel.OBJECT, "s3:AbortMultipartUpload", _abort_upload, "uploadId"
     ),

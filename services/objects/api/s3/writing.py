@@ -5,6 +5,7 @@ import asyncio
 from msgspec.structs import replace
 
 from runtime.failpoints import failpoint, register
+from services.objects.access.request import ConditionContext
 from services.objects.api.s3.conditions import make_condition as condition_of
 from services.objects.api.s3.conditions import write_condition
 from services.objects.api.s3.content import commit_content, store_payload
@@ -42,6 +43,7 @@ async def _put_object(call: S3Request) -> S3Response:
 async def put_version(call: S3Request, payload: Payload, operation: str = "") -> Version:
     """Stores a new version of the object that the request names. Raises S3Error."""
     condition = write_condition(call.headers)
+    await call.authorize_etag_comparison(call.key, condition)
     version = await new_version(call)
     stored = await store_payload(
         call.store, payload, await resolve_data_key(call.store, version.encryption, call.headers)
@@ -61,9 +63,16 @@ async def _delete_object(call: S3Request) -> S3Response:
     return S3Response(204, headers)
 
 
-async def _delete(call: S3Request, key: str, version_id: int | None, condition: WriteCondition) -> DeleteResult:
+async def _delete(
+    call: S3Request,
+    key: str,
+    version_id: int | None,
+    condition: WriteCondition,
+    context: ConditionContext | None = None,
+) -> DeleteResult:
     """Authorizes and performs the deletion of one object or object version. Raises S3Error."""
-    await call.authorize("s3:DeleteObject", call.bucket, key, version_id)
+    await call.authorize("s3:DeleteObject", call.bucket, key, version_id, context)
+    await call.authorize_etag_comparison(key, condition)
     may_be_locked = version_id is not None and (await call.find_bucket()).object_lock
     delete = DeleteObject(
         bucket=call.bucket,
@@ -103,7 +112,8 @@ async def _delete_batch_entry(call: S3Request, wanted: Element) -> tuple[str, Co
     try:
         matches = (wanted.child_text("ETag") or "").strip('"')
         condition = condition_of(matches, "", wanted.child_text("Size"), wanted.child_text("LastModifiedTime"))
-        deleted = await _delete(call, key.text, parse_version_id(named or None), condition)
+        context = {"s3:if-match": [wanted.child_text("ETag") or ""] if matches else None}
+        deleted = await _delete(call, key.text, parse_version_id(named or None), condition, context)
     except S3Error as error:
         if error.code is ErrorCode.ACCESS_DENIED:
             call.audit_denial(f"DeleteObjects {call.bucket}/{key.text}")

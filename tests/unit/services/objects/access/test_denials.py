@@ -61,12 +61,16 @@ def test_an_allowance_for_the_account_or_for_another_account_gives_a_user_nothin
         {"Action": "s3:GetObjects"},
         {"Action": "s3:ListBucket"},
         {"Resource": "arn:aws:s3:::docs"},
-        {"Principal": {"AWS": "arn:aws:iam::111122223333:user/ann"}},
+        {"Principal": {"AWS": "arn:aws:iam::111122223333:users/ann"}},
+        {"Principal": {"AWS": "arn:aws:iam::000000000000:user/staff/ann"}},
+        {"Principal": {"AWS": []}},
         {"Principal": {"AWS": "arn:aws:iam::000000000000:user/*"}},
         {"Principal": {"AWS": "arn:aws:iam::000000000000:group/staff"}},
-        {"Principal": {"Service": "logging.s3.amazonaws.com"}},
+        {"Principal": {"Service": "ann"}},
         {"Condition": {"StringEquals": {"aws:usrname": "ann"}}},
-        {"Condition": {"NumericGreaterThan": {"s3:signatureAge": 600}}},
+        {"Condition": {"NumericGreaterThan": {"s3:signatureAges": 600}}},
+        {"Condition": {"StringEquals": {"aws:SourceVpce/id": "vpce-1"}}},
+        {"Condition": {"StringEquals": {"aws:PrincipalTag": "a"}}},
     ],
 )
 def test_a_new_denial_that_cannot_match_is_rejected(changes: dict) -> None:
@@ -88,7 +92,7 @@ def test_common_denials_are_accepted(changes: dict) -> None:
 
 def test_a_stored_policy_with_an_invalid_denial_still_applies(caplog: pytest.LogCaptureFixture) -> None:
     namesake = statement(Effect="Deny", Principal={"AWS": "arn:aws:iam::123456789012:user/ann"})
-    assert not allows(sender(READ)[0], namesake)
+    assert not allows(sender(READ)[0], statement(Effect="Deny", Action="s3:GetObjects"), namesake)
     assert "invalid denial" in caplog.text
 
 

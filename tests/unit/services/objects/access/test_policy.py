@@ -146,7 +146,9 @@ CONDITIONS: list[tuple[dict[str, Any], dict[str, Any], bool]] = [
 def test_condition_operators_evaluate_request_keys(
     condition: dict[str, Any], request_parts: dict[str, Any], holds: bool
 ) -> None:
-    assert (evaluate(statement(Condition=condition), **request_parts) is PolicyVerdict.ALLOWED) == holds
+    action = "s3:ListBucket" if "query" in request_parts else "s3:PutObject"
+    verdict = evaluate(statement(Action=action, Condition=condition), action=action, **request_parts)
+    assert (verdict is PolicyVerdict.ALLOWED) == holds
 
 
 def test_condition_matches_existing_object_tags() -> None:

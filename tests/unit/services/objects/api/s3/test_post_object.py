@@ -10,7 +10,7 @@ from tests.unit.services.objects.api.s3.client import ANN_KEY, Reply, S3Client
 CONDITIONS = [{"bucket": "anns"}, ["starts-with", "$key", "up/"], {"acl": "private"}, ["content-length-range", 2, 9]]
 
 
-async def post(client: S3Client, fields: dict[str, str], data: bytes = b"hello") -> Reply:
+async def post(client: S3Client, fields: dict[str, str], data: bytes = b"hello", **headers: str) -> Reply:
     body = b"".join(
         f'--edge\r\nContent-Disposition: form-data; name="{name}"\r\n\r\n{value}\r\n'.encode()
         for name, value in fields.items()
@@ -20,12 +20,12 @@ async def post(client: S3Client, fields: dict[str, str], data: bytes = b"hello")
         + data
         + b"\r\n--edge--\r\n"
     )
-    return await client("POST", "/anns", body, content_type="multipart/form-data; boundary=edge")
+    return await client("POST", "/anns", body, content_type="multipart/form-data; boundary=edge", **headers)
 
 
-def signed(*, version: int, key: str = "up/${filename}") -> dict[str, str]:
+def signed(*, version: int, key: str = "up/${filename}", time: str = "") -> dict[str, str]:
     scope = CredentialScope("20300101", "us-east-1", "s3")
-    own = [["starts-with", f"${name}", ""] for name in ("x-amz-credential", "x-amz-algorithm")]
+    own = [["starts-with", f"${name}", ""] for name in ("x-amz-credential", "x-amz-algorithm", "x-amz-date")]
     document = {"expiration": "2999-01-01T00:00:00Z", "conditions": [*CONDITIONS, *own]}
     policy = b64encode(json.dumps(document).encode()).decode()
     fields = {"key": key, "acl": "private", "policy": policy}
@@ -33,6 +33,8 @@ def signed(*, version: int, key: str = "up/${filename}") -> dict[str, str]:
         signature = b64encode(hmac.digest(ANN_KEY.secret.encode(), policy.encode(), "sha1")).decode()
         return fields | {"AWSAccessKeyId": ANN_KEY.id, "signature": signature}
     credential = {"x-amz-credential": f"{ANN_KEY.id}/{scope}", "x-amz-algorithm": ALGORITHM}
+    if time:
+        credential["x-amz-date"] = time
     return fields | credential | {"x-amz-signature": sign(signing_key(ANN_KEY.secret, scope), policy)}
 
 
