@@ -40,7 +40,7 @@ def reset(directory: ClusterDirectory, yes: bool) -> int:
         return 1
     with directory.locked_state() as state:
         _stop_all(supervisor, state)
-        kept = remove_owned_files(directory.root)
+        kept = remove_owned_files(directory.root, [*state.nodes, *state.left])
     print(f"Wiped {directory.root}.")
     if kept:
         names = ", ".join(str(path.relative_to(directory.root)) for path in kept[:KEPT_NAMES_MAX])

@@ -5,6 +5,7 @@ directories with the cluster.
 """
 
 import shutil
+from collections.abc import Collection
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -15,8 +16,12 @@ from services.deployment.catalogue import SERVICES
 _IGNORE_FILE = ".gitignore"
 _IGNORE_HEADER = "# Created by Orrery: a cluster's directory contains secrets.\n"
 _ROOT_FILES = ("state.json", "lock")
+_IDENTITY_FILE = "identity.json"  # Importing `cluster.service` for this name would slow every command.
+_MOUNTS = {"drives", "lost+found"}
+"""The entries of a new node's directory on which, or in which, the user has mounted disks."""
 _HISTORIES = "chaos"
 _NODES = [f"{service}-{'[0-9]' * digits}" for service in SERVICES for digits in (1, 2)]
+_BACKUP_DIRECTORIES = (BACKUP_SCRATCH, "backup")
 _SHARED_DIRECTORIES = {
     "certificates": [
         *(f"{name}.{suffix}" for name in (*_NODES, "ca", "client", "console") for suffix in ("crt", "key")),
@@ -35,7 +40,7 @@ def _patterns() -> dict[str, list[str]]:
     return {
         "config": [*configs, "console.json", "shared-ports"],
         "logs": [*logs, "console.history", "console.history.1"],
-        "data": [*_NODES, BACKUP_SCRATCH, "backup"],
+        "data": [*_NODES, *_BACKUP_DIRECTORIES],
         "secrets": [*secrets, "certificates", "console", "membership.keys"],
     }
 
@@ -50,6 +55,19 @@ def _is_owned(entry: Path, patterns: list[str]) -> bool:
 
 def _entries(directory: Path) -> list[Path]:
     return sorted(directory.iterdir()) if directory.is_dir() else []
+
+
+def is_foreign_data(directory: Path) -> bool:
+    """Returns whether a directory with the name of a node has files, but no member's identity."""
+    names = {entry.name for entry in _entries(directory)}
+    return _IDENTITY_FILE not in names and not names <= _MOUNTS
+
+
+def _existing_patterns(root: Path, nodes: Collection[str]) -> dict[str, list[str]]:
+    """Returns `_patterns`, in which a node's data is that of one of `nodes` or of a former member."""
+    named = [each for each in _entries(root / "data") if each.is_dir() and _is_owned(each, _NODES)]
+    former = [each.name for each in named if not is_foreign_data(each)]
+    return _patterns() | {"data": [*nodes, *former, *_BACKUP_DIRECTORIES]}
 
 
 def _has_only_owned(directory: Path, patterns: list[str]) -> bool:
@@ -70,7 +88,8 @@ def hide_from_git(root: Path) -> None:
         if _is_owned(root / _IGNORE_FILE, []):
             return
         if _has_only_owned(root, [*patterns, *_ROOT_FILES, _HISTORIES]) and all(
-            _has_only_owned(root / name, [*own, "console-login.toml"]) for name, own in patterns.items()
+            _has_only_owned(root / name, [*own, "console-login.toml"])
+            for name, own in _existing_patterns(root, ()).items()
         ):
             (root / _IGNORE_FILE).write_text(f"{_IGNORE_HEADER}*\n")
             return
@@ -98,9 +117,13 @@ def _remove_entries(directory: Path, patterns: list[str]) -> list[Path]:
     return kept
 
 
-def remove_owned_files(root: Path) -> list[Path]:
-    """Removes the cluster's files and the directories that are then empty. Returns the entries that remain."""
-    kept = [entry for name, own in _patterns().items() for entry in _remove_entries(root / name, own)]
+def remove_owned_files(root: Path, nodes: Collection[str]) -> list[Path]:
+    """Removes the files of a cluster that has `nodes`, and the directories that are then empty.
+
+    Returns the entries that remain.
+    """
+    patterns = _existing_patterns(root, nodes)
+    kept = [entry for name, own in patterns.items() for entry in _remove_entries(root / name, own)]
     for name in _ROOT_FILES:
         (root / name).unlink(missing_ok=True)
     if _is_owned(root / _IGNORE_FILE, []) and not kept:

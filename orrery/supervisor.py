@@ -22,6 +22,7 @@ from orrery.console.idle import CERTIFICATE, exec_idle_listener, open_listening_
 from orrery.errors import OperatorError
 from orrery.keys import create_key_file
 from orrery.logs import format_log_line, last_lines, node_of_line
+from orrery.owned_files import is_foreign_data
 from orrery.ports import port_unavailable_reason
 from orrery.preload import preload_services
 from orrery.stable_addresses import find_shared_port_conflicts
@@ -119,7 +120,7 @@ class Supervisor:
             if service not in SERVICES:
                 raise OperatorError(f"there is no service {service!r}; there are: {', '.join(SERVICES)}", code=2)
         state = known or ClusterState(host, 0, "", secrets.token_hex(8))
-        there = {}
+        there, earlier_names = {}, {*state.nodes, *state.left}
         if known is not None and self.is_running_or_has_data(known):
             there = known.nodes
             wishes = {"--port-base": (port_base, known.port_base), "--profile": (profile, known.profile)}
@@ -153,6 +154,9 @@ class Supervisor:
             names = [name for name, node in there.items() if node.service == service]
             for name in names or layout.node_names(service, state.profile):
                 state.nodes[name] = there.get(name) or NodeState(service)
+        for path in map(self.directory.data_path, sorted(state.nodes.keys() - earlier_names)):
+            if is_foreign_data(path):
+                raise OperatorError(f"{path} has files that Orrery did not create; move them or use another --data-dir")
         layout.cluster_nodes(state)  # Validates the port range.
         self._merge_settings(state, settings or {}, there)
         return state

@@ -2,12 +2,18 @@ import subprocess
 
 import pytest
 
+from cluster.service import data_directory
+from orrery.errors import OperatorError
 from orrery.owned_files import hide_from_git, remove_owned_files
+from orrery.state import ClusterDirectory
+from orrery.supervisor import Supervisor
 
 OWNED = (
     "config/kv-1.toml",
     "config/.kv-1.toml.x81k",
     "data/objects-12/drives/0/volume",
+    f"data/objects-12/{data_directory.FILE}",
+    "data/kv-1/lock",
     "logs/kv-1.log.1",
     "secrets/membership.keys",
     "secrets/objects.root_secret_key",
@@ -17,6 +23,7 @@ OWNED = (
     "data/orrery-backup-scratch/4711/kv-0",
 )
 FOREIGN = ("config/settings.toml", "data/kv-1-copy/wal", "data/users.csv", "logs/app.log", "secrets/api.key")
+LIKE_NODES = ("data/cache-1/page.html", "data/search-2")
 IN_SHARED = ("data/backup/2026/dump.sql", "secrets/certificates/shop.key")
 
 
@@ -36,13 +43,15 @@ def untracked(repository):
     return subprocess.check_output(command, cwd=repository, text=True).splitlines()
 
 
-@pytest.mark.parametrize("foreign", [(), FOREIGN, IN_SHARED, ("README.md", ".gitignore", "data/.gitignore")])
+@pytest.mark.parametrize(
+    "foreign", [(), FOREIGN, IN_SHARED, LIKE_NODES, ("README.md", ".gitignore", "data/.gitignore")]
+)
 def test_removal_keeps_only_foreign_files(tmp_path, foreign):
     root = tmp_path / "my cluster"
     create(root, (*OWNED, *foreign, "state.json", "lock"))
     (root / "data/backup").mkdir(exist_ok=True)
     hide_from_git(root)
-    remove_owned_files(root)
+    remove_owned_files(root, ["kv-1"])
     assert files_in(root) == sorted(foreign)
     assert root.exists() == bool(foreign)
 
@@ -50,8 +59,17 @@ def test_removal_keeps_only_foreign_files(tmp_path, foreign):
 def test_removal_does_not_follow_the_link_of_a_node(tmp_path):
     create(tmp_path, ["elsewhere/photo.jpg", "cluster/data/kv-2/wal"])
     (tmp_path / "cluster/data/kv-1").symlink_to(tmp_path / "elsewhere")
-    assert remove_owned_files(tmp_path / "cluster") == []
+    assert remove_owned_files(tmp_path / "cluster", ["kv-1", "kv-2"]) == []
     assert files_in(tmp_path) == ["elsewhere/photo.jpg"]
+
+
+def test_new_node_does_not_take_a_directory_with_foreign_files(tmp_path):
+    create(tmp_path, LIKE_NODES)
+    (tmp_path / "data/kv-1/lost+found").mkdir(parents=True)
+    supervisor = Supervisor(ClusterDirectory(str(tmp_path)))
+    assert list(supervisor.prepare_state(["kv"], "127.0.0.1", None, "small").nodes) == ["kv-1"]
+    with pytest.raises(OperatorError, match="cache-1 has files that Orrery did not create"):
+        supervisor.prepare_state(["cache"], "127.0.0.1", None, "small")
 
 
 def test_git_ignores_a_dedicated_directory(tmp_path):
