@@ -1,12 +1,15 @@
 """Writes Parquet data files, with the column statistics that scan planning uses."""
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from pyiceberg.io.pyarrow import (
+    PYARROW_PARQUET_FIELD_ID_KEY,
     MetricModeTypes,
     StatisticsCollector,
     StatsAggregator,
@@ -40,11 +43,14 @@ def is_own_file(table: Table, location: str) -> bool:
 def write_data_file(table: Table, spec_id: int, partition: Record, batches: Iterable[pa.RecordBatch]) -> DataFile:
     """Writes rows of one partition, which have the table's current schema. It holds one row group in memory."""
     location, schema = new_location(table, "data", ".parquet"), schema_to_pyarrow(table.schema())
+    nan_counts: Counter[int] = Counter()
     try:
         with table.io.new_output(location).create(overwrite=True) as stream:
             with pq.ParquetWriter(stream, schema, compression="zstd", store_decimal_as_integer=True) as writer:
                 for group in _row_groups(batches):
                     writer.write_table(pa.Table.from_batches(group), ROW_GROUP_ROWS)
+                    for batch in group:
+                        _count_nans(schema, batch.columns, nan_counts)
             size = stream.tell()
     except Exception:
         discard_file(table, location)
@@ -55,7 +61,7 @@ def write_data_file(table: Table, spec_id: int, partition: Record, batches: Iter
         file_format=FileFormat.PARQUET,
         partition=partition,
         file_size_in_bytes=size,
-        **_statistics(table, writer.writer.metadata),
+        **_statistics(table, writer.writer.metadata, nan_counts),
     )
     file.spec_id = spec_id
     return file
@@ -80,15 +86,27 @@ def _row_groups(batches: Iterable[pa.RecordBatch]) -> Iterator[list[pa.RecordBat
         yield group
 
 
-def _statistics(table: Table, footer: pq.FileMetaData) -> dict[str, Any]:
+def _count_nans(fields: Iterable[pa.Field], columns: Iterable[pa.Array], counts: Counter[int]) -> None:
+    """Adds the NaN values of each floating-point field to `counts`, by field ID.
+
+    Bounds exclude NaN. Without a count, Spark assumes that a file has none, and can drop the whole file in a `DELETE`.
+    Fields in lists and maps have no bounds, and need no count.
+    """
+    for field, column in zip(fields, columns, strict=True):
+        if pa.types.is_struct(field.type):
+            _count_nans(field.type, column.flatten(), counts)
+        elif pa.types.is_floating(field.type):
+            counts[int(field.metadata[PYARROW_PARQUET_FIELD_ID_KEY])] += pc.is_nan(column).true_count
+
+
+def _statistics(table: Table, footer: pq.FileMetaData, nan_counts: Counter[int]) -> dict[str, Any]:
     """Returns a manifest's statistics of a file.
 
     pyiceberg's conversion fails on times that Python cannot represent, and ignores row groups without bounds.
     """
     groups = list(map(footer.row_group, range(footer.num_row_groups)))
-    result: dict[str, Any] = {
-        name: {} for name in ("column_sizes", "value_counts", "null_value_counts", "lower_bounds", "upper_bounds")
-    }
+    names = ("column_sizes", "value_counts", "null_value_counts", "nan_value_counts", "lower_bounds", "upper_bounds")
+    result: dict[str, Any] = {name: {} for name in names}
     plan = compute_statistics_plan(table.schema(), table.properties)  # It has the order of Parquet's columns.
     for index, (field_id, column) in zip(range(footer.num_columns), plan.items(), strict=True):
         chunks = [group.column(index) for group in groups]
@@ -96,6 +114,8 @@ def _statistics(table: Table, footer: pq.FileMetaData) -> dict[str, Any]:
         if column.mode.type == MetricModeTypes.NONE:
             continue
         result["value_counts"][field_id] = sum(chunk.num_values for chunk in chunks)
+        if field_id in nan_counts:
+            result["nan_value_counts"][field_id] = nan_counts[field_id]
         if not all(chunk.is_stats_set and chunk.statistics.has_null_count for chunk in chunks):
             continue
         result["null_value_counts"][field_id] = sum(chunk.statistics.null_count for chunk in chunks)

@@ -5,8 +5,11 @@
 
 import os
 
+import pyarrow as pa
 import pytest
 from pyiceberg.conversions import from_bytes
+from pyiceberg.schema import Schema
+from pyiceberg.types import DoubleType, FloatType, NestedField, StructType
 
 from services.tables.client.scan import Scan
 from services.tables.maintenance.compaction import compact
@@ -50,3 +53,16 @@ def check_statistics(model):
             lower, upper = (from_bytes(field.field_type, each[field.field_id]) for each in bounds)
             for value in set(values) - {None} - ({"nan"} if isinstance(lower, float) else set()):
                 assert lower <= (float(value) if isinstance(lower, float) else value) <= upper
+
+
+def test_compacted_file_counts_its_nan_values(tmp_path):
+    """Without the counts, Spark's `DELETE WHERE x < 1000` drops the whole file."""
+    nan, point = float("nan"), StructType(NestedField(4, "y", FloatType()))
+    schema = Schema(NestedField(1, "x", DoubleType()), NestedField(2, "z", DoubleType()), NestedField(3, "p", point))
+    table = LocalCatalog(tmp_path).create_table("shop.points", schema)
+    rows = [{"x": nan, "z": 1.0, "p": None}, {"x": nan, "z": None, "p": {"y": nan}}, {"x": 1.0, "p": {"y": None}}]
+    for _ in range(5):
+        table.append(pa.Table.from_pylist(rows, schema.as_arrow()))
+    assert compact(table, now_ms())[0] == 5
+    (task,) = Scan(table.refresh().metadata, table.io).tasks
+    assert dict(task.file.nan_value_counts) == {1: 10, 2: 0, 4: 5}
