@@ -197,14 +197,15 @@ def to_output(queue: QueueRecord, message: DeliveredMessage, request: ReceiveMes
     if text is None:
         body = b64encode(body)
         text = body.decode()
+    identifier = identifiers.format_uuid(envelope.message_id or message_id(queue.id, delivery.number))
     output: dict[str, Any] = {
-        "MessageId": identifiers.format_uuid(envelope.message_id or message_id(queue.id, delivery.number)),
+        "MessageId": identifier,
         "ReceiptHandle": identifiers.receipt_handle(queue.id, delivery.number, delivery.lease),
         "MD5OfBody": _md5(body),
         "Body": text,
     }
     if names := request.attribute_names + request.message_system_attribute_names:
-        system = _system_attributes(queue, message, envelope)
+        system = _system_attributes(queue, message, envelope, identifier)
         if selected := {name: value for name, value in system if value and ("All" in names or name in names)}:
             output["Attributes"] = selected
     if record.headers and (attributes := _select_attributes(record, envelope, request.message_attribute_names)):
@@ -218,7 +219,9 @@ def to_output(queue: QueueRecord, message: DeliveredMessage, request: ReceiveMes
     return output
 
 
-def _system_attributes(queue: QueueRecord, message: DeliveredMessage, envelope: Envelope) -> list[tuple[str, str]]:
+def _system_attributes(
+    queue: QueueRecord, message: DeliveredMessage, envelope: Envelope, identifier: str
+) -> list[tuple[str, str]]:
     delivery, source = message.delivery, envelope.source_queue
     return [
         ("SenderId", envelope.sender),
@@ -226,7 +229,7 @@ def _system_attributes(queue: QueueRecord, message: DeliveredMessage, envelope: 
         ("ApproximateReceiveCount", str(envelope.deliveries + delivery.deliveries)),
         ("ApproximateFirstReceiveTimestamp", str(envelope.first_received_ms or delivery.first_received_ms)),
         ("MessageGroupId", envelope.group or delivery.group or ""),
-        ("MessageDeduplicationId", envelope.dedup),
+        ("MessageDeduplicationId", identifier if source and envelope.dedup else envelope.dedup),
         ("SequenceNumber", identifiers.sequence_number(delivery.number) if is_fifo(queue.attributes) else ""),
         ("AWSTraceHeader", envelope.trace_header),
         ("DeadLetterQueueSourceArn", source and identifiers.queue_arn(source)),

@@ -150,6 +150,22 @@ def test_a_longer_retention_period_applies_to_existing_messages():
     run_simulated(main)
 
 
+def test_fifo_dead_letter_has_its_message_id_as_deduplication_id():
+    async def main():
+        async with connected() as client:
+            await client.call("CreateQueue", QueueName="dead.fifo", Attributes={"FifoQueue": "true"})
+            policy = {"deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:dead.fifo", "maxReceiveCount": 1}
+            attributes = {"FifoQueue": "true", "VisibilityTimeout": "1", "RedrivePolicy": json.dumps(policy)}
+            await client.call("CreateQueue", QueueName="q.fifo", Attributes=attributes)
+            fields = {"MessageBody": "x", "MessageGroupId": "g", "MessageDeduplicationId": "d"}
+            _, sent = await client.call("SendMessage", QueueUrl="q.fifo", **fields)
+            for queue, expected in (("q.fifo", "d"), ("dead.fifo", sent["MessageId"])):
+                _, got = await client.call("ReceiveMessage", QueueUrl=queue, AttributeNames=["All"], WaitTimeSeconds=20)
+                assert got["Messages"][0]["Attributes"]["MessageDeduplicationId"] == expected
+
+    run_simulated(main)
+
+
 def test_grants_apply_per_queue():
     async def main():
         async with connected() as client:
