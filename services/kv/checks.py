@@ -1,18 +1,27 @@
 """Request validation before proposing, in the same order as etcd's api/v3rpc/key.go.
 
 The same checks run when a command is applied, because a replica treats the log as external input.
+
+As in etcd, the operation limit applies to each path through nested transactions, not to their total. A valid
+transaction can therefore have 100,000 operations, so nested transactions are checked in steps.
 """
 
 from collections.abc import Sequence
+from itertools import chain
 
 import msgspec
 
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from services.kv import errors
+from services.kv.mvcc.responses import Steps, WorkBudget
 from structures.interval_tree import IntervalTree
 
 _SORT_ORDERS = frozenset(pb.RangeRequest.SortOrder.values())
 _SORT_TARGETS = frozenset(pb.RangeRequest.SortTarget.values())
+_OPERATION_UNITS = 3
+"""The cost of validating one comparison or operation, in `WorkBudget` units."""
+_INTERVAL_UNITS = 20
+"""The cost of adding or searching a deleted range, in `WorkBudget` units."""
 
 
 def check_range(request: pb.RangeRequest) -> None:
@@ -56,19 +65,22 @@ class TxnSummary(msgspec.Struct):
     """The operations that return key-value pairs."""
 
 
-def check_txn(request: pb.TxnRequest, operations_max: int) -> TxnSummary:
-    """Validates a transaction. Raises RequestRejected. `operations_max` limits the comparisons and each branch,
-    including nested transactions.
+def check_txn(request: pb.TxnRequest, operations_max: int) -> Steps[TxnSummary]:
+    """Validates a transaction. Raises RequestRejected. It yields only if there are many nested operations.
+
+    `operations_max` limits the comparisons and each branch. A nested transaction may use what its parent leaves.
     """
-    summary = TxnSummary()
-    _check_operations(request, operations_max, summary)
-    if summary.may_write_twice:
-        _check_duplicate_writes(request.success)
-        _check_duplicate_writes(request.failure)
+    summary, effort = TxnSummary(), WorkBudget()
+    yield from _check_operations(request, operations_max, summary, effort)
+    if summary.may_write_twice and summary.has_put:  # Deletes may overlap each other.
+        yield from _check_duplicate_writes(request.success, effort)
+        yield from _check_duplicate_writes(request.failure, effort)
     return summary
 
 
-def _check_operations(request: pb.TxnRequest, operations_max: int, summary: TxnSummary) -> None:
+def _check_operations(
+    request: pb.TxnRequest, operations_max: int, summary: TxnSummary, effort: WorkBudget
+) -> Steps[None]:
     compares, success, failure = request.compare, request.success, request.failure
     operations = max(len(compares), len(success), len(failure))
     if operations > operations_max:
@@ -99,8 +111,10 @@ def _check_operations(request: pb.TxnRequest, operations_max: int, summary: TxnS
                 if delete.prev_kv:
                     summary.returning_pairs.append(delete)
             elif kind == "request_txn":
-                _check_operations(op.request_txn, operations_max - operations, summary)
+                yield from _check_operations(nested := op.request_txn, operations_max - operations, summary, effort)
                 summary.may_write_twice = True
+                if effort.should_yield(_OPERATION_UNITS * _count_operations(nested)):
+                    yield
             else:
                 raise errors.RequestRejected(errors.KEY_NOT_FOUND)
         if writes:
@@ -108,7 +122,14 @@ def _check_operations(request: pb.TxnRequest, operations_max: int, summary: TxnS
             summary.may_write_twice |= writes > 1
 
 
-def _check_duplicate_writes(ops: Sequence[pb.RequestOp]) -> tuple[set[bytes], IntervalTree[int]]:
+def _count_operations(request: pb.TxnRequest) -> int:
+    """Returns the number of a transaction's own comparisons and operations, plus one for the transaction."""
+    return 1 + len(request.compare) + len(request.success) + len(request.failure)
+
+
+def _check_duplicate_writes(
+    ops: Sequence[pb.RequestOp], effort: WorkBudget
+) -> Steps[tuple[set[bytes], IntervalTree[int]]]:
     """Rejects a branch that writes a key twice. Otherwise returns the keys it puts and the ranges it deletes.
 
     The two branches of a nested transaction may overlap, since only one of them is executed.
@@ -124,15 +145,24 @@ def _check_duplicate_writes(ops: Sequence[pb.RequestOp]) -> tuple[set[bytes], In
     for op in ops:
         if not op.HasField("request_txn"):
             continue
-        success_puts, success_deletions = _check_duplicate_writes(op.request_txn.success)
-        failure_puts, failure_deletions = _check_duplicate_writes(op.request_txn.failure)
+        success_puts, success_deletions = yield from _check_duplicate_writes(op.request_txn.success, effort)
+        failure_puts, failure_deletions = yield from _check_duplicate_writes(op.request_txn.failure, effort)
         nested_puts = success_puts | failure_puts
-        if any(key in puts or deletions.intersects(key, key + b"\0") for key in nested_puts):
+        if not puts.isdisjoint(nested_puts):
             raise errors.RequestRejected(errors.DUPLICATE_KEY)
+        for key in nested_puts if deletions else ():
+            if deletions.intersects(key, key + b"\0"):
+                raise errors.RequestRejected(errors.DUPLICATE_KEY)
+            if effort.should_yield(_INTERVAL_UNITS):
+                yield
         puts |= nested_puts
-        for low, high, _ in (*success_deletions, *failure_deletions):
+        for low, high, _ in chain(success_deletions, failure_deletions):
             if high is not None:
                 _add_deleted_range(deletions, low, high)
+            if effort.should_yield(_INTERVAL_UNITS):
+                yield
+        if effort.should_yield(_OPERATION_UNITS * _count_operations(op.request_txn) + len(nested_puts) // 10):
+            yield
     for op in ops:
         if op.HasField("request_put"):
             key = op.request_put.key

@@ -186,20 +186,25 @@ class KvStateMachine:
         try:
             long_action = self._long_actions.get(kind)
             if long_action is not None:
-                if self._validate_and_count_keys(kind, command) > KEYS_AT_ONCE_MAX:
-                    return DeferredCommandResult(
-                        partial(self._apply_in_steps, long_action(command, is_asked, self._begin_staged_transaction))
-                    )
-                return run_to_completion(long_action(command, is_asked, self.store.begin_transaction))
+                validation = self._validate_and_count_keys(kind, command)
+                try:
+                    next(validation)
+                except StopIteration as end:
+                    if end.value <= KEYS_AT_ONCE_MAX:
+                        return run_to_completion(long_action(command, is_asked, self.store.begin_transaction))
+                work = long_action(command, is_asked, self._begin_staged_transaction)
+                return DeferredCommandResult(partial(self._apply_in_steps, validation, work))
             action = self._actions.get(kind)
             return errors.MALFORMED_COMMAND if action is None else action(command, is_asked)
         except errors.RequestRejected as refused:
             return refused.refusal
 
-    async def _apply_in_steps(self, work: Steps[Result]) -> Result:
-        """Applies a command that touches many keys, yielding to the event loop after each step."""
+    async def _apply_in_steps(self, validation: Steps[int], work: Steps[Result]) -> Result:
+        """Finishes validating a long command and applies it, yielding to the event loop after each step."""
         result: Result = None
         try:
+            for _ in validation:
+                await asyncio.sleep(0)
             while True:
                 next(work)
                 await asyncio.sleep(0)
@@ -218,16 +223,18 @@ class KvStateMachine:
     def _begin_staged_transaction(self) -> StagedTransaction:
         return StagedTransaction(self.store)
 
-    def _validate_and_count_keys(self, kind: str, command: Command) -> int:
+    def _validate_and_count_keys(self, kind: str, command: Command) -> Steps[int]:
         """Returns the approximate number of keys that a command may compare or delete.
 
-        Raises RequestRejected for an invalid transaction.
+        Raises RequestRejected for an invalid transaction. It yields only for a transaction with many nested operations.
         """
         if kind == "delete_range":
             return transactions.count_keys_in(self.store, [command.delete_range])
         if kind == "txn":
             # The operation limit is the proposer's configuration, so it is not enforced here.
-            ranges = check_txn(command.txn, operations_max=1 << 31).ranges
+            ranges = (yield from check_txn(command.txn, operations_max=1 << 31)).ranges
+            if len(ranges) > KEYS_AT_ONCE_MAX:
+                return len(ranges)
             return transactions.count_keys_in(self.store, ranges) if ranges else 0
         ids = (command.lease_revoke.ID,) if kind == "lease_revoke" else command.lease_expire.ids
         leases = [self.store.leases.get(lease_id) for lease_id in ids]

@@ -61,7 +61,7 @@ class KvServicer:
 
     async def txn(self, request: pb.TxnRequest) -> bytes:
         calls = self._calls
-        summary = check_txn(request, calls.limits.txn_operations_max)
+        summary = await calls.scheduler.run(check_txn(request, calls.limits.txn_operations_max))
         if summary.is_read_only:
             await (calls.admit_serializable_read() if transactions.is_serializable(request) else calls.read_barrier())
             view = ReadView(calls.machine.store.begin_transaction())

@@ -166,8 +166,12 @@ class RequestContext:
         found = 0
         for request in requests:
             count = live.count(*key_range(request.key, request.range_end)) if request.range_end else 1
-            found += min(count, request.limit) if isinstance(request, RangeRequest) and request.limit > 0 else count
-        return found * self.limits.request_bytes_max > self.limits.answer_bytes_max
+            if isinstance(request, RangeRequest) and request.limit > 0:
+                count = min(count, request.limit)
+            found += max(count, 1)  # Counting empty ranges bounds this loop.
+            if found * self.limits.request_bytes_max > self.limits.answer_bytes_max:
+                return True
+        return False
 
     async def check_response_size(self, measure: Callable[[WorkBudget], Steps[None]]) -> None:
         """Rejects a write whose response would be too large, before it is proposed and can take effect.

@@ -4,6 +4,7 @@ The check precedes the proposal, because the logs of the user store and of the k
 client can attach a key to a lease after the check, so a lease revocation also carries the client's writable keys.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
@@ -18,6 +19,8 @@ from services.kv.permissions import key_interval
 
 RequiredAccess = tuple[str, tuple[bytes, bytes] | int]
 """An action, and either a key interval or the ID of a lease, which stands for all keys that are attached to it."""
+CHECKS_AT_ONCE = 500
+"""The number of permission checks between yields to the event loop. Nested transactions can need 100,000."""
 
 
 def required_access(request: object) -> Iterator[RequiredAccess]:
@@ -73,14 +76,18 @@ async def _authorize_and_call(
     calls: RequestContext, principal: Principal, method: Callable[..., Awaitable[object]], request: object
 ) -> object:
     leases: dict[tuple[str, int], None] = {}
-    for action, target in required_access(request):
+    for count, (action, target) in enumerate(required_access(request), 1):
+        if count % CHECKS_AT_ONCE == 0:
+            await asyncio.sleep(0)
         if isinstance(target, int):
             leases[action, target] = None
         elif not principal.authorize(action, target):
             raise errors.RequestRejected(denial_of(principal))
     if leases:
         await calls.read_barrier()  # This member may not have applied the puts that attached keys.
-    for action, lease_id in leases:
+    for count, (action, lease_id) in enumerate(leases, 1):
+        if count % CHECKS_AT_ONCE == 0:
+            await asyncio.sleep(0)
         authorize_lease(calls, principal, action, lease_id)
     if isinstance(request, pb.LeaseRevokeRequest) and _all_members_check_writable_keys(calls):
         return await method(request, _writable_keys(principal))

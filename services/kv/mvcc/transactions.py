@@ -28,6 +28,7 @@ from services.kv.mvcc.responses import (
     WorkBudget,
     encode_embedded_message,
     measure_body_parts,
+    run_to_completion,
 )
 from services.kv.mvcc.store import MvccStore, WriteTransaction
 from services.kv.mvcc.views import ReadView, RecordReader
@@ -44,6 +45,8 @@ DELETION_UNITS = 12
 """The cost of deleting a single key, in `WorkBudget` units."""
 RANGE_DELETION_UNITS = 2
 """The cost per key of deleting a range, in `WorkBudget` units."""
+OPERATION_UNITS = 10
+"""The approximate cost of one comparison or operation of a transaction, in `WorkBudget` units."""
 SMALL_TXN_RESPONSE_BYTES_MAX = 4096
 """The approximate size up to which a transaction's response is serialized at once instead of in steps."""
 
@@ -123,7 +126,7 @@ def execute_txn(
 ) -> Steps[KvResponse]:
     """Executes a transaction. Raises RequestRejected without changing anything."""
     chosen = yield from choose_branches(transaction, request, effort)
-    _check_branch(transaction.store, chosen)
+    yield from _check_branch(transaction.store, chosen, effort)
     answer = yield from _execute_branch(transaction, chosen, effort, is_asked=is_asked)
     return KvResponse(transaction.revision, answer.body)
 
@@ -139,6 +142,8 @@ def _execute_branch(
             answer = yield from delete_range(transaction, operation, effort, is_asked=is_asked)
         elif kind == "request_txn":
             answer = yield from _execute_branch(transaction, operation, effort, is_asked=is_asked)
+            if effort.should_yield(OPERATION_UNITS * (1 + len(operation.operations))):
+                yield
         elif not is_asked:
             continue
         else:
@@ -176,13 +181,16 @@ def _txn_response_parts(
         body = yield from measure_body_parts(answer.body, effort)
         operation = encode_embedded_message(tag, [_encode_operation_header(answer.revision), *body])
         parts += encode_embedded_message(wire.TXN_RESPONSE_RESPONSES, operation)
+        if effort.should_yield(OPERATION_UNITS):
+            yield
     return parts
 
 
 def read_txn(view: ReadView, request: pb.TxnRequest, effort: WorkBudget) -> Steps[list[Part]]:
     """Executes a read-only transaction, and returns its response without the header. Raises RequestRejected."""
     chosen = yield from choose_branches(view, request, effort)
-    _check_branch(view.store, chosen)
+    # A compaction must not run between this check and the creation of the ranges' views.
+    run_to_completion(_check_branch(view.store, chosen, effort))
     answers = [(wire.RESPONSE_OP[kind], read_range(view, operation)) for kind, operation in chosen.operations]
     return (yield from _txn_response_parts(chosen.succeeds, answers, effort))
 
@@ -194,6 +202,8 @@ def check_response_size(view: ReadView, request: pb.TxnRequest, effort: WorkBudg
             yield from measure_body_parts(read_range(view, operation).body, effort)
         elif kind == "request_delete_range":
             yield from check_delete_response_size(view, operation, effort)
+        if effort.should_yield(OPERATION_UNITS):
+            yield
 
 
 def check_delete_response_size(view: ReadView, request: pb.DeleteRangeRequest, effort: WorkBudget) -> Steps[None]:
@@ -226,7 +236,10 @@ def choose_branches(reader: RecordReader, request: pb.TxnRequest, effort: WorkBu
     for op in (request.success if succeeds else request.failure)[:]:
         kind = op.WhichOneof("request") or ""
         if kind == "request_txn":
-            operations.append((kind, (yield from choose_branches(reader, op.request_txn, effort))))
+            branch = yield from choose_branches(reader, nested := op.request_txn, effort)
+            operations.append((kind, branch))
+            if effort.should_yield(OPERATION_UNITS * (1 + len(nested.compare) + len(branch.operations))):
+                yield
         else:
             operations.append((kind, getattr(op, kind)))
     return Branch(succeeds, operations)
@@ -298,7 +311,7 @@ def _flatten(branch: Branch) -> list[_Operation]:
     return flat
 
 
-def _check_branch(store: MvccStore, branch: Branch) -> None:
+def _check_branch(store: MvccStore, branch: Branch, effort: WorkBudget) -> Steps[None]:
     """Validates the operations against the current state. Raises RequestRejected, for a put before a range."""
     operations = _flatten(branch)
     for kind, operation in operations:
@@ -306,6 +319,8 @@ def _check_branch(store: MvccStore, branch: Branch) -> None:
             # The reverse of the order for a standalone put. etcd 3.4 does this, and clients were written against it.
             _check_key_exists(store, operation)
             _check_lease(store, operation)
+            if effort.should_yield(1):
+                yield
     for kind, operation in operations:
         if kind == "request_range" and (revision := operation.revision):
             if revision > store.revision:
