@@ -16,9 +16,10 @@ from services.documents.model.values import DEPTH_MAX, TOO_DEEP, Item, Normalize
 
 _TOKEN = re.compile(
     r"""--[^\r\n]*|/\*(?>[^*]|\*(?!/))*+(?:\*/)?|'[^']*'?|"[^"]*"?"""
-    r"|[0-9]+(?:\.[0-9]*)?(?:[eE][+-]?[0-9]+)?|\w+|<<|>>|<>|<=|>=|!=|\S"
+    r"|(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?|\w+|<<|>>|<>|<=|>=|!=|\S"
 )
 _OPERATORS = ("AND", "OR", "NOT", "BETWEEN", "IN", "=", "<>", "<", "<=", ">", ">=", "(", ")", ",", "+", "-")
+_SIGNS = ("+", "-")
 _CLAUSES = ("FROM", "WHERE", "SET", "REMOVE", "ORDER", "RETURNING", "")
 _CONSTANTS = {"TRUE": {"BOOL": True}, "FALSE": {"BOOL": False}, "NULL": {"NULL": True}}
 
@@ -92,10 +93,12 @@ class _Reader:
             return _CONSTANTS[self.tokens.pop().upper()]
         if self.peek() in ("{", "[", "<<"):
             return self.collection({"{": "}", "[": "]", "<<": ">>"}[self.tokens.pop()], depth)
-        sign = "-" if self.accept("-") else ""
-        if self.peek()[:1].isdigit():
-            return {"N": sign + self.tokens.pop()}
-        if sign:
+        signs: list[str] = []
+        while self.peek() in _SIGNS:
+            signs.append(self.tokens.pop())
+        if self.peek().removeprefix(".")[:1].isdigit():
+            return {"N": "-" * (signs.count("-") % 2) + self.tokens.pop()}
+        if signs:
             raise self.error()
         return {"S": self.quoted("'")}
 
@@ -149,7 +152,7 @@ class _Reader:
                 parts.append(f"({','.join(map(self.constant, self.literal()['L']))})")
             elif lexeme == "!=":
                 self.tokens[-1] = "<>"
-            elif lexeme in _OPERATORS and not (lexeme == "-" and previous in _OPERATORS and previous != ")"):
+            elif lexeme in _OPERATORS and not (lexeme in _SIGNS and previous in _OPERATORS and previous != ")"):
                 parts.append(self.tokens.pop().upper())
             elif lexeme == "IS" and previous.startswith("#"):
                 self.tokens.pop()

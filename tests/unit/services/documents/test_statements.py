@@ -33,8 +33,29 @@ def test_comments_are_ignored(text, value):
 
 
 @pytest.mark.parametrize(
+    ("text", "value"),
+    [
+        ("-.5", {"N": "-0.5"}),
+        (".5e1", number(5)),
+        ("5.", number(5)),
+        ("+5", number(5)),
+        ("- + -5", number(5)),
+        ("10 +5", number(15)),
+        ("10 - +.5", {"N": "9.5"}),
+        ("10-.5", {"N": "9.5"}),
+        ("[+1, {'a': -.25}]", {"L": [number(1), {"M": {"a": {"N": "-0.25"}}}]}),
+    ],
+)
+def test_numbers_may_have_signs_and_omit_the_integer_part(text, value):
+    store = filled_store()
+    store.call("ExecuteStatement", Statement=f"UPDATE things SET price = {text} WHERE p = 'x' AND s = +1")
+    assert stored_item(store)["price"] == value
+
+
+@pytest.mark.parametrize(
     "text",
     [
+        *(f"UPDATE things SET v = {each} {WHERE}" for each in ("+'a'", "- -'a'", "+", "-.", "1.5.5", "a.5", "a[.5]")),
         f"DELETE FROM things {WHERE} /* AND a = 6",
         f"DELETE FROM things {WHERE} /*/",
         f"DELETE FROM things {WHERE} AND a <> MISSING",
