@@ -59,6 +59,8 @@ class Expansion(NamedTuple):
     allow_none: bool = True
     states: Collection[str] = ("open", "closed")
     aliases: bool = True
+    is_strict: bool = False
+    """Set for a request that changes the indexes. It rejects an exclusion that may not protect what it names."""
 
 
 def index_not_found(name: str) -> SearchError:
@@ -100,11 +102,18 @@ class Catalog(Struct):
         candidates: list[tuple[str, Index]] = []
         if len(parts := (expression or "*").split(",")) > EXPRESSION_PARTS_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"a request can name at most {EXPRESSION_PARTS_MAX} indexes")
-        for part in ("*" if each == "_all" else each for each in parts):
-            if part.startswith("-") and len(parts) > 1:
-                found = {name: filters for name, filters in found.items() if not glob_matches(part[1:], name)}
+        if expansion.is_strict and len(parts) > 1 and "_all" in parts:
+            raise SearchError("invalid_index_name_exception", "[_all] cannot be part of a list of indexes; use [*]")
+        follows_pattern = False
+        for at, part in enumerate("*" if each == "_all" else each for each in parts):
+            if part.startswith("-") and expansion.is_strict and not follows_pattern:
+                raise index_not_found(part)
+            if part.startswith("-") and at:
+                for name in self._excluded(part[1:], found, caller, action, expansion):
+                    del found[name]
                 continue
             if "*" in part:
+                follows_pattern = True
                 candidates = candidates or [
                     (name, index)
                     for index in self.indexes.values()
@@ -136,6 +145,30 @@ class Catalog(Struct):
             Target(self.indexes[name], None if None in filters else {"bool": {"should": filters}})
             for name, filters in sorted(found.items())
         ]
+
+    def _excluded(
+        self, pattern: str, selected: Collection[str], caller: Caller, action: str, expansion: Expansion
+    ) -> list[str]:
+        """Returns the selected indexes that `-pattern` excludes. Only a pattern with `*` also matches aliases."""
+        if "*" in pattern:
+            literal = max(pattern.split("*"), key=len)
+
+            def matches(index: Index) -> bool:
+                names = (index.name, *(index.aliases if expansion.aliases else ()))
+                return any(literal in name and glob_matches(pattern, name) for name in names)
+
+            if expansion.is_strict and not expansion.allow_none:
+                visible = (each for each in self.indexes.values() if matches(each) and caller.allows(action, each.name))
+                if next(visible, None) is None:
+                    raise index_not_found(pattern)
+            return [name for name in selected if matches(self.indexes[name])]
+        if expansion.is_strict and pattern not in self.indexes:
+            if any(pattern in self.indexes[name].aliases for name in selected):
+                raise SearchError(ILLEGAL_ARGUMENT, f"[-{pattern}] matches an alias; exclude its indexes instead")
+            # The error must not reveal which names exist to a client that may not use them.
+            if not expansion.ignore_missing and caller.allows(action, pattern) and not self.named(pattern):
+                raise index_not_found(pattern)
+        return [pattern] if pattern in selected else []
 
     def single(self, name: str, caller: Caller, action: str) -> Index | None:
         """Returns the open index for a document operation, or None if the name is unknown. Raises SearchError."""

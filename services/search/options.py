@@ -1,6 +1,9 @@
 """Typed access to the JSON objects of a request."""
 
+import json
+from collections import Counter
 from collections.abc import Collection
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -8,12 +11,16 @@ import msgspec
 from services.search.errors import PARSING, SearchError, unsupported
 
 JSON_DEPTH_MAX = 100
+DIAGNOSED_BYTES_MAX = 64 << 10
+"""The size up to which JSON is parsed again to name a duplicate key."""
+_decode = msgspec.json.Decoder().decode
+_decode_floats_as_text = msgspec.json.Decoder(float_hook=str).decode
 
 
-def decode_json(data: bytes, error_type: str = PARSING) -> Any:
+def decode_json(data: bytes, error_type: str = PARSING, *, floats_as_text: bool = False) -> Any:
     """Decodes JSON. Raises SearchError if it is invalid or nested more than `JSON_DEPTH_MAX` levels deep."""
     try:
-        value = msgspec.json.decode(data)
+        value = _decode_floats_as_text(data) if floats_as_text else _decode(data)
     except (ValueError, msgspec.DecodeError, RecursionError) as error:
         raise SearchError(error_type, f"failed to parse JSON: {error}") from None
     is_flat = data.find(b"[") < 0 and data.find(b"{", 1) < 0  # Searching is much faster than counting.
@@ -25,6 +32,25 @@ def decode_json(data: bytes, error_type: str = PARSING) -> Any:
         if level:
             raise SearchError(error_type, f"the JSON is nested more than {JSON_DEPTH_MAX} levels deep")
     return value
+
+
+def reject_duplicate_keys(data: bytes, value: Any) -> None:
+    """Raises SearchError if an object in `data` repeats a key. `value` is the decoded `data`."""
+    # The decoder keeps only the last entry, and every entry that it drops has a colon.
+    colons = data.count(b":")
+    if b"\\u003" in data:
+        colons += data.replace(b"\\\\", b"").replace(b"\\u003A", b"\\u003a").count(b"\\u003a")
+    if colons == msgspec.json.encode(value).count(b":"):
+        return
+    keys: list[str] = []
+
+    def collect(entries: list[tuple[str, Any]]) -> None:
+        keys.extend(key for key, count in Counter(key for key, _ in entries).items() if count > 1)
+
+    if len(data) <= DIAGNOSED_BYTES_MAX:
+        with suppress(ValueError, RecursionError):  # The limit on depth does not cover a dropped entry.
+            json.loads(data, object_pairs_hook=collect)
+    raise SearchError(PARSING, f"duplicate key [{keys[0]}] in an object" if keys else "duplicate key in an object")
 
 
 def as_list(value: Any) -> list[Any]:

@@ -19,7 +19,7 @@ from cluster.service.members import ClusterIdentity
 from runtime import Runtime
 from runtime.search_index import Address, QueryFailed, SearchIndexes, Snapshot
 from services.search.aggregations.reduction import prefer_mapped
-from services.search.catalog import Target, index_not_found
+from services.search.catalog import Index, Target, index_not_found
 from services.search.catalog_store import CatalogStore
 from services.search.documents import FAILURES, DocumentStore, to_search_error
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
@@ -130,11 +130,24 @@ class Scroll(Struct, eq=False):
     lock: asyncio.Lock | None = None
 
 
-def _compile(targets: list[Target], mappings: list[Mapping], body: Any, routing: list[str], now_ms: int) -> Scroll:
+class ShardSelection(Struct, frozen=True):
+    """Restricts a search to the shards that hold the routing values and have the numbers. Empty means all shards."""
+
+    routing: list[str]
+    numbers: list[int]
+
+    def keys(self, index: Index) -> list[bytes]:
+        keys = sorted(set(map(index.route, self.routing))) if self.routing else index.shard_keys
+        return [key for key in keys if key[-1] in self.numbers] if self.numbers else keys
+
+
+def _compile(
+    targets: list[Target], mappings: list[Mapping], body: Any, shards: ShardSelection, now_ms: int, is_strict: bool
+) -> Scroll:
     cursors, merged = [], None
     for at, (index, alias_filter) in enumerate(targets):
-        plan = compile_search(index.name, mappings[at], body, now_ms, alias_filter)
-        for key in sorted(set(map(index.route, routing))) if routing else index.shard_keys:
+        plan = compile_search(index.name, mappings[at], body, now_ms, alias_filter, is_strict=is_strict)
+        for key in shards.keys(index):
             cursors.append(_Cursor(key, plan, mappings[at]))  # noqa: PERF401 - most indexes have one shard
         merged = replace(merged, aggregations=prefer_mapped(merged.aggregations, plan.aggregations)) if merged else plan
     return Scroll(merged or compile_search("", Mapping({}, {}), {}, now_ms), cursors)
@@ -170,10 +183,12 @@ class Searches:
         self._running = 0
         metrics.scrolls.set_function(lambda: len(self._scrolls))
 
-    async def prepare(self, targets: list[Target], body: Any, routing: list[str], *, is_large: bool) -> Scroll:
+    async def prepare(
+        self, targets: list[Target], body: Any, shards: ShardSelection, *, is_large: bool, is_strict: bool
+    ) -> Scroll:
         """Compiles a search. A large body is compiled outside the event loop."""
         mappings = [self._catalog.mapping(target.entry) for target in targets]
-        arguments = (targets, mappings, body, routing, int(self._runtime.clock.wall_s() * 1000))
+        arguments = (targets, mappings, body, shards, int(self._runtime.clock.wall_s() * 1000), is_strict)
         return await self._indexes.run(partial(_compile, *arguments)) if is_large else _compile(*arguments)
 
     async def first_page(

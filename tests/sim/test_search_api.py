@@ -83,7 +83,7 @@ def test_unsupported_parameters_and_options_are_rejected_before_any_change():
             ("filter", "POST", "/_aliases", {"actions": [{"remove": {"index": "books", "alias": "a", "filter": {}}}]}),
             ("already exists", "PUT", "/_template/t?create=true", {"index_patterns": "u*"}),
             ("PUT /books/_doc", "PUT", "/books/_doc/", {}),
-            ("_stats", "GET", "/_stats"),
+            ("_segments", "GET", "/_segments"),
         ):
             await assert_rejected(call, reason, *request)
         assert [*await succeed(call, "GET", "/_alias")] == ["books"]

@@ -40,6 +40,8 @@ REQUESTS = [
     ("PUT", "/_index_template/t", {"template": INDEX, "index_patterns": ["t*"], "priority": 1}),
     ("POST", "/books/_analyze", {"text": "a b", "analyzer": "standard"}),
     ("GET", "/_cat/indices/books"),
+    ("GET", "/books/_stats/docs"),
+    ("POST", "/b*,-a*/_update_by_query?preference=_shards:0", {"query": {"fuzzy": {"tag": {"value": "a"}}}}),
 ]
 VALUES = [
     None,
@@ -83,7 +85,8 @@ def run_with_disk(steps, settings=None):
         cluster.boot_all()
 
         async def call(runtime, method, path, *lines, cut=None):
-            body = "".join(json.dumps(line) + "\n" for line in lines).encode()[:cut]
+            encoded = (line if isinstance(line, bytes) else json.dumps(line).encode() for line in lines)
+            body = b"".join(line + b"\n" for line in encoded)[:cut]
             request = prepare_request(parse_url(f"http://{cluster.address('search-1')}{path}"), method, body=body)
             response = await fetch(runtime.net, request, within_s=120, limits=FetchLimits())
             return response.status, response.body

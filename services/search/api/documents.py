@@ -44,9 +44,11 @@ _NO_OPTIONS = Options("index", {})
 def _plain_index_target(line: bytes) -> _Target | None:
     """Decodes the most common bulk action, `index` with only `_index` and `_id`. Returns None for any other line."""
     try:
-        return _decode_index_action(line).index
+        target = _decode_index_action(line).index
     except (ValueError, msgspec.DecodeError):
         return None
+    # Additional quotes can be those of a duplicate key.
+    return target if line.count(b'"') == 2 + 4 * ((target.index is not None) + bool(target.id)) else None
 
 
 def _long(options: Options, key: str) -> int | None:
@@ -102,12 +104,12 @@ def _operation(action: str, index: str, document_id: str, source: bytes, options
         if "script" in body.unread:
             raise unsupported("[script]")
         fields = Options("doc", body.required("doc")).unread
-        upsert = body.object("upsert") if "upsert" in body.unread else None
+        upsert = body.object("upsert") if body.unread.get("upsert") is not None else None
         upsert = fields if body.flag("doc_as_upsert") else upsert
         retries, returned = options.integer("retry_on_conflict", 0), body.get("_source", options.get("_source", False))
         _source_patterns(returned)  # An invalid option must fail before the write.
         operation.update = Update(fields, upsert, body.flag("detect_noop", True), retries, returned)
-        body.finish("scripted_upsert")
+        body.finish("scripted_upsert", "upsert")
     return operation
 
 
@@ -162,7 +164,7 @@ class DocumentApi:
         return await self._write(call, action, index, name or self._store.new_id())
 
     async def create(self, call: Call, index: str, name: str) -> Any:
-        return await self._write(call, "create", index, name)
+        return await self._write(call, call.options.choice("op_type", ("create",), "create"), index, name)
 
     async def update(self, call: Call, index: str, name: str) -> Any:
         if any(key.startswith("_source") for key in call.options.unread):
@@ -197,7 +199,8 @@ class DocumentApi:
                     _operation("index", index if plain.index is None else plain.index, name, source, _NO_OPTIONS)
                 )
                 continue
-            action, metadata = Options("action", decode_object(line), ILLEGAL_ARGUMENT).only_entry()
+            entry = decode_object(line, floats_as_text=True)
+            action, metadata = Options("action", entry, ILLEGAL_ARGUMENT).only_entry()
             if action not in ("index", "create", "update", "delete"):
                 raise unsupported(f"the bulk action [{action}]")
             options = Options(action, metadata, ILLEGAL_ARGUMENT)
@@ -245,7 +248,8 @@ class DocumentApi:
         return found.get("_source", {})
 
     async def mget(self, call: Call, index: str = "") -> Any:
-        body, selection, routing = call.json(), source_filter(call), call.options.text("routing", "")
+        body = call.json(floats_as_text=True)
+        selection, routing = source_filter(call), call.options.text("routing", "")
         wanted = as_list(body.get("docs")) + [{"_id": each} for each in as_list(body.get("ids"))]
         if not 0 < len(wanted) <= MGET_ITEMS_MAX:
             raise SearchError(INVALID, f"_mget requires 1 to {MGET_ITEMS_MAX} documents")

@@ -5,7 +5,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from services.search.api.rest import ACKNOWLEDGED, Call, RestApi
+from services.search.api.rest import ACKNOWLEDGED, EXPANSION_PARAMETERS, Call, RestApi
 from services.search.catalog import Catalog, Expansion, Index, index_not_found
 from services.search.catalog_store import ALIASES_MAX, CatalogStore, alias_definition, build_index, validate_name
 from services.search.documents import DocumentStore
@@ -17,10 +17,19 @@ from services.search.mapping.settings import merge_settings
 from services.search.options import Options, as_list, glob_matches
 
 API_VERSION = "3.5.0"
+# OpenSearch's defaults for the index expression of each kind of change.
+_DELETE = Expansion(aliases=False, is_strict=True)
+_OPEN_OR_CLOSE = Expansion(is_strict=True)
+_REDEFINE = Expansion(allow_none=False, is_strict=True)
+_CHANGE_ALIASES = Expansion(allow_none=False, states=("open",), aliases=False, is_strict=True)
 
 
-def _matches(patterns: str, name: str) -> bool:
-    return any(each == "_all" or glob_matches(each, name) for each in patterns.split(","))
+def _matches(patterns: list[str], alias: str) -> bool:
+    """Returns whether a list of names, patterns and `-` exclusions selects an alias. The last match decides."""
+    for each in reversed(patterns):
+        if (pattern := each.removeprefix("-")) == "_all" or glob_matches(pattern, alias):
+            return pattern == each
+    return False
 
 
 def _aliases_not_found(reason: str) -> SearchError:
@@ -54,23 +63,24 @@ class IndexApi:
             ("GET", "/", self.info),
             ("GET", "/_cluster/health /_cluster/health/{index}", self.health),
             ("GET", "/_cluster/state/metadata /_cluster/state/metadata/{index}", self.metadata),
+            ("GET", "/_stats /_stats/{name} /{index}/_stats /{index}/_stats/{name}", self.stats),
             ("PUT", "/{index}", self.create_index),
             ("GET", "/{index}", self.get_index),
-            ("DELETE", "/{index}", self.delete_index),
-            ("POST", "/{index}/_close", self.close_index),
-            ("POST", "/{index}/_open", self.open_index),
             ("GET POST", "/_refresh /{index}/_refresh", self.refresh),
             ("GET POST", "/_analyze /{index}/_analyze", self.analyze),
             ("GET", "/_mapping /{index}/_mapping", self.get_mapping),
-            ("PUT POST", "/{index}/_mapping", self.put_mapping),
             ("GET", "/_settings /{index}/_settings", self.get_settings),
-            ("PUT", "/_settings /{index}/_settings", self.put_settings),
             ("GET", "/_alias /_aliases /_alias/{name} /{index}/_alias /{index}/_alias/{name}", self.get_alias),
             ("PUT POST", alias, self.put_alias),
             ("DELETE", alias, self.delete_alias),
             ("POST", "/_aliases", self.update_aliases),
         ):
             rest.add(methods, templates, operation)
+        rest.add("DELETE", "/{index}", self.delete_index, EXPANSION_PARAMETERS)
+        rest.add("POST", "/{index}/_close", self.close_index, EXPANSION_PARAMETERS)
+        rest.add("POST", "/{index}/_open", self.open_index, EXPANSION_PARAMETERS)
+        rest.add("PUT POST", "/{index}/_mapping", self.put_mapping, EXPANSION_PARAMETERS)
+        rest.add("PUT", "/_settings /{index}/_settings", self.put_settings, EXPANSION_PARAMETERS)
         rest.add("GET", "/_cat/indices /_cat/indices/{index}", self.cat_indices, "h v")
         for kind in ("_template", "_index_template"):
             _TemplateApi(rest, catalog, kind)
@@ -79,9 +89,9 @@ class IndexApi:
         targets = (await self._catalog.read()).resolve(expression, call.caller, "read", call.expansion())
         return [each.entry for each in targets]
 
-    async def _edit(self, call: Call, expression: str, edit: Callable[[Index], Index]) -> Any:
+    async def _edit(self, call: Call, expression: str, default: Expansion, edit: Callable[[Index], Index]) -> Any:
         def edit_all(catalog: Catalog) -> None:
-            for index, _ in catalog.resolve(expression, call.caller, "admin", call.expansion()):
+            for index, _ in catalog.resolve(expression, call.caller, "admin", call.expansion(default)):
                 catalog.indexes[index.name] = edit(index)
 
         await self._catalog.change(edit_all)
@@ -94,9 +104,38 @@ class IndexApi:
         return self._health(await self._find(call, index))
 
     async def metadata(self, call: Call, index: str = "") -> Any:
-        found = await self._find(call, index)
+        indexes = {
+            each.name: {
+                "state": "close" if each.is_closed else "open",
+                "settings": _settings(each),
+                "mappings": {"_doc": each.mappings} if each.mappings else {},
+                "aliases": [*each.aliases],
+            }
+            for each in await self._find(call, index)
+        }
+        return {"metadata": {"indices": indexes}}
+
+    async def stats(self, call: Call, index: str = "", name: str = "_all") -> Any:
+        """Returns the number and size of the documents. `total` equals `primaries`, because it counts one replica."""
+        metrics = ["docs", "store"] if name == "_all" else sorted(set(name.split(",")))
+        if unknown := set(metrics) - {"docs", "store"}:
+            raise unsupported(f"the metric [{min(unknown)}]")
+
+        def summary(keys: list[bytes]) -> dict[str, Any]:
+            headers = [self._feeder.records(key).header(key) for key in keys]
+            values = {
+                "docs": {"count": sum(each.documents for each in headers)},
+                "store": {"size_in_bytes": sum(each.size_bytes for each in headers)},
+            }
+            return {copy: {metric: values[metric] for metric in metrics} for copy in ("primaries", "total")}
+
+        found = [each for each in await self._find(call, index) if not each.is_closed]
+        keys = [key for each in found for key in each.shard_keys]
+        await self._documents.read_barrier(keys)  # Curator deletes the indexes that are reported as empty.
         return {
-            "metadata": {"indices": {each.name: {"state": "close" if each.is_closed else "open"} for each in found}}
+            "_shards": {"total": len(keys), "successful": len(keys), "failed": 0},
+            "_all": summary(keys),
+            "indices": {each.name: {"uuid": each.uuid, **summary(each.shard_keys)} for each in found},
         }
 
     async def cat_indices(self, call: Call, index: str = "") -> Any:
@@ -134,7 +173,7 @@ class IndexApi:
 
     async def delete_index(self, call: Call, index: str) -> Any:
         def edit(catalog: Catalog) -> None:
-            for each, _ in catalog.resolve(index, call.caller, "admin", call.expansion()._replace(aliases=False)):
+            for each, _ in catalog.resolve(index, call.caller, "admin", call.expansion(_DELETE)):
                 del catalog.indexes[each.name]
 
         if call.json():
@@ -143,10 +182,10 @@ class IndexApi:
         return ACKNOWLEDGED
 
     async def close_index(self, call: Call, index: str) -> Any:
-        return await self._edit(call, index, lambda each: replace(each, is_closed=True))
+        return await self._edit(call, index, _OPEN_OR_CLOSE, lambda each: replace(each, is_closed=True))
 
     async def open_index(self, call: Call, index: str) -> Any:
-        return await self._edit(call, index, lambda each: replace(each, is_closed=False))
+        return await self._edit(call, index, _OPEN_OR_CLOSE, lambda each: replace(each, is_closed=False))
 
     async def refresh(self, call: Call, index: str = "") -> Any:
         targets = (await self._catalog.read()).resolve(index, call.caller, "write", call.expansion())
@@ -168,9 +207,11 @@ class IndexApi:
 
     async def put_mapping(self, call: Call, index: str) -> Any:
         body = call.json()
-        return await self._edit(
-            call, index, lambda each: replace(each, mappings=self._catalog.mapping(each).merged(body).definition)
-        )
+
+        def edit(each: Index) -> Index:
+            return replace(each, mappings=self._catalog.mapping(each).merged(body).definition)
+
+        return await self._edit(call, index, _REDEFINE, edit)
 
     async def get_settings(self, call: Call, index: str = "") -> Any:
         return {each.name: {"settings": _settings(each)} for each in await self._find(call, index)}
@@ -184,12 +225,12 @@ class IndexApi:
                 raise SearchError(ILLEGAL_ARGUMENT, "the setting [index.number_of_shards] cannot be changed")
             return replace(each, settings=Mapping(settings, each.mappings).settings)
 
-        return await self._edit(call, index, edit)
+        return await self._edit(call, index, _REDEFINE, edit)
 
     async def get_alias(self, call: Call, index: str = "", name: str = "") -> Any:
-        found = {}
+        found, patterns = {}, (name or "*").split(",")
         for each in await self._find(call, index):
-            if (aliases := {key: body for key, body in each.aliases.items() if _matches(name or "*", key)}) or not name:
+            if (aliases := {key: body for key, body in each.aliases.items() if _matches(patterns, key)}) or not name:
                 found[each.name] = {"aliases": aliases}
         if name and not found and "*" not in name:
             call.status = 404
@@ -197,13 +238,18 @@ class IndexApi:
         return found
 
     async def put_alias(self, call: Call, index: str, name: str) -> Any:
-        return await self._change_aliases(call, [{"add": call.json() | {"index": index, "alias": name}}])
+        body, target = call.json(), {"index": index, "alias": name}
+        for key in ("index", "indices", "alias", "aliases"):
+            if body.get(key) not in (None, target.get(key)):
+                raise SearchError(ILLEGAL_ARGUMENT, f"[{key}] in the body conflicts with the path")
+        return await self._change_aliases(call, [{"add": body | target}])
 
     async def delete_alias(self, call: Call, index: str, name: str) -> Any:
         return await self._change_aliases(call, [{"remove": {"index": index, "aliases": name.split(",")}}])
 
     async def update_aliases(self, call: Call) -> Any:
-        return await self._change_aliases(call, as_list(call.json().get("actions")))
+        (body := Options("aliases", call.json())).finish("actions")
+        return await self._change_aliases(call, as_list(body.get("actions")))
 
     async def _change_aliases(self, call: Call, actions: list[Any]) -> Any:
         """Applies the actions atomically. They select indexes and aliases in the catalog as it was before the first."""
@@ -230,16 +276,17 @@ class IndexApi:
         if kind == "remove":
             must_exist = options.flag("must_exist")
             options.finish()
-        for index, _ in before.resolve(expression, call.caller, "admin", Expansion(allow_none=False, aliases=False)):
+        for index, _ in before.resolve(expression, call.caller, "admin", _CHANGE_ALIASES):
             aliases = dict(catalog.indexes[index.name].aliases)
-            for name in names:
-                if kind == "add":
+            if kind == "add":
+                for name in names:
                     call.caller.require("admin", name)
                     aliases[name] = alias_definition(name, Options(kind, options.unread), self._catalog.mapping(index))
-                    continue
-                selected = [key for key in index.aliases if name == "_all" or glob_matches(name, key)]
-                if must_exist and aliases.keys().isdisjoint(selected):
-                    raise _aliases_not_found(f"aliases [{name}] missing in the index [{index.name}]")
+            else:
+                selected = [key for key in index.aliases if _matches(names, key)]
+                for name in names if must_exist else ():
+                    if not any(key in aliases and _matches([name], key) for key in selected):
+                        raise _aliases_not_found(f"aliases [{name}] missing in the index [{index.name}]")
                 for key in selected:
                     aliases.pop(key, None)
                     is_effective = True

@@ -16,7 +16,7 @@ from services.search.catalog import Expansion
 from services.search.documents import FAILURES, to_search_error
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.metrics import SearchMetrics
-from services.search.options import Options, decode_json
+from services.search.options import Options, decode_json, reject_duplicate_keys
 from services.search.permissions import UNRESTRICTED, Caller
 
 BODY_BYTES_MAX = 100 << 20
@@ -26,7 +26,12 @@ CACHED_TARGET_LENGTH_MAX = 256
 _DEFAULT_EXPANSION = Expansion()
 ACKNOWLEDGED = {"acknowledged": True}
 EXPANSION_OPTIONS = ("allow_no_indices", "expand_wildcards", "ignore_unavailable")
-_COMMON_PARAMETERS = ("format", "pretty", "source", "timeout", *EXPANSION_OPTIONS)
+EXPANSION_PARAMETERS = " ".join((*EXPANSION_OPTIONS, "ignore_throttled"))
+_COMMON_PARAMETERS = frozenset((
+    "cluster_manager_timeout", "error_trace", "filter_path", "format", "human", "master_timeout", "pretty", "source",
+    "source_content_type", "timeout", "wait_for_active_shards",
+))  # fmt: skip
+"""The URL parameters of every operation. None of them restricts what a request changes."""
 HINTS = frozenset((
     "batched_reduce_size", "bytes", "cancel_after_time_interval", "ccs_minimize_roundtrips",
     "cluster_manager_timeout", "error_trace", "filter_path", "human", "ignore_throttled", "level", "local",
@@ -35,7 +40,7 @@ HINTS = frozenset((
     "source_content_type", "stats", "wait_for_active_shards", "wait_for_events", "wait_for_no_initializing_shards",
     "wait_for_no_relocating_shards", "wait_for_nodes", "wait_for_status",
 ))  # fmt: skip
-"""The URL parameters that are accepted and have no effect."""
+"""The URL parameters that every read accepts. They have no effect, except for `preference` in a search."""
 _DEFAULTS = {"pipeline": "_none", "s": "index"} | dict.fromkeys(
     ("flat_settings", "include_defaults", "lenient", "require_alias", "rest_total_hits_as_int"), "false"
 )
@@ -55,35 +60,40 @@ class Call(msgspec.Struct):
     def elapsed_ms(self) -> int:
         return 1 + int((self.now_s() - self.started_s) * 1000)
 
-    def json(self) -> dict[str, Any]:
-        return decode_object(self.body) if self.body.strip() else {}
+    def json(self, *, floats_as_text: bool = False) -> dict[str, Any]:
+        return decode_object(self.body, floats_as_text=floats_as_text) if self.body.strip() else {}
 
     def flag(self, name: str) -> bool:
         return name in self.options.unread and str(self.options.unread[name]) != "false"
 
-    def expansion(self, header: dict[str, Any] | None = None) -> Expansion:
+    def expansion(self, default: Expansion = _DEFAULT_EXPANSION, header: dict[str, Any] | None = None) -> Expansion:
         """Returns the rules for index expressions. The header of an `_msearch` item overrides the parameters."""
         if not header and self.options.unread.keys().isdisjoint(EXPANSION_OPTIONS):
-            return _DEFAULT_EXPANSION
+            return default
         options = Options("parameters", self.options.unread | (header or {}), ILLEGAL_ARGUMENT)
-        states = set((",".join(options.texts("expand_wildcards")) or "all").split(","))
-        if unknown := states - {"open", "closed", "hidden", "none", "all"}:
-            raise unsupported(f"[expand_wildcards] with the value [{min(unknown)}]")
-        return Expansion(
-            options.text("ignore_unavailable", "false") != "false",
-            options.text("allow_no_indices", "true") != "false",
-            ("open", "closed") if "all" in states else states,
+        values = options.texts("expand_wildcards")
+        states = set() if values else set(default.states)
+        for state in filter(None, ",".join(values).split(",")):
+            if state not in ("open", "closed", "hidden", "none", "all"):
+                raise unsupported(f"[expand_wildcards] with the value [{state}]")
+            states = set() if state == "none" else {"open", "closed"} if state == "all" else states | {state}
+        options.unread = {key: value for key, value in options.unread.items() if value not in ("", None)}
+        return default._replace(
+            ignore_missing=options.flag("ignore_unavailable", default.ignore_missing),
+            allow_none=options.flag("allow_no_indices", default.allow_none),
+            states=states,
         )
 
     def names(self, name: str) -> list[str]:
         return [each for each in self.options.text(name, "").split(",") if each]
 
 
-def decode_object(data: bytes) -> dict[str, Any]:
-    """Decodes a JSON object. Raises SearchError."""
+def decode_object(data: bytes, *, floats_as_text: bool = False) -> dict[str, Any]:
+    """Decodes a JSON object. `floats_as_text` keeps an ID such as `1.50` as it is written. Raises SearchError."""
     if len(data) > JSON_BYTES_MAX:
         raise SearchError(ILLEGAL_ARGUMENT, f"a JSON value is larger than {JSON_BYTES_MAX} bytes", 413)
-    return Options("request", decode_json(data)).unread
+    reject_duplicate_keys(data, value := decode_json(data, floats_as_text=floats_as_text))
+    return Options("request", value).unread
 
 
 def parse_seconds(text: str) -> float:
@@ -113,8 +123,14 @@ class RestApi:
         self._cached_route = lru_cache(CACHED_TARGETS_MAX)(self._route)
 
     def add(self, methods: str, templates: str, operation: Callable[..., Awaitable[Any]], parameters: str = "") -> None:
-        """Adds an operation. Its methods, path templates and own URL parameters are separated by spaces."""
-        accepted = HINTS.union(_COMMON_PARAMETERS, parameters.split())
+        """Adds an operation. Its methods, path templates and own URL parameters are separated by spaces.
+
+        An operation without the method GET is a write. It must declare even the parameters that it ignores, because a
+        parameter that is harmless in one operation can restrict another.
+        """
+        accepted = _COMMON_PARAMETERS.union(parameters.split())
+        if "GET" in methods.split():
+            accepted = accepted.union(HINTS, EXPANSION_OPTIONS)
         for template in templates.split():
             for method in methods.split():
                 self._routes.add(method, template, (operation, accepted))
@@ -146,6 +162,8 @@ class RestApi:
             encoding = request.headers.get("content-encoding", "identity")
             content = request.body if encoding == "identity" else await _decompress(request.body, encoding)
             # As in OpenSearch, the `source` parameter replaces the body for clients that cannot send one with GET.
+            if content and query.get("source"):
+                raise SearchError(ILLEGAL_ARGUMENT, "a request cannot have both a body and the parameter [source]")
             content = content or query.get("source", "").encode()
             call = Call(caller, options, content, now_s, started_s)
             result = await operation(call, **parameters)

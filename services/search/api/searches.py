@@ -5,18 +5,35 @@ from typing import Any
 import msgspec
 
 from services.search.api.documents import INVALID, SOURCE_PARAMETERS, source_filter
-from services.search.api.rest import EXPANSION_OPTIONS, HINTS, Call, RestApi, decode_object, parse_seconds
-from services.search.catalog import require_open
+from services.search.api.rest import (
+    EXPANSION_OPTIONS,
+    EXPANSION_PARAMETERS,
+    HINTS,
+    Call,
+    RestApi,
+    decode_object,
+    parse_seconds,
+)
+from services.search.catalog import Expansion, require_open
 from services.search.documents import CONFLICT, FAILURES, DocumentStore, Operation, to_search_error
-from services.search.errors import ILLEGAL_ARGUMENT, SearchError
+from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.execution.hits import HITS_BYTES_MAX
+from services.search.mapping.settings import SHARDS_MAX
 from services.search.options import Options, as_text
 from services.search.records import Write
-from services.search.searches import KEEP_ALIVE_S_MAX, SCROLLS_MAX, Scroll, ScrollRequest, Searches
+from services.search.searches import KEEP_ALIVE_S_MAX, SCROLLS_MAX, Scroll, ScrollRequest, Searches, ShardSelection
 
 MSEARCH_ITEMS_MAX = 1000
 INLINE_BODY_BYTES_MAX = 4096
 BATCH_DOCUMENTS = 1000
+_SEARCH = Expansion()
+_CHANGE = Expansion(states=("open",), is_strict=True)
+_CHANGE_HINTS = (
+    "batched_reduce_size cancel_after_time_interval ccs_minimize_roundtrips max_concurrent_shard_requests "
+    "pre_filter_shard_size request_cache requests_per_second scroll scroll_size search_timeout search_type slices stats"
+)
+"""The URL parameters that only tune a deletion or an update by query. They have no effect."""
+_NODE_PREFERENCES = ("_local", "_only_local", "_prefer_nodes", "_primary", "_primary_first", "_replica_first")
 
 
 class _Match(msgspec.Struct, rename=lambda name: f"_{name}"):
@@ -45,11 +62,26 @@ def _body(call: Call) -> dict[str, Any]:
     if (selection := source_filter(call)) is not True or overrides_body:
         body["_source"] = selection
     if "q" in options.unread:
-        query = {key: options.get(key) for key in ("default_operator", "analyze_wildcard")}
+        query = {key: options.get(key) for key in ("default_operator", "analyze_wildcard", "lenient")}
         body["query"] = {
             "query_string": query | {"query": options.get("q"), "default_field": options.get("df") or None}
         }
     return body
+
+
+def _shard_selection(options: Options, *, is_strict: bool) -> ShardSelection:
+    """Reads `routing` and `preference`. A preference for nodes has no effect, because every node has every shard."""
+    routing, preference = [*filter(None, options.text("routing", "").split(","))], options.text("preference", "")
+    numbers = []
+    if preference.startswith("_shards:"):
+        listed, _, preference = preference.removeprefix("_shards:").partition("|")
+        for each in listed.split(",", SHARDS_MAX):
+            if not (each.isdecimal() and len(each) < 10):
+                raise options.error(f"option [preference] requires 1 to {SHARDS_MAX} shard numbers after [_shards:]")
+            numbers.append(int(each))
+    if is_strict and preference.startswith("_") and preference.partition(":")[0] not in _NODE_PREFERENCES:
+        raise unsupported(f"the preference [{preference}]")
+    return ShardSelection(routing, numbers)
 
 
 def _keep_alive_s(text: str) -> float:
@@ -71,25 +103,32 @@ class SearchApi:
         rest.add("GET POST", "/_count /{index}/_count", self.count, query)
         rest.add("GET POST", "/_search/scroll /_search/scroll/{name}", self.scroll, "scroll scroll_id")
         rest.add("DELETE", "/_search/scroll /_search/scroll/{name}", self.clear_scroll, "scroll_id")
-        change = f"{query} conflicts max_docs refresh scroll wait_for_completion"
+        change = f"{query} {EXPANSION_PARAMETERS} conflicts max_docs preference refresh wait_for_completion"
+        change += f" {_CHANGE_HINTS}"
         rest.add("POST", "/{index}/_delete_by_query", self.delete_by_query, change)
         rest.add("POST", "/{index}/_update_by_query", self.update_by_query, change)
 
     async def _start(
-        self, call: Call, index: str, body: Any, options: Options, *, is_scroll: bool = False
+        self,
+        call: Call,
+        index: str,
+        body: Any,
+        options: Options,
+        default: Expansion = _SEARCH,
+        *,
+        is_scroll: bool = False,
     ) -> tuple[Scroll, Any]:
         catalog, joined = await self._searches.rounds.join(index)
-        expansion = call.expansion(None if options is call.options else options.unread)
+        expansion = call.expansion(default, None if options is call.options else options.unread)
         targets = catalog.resolve(index, call.caller, "read", expansion)
         if closed := [each.entry for each in targets if each.entry.is_closed]:
             for entry in closed:
-                if entry.name in index.split(",") and not expansion.ignore_missing:
+                if (expansion.is_strict or entry.name in index.split(",")) and not expansion.ignore_missing:
                     require_open(entry)
             targets = [each for each in targets if not each.entry.is_closed]
-        routing = [*filter(None, options.text("routing", "").split(","))]
-        search = await self._searches.prepare(
-            targets, body, routing, is_large=len(call.body) * len(targets) > INLINE_BODY_BYTES_MAX
-        )
+        shards = _shard_selection(options, is_strict=expansion.is_strict)
+        is_large = len(call.body) * len(targets) > INLINE_BODY_BYTES_MAX
+        search = await self._searches.prepare(targets, body, shards, is_large=is_large, is_strict=expansion.is_strict)
         if is_scroll and (search.plan.page.start or not search.plan.page.size):
             raise SearchError(INVALID, "a scroll cannot have [from] or a [size] of 0")
         timeout_s = self._searches.timeout_s
@@ -161,15 +200,26 @@ class SearchApi:
         """Deletes or rewrites the matches of a snapshot, unless they have changed since."""
         call.options.choice("wait_for_completion", ("true",), "true")
         body = Options("request", _body(call))
-        body.unread |= {key: call.options.text(key) for key in ("conflicts", "max_docs") if key in call.options.unread}
-        proceeds, remaining = body.text("conflicts", "abort") == "proceed", body.integer("max_docs", 2**31 - 1)
-        request = {"query": body.get("query"), "size": BATCH_DOCUMENTS, "_source": action != "delete", "sort": ["_doc"]}
-        if action == "delete" and request["query"] is None:
+        for key in ("df", "default_operator"):
+            if key in call.options.unread:
+                raise SearchError(ILLEGAL_ARGUMENT, f"the parameter [{key}] requires the parameter [q]")
+        limits = {
+            each.integer("max_docs", 0) for each in (body, call.options) if each.unread.get("max_docs") is not None
+        }
+        if len(limits) > 1:
+            raise SearchError(ILLEGAL_ARGUMENT, "[max_docs] has different values in the URL and in the body")
+        remaining = min(limits, default=2**31 - 1)
+        conflicts = ("abort", "proceed")
+        proceeds = (
+            call.options.choice("conflicts", conflicts, body.choice("conflicts", conflicts, "abort")) == "proceed"
+        )
+        if body.unread.get("query") is None and (action == "delete" or "query" in body.unread):
             raise SearchError(INVALID, "query is missing")
-        body.finish("timeout")
+        request = {"query": body.get("query"), "size": BATCH_DOCUMENTS, "_source": action != "delete", "sort": ["_doc"]}
+        body.finish("timeout", "max_docs")
         call.options.unread["allow_partial_search_results"] = False
         request |= {"seq_no_primary_term": True, "track_total_hits": True}
-        scroll, page = await self._start(call, index, request, call.options, is_scroll=True)
+        scroll, page = await self._start(call, index, request, call.options, _CHANGE, is_scroll=True)
         counts = {
             "total": min(remaining, page["hits"]["total"]["value"]),
             "updated": 0,

@@ -18,6 +18,7 @@ from services.search.mapping.fields import (
     TERM_BYTES_MAX,
     UNCHECKED_TEXT_LENGTH_MAX,
     Field,
+    is_negative,
     parse_number,
 )
 from services.search.mapping.mapping import DEPTH_MAX, FIELDS_MAX, Mapping
@@ -63,6 +64,8 @@ class _Node(msgspec.Struct, gc=False):
     location: list[tuple[str, int]] = []
     values: dict[str, list[Any]] = {}
     children: dict[str, int] = {}
+    negative_zeros: dict[str, int] = {}
+    """The number of values -0.0 in each field."""
 
 
 class _Parser(msgspec.Struct, gc=False):
@@ -149,6 +152,8 @@ class _Parser(msgspec.Struct, gc=False):
                 self._reject(f"field [{each.name}] has a term longer than {TERM_BYTES_MAX} bytes", ILLEGAL_ARGUMENT)
             else:
                 node.values.setdefault(each.name, []).append(converted)
+                if not converted and each.has_signed_zero and is_negative(own):
+                    node.negative_zeros[each.name] = node.negative_zeros.get(each.name, 0) + 1
         if self._copies and not is_copy and value is not None:
             for name in field.copy_to:
                 self._copy(name, value, node)
@@ -239,6 +244,10 @@ def index_entries(mapping: Mapping, document: Document) -> list[Entry]:
                 with suppress(SearchError):
                     first, *rest = map(field.analyzer.terms, values)
                     fields[field.key] = [first, *[[(term, at + POSITION_GAP) for term, at in each] for each in rest]]
+        for name, count in node.negative_zeros.items():
+            marks.append(f"negative_zero:{name}")
+            if count == node.values[name].count(0.0):
+                marks.append(f"only_negative_zero:{name}")
         fields[MARKS] = marks
         own_document = document
         if node.parent is not None:

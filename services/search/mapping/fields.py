@@ -37,7 +37,10 @@ NODE = "i:_node"
 ROOT = "i:_root"
 PARENT = "i:_parent"
 MARKS = "k:_marks"
-"""Keywords that describe a document: `path:P` (its nested path), `has:F` (a text field) and `many:F` (an array)."""
+"""Keywords that describe a document: `path:P` (its nested path), `has:F` (a text field) and `many:F` (an array).
+
+The value -0.0 is indexed as 0.0 and marked with `negative_zero:F`. `only_negative_zero:F` means that F has no 0.0.
+"""
 NESTED_MARK = "nested"
 """The mark of every nested document. Root documents have no path, which saves them one term."""
 
@@ -98,9 +101,18 @@ class Field:
             if self.type == "scaled_float":
                 return math.floor(float(number) * self.scaling_factor + 0.5) / self.scaling_factor
             code = {"double": "<d", "float": "<f", "half_float": "<e"}[self.type]
-            return float(struct.unpack(code, struct.pack(code, float(number)))[0]) or 0.0  # -0.0 is another term.
+            return float(struct.unpack(code, struct.pack(code, float(number)))[0]) or 0.0  # See `MARKS` for -0.0.
         except OverflowError:
             raise ValueError(f"Value [{value}] is out of range for the type [{self.type}]") from None
+
+    @property
+    def has_signed_zero(self) -> bool:
+        return self.type in ("double", "float", "half_float")
+
+
+def is_negative(value: Any) -> bool:
+    """Returns whether a valid number has a minus sign, even if it is zero."""
+    return math.copysign(1, parse_number(value)) < 0
 
 
 def parse_number(value: Any) -> int | float | Decimal:

@@ -11,6 +11,7 @@ from services.search.mapping.mapping import Mapping
 from services.search.options import Options, as_list
 from services.search.query import leaves as build
 from services.search.query.query_string import parse_query_string
+from services.search.query.strict import check_options
 
 _MATCH_KINDS = {
     "match": "match",
@@ -43,30 +44,43 @@ def _range_bounds(options: Options) -> dict[str, Any]:
     return bounds
 
 
+def _unmapped(name: str) -> Field:
+    """Returns a substitute with which a query on an unmapped field is validated. Its negation matches everything."""
+    if not name:
+        raise SearchError(PARSING, "the name of a field must not be empty")
+    return Field(name, "keyword", f"k:{name}")
+
+
 class QueryCompiler:
     """Compiles the queries of one request. `scope` is the nested path whose documents a query selects."""
 
-    def __init__(self, mapping: Mapping, now_ms: int) -> None:
+    def __init__(self, mapping: Mapping, now_ms: int, *, is_strict: bool = False) -> None:
         self.mapping = mapping
-        self.leaves = build.Leaves(mapping, now_ms)
+        self.leaves = build.Leaves(mapping, now_ms, is_strict=is_strict)
 
     def compile(self, body: Any, scope: str = "", depth: int = 0) -> q.Query:
         if depth > build.DEPTH_MAX:
             raise SearchError(PARSING, f"the query is nested more than {build.DEPTH_MAX} levels deep")
         kind, arguments = Options("query", body).only_entry()
         options = Options(kind, arguments)
+        name = None
         if kind in _MATCH_KINDS or kind in _TERM_LEVEL:
             name, value = options.only_entry()
             key = "query" if kind in _MATCH_KINDS else "value"
             options = Options(kind, value if isinstance(value, dict) or kind == "range" else {key: value})
-            field = self.mapping.field(name)
-            if field is None:
-                self.leaves.count_clauses()
-                return q.NOTHING
-            query = self._on_field(kind, field, options)
-        else:
+        if self.leaves.is_strict:
+            check_options(kind, options)
+        if name is None:
             self.leaves.count_clauses(kind != "bool" or not arguments)
             query = self._compound(kind, options, scope, depth + 1)
+        elif (field := self.mapping.field(name)) is not None:
+            query = self._on_field(kind, field, options)
+        elif self.leaves.is_strict:
+            self._on_field(kind, _unmapped(name), options)
+            query = q.NOTHING
+        else:
+            self.leaves.count_clauses()
+            return q.NOTHING
         query = build.boosted(query, options.number("boost", 1, 0, build.BOOST_MAX))
         options.finish("rewrite")
         return query
@@ -122,7 +136,9 @@ class QueryCompiler:
             case "ids":
                 return self.leaves.terms(self.mapping.matching("_id")[0], options.texts("values"))
             case "exists":
-                return self.leaves.exists(options.text("field"))
+                if not (name := options.text("field")) and self.leaves.is_strict:
+                    raise options.error("requires [field]")
+                return self.leaves.exists(name)
             case "terms":
                 name = next((key for key in options.unread if key != "boost"), "field")
                 if not isinstance(values := options.required(name), list):
@@ -130,6 +146,8 @@ class QueryCompiler:
                 field = self.mapping.field(name)
                 if field and (field.type == "date" or (field.type == "ip" and "/" in str(values))):  # Each is a range.
                     return q.Boost(q.any_of([self.leaves.term(field, each) for each in values]), 1, True)
+                if field is None and self.leaves.is_strict:
+                    self.leaves.terms(_unmapped(name), values)
                 return self.leaves.terms(field, values) if field else q.NOTHING
             case "multi_match":
                 return self._multi_match(options)
@@ -144,8 +162,9 @@ class QueryCompiler:
         kind = options.choice("type", _MULTI_MATCH_TYPES, "best_fields")
         tie_breaker = options.number("tie_breaker", int(kind in ("most_fields", "bool_prefix")), 0, 1)
         fields, all_fields = leaves.weighted_fields(options.texts("fields"))
+        is_lenient = all_fields and not leaves.forbids_leniency(options)
         match = leaves.match_options(options)
-        match = replace(match, lenient=match.lenient or all_fields)
+        match = replace(match, lenient=match.lenient or is_lenient)
         queries: list[q.Query] = []
         if match.empty_matches_all and any(leaves.has_no_terms(field, text, match) for field, _ in fields):
             queries.append(q.All())
@@ -171,6 +190,8 @@ class QueryCompiler:
         mode: Any = options.choice("score_mode", ("avg", "sum", "min", "max", "none"), "avg")
         if path not in self.mapping.objects or not self.mapping.objects[path].is_nested:
             if ignore_unmapped:
+                if self.leaves.is_strict:
+                    self.compile(body, scope, depth)
                 return q.NOTHING
             raise SearchError(QUERY_SHARD, f"[nested] failed to find nested object under path [{path}]")
         children = q.filtered(self.compile(body, path, depth), in_scope(path))

@@ -4,6 +4,7 @@ import ipaddress
 import math
 import re
 from collections.abc import Iterator
+from operator import ge, gt, le, lt
 from typing import Any
 
 from msgspec import Struct
@@ -13,7 +14,7 @@ from runtime import search_query as q
 from services.search.errors import PARSING, QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.analysis import Analyzer
 from services.search.mapping.dates import check_format, parse_date_math, time_zone
-from services.search.mapping.fields import INTEGER_BITS, MARKS, Field, encode_address, parse_number
+from services.search.mapping.fields import INTEGER_BITS, MARKS, Field, encode_address, is_negative, parse_number
 from services.search.mapping.mapping import Mapping
 from services.search.options import Options, as_text
 
@@ -25,6 +26,7 @@ FUZZY_LENGTH_MAX = 64
 QUERY_TEXT_LENGTH_MAX = 100_000
 BOOST_MAX = 1e6
 LONG_MAX = 2**63 - 1
+_COMPARISONS = {"gt": gt, "gte": ge, "lt": lt, "lte": le}
 
 
 class MatchOptions(Struct, frozen=True):
@@ -39,6 +41,7 @@ class MatchOptions(Struct, frozen=True):
     analyzer: Analyzer | None = None
     lenient: bool = False
     empty_matches_all: bool = False
+    synonym_phrases: bool = True
 
 
 def minimum_should_match(specification: str, clauses: int) -> int:
@@ -84,8 +87,9 @@ def wildcard_parts(pattern: str) -> list[list[str | None]]:
 class Leaves:
     """Builds the leaf queries of one request and enforces its limit on clauses."""
 
-    def __init__(self, mapping: Mapping, now_ms: int) -> None:
+    def __init__(self, mapping: Mapping, now_ms: int, *, is_strict: bool = False) -> None:
         self.mapping = mapping
+        self.is_strict = is_strict
         self.now_ms = now_ms
         self._clauses = 0
 
@@ -96,7 +100,7 @@ class Leaves:
 
     def match_options(self, options: Options, operator_key: str = "operator") -> MatchOptions:
         name = options.text("analyzer", "")
-        for hint in ("max_expansions", "auto_generate_synonyms_phrase_query", "fuzzy_rewrite"):
+        for hint in ("max_expansions", "fuzzy_rewrite"):
             options.get(hint)
         return MatchOptions(
             options.choice(operator_key, ("or", "and"), "or"),
@@ -108,7 +112,12 @@ class Leaves:
             self.mapping.analysis.analyzer(name) if name else None,
             options.flag("lenient"),
             options.choice("zero_terms_query", ("none", "all"), "none") == "all",
+            str(options.get("auto_generate_synonyms_phrase_query")).lower() != "false",
         )
+
+    def forbids_leniency(self, options: Options) -> bool:
+        """Returns whether a value that one of several fields cannot parse must fail the query."""
+        return self.is_strict and str(options.unread.get("lenient")).lower() == "false"
 
     def weighted_fields(self, patterns: list[str]) -> tuple[list[tuple[Field, float]], bool]:
         """Resolves names such as `title^2` and `user.*`. Also returns whether they select all fields."""
@@ -156,9 +165,14 @@ class Leaves:
                 values = [value for value in values if (number := parse_number(value)) == int(number)]
             if field.type == "boolean" and "" in values:  # It means false only in a document.
                 raise ValueError("expected [true] or [false]")
-            return q.Terms(field.key, [field.convert(value) for value in values])
+            terms = [field.convert(value) for value in values]
         except ValueError as error:
             raise _bad_value(field, error) from None
+        if field.has_signed_zero and 0 in terms:
+            signs = {is_negative(value) for value, term in zip(values, terms, strict=True) if term == 0}
+            if len(signs) == 1:
+                return _or_zero(q.Terms(field.key, [term for term in terms if term != 0]), field, negative=signs.pop())
+        return q.Terms(field.key, terms)
 
     def range(self, field: Field, bounds: dict[str, Any], date_format: str = "", zone: str = "") -> q.Query:
         """Returns the query for bounds with the keys `gt`, `gte`, `lt` and `lte`."""
@@ -187,6 +201,8 @@ class Leaves:
         if converted[0] is None and converted[1] is None:
             return self.exists(field.name)
         query = q.Range(field.key, *converted)
+        if field.has_signed_zero and 0 in (query.lower, query.upper):
+            return _range_at_zero(query, field, bounds)
         if query.lower is not None and query.upper is not None and field.key[0] == "i":
             first, last = int(query.lower) + (not query.include_lower), int(query.upper) - (not query.include_upper)
             return query if first <= last else q.NOTHING
@@ -255,6 +271,12 @@ class Leaves:
             raise unsupported(f"a query text of more than {QUERY_TEXT_LENGTH_MAX} characters")
         analyzer = options.analyzer or field.search_analyzer
         assert analyzer is not None
+        if self.is_strict and not (is_phrase or analyzer.is_standard):
+            is_exact = options.operator == "and" and not options.synonym_phrases
+            if not is_exact and len([*analyzer.paths(text)]) > 1:  # Its words would match in any order, or alone.
+                raise unsupported(
+                    f"a deletion or update by a multi-word synonym in [{field.name}], except in a phrase,"
+                )
         splits = not analyzer.is_standard and (is_phrase or options.operator == "and" or options.minimum_should_match)
         for terms in analyzer.paths(text) if splits else [analyzer.terms(text)]:
             positions: dict[int, list[str]] = {}
@@ -286,6 +308,32 @@ def combine(clauses: list[q.Query], options: MatchOptions) -> q.Query:
 def best_of(queries: list[q.Query], tie_breaker: float) -> q.Query:
     """Returns the `dis_max` of any number of queries."""
     return q.DisMax(tuple(queries), tie_breaker) if len(queries) > 1 else q.any_of(queries)
+
+
+def _or_zero(query: q.Query, field: Field, *, negative: bool) -> q.Query:
+    """Returns the query with a constant score, extended to the documents with either -0.0 or 0.0."""
+    zero: q.Query = q.Terms(MARKS, [f"negative_zero:{field.name}"])
+    if not negative:
+        zero = q.Bool(
+            must=(q.Terms(field.key, [0.0]),), must_not=(q.Terms(MARKS, [f"only_negative_zero:{field.name}"]),)
+        )
+    return q.Boost(q.any_of([query, zero]), 1, True)
+
+
+def _range_at_zero(query: q.Range, field: Field, bounds: dict[str, Any]) -> q.Query:
+    """Corrects a range with a bound of zero, because Lucene orders -0.0 below 0.0."""
+    signs = {-1, 1}
+    for operator, value in bounds.items():
+        if value is not None:
+            number = query.lower if operator[0] == "g" else query.upper
+            # The position of the bound, on a scale on which the zeros are -1 and 1.
+            position = (-1 if is_negative(value) else 1) * (1 if number == 0 else 2)
+            signs = {sign for sign in signs if _COMPARISONS[operator](sign, position)}
+    if query.lower == 0:
+        query = replace(query, lower=0.0, include_lower=len(signs) == 2)
+    if query.upper == 0:
+        query = replace(query, upper=0.0, include_upper=len(signs) == 2)
+    return _or_zero(query, field, negative=-1 in signs) if len(signs) == 1 else query
 
 
 def _bad_value(field: Field, error: ValueError) -> SearchError:

@@ -48,6 +48,7 @@ class _Parser:
         self._slop = options.integer("phrase_slop", 0, 0, 10_000)
         self._tie_breaker = options.number("tie_breaker", 0, 0, 1)
         self._analyzes_prefixes = options.flag("analyze_wildcard")
+        self._forbids_leniency = leaves.forbids_leniency(options)
         self._options = leaves.match_options(options, "default_operator")
         if len(self._text) > build.QUERY_TEXT_LENGTH_MAX:
             raise unsupported(f"a query text of more than {build.QUERY_TEXT_LENGTH_MAX} characters")
@@ -143,7 +144,8 @@ class _Parser:
                 if (query := make(field)) is not None:
                     queries.append(build.boosted(query, boost))
             except SearchError as error:
-                if error.error_type != QUERY_SHARD or not (is_all or self._options.lenient or len(fields) > 1):
+                is_lenient = (is_all or self._options.lenient or len(fields) > 1) and not self._forbids_leniency
+                if error.error_type != QUERY_SHARD or not is_lenient:
                     raise
                 has_failed = True
         # A clause without terms is omitted, but an invalid one matches nothing.
@@ -195,6 +197,15 @@ class _Parser:
         return on_fields(lambda field: leaves.wildcard(field, build.wildcard_parts(build.normalized(field, text))))
 
 
+def _with_minimum(query: q.Query, minimum: str) -> q.Query:
+    """Applies `minimum_should_match` to the outermost clauses, also if they are boosted together."""
+    if isinstance(query, q.Boost) and query.factor != 1 and not query.constant:
+        return replace(query, query=_with_minimum(query.query, minimum))
+    if isinstance(query, q.Bool):
+        return replace(query, minimum=max(query.minimum, build.minimum_should_match(minimum, len(query.should))))
+    return query
+
+
 def parse_query_string(leaves: build.Leaves, options: Options) -> q.Query:
     """Compiles the body of a `query_string` query."""
     minimum = options.text("minimum_should_match", "").strip()
@@ -202,6 +213,6 @@ def parse_query_string(leaves: build.Leaves, options: Options) -> q.Query:
     options.choice("type", ("best_fields",), "best_fields")
     parser = _Parser(leaves, options)
     query = parser.group(parser.fields, 0)
-    if minimum and isinstance(query, q.Bool):
-        return replace(query, minimum=max(query.minimum, build.minimum_should_match(minimum, len(query.should))))
-    return q.NOTHING if query is None else query
+    if query is None:
+        return q.NOTHING
+    return _with_minimum(query, minimum) if minimum else query

@@ -11,9 +11,14 @@ from services.search.query.dsl import QueryCompiler, in_scope
 from services.search.query.page import compile_page
 
 
-def compile_search(index: str, mapping: Mapping, body: Any, now_ms: int, alias_filter: Any = None) -> Plan:
-    """Returns the plan for one index. Raises SearchError if the request is invalid or not supported."""
-    options, compiler = Options("search", body), QueryCompiler(mapping, now_ms)
+def compile_search(
+    index: str, mapping: Mapping, body: Any, now_ms: int, alias_filter: Any = None, *, is_strict: bool = False
+) -> Plan:
+    """Returns the plan for one index. Raises SearchError if the request is invalid or not supported.
+
+    `is_strict` is set if the hits will be deleted or rewritten. It rejects the options that a search ignores.
+    """
+    options, compiler = Options("search", body), QueryCompiler(mapping, now_ms, is_strict=is_strict)
     filters = [in_scope("")] if mapping.has_nested else []
     if alias_filter is not None:
         filters.append(compiler.compile(alias_filter))

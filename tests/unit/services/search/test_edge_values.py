@@ -172,3 +172,39 @@ def test_redefining_a_field_resets_its_omitted_parameters():
     mapping = Mapping({}, {"dynamic": "strict", "properties": {"v": {"type": "keyword", "ignore_above": 2}}})
     update = {"properties": {"v": {"type": "keyword"}}}
     assert mapping.merged(update).definition == {"dynamic": "strict", **update}
+
+
+@pytest.mark.parametrize("kind", ["double", "float", "half_float"])
+async def test_queries_order_negative_zero_below_zero(load, kind):
+    index = await load({"type": kind}, [-0.0, 0.0, [-0.0, 0.0], ["-0.0", 5], -1, 1])
+    for query, expected in (
+        ({"term": {"v": 0}}, [1, 2]),
+        ({"term": {"v": -0.0}}, [0, 2, 3]),
+        ({"terms": {"v": [0, 1]}}, [1, 2, 5]),
+        ({"terms": {"v": [0, "-0.0"]}}, [0, 1, 2, 3]),
+        ({"range": {"v": {"gt": 0}}}, [3, 5]),
+        ({"range": {"v": {"gte": 0}}}, [1, 2, 3, 5]),
+        ({"range": {"v": {"gt": -0.0}}}, [1, 2, 3, 5]),
+        ({"range": {"v": {"gte": -0.0}}}, [0, 1, 2, 3, 5]),
+        ({"range": {"v": {"lt": -0.0}}}, [4]),
+        ({"range": {"v": {"lt": 0}}}, [0, 2, 3, 4]),
+        ({"range": {"v": {"gte": -1, "lte": -0.0}}}, [0, 2, 3, 4]),
+        ({"range": {"v": {"gte": 0, "lte": 0}}}, [1, 2]),
+        ({"range": {"v": {"gte": 0, "lte": -0.0}}}, []),
+        ({"range": {"v": {"gte": 0, "lte": -1}}}, []),
+    ):
+        assert await matches(index, **query) == expected, query
+
+
+async def test_an_index_without_marks_for_negative_zero_treats_it_as_zero(load, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("services.search.mapping.documents.is_negative", lambda value: False)
+        index = await load({"type": "double"}, [-0.0, 0.0, -1])
+    assert await matches(index, range={"v": {"gte": 0}}) == await matches(index, term={"v": 0}) == [0, 1]
+    assert await matches(index, range={"v": {"lt": 0}}) == [2]
+
+
+async def test_minimum_should_match_applies_to_a_boosted_query_string(load):
+    index = await load({"type": "text"}, ["aa bb", "aa", "bb"])
+    for text, field in (("(aa bb)^2", "v"), ("aa bb", "v^2")):
+        assert await matches(index, query_string={"query": text, "fields": [field], "minimum_should_match": 2}) == [0]

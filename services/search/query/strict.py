@@ -1,0 +1,57 @@
+"""The query options that a deletion or an update by query accepts.
+
+A search ignores an option that belongs to another query type, or that limits the expansion of a term. It then returns
+additional hits, which a write would destroy.
+"""
+
+from services.search.errors import PARSING, unsupported
+from services.search.options import Options
+
+DEFAULT_EXPANSIONS = 50
+"""OpenSearch's default for `max_expansions`, which clients send with every `match` query."""
+_FUZZY = "fuzziness fuzzy_rewrite fuzzy_transpositions"
+_TERMS = f"query analyzer operator minimum_should_match max_expansions prefix_length {_FUZZY}"
+_MATCH = f"{_TERMS} auto_generate_synonyms_phrase_query lenient zero_terms_query"
+_OPTIONS = {
+    "match": _MATCH,
+    "match_bool_prefix": _TERMS,
+    "match_phrase": "query analyzer slop zero_terms_query",
+    "match_phrase_prefix": "query analyzer slop zero_terms_query max_expansions",
+    "multi_match": f"{_MATCH} fields slop tie_breaker type",
+    "query_string": (
+        f"query allow_leading_wildcard analyze_wildcard analyzer auto_generate_synonyms_phrase_query default_field "
+        f"default_operator fields lenient minimum_should_match phrase_slop rewrite tie_breaker type {_FUZZY}"
+    ),
+    "fuzzy": "value fuzziness max_expansions prefix_length rewrite transpositions",
+    "term": "value case_insensitive",
+}
+"""The options of the query types that share their parser with other types."""
+
+
+def check_options(kind: str, body: Options) -> None:
+    """Raises SearchError if a query has an option that the compiler would ignore. It does not consume `body`."""
+    given = {key: value for key, value in body.unread.items() if value is not None}
+    options = Options(kind, given)
+    if kind in _OPTIONS:
+        options.finish("boost", *_OPTIONS[kind].split())
+    if kind == "terms":  # Its keys are the names of fields.
+        return
+    problem = ""
+    if options.integer("max_expansions", DEFAULT_EXPANSIONS) < DEFAULT_EXPANSIONS:
+        problem = f"[max_expansions] below {DEFAULT_EXPANSIONS}"
+    elif any(options.text(key, "").startswith("top_terms") for key in ("rewrite", "fuzzy_rewrite")):
+        problem = "a [top_terms] rewrite"
+    elif "default_field" in given and given.get("fields"):
+        problem = "both [default_field] and [fields]"
+    elif kind != "match" and "minimum_should_match" in given and options.text("operator", "").lower() == "and":
+        problem = "both [minimum_should_match] and the operator [and]"
+    elif kind == "multi_match":
+        variant = options.text("type", "").lower()
+        if "fuzziness" in given and variant in ("cross_fields", "phrase", "phrase_prefix"):
+            problem = f"[fuzziness] and the type [{variant}]"
+        elif variant == "bool_prefix" and options.integer("slop", 0):
+            problem = f"[slop] and the type [{variant}]"
+    elif kind == "dis_max":
+        options.required("queries")
+    if problem:
+        raise unsupported(f"a deletion or update by a [{kind}] query with {problem}", PARSING)

@@ -1,0 +1,120 @@
+"""The queries, JSON and exclusions that a write rejects because it cannot apply all of them."""
+
+import json
+import random
+
+import pytest
+
+from services.search.api.rest import decode_object
+from services.search.catalog import Catalog, Expansion, Index
+from services.search.errors import SearchError
+from services.search.mapping.mapping import Mapping
+from services.search.permissions import Caller
+from services.search.query.request import compile_search
+
+ANALYSIS = {
+    "filter": {"cities": {"type": "synonym_graph", "synonyms": ["ny, new york"]}},
+    "analyzer": {"cities": {"tokenizer": "standard", "filter": ["cities"]}},
+}
+FIELDS = {"t": {"type": "text"}, "n": {"type": "long"}, "city": {"type": "text", "analyzer": "cities"}}
+MAPPING = Mapping({"analysis": ANALYSIS}, {"properties": FIELDS})
+CLIENT_DEFAULTS = {
+    "operator": "OR",
+    "prefix_length": 0,
+    "max_expansions": 50,
+    "zero_terms_query": "NONE",
+    "auto_generate_synonyms_phrase_query": True,
+    "fuzzy_transpositions": True,
+    "boost": 1.0,
+}
+
+
+def plan(query, *, is_strict):
+    return compile_search("a", MAPPING, {"query": query}, 0, is_strict=is_strict)
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        {"match": {"t": {"query": "a", "fuzziness": 1, "max_expansions": 1}}},
+        {"match": {"t": {"query": "a", "fuzziness": 1, "fuzzy_rewrite": "top_terms_1"}}},
+        {"match": {"t": {"query": "a b", "slop": 1}}},
+        {"match": {"city": "ny"}},
+        {"match": {"city": {"query": "ny", "operator": "and"}}},
+        {"match_phrase": {"t": {"query": "a b", "minimum_should_match": 3}}},
+        {"match_phrase_prefix": {"t": {"query": "a b", "max_expansions": 10}}},
+        {"match_bool_prefix": {"t": {"query": "a b", "operator": "and", "minimum_should_match": 1}}},
+        {"multi_match": {"query": "a b", "operator": "AND", "minimum_should_match": 1}},
+        {"multi_match": {"query": "a b", "type": "cross_fields", "fuzziness": 1}},
+        {"multi_match": {"query": "a b", "type": "bool_prefix", "slop": 1}},
+        {"multi_match": {"query": "a", "lenient": False}},
+        {"query_string": {"query": "a", "lenient": False}},
+        {"query_string": {"query": "a", "default_field": "t", "fields": ["city"]}},
+        {"query_string": {"query": "t:a~1", "prefix_length": 1}},
+        {"query_string": {"query": "t:a*", "rewrite": "top_terms_boost_1"}},
+        {"fuzzy": {"t": {"value": "a", "fuzzy_transpositions": False}}},
+        {"prefix": {"t": {"value": "a", "rewrite": "top_terms_1"}}},
+        {"wildcard": {"t": {"value": "a*", "rewrite": "top_terms_1"}}},
+        {"range": {"unmapped": {"typo": 1}}},
+        {"term": {"unmapped": None}},
+        {"terms": {"unmapped": [None]}},
+        {"term": {"": 1}},
+        {"exists": {"field": ""}},
+        {"dis_max": {}},
+        {"nested": {"path": "unmapped", "ignore_unmapped": True, "query": {"typo": {}}}},
+    ],
+    ids=json.dumps,
+)
+def test_a_write_rejects_an_option_that_a_search_ignores(query):
+    query = {"bool": {"must_not": query}}
+    plan(query, is_strict=False)
+    with pytest.raises(SearchError) as raised:
+        plan(query, is_strict=True)
+    assert raised.value.status == 400
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        {"match": {"t": {"query": "a", "lenient": False, **CLIENT_DEFAULTS}}},
+        {"multi_match": {"query": "a", "fields": ["t"], "type": "best_fields", "slop": 0, **CLIENT_DEFAULTS}},
+        {"match": {"city": "oslo"}},
+        {"match": {"city": {"query": "ny", "operator": "and", "auto_generate_synonyms_phrase_query": False}}},
+        {"match_phrase": {"city": {"query": "ny", "slop": 0, "zero_terms_query": "NONE"}}},
+        {"query_string": {"query": "a", "default_field": "t", "fields": []}},
+        {"prefix": {"t": {"value": "a", "rewrite": "constant_score"}}},
+        {"range": {"unmapped": {"gte": "now-1d", "lt": 5, "format": "yyyy", "time_zone": "Z"}}},
+        {"terms": {"max_expansions": [1]}},
+    ],
+    ids=json.dumps,
+)
+def test_a_write_selects_the_hits_of_a_search(query):
+    assert plan(query, is_strict=True).query == plan(query, is_strict=False).query
+
+
+def test_duplicate_keys_are_found_exactly():
+    rng, texts = random.Random(1), ["a", "\\u0061", ":", "\\u003a", "\\u003A", "\\\\u003a", "\\\\\\u003a", '\\":']
+
+    def generate(depth):
+        """Returns the text of an object, and whether it repeats a key."""
+        keys = [f'"{rng.choice(texts)}"' for _ in range(rng.randrange(4))]
+        values = [generate(depth - 1) if rng.random() < depth / 4 else (f'"{rng.choice(texts)}"', False) for _ in keys]
+        text = ",".join(f"{key}:[{value}]" for key, (value, _) in zip(keys, values, strict=True))
+        return f"{{{text}}}", len({*map(json.loads, keys)}) < len(keys) or any(repeats for _, repeats in values)
+
+    for text, repeats in (generate(2) for _ in range(2000)):
+        if repeats:
+            with pytest.raises(SearchError, match=r"duplicate key \["):
+                decode_object(text.encode())
+        else:
+            assert decode_object(text.encode()) == json.loads(text)
+    with pytest.raises(SearchError, match="duplicate key in"):
+        decode_object(b'{"a":"%s","a":1}' % (b"x" * 100_000))
+
+
+def test_an_exclusion_does_not_reveal_the_names_of_other_users():
+    indexes = {name: Index(name, 1, 0, {}, {}, {f"{name}-alias": {}}) for name in ("own", "other")}
+    caller = Caller(allows=lambda action, index: index.startswith("own"))
+    for name in ("other", "other-alias", "other-missing"):
+        targets = Catalog(0, indexes).resolve(f"*,-{name}", caller, "admin", Expansion(is_strict=True))
+        assert [each.entry.name for each in targets] == ["own"]
