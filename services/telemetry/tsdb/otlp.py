@@ -79,6 +79,8 @@ _ADDED_BYTES_MAX = 256
 """The room that a name's suffix, a bound and STREAM_LABEL can take in a series."""
 _SIMULTANEOUS_DELTAS_MAX = RECENT_DELTAS_MAX // 2
 """The number of deltas with one series and time in a request that get their own IDs. The last includes all others."""
+_Shape = tuple[tuple[str, str, int], ...]
+"""The key and value type of each attribute of a point and, if labels join or omit values, the length of each value."""
 
 
 class _Scope(NamedTuple):
@@ -109,15 +111,14 @@ class _Metric(NamedTuple):
     unit: str
     kind: str
     is_delta: bool
-    streams: dict[tuple[tuple[str, str], ...], Stream]
-    """The metric's streams by the keys and value types of their attributes."""
+    streams: dict[_Shape, Stream]
 
-    def stream(self, scope: _Scope, types: tuple[tuple[str, str], ...]) -> Stream:
-        """Returns the stream of the points whose attributes have the given keys and value types."""
-        if (stream := self.streams.get(types)) is None:
-            instrument = stable_hash((scope.library, self.otlp_name, [key for key, _ in types]))
-            stream_id = 0 if self.is_delta else stable_hash((instrument, scope.version, self.unit, self.kind, types))
-            stream = self.streams[types] = Stream(scope.name, instrument, stream_id)
+    def stream(self, scope: _Scope, shape: _Shape) -> Stream:
+        """Returns the stream of the points whose attributes have a shape."""
+        if (stream := self.streams.get(shape)) is None:
+            instrument = stable_hash((scope.library, self.otlp_name, [key for key, _, _ in shape]))
+            stream_id = 0 if self.is_delta else stable_hash((instrument, scope.version, self.unit, self.kind, shape))
+            stream = self.streams[shape] = Stream(scope.name, instrument, stream_id)
         return stream
 
 
@@ -265,6 +266,8 @@ class OtlpConverter:
             raise ValueError(f"a data point has more than {LABELS_MAX} attributes")
         attributes = read_attributes(point.attributes)
         labels = attribute_labels(attributes)
+        is_joined = len(labels) < len(attributes)
+        shape = tuple([(key, value_type, len(value) if is_joined else 0) for key, value, value_type in attributes])
         reserved = (*origin.identity, NAME_LABEL, STREAM_LABEL, *_BOUND_LABELS.get(metric.kind, ()))
         has_renamed_labels = rename_reserved(labels, reserved)
         is_stale = bool(point.flags & pb.DATA_POINT_FLAGS_NO_RECORDED_VALUE_MASK)
@@ -275,7 +278,7 @@ class OtlpConverter:
         if metric.is_delta and not is_stale:
             data = origin.digest + metric.otlp_name.encode() + point.SerializeToString()
             increment_id = int.from_bytes(blake2b(data, digest_size=8).digest()) % _INCREMENT_ID_MAX + 1
-        stream = metric.stream(origin.scope, tuple([(key, value_type) for key, _, value_type in attributes]))
+        stream = metric.stream(origin.scope, shape)
         owned = tuple([each for each, (_, extra, _) in zip(series, samples, strict=True) if not extra])
         start_ms = point.start_time_unix_nano // 1_000_000
         group = self.groups.setdefault(

@@ -253,6 +253,8 @@ async def test_an_attribute_that_conflicts_with_no_label_keeps_its_name() -> Non
         ({"name": "a.b"}, {"name": "a_b"}),
         ({"labels": {"a.b": "1"}}, {"labels": {"a_b": "1"}}),
         ({"labels": {"a": ""}}, {}),
+        ({"labels": {"a.b": "x;y", "a_b": "z"}}, {"labels": {"a.b": "x", "a_b": "y;z"}}),
+        ({"labels": {"a.b": "", "a_b": "x"}}, {"labels": {"a.b": "x", "a_b": ""}}),
     ],
 )
 async def test_streams_with_equal_translations_are_separated(first: Any, second: Any) -> None:
