@@ -199,6 +199,8 @@ class SearchApi:
     async def _change_matches(self, call: Call, index: str, action: str) -> Any:
         """Deletes or rewrites the matches of a snapshot, unless they have changed since."""
         call.options.choice("wait_for_completion", ("true",), "true")
+        if call.options.unread.get("df") == "":  # A search would use all fields instead.
+            raise SearchError(ILLEGAL_ARGUMENT, "the parameter [df] must not be empty")
         body = Options("request", _body(call))
         for key in ("df", "default_operator"):
             if key in call.options.unread:
