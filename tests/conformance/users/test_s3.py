@@ -87,6 +87,12 @@ def test_every_operation_denies_clients_without_grants(
         "DeleteObject": b"",
         "PutObjectTagging": b"<Tagging><TagSet/></Tagging>",
         "ManageUsers": b"Action=ListUsers",
+        "CreateBucket": b"",
+        "PutObjectRetention": b"<Retention/>",
+        "PutObjectLegalHold": b"<LegalHold><Status>ON</Status></LegalHold>",
+        "UploadPart": b"",
+        "UploadPartCopy": b"",
+        "CompleteMultipartUpload": b"",
     }
     for operation in OPERATIONS:
         if operation.method == "OPTIONS":

@@ -100,6 +100,13 @@ async def test_version_id_comes_from_a_batch_entry_or_a_copy_source(ann: S3Clien
     assert await batch_error(ann) is None
 
 
+async def test_deleting_a_version_is_a_separate_action(ann: S3Client, version: str) -> None:
+    await deny(ann, "s3:DeleteObjectVersion")
+    assert await batch_error(ann, f"<VersionId>{version}</VersionId>") == "AccessDenied"
+    assert (await ann("DELETE", f"/anns/a?versionId={version}")).status == DENIED
+    assert await batch_error(ann) is None
+
+
 async def test_if_match_of_a_batch_comes_from_each_entry(ann: S3Client) -> None:
     await deny(ann, "s3:DeleteObject", "Null", "s3:if-match", "true")
     assert await batch_error(ann, if_match="*") == "AccessDenied"
