@@ -71,11 +71,17 @@ class FileReader:
                 vectors = deletion_vectors_from_puffin_file(PuffinFile(stream.read()))
             columns = [each.to_vector() for each in vectors if each.referenced_data_file == data_file.file_path]
         else:
-            with self._open(deletes) as stream:
-                kind = ds.ParquetFileFormat() if deletes.file_format == FileFormat.PARQUET else ds.OrcFileFormat()
-                is_selected = pc.field("file_path") == data_file.file_path
-                columns = kind.make_fragment(stream).to_table(columns=["pos"], filter=is_selected).columns
+            columns = [self._read_deletes(deletes, "pos", pc.field("file_path") == data_file.file_path)]
         return [chunk.cast(pa.int64()) for column in columns for chunk in column.chunks]
+
+    def referenced_paths(self, deletes: DataFile) -> list[str]:
+        """Returns the locations of the data files from which a position delete file removes rows."""
+        return list(self._read_deletes(deletes, "file_path", None).unique().to_pylist())
+
+    def _read_deletes(self, deletes: DataFile, column: str, condition: pc.Expression | None) -> pa.ChunkedArray:
+        with self._open(deletes) as stream:
+            kind = ds.ParquetFileFormat() if deletes.file_format == FileFormat.PARQUET else ds.OrcFileFormat()
+            return kind.make_fragment(stream).to_table(columns=[column], filter=condition)[column]
 
     @contextmanager
     def _open(self, file: DataFile) -> Iterator[Any]:

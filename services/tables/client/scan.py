@@ -31,6 +31,8 @@ class Scan:
         self._deleted_keys: dict[str, set[tuple[object, ...]]] = {}
         self._equality_deletes = defaultdict[object, list[ManifestEntry]](list)
         """The entries by spec and partition. Those that apply to all partitions have the key None."""
+        self.position_deletes: list[DataFile] = []
+        """All position delete files of the snapshot, including those that apply to none of the tasks."""
         snapshot, specs = metadata.current_snapshot(), metadata.specs()
         manifests = snapshot.manifests(io) if snapshot else []
         # These are not pruned with the filter, because only the key columns of an equality delete are meaningful.
@@ -40,6 +42,8 @@ class Scan:
                     unify_nans(file)
                     is_global = all(isinstance(field.transform, VoidTransform) for field in specs[file.spec_id].fields)
                     self._equality_deletes[None if is_global else (file.spec_id, file.partition)].append(entry)
+                else:
+                    self.position_deletes.append(file)
         tasks = ManifestGroupPlanner(metadata, io, row_filter).plan_files(manifests, self._admit_entry)
         self.tasks = sorted(tasks, key=lambda task: self._sequence_numbers[task.file.file_path])
 
@@ -57,6 +61,10 @@ class Scan:
             for entry in self._equality_deletes.get(partition, ())
             if (entry.sequence_number or 0) > self._sequence_numbers[file.file_path]
         }
+
+    def referenced_paths(self, deletes: DataFile) -> list[str]:
+        """Returns the locations of the data files from which a position delete file removes rows."""
+        return self._reader.referenced_paths(deletes)
 
     def read(
         self, task: FileScanTask, columns: list[str], counts: ReadCounts | None = None

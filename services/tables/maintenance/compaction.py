@@ -55,10 +55,13 @@ def compact(table: Table, now_ms: int) -> tuple[int, int]:
         raise UnsupportedTableError(f"a rewrite cannot preserve the row lineage of format {table.format_version}")
     scan = Scan(table.metadata, table.io)
     groups = _select_groups(table, scan)
+    _reject_misplaced_deletes(table, scan, [task for group in groups for task in group])
     written = _rewrite(table, scan, groups)
     replaced = {task.file: scan.delete_files(task) for group in groups for task in group}
     for attempt in range(1, COMMIT_ATTEMPTS_MAX + 1) if replaced else ():
         try:
+            if attempt > 1:
+                _reject_misplaced_deletes(table, scan, [task for task in scan.tasks if task.file in replaced])
             commit_snapshot(table, now_ms, written, replaced)
             break
         except UnsupportedTableError:
@@ -97,6 +100,22 @@ def _select_groups(table: Table, scan: Scan) -> list[list[FileScanTask]]:
     if not groups and (obstacle := next(filter(None, obstacles), "")):
         raise UnsupportedTableError(obstacle)
     return groups
+
+
+def _reject_misplaced_deletes(table: Table, scan: Scan, inputs: list[FileScanTask]) -> None:
+    """Raises UnsupportedTableError if a position delete file names an input, but has another partition spec.
+
+    DuckDB writes such files after a change of the spec, and applies them. Other engines ignore them, so a rewrite would
+    change the rows for one or the other.
+    """
+    by_path, spec_ids = {task.file.file_path: task for task in inputs}, {task.file.spec_id for task in inputs}
+    for deletes in scan.position_deletes:
+        if spec_ids - {deletes.spec_id} and is_own_file(table, deletes.file_path):
+            for path in scan.referenced_paths(deletes):
+                if path in by_path and deletes not in by_path[path].delete_files:
+                    raise UnsupportedTableError(
+                        f"{deletes.file_path} deletes rows of another partition, which only some engines apply"
+                    )
 
 
 def _rewrite(table: Table, scan: Scan, groups: list[list[FileScanTask]]) -> list[DataFile]:

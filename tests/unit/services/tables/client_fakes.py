@@ -124,7 +124,7 @@ def read_ids(table: Table, **options) -> list[int]:
 
 
 def delete_rows(
-    table: Table, monkeypatch, *, ids=(), file: DataFile | None = None, positions=(), partition=None
+    table: Table, monkeypatch, *, ids=(), file: DataFile | None = None, positions=(), partition=None, spec_id=0
 ) -> None:
     """Commits an equality delete file for `ids`, or a position delete file for rows of `file`."""
     location = new_location(table.refresh(), "data", ".parquet")
@@ -138,12 +138,12 @@ def delete_rows(
         content=DataFileContent.EQUALITY_DELETES if file is None else DataFileContent.POSITION_DELETES,
         file_path=location,
         file_format=FileFormat.PARQUET,
-        partition=partition or Record(*[None] * len(table.specs()[0].fields)),
+        partition=partition or Record(*[None] * len(table.specs()[spec_id].fields)),
         record_count=len(rows),
         file_size_in_bytes=len(table.io.new_input(location)),
         equality_ids=[1] if file is None else None,
     )
-    deletes.spec_id = 0
+    deletes.spec_id = spec_id
     with monkeypatch.context() as patch:  # pyiceberg cannot write delete manifests.
         patch.setattr(ManifestWriterV2, "content", lambda _: ManifestContent.DELETES)
         commit_snapshot(table, now_ms(), [deletes])

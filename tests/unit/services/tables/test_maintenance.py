@@ -100,6 +100,20 @@ def test_compaction_fails_if_its_input_changes(catalog, table, monkeypatch, conf
     assert table.refresh().metadata_location == other.metadata_location
 
 
+@pytest.mark.parametrize("is_concurrent", [False, True])
+def test_compaction_skips_a_file_with_a_position_delete_of_another_spec(catalog, table, monkeypatch, is_concurrent):
+    files = fill(table)
+    table.update_spec().add_identity("name").commit()
+    other = catalog.load_table("db.t")
+    catalog.before_commit.append(lambda: delete_rows(other, monkeypatch, file=files[0], positions=[0], spec_id=1))
+    if not is_concurrent:
+        catalog.before_commit.pop()()
+        table.refresh()
+    with pytest.raises(UnsupportedTableError, match="deletes rows of another partition"):
+        compact(table, now_ms())
+    assert table.refresh().metadata_location == other.metadata_location
+
+
 def test_compaction_keeps_both_entries_of_a_file_that_is_added_twice(catalog, table):
     files = fill(table)
     catalog.before_commit.append(lambda: commit_snapshot(catalog.load_table("db.t"), now_ms(), files[:1]))
