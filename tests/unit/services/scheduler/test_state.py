@@ -77,6 +77,15 @@ def test_resuming_keeps_the_phase_of_an_interval(expression, now_ms, due_ms):
     assert schedule.first_due_ms(now_ms, Progress(replace(schedule, paused=True), NEVER, 1000)) == due_ms
 
 
+@pytest.mark.parametrize(
+    ("last_ms", "started", "due_ms"), [(9000, [9000], 2000), (9000, [2000], NEVER), (2000, [], NEVER)]
+)
+def test_enabling_runs_a_past_at_time_that_has_had_no_run(last_ms, started, due_ms):
+    schedule = replace(JOB, expression="at(1970-01-01T00:00:02)")
+    progress = Progress(replace(schedule, paused=True), NEVER, last_ms, frozenset(started))
+    assert schedule.first_due_ms(10_000, progress) == due_ms
+
+
 def test_outdated_decisions_and_results_are_ignored():
     machine = Machine()
     decision = machine.decision()
