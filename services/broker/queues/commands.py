@@ -380,11 +380,14 @@ class StartMove(QueueCommand[MoveTask], tag="StartMove"):
     destination: str
     rate: int
     now_ms: int
+    allowed_sources: list[str] | None = None
+    """See `MoveTask`. A broker of release dcfef0c4 ignores it."""
 
     def apply_to_queue(self, queue: Queue, state: Queues) -> MoveTask:
         if queue.record.running_move is not None:
             raise CommandRefused("MOVE_RUNNING", self.name)
         task = MoveTask(self.task_id, self.destination, self.rate, self.now_ms, len(queue.live) - len(queue.dead))
+        task.allowed_sources = self.allowed_sources
         queue.record.move_tasks = [task, *queue.record.move_tasks[: MOVE_TASKS_MAX - 1]]
         return task
 

@@ -43,7 +43,7 @@ SET_ASIDE_S = 60.0
 COPY_BYTES_MAX = COMMAND_BYTES_MAX - 4096
 """The maximum size of one copy, which leaves room for the other fields of its command."""
 JOB = "message mover"
-NO_DESTINATION, NO_SOURCE = "NonExistentQueue", "CouldNotDetermineMessageSource"
+NO_DESTINATION, NO_SOURCE, DENIED = "NonExistentQueue", "CouldNotDetermineMessageSource", "AccessDenied"
 """The reasons for which a move task fails."""
 
 _log = logging.getLogger(__name__)
@@ -202,7 +202,7 @@ class MessageMover:
         copied, failure = 0, ""
         try:
             while copied < len(copies) and not failure:
-                count, failure = await self._copy_run(copies[copied:])
+                count, failure = await self._copy_run(copies[copied:], task.allowed_sources)
                 copied += count
         finally:
             current = asyncio.current_task()
@@ -214,11 +214,13 @@ class MessageMover:
         if task.rate:
             await asyncio.sleep(copied / task.rate)
 
-    async def _copy_run(self, copies: Sequence[_Copy]) -> tuple[int, str]:
+    async def _copy_run(self, copies: Sequence[_Copy], allowed: list[str] | None) -> tuple[int, str]:
         """Sends the first copies that have the same destination. Returns their count, or 0 and a failure reason."""
         destination = copies[0].destination
         if not destination:
             return 0, NO_SOURCE
+        if allowed is not None and destination not in allowed:
+            return 0, DENIED
         if (target := await self._find_queue(destination)) is None:
             return 0, NO_DESTINATION
         run = takewhile(lambda each: each.destination == destination, copies)

@@ -98,6 +98,8 @@ class MoveTask(msgspec.Struct):
     moved: int = 0
     status: MoveStatus = MoveStatus.RUNNING
     failure: str = ""
+    allowed_sources: list[str] | None = None
+    """The only queues to which messages may return, or None if the task's creator may write to every queue."""
 
 
 class LeaseUpdate(msgspec.Struct, frozen=True, array_like=True, gc=False):

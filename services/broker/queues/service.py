@@ -148,10 +148,13 @@ class QueueService:
             if await self.propose(RedefineQueue(name, current, changed, self._node.now_ms())):
                 return self._get_local_queue(name)
 
-    async def start_move(self, name: str, destination: str, rate: int) -> MoveTask:
+    async def start_move(
+        self, name: str, destination: str, rate: int, allowed_sources: list[str] | None = None
+    ) -> MoveTask:
         """Starts a task that moves the queue's messages to `destination` or, if that is empty, to their sources."""
         await self.require_policies()
-        return await self.propose(StartMove(name, self._node.random.bytes(16), destination, rate, self._node.now_ms()))
+        task_id, now_ms = self._node.random.bytes(16), self._node.now_ms()
+        return await self.propose(StartMove(name, task_id, destination, rate, now_ms, allowed_sources))
 
     async def cancel_move(self, name: str, task_id: bytes) -> MoveTask:
         await self.require_policies()

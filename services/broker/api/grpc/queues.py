@@ -89,13 +89,21 @@ class QueueServicer(QueuesServicer):
     async def StartMove(self, request: pb.StartMoveRequest, context: CallContext) -> pb.MoveTask:  # noqa: N802
         if request.destination == request.queue:
             raise invalid_argument("the destination must be another queue")
+        allowed_sources = None
         if request.destination:
+            require_queue_grant(context, "read", request.queue)
             require_queue_grant(context, "write", request.destination)
             await self._queues.get_queue(request.destination)
         else:
-            for source in await self._queues.dead_letter_sources(request.queue):
+            sources, principal = (
+                await self._queues.dead_letter_sources(request.queue),
+                getattr(context, "principal", None),
+            )
+            for source in sources:
                 require_queue_grant(context, "write", source)
-        return _task_to_proto(await self._queues.start_move(request.queue, request.destination, request.rate))
+            allowed_sources = None if principal is None or principal.allows("write", None, "queue") else sources
+        task = await self._queues.start_move(request.queue, request.destination, request.rate, allowed_sources)
+        return _task_to_proto(task)
 
     @map_errors_to_status
     async def CancelMove(self, request: pb.QueueRequest, context: CallContext) -> pb.MoveTask:  # noqa: N802

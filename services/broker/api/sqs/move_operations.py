@@ -49,14 +49,18 @@ class MoveOperations:
             raise invalid_value("MaxNumberOfMessagesPerSecond", rate, f"Must be between 1 and {RATE_MAX}.")
         if not (origins := await self._queues.dead_letter_sources(name)):
             raise invalid_parameter("Source queue must be configured as a Dead Letter Queue.")
+        allowed_sources = None
         if request.destination_arn:
+            call.require("read", name)
             destination, target = await self._find(call, "DestinationArn", request.destination_arn, "write")
             if destination == name or is_fifo(target.attributes) != is_fifo(source.attributes):
                 raise invalid_parameter("The destination must be another queue of the same type as the source.")
         else:
             for origin in origins:
                 call.require("write", origin)
-        return {"TaskHandle": _task_handle(name, await self._queues.start_move(name, destination, rate or 0))}
+            allowed_sources = None if call.allows("write", "") else origins
+        task = await self._queues.start_move(name, destination, rate or 0, allowed_sources)
+        return {"TaskHandle": _task_handle(name, task)}
 
     async def list_message_move_tasks(self, call: Call, request: inputs.ListMessageMoveTasks) -> Output:
         name, source = await self._find(call, "SourceArn", request.source_arn, "read")

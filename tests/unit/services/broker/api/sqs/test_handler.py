@@ -166,6 +166,31 @@ def test_fifo_dead_letter_has_its_message_id_as_deduplication_id():
     run_simulated(main)
 
 
+def test_move_task_stays_within_the_grants_of_its_creator():
+    async def main():
+        async with connected() as client:
+            await client.call("CreateQueue", QueueName="dead")
+            dead, jobs = (f"arn:aws:sqs:us-east-1:000000000000:{name}" for name in ("dead", "jobs"))
+            policy = {"RedrivePolicy": json.dumps({"deadLetterTargetArn": dead, "maxReceiveCount": 1})}
+            await client.call("CreateQueue", QueueName="other", Attributes=policy)
+            await client.call("SendMessage", QueueUrl="other", MessageBody="x")
+            await client.call("ReceiveMessage", QueueUrl="other", VisibilityTimeout=1)
+            await asyncio.sleep(10)
+            await client.call("SetQueueAttributes", QueueUrl="other", Attributes={"RedrivePolicy": ""})
+            await client.call("SetQueueAttributes", QueueUrl="jobs", Attributes=policy)
+            limited = {("admin", "dead"), ("write", "jobs")}
+            client.caller.grants = limited
+            assert (await client.call("StartMessageMoveTask", SourceArn=dead, DestinationArn=jobs))[0] == 403
+            for grants, failure, count in ((limited, "AccessDenied", 0), (None, "", 1)):
+                client.caller.grants = grants
+                assert (await client.call("StartMessageMoveTask", SourceArn=dead))[0] == 200
+                await asyncio.sleep(10)
+                assert (await client.queues.get_queue("dead")).record.move_tasks[0].failure == failure
+                assert len((await client.queues.get_queue("other")).live) == count
+
+    run_simulated(main)
+
+
 def test_grants_apply_per_queue():
     async def main():
         async with connected() as client:
