@@ -12,7 +12,7 @@ from services.tables import errors
 from services.tables.api.admin import map_errors_to_grpc_status
 from services.tables.catalog import Catalog
 from services.tables.errors import require
-from services.tables.mirror.authorization import find_missing_grant, owner_of
+from services.tables.mirror.authorization import find_missing_grant, find_table_denial, owner_of
 from services.tables.mirror.commands import StartMirror, StopMirror
 from services.tables.mirror.definition import DEFAULT_INTERVAL_S, Mirror, MirrorStatus, default_table
 from services.tables.mirror.extra import missing_extra_message
@@ -60,11 +60,14 @@ class MirrorsApi:
             mirrors=[
                 _mirror_message(mirror, status)
                 for _, (mirror, status) in sorted((await self._catalog.read()).mirrors.items())
-                if principal is None or principal.allows("read", mirror.namespace)
+                if principal is None
+                or (principal.allows("read", mirror.namespace) and not principal.denies("read", mirror.table))
             ]
         )
 
-    async def stop_mirror(self, request: pb.StopMirrorRequest, _: object) -> pb.StopMirrorResponse:
+    async def stop_mirror(self, request: pb.StopMirrorRequest, principal: "Principal | None") -> pb.StopMirrorResponse:
+        if principal is not None:
+            require(not (denial := find_table_denial(principal, request.table)), denial, errors.FORBIDDEN)
         await self._catalog.propose(StopMirror(request.table))
         return pb.StopMirrorResponse()
 

@@ -12,12 +12,19 @@ def find_missing_grant(access: "AccessControl", principal: "Principal", mirror: 
     """Returns a description of a grant that a client lacks to run a mirror, or an empty string."""
     if not principal.authorize("write", mirror.namespace):
         return f"user {principal.name} needs the write grant on namespace {mirror.namespace}"
-    if principal.denies("write", mirror.table):
-        principal.audit_denial(f"write resource {mirror.table!r}")
-        return f"user {principal.name} is denied write on {mirror.table}"
+    if denial := find_table_denial(principal, mirror.table):
+        return denial
     if not access.allows_in_service("broker", principal, "read", mirror.topic, "topic"):
         return f"user {principal.name} needs the broker's read grant on topic {mirror.topic}"
     return ""
+
+
+def find_table_denial(principal: "Principal", table: str) -> str:
+    """Returns a description of a denial of `write` on a mirror's table, or an empty string."""
+    if not principal.denies("write", table):
+        return ""
+    principal.audit_denial(f"write resource {table!r}")
+    return f"user {principal.name} is denied write on {table}"
 
 
 def owner_of(principal: "Principal") -> Owner | None:

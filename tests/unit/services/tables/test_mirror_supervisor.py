@@ -117,6 +117,15 @@ async def test_a_mirror_cannot_write_to_a_denied_table(service):
         await service.api.start_mirror(pb.Mirror(topic="orders"), service.login(WRITE_TABLES, READ_ORDERS, denial))
 
 
+async def test_the_mirror_of_a_denied_table_is_neither_listed_nor_stopped(service):
+    await service.api.start_mirror(pb.Mirror(topic="orders"), service.users.access.root)
+    ann = service.login(WRITE_TABLES, Grant("tables", ("read", "write"), deny=True).for_name(b"topics.orders"))
+    assert not (await service.api.list_mirrors(pb.ListMirrorsRequest(), ann)).mirrors
+    with pytest.raises(CatalogError, match="is denied write"):
+        await service.api.stop_mirror(pb.StopMirrorRequest(table="topics.orders"), ann)
+    assert "topics.orders" in service.state.mirrors
+
+
 async def test_a_table_has_one_mirror_and_ignores_reports_of_an_earlier_one(service):
     root = service.users.access.root
     await service.api.start_mirror(pb.Mirror(topic="orders"), root)
