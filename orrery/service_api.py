@@ -82,7 +82,8 @@ class ServiceApiClient:
 
     async def request(self, target: str, body: object = None, method: str = "") -> Any:
         """Sends a GET, or a POST if there is a body, and returns the first process's response. Raises HttpError."""
-        return await self._call_any_node(target, partial(request_json, body=body, method=method))
+        call = partial(request_json, body=body, method=method)
+        return await self._call_any_node(target, call, is_read=body is None and method in ("", "GET"))
 
     async def stream(self, target: str) -> list[Any]:
         """Returns the messages of a streaming method that ends by itself. Raises HttpError."""
@@ -92,9 +93,15 @@ class ServiceApiClient:
         """Sends a GET to any node that responds, and returns the status and body. Raises HttpError if none does."""
         return await self._call_any_node(target, _read_response)
 
-    async def _call_any_node(self, target: str, call: Callable[[HttpClient, Url], Awaitable[T]]) -> T:
+    async def _call_any_node(
+        self, target: str, call: Callable[[HttpClient, Url], Awaitable[T]], *, is_read: bool = True
+    ) -> T:
+        """Repeats a read on the next node after the status 503. A write may then have taken effect, so it is sent to
+        a ready node and is not repeated.
+        """
         why = f"no process of {self.service} is running"
-        for node in sorted(self.live_nodes(), key=lambda node: self.rank(node.name)):
+        nodes = sorted(self.live_nodes(), key=lambda node: self.rank(node.name))
+        for node in nodes if is_read else await self._ready_node_first(nodes):
             # A service with a separate gRPC port serves JSON on that port.
             port = node.ports.get("grpc", node.ports["client"])
             url = Url("https" if node.certificates else "http", node.host, port, target)
@@ -102,7 +109,19 @@ class ServiceApiClient:
                 return await call(self.http, url)
             except OSError as error:
                 why = f"{node.name}: {error}"
+            except HttpError as error:
+                if error.status != 503 or not is_read:
+                    raise
+                why = error.message
         raise HttpError(503, why)
+
+    async def _ready_node_first(self, nodes: list[Node]) -> list[Node]:
+        for node in nodes if len(nodes) > 1 else ():
+            url = Url("https" if node.certificates else "http", node.host, node.ports["admin"], "/readyz")
+            with suppress(OSError, HttpError):
+                if (await _read_response(self.http, url))[0] == 200:
+                    return sorted(nodes, key=lambda each: each is not node)
+        return nodes
 
     async def query_all_admin_ports(self, target: str) -> dict[str, Any]:
         """Queries each process's admin port and returns the responses by node. Skips unreachable processes."""

@@ -27,7 +27,7 @@ class Api(ServiceApiClient):
         node = cluster.nodes[f"{service}-1"]
         self._address = node.host, node.ports.get("grpc", node.ports["client"])
 
-    async def _call_any_node(self, target, call):
+    async def _call_any_node(self, target, call, is_read=True):
         return await call(self.http, Url("http", *self._address, target))
 
 
