@@ -72,6 +72,8 @@ class _Principals:
             return self.everybody
         own = principal_names(user, request.session)
         if is_denied:
+            if request.session is not None:  # A user can always assume its own roles.
+                own |= {request.session.user, f"user/{request.session.user}"}
             return any(name in own or name in (ACCOUNT_ID, user.name) for _, name in self.names)
         return any(name in own and account in ("", ACCOUNT_ID, user.id) for account, name in self.names)
 
@@ -122,6 +124,17 @@ class Policy:
         return any(statement.is_public for statement in self.statements)
 
     def evaluate(self, request: AccessRequest) -> PolicyVerdict:
+        """Evaluates a proxied request with the proxy's connection and with its client's. The stricter result wins.
+
+        Any client can send a proxy's headers, so they must only be able to restrict a request.
+        """
+        verdict = self._evaluate(request)
+        if verdict is PolicyVerdict.DENIED or (original := request.before_proxy()) is None:
+            return verdict
+        other = self._evaluate(original)
+        return verdict if other is PolicyVerdict.ALLOWED else other
+
+    def _evaluate(self, request: AccessRequest) -> PolicyVerdict:
         verdict = PolicyVerdict.SILENT
         for statement in self.statements:
             # After one allow, only deny statements can change the result.

@@ -19,6 +19,7 @@ ConditionContext: TypeAlias = Mapping[str, list[str] | None]
 """The values of condition keys by their names in lower case, except for tag names. None marks a key as absent."""
 ANONYMOUS_ACCOUNT = "anonymous"
 """The value of `aws:PrincipalAccount` in an unsigned request."""
+PROXY_HEADERS = ("x-forwarded-for", "x-forwarded-proto", "x-real-ip")
 _DAY_MS = 86_400_000
 
 
@@ -52,6 +53,15 @@ class AccessRequest(msgspec.Struct, frozen=True, kw_only=True):
     def resource(self) -> str:
         """The ARN of the requested bucket or object, without the prefix `arn:aws:s3:::`."""
         return self.bucket.name if self.key is None else f"{self.bucket.name}/{self.key}"
+
+    def before_proxy(self) -> "AccessRequest | None":
+        """Returns the request with the connection that a proxy's headers describe, or None without such headers."""
+        headers = self.headers
+        if headers.keys().isdisjoint(PROXY_HEADERS):
+            return None
+        address = headers.get("x-real-ip") or headers.get("x-forwarded-for", self.source_address)
+        is_secure = headers.get("x-forwarded-proto", "https" if self.is_secure else "") == "https"
+        return msgspec.structs.replace(self, source_address=address.rpartition(",")[2].strip(), is_secure=is_secure)
 
     def header(self, name: str) -> str | None:
         """Returns a header that describes a write, or None if it is absent or the action does not use it.

@@ -5,6 +5,7 @@ from urllib.parse import urlencode
 
 from msgspec.structs import replace
 
+from services.objects.access.authorization import is_explicitly_denied
 from services.objects.api.s3.address import percent_decode
 from services.objects.api.s3.conditions import ConditionVerdict, evaluate_preconditions, write_condition
 from services.objects.api.s3.content import (
@@ -37,6 +38,8 @@ class CopySource(NamedTuple):
     bucket: str
     key: str
     version: Version
+    are_tags_denied: bool
+    """Whether the client is denied reading the version's tags, if it has any."""
 
 
 async def find_source(call: S3Request) -> CopySource:
@@ -58,7 +61,8 @@ async def find_source(call: S3Request) -> CopySource:
         raise S3Error(ErrorCode.NO_SUCH_KEY, Key=key)
     if evaluate_preconditions(call.headers, found, _CONDITIONS) is not ConditionVerdict.GO_ON:
         raise S3Error(ErrorCode.PRECONDITION_FAILED)
-    return CopySource(bucket, key, found)
+    reading_tags = call.access_request("s3:GetObjectTagging", record, key, found, version_id)
+    return CopySource(bucket, key, found, bool(found.tags) and is_explicitly_denied(reading_tags))
 
 
 async def store_copy(
@@ -90,6 +94,8 @@ def source_version_header(source: CopySource) -> dict[str, str]:
 async def _copy_object(call: S3Request) -> S3Response:
     source = await find_source(call)
     if not _is_replace_directive(call, "x-amz-tagging-directive"):
+        if source.are_tags_denied:
+            raise S3Error(ErrorCode.ACCESS_DENIED)
         await _authorize_copied_tags(call, source.version.tags)
     await call.authorize_etag_comparison(call.key, write_condition(call.headers))
     return await with_keepalive(call, _perform_copy(call, source))
@@ -100,7 +106,7 @@ async def _authorize_copied_tags(call: S3Request, tags: dict[str, str]) -> None:
     ignored = call.headers.pop("x-amz-tagging", None)
     if tags:
         call.headers["x-amz-tagging"] = urlencode(tags)
-    if ignored is not None:
+    if tags or ignored is not None:
         await call.authorize("s3:PutObject", call.bucket, call.key)
 
 

@@ -5,7 +5,7 @@ from urllib.parse import quote, urlencode
 
 from cluster.aws.sigv4 import parse_credential
 from net.s3.signature import ALGORITHM, sign, signatures_equal, signing_key
-from services.objects.access.request import form_signature_context
+from services.objects.access.request import PROXY_HEADERS, form_signature_context
 from services.objects.api.s3 import signature_v2
 from services.objects.api.s3.authentication import SESSION_TOKEN, find_access_key
 from services.objects.api.s3.chunks import BodySource
@@ -23,7 +23,7 @@ from services.objects.xml_documents import escape_text
 
 _URL_SAFE_CHARACTERS = ":/?#[]@!$&'()*+,;=%~"
 _STORED_FIELDS = frozenset({"cache-control", "content-disposition", "content-encoding", "content-type", "expires"})
-_KEPT_HEADERS = ("authorization", "host", "referer", "user-agent")
+_KEPT_HEADERS = ("authorization", "host", "referer", "user-agent", *PROXY_HEADERS)
 """The HTTP headers that describe the client. The form's fields replace all others."""
 
 

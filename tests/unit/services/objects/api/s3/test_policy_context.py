@@ -11,10 +11,13 @@ import pytest
 from cluster.users.records import Grant
 from net.s3 import signature
 from runtime.real import SystemClock
+from services.objects.access.identity import RoleSession
+from services.objects.access.policy import PolicyVerdict, parse_policy
+from services.objects.access.request import AccessRequest
 from services.objects.access.shared_users import POLICY_PREFIX, SharedUsers
 from services.objects.api.s3 import signature_v2
 from services.objects.api.s3.handler import S3Handler
-from services.objects.records import AccessKey
+from services.objects.records import AccessKey, Bucket, User
 from tests.unit.cluster.users.local_users import LocalUsers
 from tests.unit.services.objects.api.s3.client import ANN_KEY, Reply, S3Client
 from tests.unit.services.objects.api.s3.test_access import policy
@@ -144,6 +147,25 @@ async def test_copy_is_authorized_with_the_tags_that_it_writes(ann: S3Client) ->
     copy["x_amz_tagging"] = "class=public"
     assert (await ann("PUT", "/anns/b", **copy)).status == DENIED
     assert (await ann("PUT", "/anns/b", **copy, x_amz_tagging_directive="REPLACE")).status == 200
+
+
+async def test_copy_reads_the_tags_of_its_source(ann: S3Client) -> None:
+    copy = {"x_amz_copy_source": "anns/a"}
+    for denial in (("s3:GetObjectTagging",), ("s3:PutObject", "StringEquals", "s3:RequestObjectTag/class", "secret")):
+        await deny(ann, *denial)
+        assert (await ann("PUT", "/anns/b", **copy)).status == DENIED
+        assert (await ann("PUT", "/anns/b", **copy, x_amz_tagging_directive="REPLACE")).status == 200
+
+
+@pytest.mark.parametrize("header", ["x_real_ip", "x_forwarded_for"])
+async def test_headers_of_a_proxy_can_only_restrict_a_request(ann: S3Client, header: str) -> None:
+    await deny(ann, "s3:GetObject", "IpAddress", "aws:SourceIp", "192.0.2.0/24")
+    assert (await ann("GET", "/anns/a", **{header: "198.51.100.1"})).status == 200
+    assert (await ann("GET", "/anns/a", **{header: "192.0.2.1"})).status == DENIED
+    await deny(ann, "s3:GetObject", "NotIpAddress", "aws:SourceIp", "192.0.2.0/24")
+    assert (await ann("GET", "/anns/a", **{header: "192.0.2.1"})).status == DENIED
+    await deny(ann, "s3:GetObject", "Bool", "aws:SecureTransport", "false")
+    assert (await ann("GET", "/anns/a", x_forwarded_proto="https")).status == DENIED
 
 
 async def test_conditions_see_values_as_the_operation_parses_them(ann: S3Client) -> None:
@@ -342,3 +364,17 @@ async def test_denial_of_the_admin_grant_allows_a_private_upload(handler: S3Hand
     eve = shared_user(handler, Grant("objects", ("admin",), deny=True))
     assert (await eve("PUT", "/anns/b", x_amz_acl="private")).status == 200
     assert (await eve("PUT", "/anns/b", x_amz_acl="public-read")).status == DENIED
+
+
+@pytest.mark.parametrize(("name", "verdict"), [("eve", PolicyVerdict.DENIED), ("bob", PolicyVerdict.SILENT)])
+def test_denial_of_a_user_applies_to_its_role_sessions(name: str, verdict: PolicyVerdict) -> None:
+    principal = {"AWS": "arn:aws:iam::000000000000:user/eve"}
+    denial = parse_policy(policy("s3:GetObject", "anns/*", Effect="Deny", Principal=principal), "anns")
+    request = AccessRequest(
+        user=User(id="role/r", name="role/r"),
+        session=RoleSession("r", name),
+        action="s3:GetObject",
+        bucket=Bucket(name="anns", number=1, owner="ann", created_ms=0),
+        key="a",
+    )
+    assert denial.evaluate(request) is verdict
