@@ -279,6 +279,8 @@ class OtlpConverter:
             data = origin.digest + metric.otlp_name.encode() + point.SerializeToString()
             increment_id = int.from_bytes(blake2b(data, digest_size=8).digest()) % _INCREMENT_ID_MAX + 1
         stream = metric.stream(origin.scope, shape)
+        if metric.is_delta and metric.kind == "histogram":
+            stream = stream._replace(id=stable_hash(tuple(point.explicit_bounds)))
         owned = tuple([each for each, (_, extra, _) in zip(series, samples, strict=True) if not extra])
         start_ms = point.start_time_unix_nano // 1_000_000
         group = self.groups.setdefault(

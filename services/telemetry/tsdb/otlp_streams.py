@@ -1,7 +1,7 @@
 """Gives each OTLP stream its own series, although several streams can be translated to the same labels.
 
-The first stream that writes a series becomes its owner in the replicated state. Other streams get STREAM_LABEL, so no
-stream changes its series when another one appears. Decision: docs/decisions/0113-otlp-stream-identity.md.
+The first stream that writes a series becomes its owner in the replicated state. Other streams get STREAM_LABEL, unless
+the owner appears to have ended. Decision: docs/decisions/0113-otlp-stream-identity.md.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -47,7 +47,7 @@ class Stream(NamedTuple):
     and the attribute keys.
     """
     id: int
-    """A hash of all parts. It is 0 for every delta stream, because deltas can share a running total."""
+    """A hash of all parts. Deltas can share a running total, so theirs is 0, or a hash of a histogram's bounds."""
 
     def label_values(self) -> tuple[str, ...]:
         """Returns the values of STREAM_LABEL that the stream can have, in order of preference. The last is unique."""
@@ -141,7 +141,7 @@ class StreamAssigner:
                 ):
                     claimed |= dict.fromkeys(candidate, stream.id)
                     if self._writer.accepts(candidate[0], group.last_ms):
-                        owner = Owner(stream.id, stream.instrument, group.last_ms)
+                        owner = Owner(stream.id, stream.instrument, group.last_ms, bool(others))
                         claims.append(Claim(candidate, owner, [each.stream for each in others.values()]))
                     break
             await pacer.record_work(_CLAIM_COST_US)
@@ -191,9 +191,10 @@ def _can_replace(group: StreamPoints, owner: Owner, stored_ms: int, request_ms: 
     last_ms = max(owner.claimed_ms, stored_ms, request_ms)
     if group.first_ms > last_ms + IDLE_MS:
         return True
-    if group.stream.instrument != owner.instrument:
-        return False
-    if group.start_ms:
-        return group.start_ms > last_ms
-    # Gauges often have no start time. If the replaced stream has not ended, its next point finds a recent claim.
-    return request_ms < 0 and group.first_ms > max(last_ms, owner.claimed_ms + LOOKBACK_MS)
+    is_same_instrument = group.stream.instrument == owner.instrument
+    if is_same_instrument and last_ms < group.start_ms < group.first_ms:
+        return True
+    # A start time can be missing, or be that of the host. If the replaced stream has not ended, its next point finds a
+    # recent claim and gets STREAM_LABEL.
+    is_replaceable = last_ms >= owner.claimed_ms + LOOKBACK_MS or (is_same_instrument and not owner.is_successor)
+    return is_replaceable and not group.label_value and request_ms < 0 and group.first_ms > last_ms

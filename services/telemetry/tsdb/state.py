@@ -115,6 +115,8 @@ class Owner(NamedTuple):
     instrument: int
     claimed_ms: int
     """The time of the data point with which the stream claimed the series."""
+    is_successor: bool = False
+    """Whether the stream has replaced another owner."""
 
 
 def owner_key(labels: Labels) -> bytes:

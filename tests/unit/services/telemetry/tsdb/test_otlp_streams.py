@@ -94,27 +94,44 @@ async def test_a_new_version_of_a_library_continues_its_series() -> None:
         assert await store.read() == {series("c"): [1, 2], series("g"): [1, 2]}
 
 
-@pytest.mark.parametrize("has_start_time", [True, False])
-async def test_concurrent_versions_of_a_library_are_separated(has_start_time: bool) -> None:
+async def test_a_new_version_continues_a_series_whose_start_time_is_the_boot_time() -> None:
     async with local_store() as store:
-        for step in range(6):
-            metric = cumulative(step, step, -5) if has_start_time else gauge(step, step)
+        for version in (1, 2):
+            assert await store.ingest_otlp(from_version(str(version), cumulative(version, version, -(10**8)))) == STORED
+        assert await store.read() == {series("c"): [1, 2]}
+
+
+@pytest.mark.parametrize("interval_ms", [1, LOOKBACK_MS // 2])
+@pytest.mark.parametrize("start", ["fixed", "the point's time", "none"])
+async def test_concurrent_versions_of_a_library_are_separated(start: str, interval_ms: int) -> None:
+    async with local_store() as store:
+        for step in range(9):
+            store.now_ms = NOW_MS + (at := step * interval_ms)
+            metric = gauge(step, at) if start == "none" else cumulative(step, at, -5 if start == "fixed" else at)
             assert await store.ingest_otlp(from_version(str(step % 3), metric)) == STORED
-        assert sorted((await store.read()).values()) == [[0, 3], [1, 4], [2, 5]]
+        # The second version looks like an upgrade, until the first one returns.
+        assert sorted((await store.read()).values()) == [[0, 1, 4, 7], [2, 5, 8], [3, 6]]
 
 
-async def test_another_library_continues_only_an_idle_series() -> None:
+@pytest.mark.parametrize("offsets_ms", [(0, LOOKBACK_MS, LOOKBACK_MS + 1), (0, 1, IDLE_MS + 2)])
+async def test_another_library_continues_an_established_or_idle_series(offsets_ms: tuple[int, ...]) -> None:
     async with local_store() as store:
-        for library, offset_ms in (
-            ("a", 0),
-            ("a", IDLE_MS),
-            ("b", IDLE_MS + 9),
-            ("c", 3 * IDLE_MS),
-            ("b", 3 * IDLE_MS),
-        ):
+        last_ms = offsets_ms[-1]
+        for library, offset_ms in zip("aabab", (*offsets_ms, last_ms + 1, last_ms + 2), strict=True):
             store.now_ms = NOW_MS + offset_ms
             assert await store.ingest_otlp(from_libraries(**{library: gauge(ord(library), offset_ms)})) == STORED
-        assert await store.read() == {series("g"): [*b"aac"], series("g", otel_stream="b"): [*b"bb"]}
+        assert await store.read() == {series("g"): [*b"aabb"], series("g", otel_stream="a"): [*b"a"]}
+
+
+async def test_delta_histograms_with_different_bounds_have_their_own_buckets() -> None:
+    async with local_store() as store:
+        for library, bound, count in (("a", 1, 100), ("b", 10, 1), ("c", 1, 5)):
+            data = points(count=count, explicit_bounds=[bound], bucket_counts=[count, 0])
+            data["aggregation_temporality"] = DELTA
+            assert await store.ingest_otlp(from_libraries(**{library: {"name": "h", "histogram": data}})) == STORED
+        stored = await store.read()
+        assert stored[series("h_bucket", le="+Inf")] == [100, 105]
+        assert stored[series("h_bucket", le="+Inf", otel_stream="b")] == [1]
 
 
 async def test_owners_exist_only_for_stored_series() -> None:
