@@ -191,11 +191,19 @@ class QueryCompiler:
         if path not in self.mapping.objects or not self.mapping.objects[path].is_nested:
             if ignore_unmapped:
                 if self.leaves.is_strict:
-                    self.compile(body, scope, depth)
+                    self._validate_unmapped(body, scope, depth)
                 return q.NOTHING
             raise SearchError(QUERY_SHARD, f"[nested] failed to find nested object under path [{path}]")
         children = q.filtered(self.compile(body, path, depth), in_scope(path))
         return q.Join(children, self.link(path, scope), NODE, mode)
+
+    def _validate_unmapped(self, body: Any, scope: str, depth: int) -> None:
+        """Checks the syntax of the query of a missing nested path. The paths within it are missing too."""
+        try:
+            self.compile(body, scope, depth)
+        except SearchError as error:
+            if error.error_type != QUERY_SHARD:
+                raise
 
     def link(self, path: str, scope: str) -> str:
         """Returns the field of the nested documents at `path` that identifies their ancestor in `scope`."""

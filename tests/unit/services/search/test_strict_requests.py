@@ -118,3 +118,9 @@ def test_an_exclusion_does_not_reveal_the_names_of_other_users():
     for name in ("other", "other-alias", "other-missing"):
         targets = Catalog(0, indexes).resolve(f"*,-{name}", caller, "admin", Expansion(is_strict=True))
         assert [each.entry.name for each in targets] == ["own"]
+
+
+def test_a_write_ignores_the_paths_within_an_unmapped_nested_path():
+    inner = {"nested": {"path": "unmapped.inner", "query": {"match_all": {}}}}
+    query = {"nested": {"path": "unmapped", "ignore_unmapped": True, "query": inner}}
+    assert plan(query, is_strict=True) == plan(query, is_strict=False)
