@@ -3,6 +3,7 @@
 import asyncio
 from hashlib import sha256
 from typing import TYPE_CHECKING
+from urllib.parse import unquote_plus
 
 from cluster.users.access import LoginFailed
 from cluster.users.guard import parse_basic
@@ -23,6 +24,8 @@ CERTIFICATE_TOKEN_S = 24 * 3600
 """The lifetime of the token that represents a certificate. A stream must outlive it, so it is not short. Revoking the
 certificate ends it at once.
 """
+_IN_QUERY = b"?"
+"""The header name that stands for a query parameter in `Exchange.cluster_credentials`."""
 FOREIGN_PASSWORDS_MAX = 4096
 
 
@@ -85,6 +88,10 @@ class CredentialStrippingHandler:
             found = [[(header, value.strip())] for header, value in exchange.cluster_credentials]
             lines = exchange.lines.splitlines(keepends=True)
             exchange.lines = b"".join(line for line in lines if parse_header_lines(line) not in found)
+            if tokens := {value for header, value in exchange.cluster_credentials if header == _IN_QUERY}:
+                path, _, query = exchange.upstream_target.partition(b"?")
+                rest = b"&".join(part for part in query.split(b"&") if part not in tokens)
+                exchange.upstream_target = path + b"?" * bool(rest) + rest
         self._handler.handle(exchange)
 
 
@@ -100,6 +107,10 @@ class CredentialDetectionFilter(Filter):
         """The Basic credentials that have a user's name but not its password, by epoch and hash."""
 
     def on_request(self, exchange: Exchange) -> "asyncio.Future[GatewayResponse | None] | None":
+        if b"token=" in exchange.upstream_target:  # Consul's clients can send their token in the query.
+            for part in exchange.upstream_target.partition(b"?")[2].split(b"&"):
+                if part.startswith(b"token=") and self._is_token(unquote_plus(part[6:].decode("latin-1"))):
+                    exchange.cluster_credentials += ((_IN_QUERY, part),)
         if not exchange.head.has_any(CREDENTIAL_HEADERS):
             return None
         unverified: list[tuple[bytes, bytes, tuple[str, bytes]]] = []
@@ -110,7 +121,7 @@ class CredentialDetectionFilter(Filter):
             text = value.decode("latin-1")
             basic = parse_basic(text)
             token = text.rpartition(" ")[2] if basic is None else basic[1].decode("latin-1")
-            if token.startswith(TOKEN_PREFIXES) or self._users.access.find_token(token) is not None:
+            if self._is_token(token):
                 exchange.cluster_credentials += ((header, value),)
             elif basic is not None and self._users.access.find_user(basic[0]) is not None:
                 if self._users.logins.find_cached(*basic, _peer(exchange)) is not None:
@@ -134,6 +145,9 @@ class CredentialDetectionFilter(Filter):
             else:
                 exchange.cluster_credentials += ((header, value),)
         return None
+
+    def _is_token(self, text: str) -> bool:
+        return text.startswith(TOKEN_PREFIXES) or self._users.access.find_token(text) is not None
 
     def _foreign_key(self, value: bytes) -> tuple[int, bytes]:
         return self._users.access.epoch, sha256(value).digest()

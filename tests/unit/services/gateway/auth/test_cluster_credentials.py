@@ -40,6 +40,9 @@ async def test_applications_receive_only_their_own_credentials(
         for header in (*ours, *theirs) * 2:
             await proxy.request(f"GET / HTTP/1.1\r\nhost: localhost\r\n{header}\r\nconnection: close\r\n\r\n".encode())
             assert (header.split()[-1].encode() in heads.pop()) == (is_forwarded or header in theirs), header
+        target = f"/?token=1&token={token}&a=b"
+        await proxy.request(f"GET {target} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n".encode())
+        assert heads.pop().split()[1].decode() == (target if is_forwarded else "/?token=1&a=b")
 
 
 @pytest.mark.parametrize("cache", [None, CacheOptions()])
