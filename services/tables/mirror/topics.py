@@ -21,7 +21,9 @@ from services.tables.client.connection import Connection
 REQUEST_TIMEOUT_S = 5.0
 STALL_S_MAX = 5.0
 """The time without a record after which a read ends, so that an unavailable partition does not block the others."""
-POLL_RECORDS, POLL_S = 5000, 0.05
+POLL_RECORDS, POLL_S = 128, 0.05
+STEP_RECORDS, STEP_BYTES = 5000, 16 << 20
+"""The size at which `read` yields. The limits of the client library apply to compressed bytes."""
 _CONSUMER_SETTINGS = {
     "group.id": "orrery-tables-mirror",  # The client library requires one.
     "enable.auto.commit": False,
@@ -111,7 +113,7 @@ class TopicReader:
         progress_s = self._clock.monotonic_s()
         while lag(offsets, state.latest) and self._clock.monotonic_s() - progress_s < STALL_S_MAX:
             self._position, records = None, []
-            for message in consumer.consume(POLL_RECORDS, POLL_S):
+            for message in _consume_step(consumer):
                 partition: Any = message.partition()
                 offset: Any = message.offset()
                 if (error := message.error()) is None:
@@ -131,6 +133,18 @@ class TopicReader:
         if self._consumer is not None:
             self._consumer.close()
         self._consumer = self._position = None
+
+
+def _consume_step(consumer: Consumer) -> list[Message]:
+    """Returns the next messages. It waits only for the first ones."""
+    messages: list[Message] = []
+    size_bytes = 0
+    while len(messages) < STEP_RECORDS and size_bytes < STEP_BYTES:
+        if not (polled := consumer.consume(POLL_RECORDS, 0 if messages else POLL_S)):
+            break
+        messages += polled
+        size_bytes += sum(map(len, polled))
+    return messages
 
 
 def lag(offsets: Mapping[int, int], latest: Mapping[int, int]) -> int:
