@@ -7,6 +7,7 @@ import grpc
 import grpc.aio
 
 RESPONSE_S_MAX = 2.0
+POLL_S = 2.0
 
 
 class Features:
@@ -15,13 +16,13 @@ class Features:
     def __init__(self, grpc_service: str, method: str, supported: Sequence[str]) -> None:
         self._grpc_service = grpc_service
         self._method = method
-        self._supported = supported
+        self.supported = supported
 
     def register_rpc(self, server: grpc.aio.Server) -> None:
         """Registers the RPC with which other members query the features that this process supports."""
 
         async def respond(request: bytes, context: "grpc.aio.ServicerContext[bytes, bytes]") -> bytes:
-            return " ".join(self._supported).encode()
+            return " ".join(self.supported).encode()
 
         handler = grpc.unary_unary_rpc_method_handler(respond, bytes, bytes)
         server.add_generic_rpc_handlers(
@@ -30,30 +31,53 @@ class Features:
 
     async def is_supported(self, feature: str, members: Sequence[grpc.aio.Channel]) -> bool:
         """Returns whether all `members` support `feature`. An unreachable member counts as supporting it."""
+        return all(each is None or feature in each for each in await asyncio.gather(*map(self.query, members)))
 
-        async def query(channel: grpc.aio.Channel) -> bool:
-            try:
-                response: bytes = await channel.unary_unary(f"/{self._grpc_service}/{self._method}", bytes, bytes)(
-                    b"", timeout=RESPONSE_S_MAX
-                )
-            except grpc.aio.AioRpcError as error:
-                return error.code() is not grpc.StatusCode.UNIMPLEMENTED
-            return feature.encode() in response.split()
-
-        return all(await asyncio.gather(*map(query, members)))
+    async def query(self, member: grpc.aio.Channel) -> frozenset[str] | None:
+        """Returns the features of a member, or None if it is unreachable."""
+        call = member.unary_unary(f"/{self._grpc_service}/{self._method}", bytes, bytes)
+        try:
+            response: bytes = await call(b"", timeout=RESPONSE_S_MAX)
+        except grpc.aio.AioRpcError as error:
+            return frozenset() if error.code() is grpc.StatusCode.UNIMPLEMENTED else None
+        return frozenset(response.decode().split())
 
 
 class FeatureGate:
-    """Queries the other members for a feature until all of them support it, and remembers that result."""
+    """Tracks the features of the other members.
+
+    An unreachable member has the features that it last reported, because an older one can return without having been
+    upgraded. A member that has never responded counts as supporting all features.
+    """
 
     def __init__(self, features: Features, channels: Callable[[], Iterable[grpc.aio.Channel | None]]) -> None:
         self._features = features
         self._channels = channels
+        self._reported: dict[grpc.aio.Channel, frozenset[str]] = {}
         self._supported: set[str] = set()
 
+    async def run(self) -> None:
+        """Queries the members until each has reported all features, so that an older one is known before it stops."""
+        while True:
+            await asyncio.sleep(POLL_S)
+            if all(each is not None and each.issuperset(self._features.supported) for each in await self._refresh()):
+                return
+
     async def is_supported(self, feature: str) -> bool:
+        """Returns the result of `check`, and remembers it once it is true."""
         if feature not in self._supported:
-            if not await self._features.is_supported(feature, [each for each in self._channels() if each is not None]):
+            if not await self.check(feature):
                 return False
             self._supported.add(feature)
         return True
+
+    async def check(self, feature: str) -> bool:
+        """Queries the members, and returns whether all of them support a feature."""
+        return all(each is None or feature in each for each in await self._refresh())
+
+    async def _refresh(self) -> list[frozenset[str] | None]:
+        members = [each for each in self._channels() if each is not None]
+        for member, features in zip(members, await asyncio.gather(*map(self._features.query, members)), strict=True):
+            if features is not None:
+                self._reported[member] = features
+        return [self._reported.get(member) for member in members]

@@ -35,6 +35,7 @@ from cluster.replica.state import LocalReplicatedState, ReplicatedState, StateRe
 from cluster.service.cluster_clocks import RetentionClock
 from cluster.service.config import ReplicatedConfig
 from cluster.service.data_directory import claim_data_directory
+from cluster.service.features import FeatureGate, Features
 from cluster.service.framework import Process, Service
 from cluster.service.free_space import FreeSpaceMonitor
 from cluster.service.full_disks import FullDiskTracker
@@ -97,6 +98,7 @@ class ReplicatedService(Service[ConfigT]):
         """The on-disk state machines that a subclass has opened. They are persisted and closed at shutdown."""
         self.replica_nodes: dict[int, Collection[str]] = {}
         """The nodes that hold a replica of each Raft group, by group ID. Groups on all members are omitted."""
+        self._feature_gates: list[FeatureGate] = []
         self._channels: dict[str, grpc.aio.Channel] = {}
         self.internal_port = process.internal_port(settings.peer_listen or self.identity.member.peer_address)
         self.transport = StreamTransport(
@@ -221,6 +223,8 @@ class ReplicatedService(Service[ConfigT]):
         if self.process.generation.current() is None:
             scope.spawn(self._generation.run(self.host.raft), name="generation")
         spawn_job(scope, "clock comparison", self.retention_clock.run)
+        for gate in self._feature_gates:
+            spawn_job(scope, "feature detection", gate.run)
         scope.spawn(self.free_space.run(), name="free space")
         scope.spawn(self.full_disks.run(), name="full disks")
         scope.spawn(self._reclaim_space_loop(), name="reclaim space")
@@ -368,6 +372,12 @@ class ReplicatedService(Service[ConfigT]):
             if applied == end:
                 return
             await asyncio.sleep(REPLAY_INTERVAL_S)
+
+    def create_feature_gate(self, features: Features) -> FeatureGate:
+        """Returns a gate for the other members' features. It must be called before `start_tasks`."""
+        gate = FeatureGate(features, lambda: [self.channel(member.id) for member in self.identity.others])
+        self._feature_gates.append(gate)
+        return gate
 
     def channel(self, member_id: int) -> grpc.aio.Channel | None:
         """Returns a channel to a member's internal port, for RPCs outside the log, or None for an unknown ID."""

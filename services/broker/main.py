@@ -19,7 +19,7 @@ from cluster.replica.commands import CommandRefused
 from cluster.replica.engine_directory import open_or_rebuild
 from cluster.replica.leadership_balance import LeadershipBalancer
 from cluster.service import Process
-from cluster.service.features import FeatureGate, Features
+from cluster.service.features import Features
 from cluster.service.members import Member
 from cluster.service.replicated import ReplicatedService
 from cluster.telemetry import Check
@@ -151,7 +151,7 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         groups = GroupCoordinator(node, group_settings)
         stalls = self._stalls = StallDetector(node, groups)
         GroupMetrics(self.process.metrics, node, groups, stalls)
-        gate = FeatureGate(FEATURES, lambda: [self.channel(member.id) for member in self.identity.others])
+        gate = self.create_feature_gate(FEATURES)
         queue_service = QueueService(node, gate.is_supported)
         TransactionMetrics(self.process.metrics, transactions)
         if self.config.broker.auto_leader_rebalance:

@@ -12,7 +12,7 @@ from cluster.pb.orrery.documents.v1.documents_pb2_grpc import add_DocumentsServi
 from cluster.replica.split_policy import SplitPolicy
 from cluster.replica.state import LocalReplicatedState
 from cluster.service import Process
-from cluster.service.features import FeatureGate, Features
+from cluster.service.features import Features
 from cluster.service.sharded import ShardedService
 from net.http import HttpServer, Request, Response
 from net.rpc.factories import RpcOptions
@@ -69,7 +69,7 @@ class DocumentsService(ShardedService[DocumentsConfig]):
             FIRST_SHARD_GROUP, "items", ItemShard, boundaries=INITIAL_BOUNDARIES, policy=policy
         )
         FEATURES.register_rpc(self.internal_port.server)
-        gate = FeatureGate(FEATURES, lambda: [self.channel(member.id) for member in self.identity.others])
+        gate = self.create_feature_gate(FEATURES)
         self.store = Store(
             catalog,
             shards,

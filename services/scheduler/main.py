@@ -10,7 +10,7 @@ from cluster.pb.orrery.scheduler.v1 import scheduler_pb2
 from cluster.replica import ReplicaError
 from cluster.replica.record_disk import RecordDisk
 from cluster.service import Process
-from cluster.service.features import FeatureGate, Features
+from cluster.service.features import Features
 from cluster.service.replicated import ReplicatedService
 from net.http import HttpLimits, HttpServer
 from net.rpc.factories import RpcOptions
@@ -72,7 +72,7 @@ class SchedulerService(ReplicatedService[SchedulerConfig]):
         machine = disk.machine
         replica = await self.host.open_replica(GROUP, machine, disk)
         FEATURES.register_rpc(self.internal_port.server)
-        gate = FeatureGate(FEATURES, lambda: [self.channel(member.id) for member in self.identity.others])
+        gate = self.create_feature_gate(FEATURES)
         self.store = ScheduleStore(
             replica,
             machine,

@@ -1,10 +1,6 @@
 """Detects members of an older release, which convert and apply OTLP metrics differently."""
 
-from collections.abc import Callable, Sequence
-
-import grpc.aio
-
-from cluster.service.features import Features
+from cluster.service.features import FeatureGate, Features
 from runtime import Clock
 
 STREAMS = "otlp-series-owners"
@@ -16,9 +12,9 @@ CHECK_INTERVAL_S = 10.0
 class StreamSupport:
     """Whether all other members support STREAMS. The check is repeated, because a member can be rolled back."""
 
-    def __init__(self, clock: Clock, members: Callable[[], Sequence[grpc.aio.Channel]]) -> None:
+    def __init__(self, clock: Clock, gate: FeatureGate) -> None:
         self._clock = clock
-        self._members = members
+        self._gate = gate
         self._is_supported: bool | None = None
         self._checked_s = 0.0
 
@@ -26,5 +22,5 @@ class StreamSupport:
         now_s = self._clock.monotonic_s()
         if self._is_supported is None or now_s >= self._checked_s + CHECK_INTERVAL_S:
             self._checked_s = now_s  # Concurrent requests use the previous result.
-            self._is_supported = await FEATURES.is_supported(STREAMS, self._members())
+            self._is_supported = await self._gate.check(STREAMS)
         return self._is_supported

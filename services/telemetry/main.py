@@ -111,10 +111,7 @@ class TelemetryService(ShardedService[TelemetryConfig]):
             reject_reason=lambda: self.full_disks.reject_reason,
             registry=self.process.metrics,
             update_clock=self.retention_clock.resync_if_clock_jumped,
-            supports_streams=StreamSupport(
-                self.process.runtime.clock,
-                lambda: [channel for each in self.identity.others if (channel := self.channel(each.id)) is not None],
-            ),
+            supports_streams=StreamSupport(self.process.runtime.clock, self.create_feature_gate(FEATURES)),
         )
         FEATURES.register_rpc(self.internal_port.server)
         self.otlp_stores["metrics"] = self.tsdb.ingest_otlp
