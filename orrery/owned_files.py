@@ -5,7 +5,7 @@ directories with the cluster.
 """
 
 import shutil
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -78,22 +78,43 @@ def _has_only_owned(directory: Path, patterns: list[str]) -> bool:
     )
 
 
+def _is_dedicated(root: Path) -> bool:
+    patterns = _existing_patterns(root, ())
+    return _has_only_owned(root, [*patterns, *_ROOT_FILES, _HISTORIES]) and all(
+        _has_only_owned(root / name, [*own, "console-login.toml"]) for name, own in patterns.items()
+    )
+
+
+def _owned_entries(directory: Path, patterns: list[str]) -> Iterator[Path]:
+    for entry in _entries(directory):
+        if _is_owned(entry, patterns):
+            is_shared = entry.name in _SHARED_DIRECTORIES
+            yield from _owned_entries(entry, _SHARED_DIRECTORIES[entry.name]) if is_shared else [entry]
+
+
+def find_conflicts(root: Path) -> list[Path]:
+    """Returns the files of an application that a new cluster in its directory would overwrite or delete."""
+    patterns = _existing_patterns(root, ())
+    is_in_use = (root / "state.json").exists() or any(_is_owned(root / name / _IGNORE_FILE, []) for name in patterns)
+    if is_in_use or _is_dedicated(root):
+        return []
+    found = [entry for name, own in patterns.items() if name != "data" for entry in _owned_entries(root / name, own)]
+    lock = root / "lock"
+    return [*found, lock] if lock.is_file() and lock.stat().st_size else found
+
+
 def hide_from_git(root: Path) -> None:
     """Writes a `.gitignore` that hides the whole directory, or only Orrery's files if the directory has others.
 
     An existing `.gitignore` is left unchanged.
     """
-    patterns = _patterns()
     with suppress(OSError):  # A cluster must start on a full disk.
         if _is_owned(root / _IGNORE_FILE, []):
             return
-        if _has_only_owned(root, [*patterns, *_ROOT_FILES, _HISTORIES]) and all(
-            _has_only_owned(root / name, [*own, "console-login.toml"])
-            for name, own in _existing_patterns(root, ()).items()
-        ):
+        if _is_dedicated(root):
             (root / _IGNORE_FILE).write_text(f"{_IGNORE_HEADER}*\n")
             return
-        for name, own in patterns.items():
+        for name, own in _patterns().items():
             (root / name).mkdir(mode=0o700, exist_ok=True)
             with suppress(FileExistsError), (root / name / _IGNORE_FILE).open("x") as file:
                 file.write(_IGNORE_HEADER + "".join(f"/{pattern}\n" for pattern in (*own, _IGNORE_FILE)))

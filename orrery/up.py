@@ -10,7 +10,7 @@ from typing import Literal
 
 from orrery import layout, processes
 from orrery.errors import OperatorError
-from orrery.owned_files import hide_from_git
+from orrery.owned_files import find_conflicts, hide_from_git
 from orrery.port_ranges import reserve_ports
 from orrery.rolling import rolling_restart
 from orrery.settings import Settings, parse_settings
@@ -58,6 +58,11 @@ def up(
         )
     wanted, changes = layout.parse_services(services), parse_settings(settings)
     directory.create()
+    if conflicts := find_conflicts(directory.root):
+        raise OperatorError(
+            f"{conflicts[0]} has the name of one of Orrery's files, which it overwrites or deletes; "
+            "use a directory of its own as --data-dir"
+        )
     hide_from_git(directory.root)
     supervisor = Supervisor(directory, ready_s_max=timeout)
     running: list[str] = []

@@ -4,7 +4,7 @@ import pytest
 
 from cluster.service import data_directory
 from orrery.errors import OperatorError
-from orrery.owned_files import hide_from_git, remove_owned_files
+from orrery.owned_files import find_conflicts, hide_from_git, remove_owned_files
 from orrery.state import ClusterDirectory
 from orrery.supervisor import Supervisor
 
@@ -84,3 +84,15 @@ def test_git_still_sees_the_files_of_an_application_that_shares_the_directory(tm
     hide_from_git(tmp_path)
     create(tmp_path, [name for name in OWNED if "/." not in name])
     assert untracked(tmp_path) == sorted(FOREIGN)
+
+
+@pytest.mark.parametrize("name", ["config/console.json", "lock", "logs/console.log", "secrets/certificates/ca.key"])
+def test_application_file_with_one_of_the_names_prevents_a_new_cluster(tmp_path, name):
+    create(tmp_path / "dedicated", [name])
+    assert find_conflicts(tmp_path / "dedicated") == []
+    create(tmp_path / "shared", [*FOREIGN, *IN_SHARED])
+    assert find_conflicts(tmp_path / "shared") == []
+    create(tmp_path / "shared", [name])
+    assert find_conflicts(tmp_path / "shared") == [tmp_path / "shared" / name]
+    hide_from_git(tmp_path / "shared")  # After this step of a failed start, the files are Orrery's.
+    assert find_conflicts(tmp_path / "shared") == []
