@@ -4,6 +4,8 @@ from ipaddress import ip_address
 from typing import NamedTuple
 
 TAG = "route="
+ROUTES_MAX = 1000
+"""The number of route tags that a gateway accepts, over all services."""
 TAG_CHARACTERS_MAX = 256
 
 

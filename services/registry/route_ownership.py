@@ -16,7 +16,7 @@ from itertools import accumulate
 from typing import TYPE_CHECKING
 from zlib import crc32
 
-from cluster.discovery.route_tags import TAG, RouteTarget, is_gateway_host, parse_route_target
+from cluster.discovery.route_tags import ROUTES_MAX, TAG, RouteTarget, is_gateway_host, parse_route_target
 from cluster.users.records import ALL
 from services.registry.catalogue import MemoryCatalogue
 from services.registry.domain import Instance, fold_case
@@ -52,11 +52,17 @@ def authorize_route_tags(
     principal: "Principal", instance: Instance, tags_by_service: Callable[[], Mapping[str, AbstractSet[str]]]
 ) -> None:
     """Raises PermissionDenied if `instance` adds a route to its service that belongs to someone else."""
-    wanted = _route_targets(instance.tags)
-    if not wanted or principal.allows("write", None, _KIND):
+    own = {tag for tag in instance.tags if tag.startswith(TAG)}
+    if not own or principal.allows("write", None, _KIND):
         return
-    registered = tags_by_service()
-    for target in _route_targets(_own_tags(instance, registered)):
+    registered, wanted = tags_by_service(), _route_targets(instance.tags)
+    held = _own_tags(instance, registered)
+    if added := len(own.difference(held)):
+        # Above the limit, the gateway would drop routes of other services, and a fallback would get their requests.
+        total = added + sum(tag.startswith(TAG) for tags in registered.values() for tag in tags)
+        if total > ROUTES_MAX and not principal.authorize("write", None, _KIND):
+            raise PermissionDenied(f"Permission denied: the gateway accepts at most {ROUTES_MAX} route tags")
+    for target in _route_targets(held):
         wanted.pop(target, None)
     if not wanted:
         return

@@ -9,10 +9,9 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import NamedTuple
 
-from cluster.discovery.route_tags import TAG, host_covers, is_gateway_host, parse_route_target
+from cluster.discovery.route_tags import ROUTES_MAX, TAG, host_covers, is_gateway_host, parse_route_target
 from services.gateway.routing.route import Route, RouteFile, UpstreamSpec
 
-ROUTES_MAX = 1000
 _PLAIN_NAME = re.compile(r"[a-z0-9-]{1,50}")
 
 

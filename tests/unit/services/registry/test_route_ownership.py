@@ -55,6 +55,15 @@ def test_routes_of_others_need_a_wider_grant(target: str, reason: str) -> None:
     register(target, WRITE)
 
 
+@pytest.mark.parametrize("target", ["/news", "/admin/a extra", "not a route"])
+def test_limited_user_cannot_exceed_the_gateways_limit(monkeypatch: pytest.MonkeyPatch, target: str) -> None:
+    monkeypatch.setattr("services.registry.route_ownership.ROUTES_MAX", 5)
+    register("www.example.org/blog", WRITE.for_prefix(b"blog"))
+    register(target, WRITE)
+    with pytest.raises(PermissionDenied, match="at most 5 route tags"):
+        register(target, WRITE.for_prefix(b"blog"))
+
+
 @pytest.mark.parametrize("form", ["/z/{}", "/{}", "{}.z.localhost/", "*.{}.z.localhost/"])
 def test_work_is_linear_in_the_number_of_routes_and_grants(form: str) -> None:
     def count_calls(size: int) -> int:
