@@ -7,6 +7,7 @@ import operator
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import lru_cache
 from ipaddress import ip_address, ip_network
 from typing import TypeAlias
 
@@ -139,9 +140,12 @@ def _arn_like(value: str) -> ValuePredicate:
     return test
 
 
+_parse_address = lru_cache(maxsize=1024)(ip_address)
+
+
 def _ip_in_network(value: str) -> ValuePredicate:
     network = ip_network(value, strict=False)
-    return lambda found: ip_address(found) in network
+    return lambda found: _parse_address(found) in network
 
 
 def _bool_equals(value: str) -> ValuePredicate:

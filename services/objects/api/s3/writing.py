@@ -1,10 +1,12 @@
 """PutObject, DeleteObject and DeleteObjects."""
 
 import asyncio
+from itertools import starmap
 
 from msgspec.structs import replace
 
 from runtime.failpoints import failpoint, register
+from services.objects.access.authorization import applicable_policies
 from services.objects.access.request import ConditionContext
 from services.objects.api.s3.conditions import make_condition as condition_of
 from services.objects.api.s3.conditions import write_condition
@@ -30,6 +32,7 @@ from services.objects.rules.lifecycle import expiration_header
 from services.objects.xml_documents import Content, Element, malformed_xml_error, parse_large
 
 DELETIONS_MAX = 1000
+POLICY_CHECKS_AT_ONCE = 25
 
 BEFORE_DELETE, AFTER_DELETE = register("objects.delete.before"), register("objects.delete.after")
 
@@ -98,7 +101,16 @@ async def _delete_objects(call: S3Request) -> S3Response:
     if not 1 <= len(wanted) <= DELETIONS_MAX:
         raise malformed_xml_error()
     is_quiet = (document.child_text("Quiet") or "").lower() == "true"
-    results = await asyncio.gather(*(_delete_batch_entry(call, each) for each in wanted))
+    # Each entry is authorized separately, which takes milliseconds with a large policy. They then start in groups.
+    policies = applicable_policies(call.user, await call.find_bucket())
+    group_size = POLICY_CHECKS_AT_ONCE if policies else DELETIONS_MAX
+
+    async def delete_in_turn(position: int, entry: Element) -> tuple[str, Content]:
+        for _ in range(position // group_size):
+            await asyncio.sleep(0)
+        return await _delete_batch_entry(call, entry)
+
+    results = await asyncio.gather(*starmap(delete_in_turn, enumerate(wanted)))
     return xml_response("DeleteResult", [result for result in results if result[0] == "Error" or not is_quiet])
 
 

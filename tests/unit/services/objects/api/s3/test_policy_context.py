@@ -1,6 +1,8 @@
 """Each operation supplies the condition keys, and checks the additional actions, that AWS documents for it."""
 
+import asyncio
 import json
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -17,6 +19,8 @@ from services.objects.access.request import AccessRequest
 from services.objects.access.shared_users import POLICY_PREFIX, SharedUsers
 from services.objects.api.s3 import signature_v2
 from services.objects.api.s3.handler import S3Handler
+from services.objects.api.s3.operation import S3Request
+from services.objects.api.s3.writing import POLICY_CHECKS_AT_ONCE
 from services.objects.records import AccessKey, Bucket, User
 from tests.unit.cluster.users.local_users import LocalUsers
 from tests.unit.services.objects.api.s3.client import ANN_KEY, Reply, S3Client
@@ -101,6 +105,19 @@ async def test_version_id_comes_from_a_batch_entry_or_a_copy_source(ann: S3Clien
         assert (await ann("PUT", target, x_amz_copy_source=f"anns/a?versionId={version}")).status == DENIED
         assert (await ann("PUT", target, x_amz_copy_source="anns/a")).status == 200
     assert await batch_error(ann) is None
+
+
+async def test_entries_of_a_batch_are_authorized_in_groups(ann: S3Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    await deny(ann, "s3:DeleteObject")
+    turn, checks = 0, Counter[int]()
+    monkeypatch.setattr(S3Request, "audit_denial", lambda *_: checks.update([turn]))
+    body = "".join(f"<Object><Key>{number}</Key></Object>" for number in range(200))
+    request = asyncio.ensure_future(ann("POST", "/anns?delete", f"<Delete>{body}</Delete>".encode()))
+    while not request.done():
+        turn += 1
+        await asyncio.sleep(0)
+    assert (request.result().status, checks.total()) == (200, 200)
+    assert max(checks.values()) <= 2 * POLICY_CHECKS_AT_ONCE
 
 
 async def test_deleting_a_version_is_a_separate_action(ann: S3Client, version: str) -> None:
