@@ -104,6 +104,8 @@ class Catalog(Struct):
             raise SearchError(ILLEGAL_ARGUMENT, f"a request can name at most {EXPRESSION_PARTS_MAX} indexes")
         if expansion.is_strict and len(parts) > 1 and "_all" in parts:
             raise SearchError("invalid_index_name_exception", "[_all] cannot be part of a list of indexes; use [*]")
+        if expansion.is_strict and any(part.lstrip("-").startswith("<") for part in parts):
+            raise SearchError(ILLEGAL_ARGUMENT, "date math in index names is not supported")
         follows_pattern = False
         for at, part in enumerate("*" if each == "_all" else each for each in parts):
             if part.startswith("-") and expansion.is_strict and not follows_pattern:

@@ -28,6 +28,8 @@ from services.search.mapping.mapping import Mapping
 from services.search.permissions import Caller
 from services.search.records import Change, Outcome, Records, Write, WriteDocuments, group_of
 
+RESOLUTIONS_AT_ONCE = 200
+"""The number of index names that a bulk request resolves and authorizes before it yields."""
 COMMAND_WRITES_MAX = 1000
 INLINE_VALIDATION_BYTES_MAX = 16 << 10
 FAILURES = (SearchError, ReplicaError, IndexBusy, QueryFailed)
@@ -227,6 +229,8 @@ class DocumentStore:
         resolved: dict[str, Index | Exception] = {}
         for name, consecutive in groupby(run, attrgetter("index")):
             if name not in resolved:
+                if len(resolved) % RESOLUTIONS_AT_ONCE == RESOLUTIONS_AT_ONCE - 1:
+                    await asyncio.sleep(0)
                 try:
                     if catalog.single(name, caller, "write") is None and name in creating:
                         catalog = await self._catalog.create(name, {}, caller, if_missing=True)

@@ -69,6 +69,7 @@ def test_an_exclusion_protects_what_it_names_or_fails_the_request():
             for status, expression in (
                 (400, "z*,-zkeep"),
                 (400, "z1,_all"),
+                (400, "z*,%3C-z1%3E"),
                 (404, "-z1,z*"),
                 (404, "z1,z2,-z1"),
                 (404, "z*,-typo"),
