@@ -44,13 +44,13 @@ class SeriesLimits(NamedTuple):
     per_metric: int
     retained: int
 
-    def error(self, state: TsdbState, name: str) -> str:
-        """Returns the reason that a metric cannot have another series, or an empty string."""
-        if len(state.active) >= self.active:
+    def error(self, state: TsdbState, name: str, planned: int = 0, planned_of_metric: int = 0) -> str:
+        """Returns the reason that a metric cannot have another series after the planned ones, or an empty string."""
+        if len(state.active) + planned >= self.active:
             return f"the limit of {self.active} active series is reached (tsdb.active_series_max)"
-        if state.active_by_metric[name] >= self.per_metric:
+        if state.active_by_metric[name] + planned_of_metric >= self.per_metric:
             return f"{name[:200]} has reached the limit of {self.per_metric} series (tsdb.metric_series_max)"
-        if len(state.series.ids) >= self.retained:
+        if len(state.series.ids) + planned >= self.retained:
             return f"the limit of {self.retained} retained series is reached (tsdb.retained_series_max)"
         return ""
 

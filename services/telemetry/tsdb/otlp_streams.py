@@ -4,6 +4,7 @@ The first stream that writes a series becomes its owner in the replicated state.
 the owner appears to have ended. Decision: docs/decisions/0113-otlp-stream-identity.md.
 """
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
@@ -129,7 +130,7 @@ class StreamAssigner:
                 if (owner := self._machine.state.owners.get(series)) and owner.stream == group.stream.id:
                     request_ms[series] = group.last_ms
             await pacer.record_work(_LOOKUP_COST_US)
-        claims, claimed = list[Claim](), dict[Labels, int]()
+        claims, claimed, planned = list[Claim](), dict[Labels, int](), Counter[str]()
         for group in unassigned:
             stream = group.stream
             for value in stream.label_values():
@@ -140,7 +141,7 @@ class StreamAssigner:
                     for each, owner in others.items()
                 ):
                     claimed |= dict.fromkeys(candidate, stream.id)
-                    if self._writer.accepts(candidate[0], group.last_ms):
+                    if self._writer.admit(candidate[0], group.last_ms, planned):
                         owner = Owner(stream.id, stream.instrument, group.last_ms, bool(others))
                         claims.append(Claim(candidate, owner, [each.stream for each in others.values()]))
                     break

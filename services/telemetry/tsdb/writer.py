@@ -111,13 +111,19 @@ class SampleWriter:
     def _newest_ms(self) -> int:
         return min(TIME_MS_MAX, int(self._clock.wall_s() * 1000) + AHEAD_MS_MAX)
 
-    def accepts(self, labels: Labels, time_ms: int) -> bool:
-        """Returns whether a sample is valid and, according to the local replica, within the series limits."""
-        state = self._machine.state
-        return self.oldest_ms() <= time_ms <= self._newest_ms() and (
-            labels in state.series.ids
-            or not (self.limits.error(state, metric_name(labels)) or label_validation_error(labels))
-        )
+    def admit(self, labels: Labels, time_ms: int, planned: Counter[str]) -> bool:
+        """Returns whether a sample is valid and, according to the local replica, within the series limits.
+
+        `planned` counts the new series that were admitted before: by metric name, and in total under the empty name.
+        """
+        state, name = self._machine.state, metric_name(labels)
+        if not self.oldest_ms() <= time_ms <= self._newest_ms():
+            return False
+        if labels not in state.series.ids:
+            if self.limits.error(state, name, planned[""], planned[name]) or label_validation_error(labels):
+                return False
+            planned.update(("", name))
+        return True
 
     async def write(self, batch: SampleBatch) -> WriteResult:
         """Returns once the valid samples are durable. Raises ReplicaError, after which the write can be repeated."""

@@ -146,6 +146,14 @@ async def test_owners_exist_only_for_stored_series() -> None:
         assert not store.state.owners
 
 
+@pytest.mark.parametrize("limit", ["active_series_max", "metric_series_max"])
+async def test_one_request_claims_no_more_series_than_the_limits_allow(limit: str) -> None:
+    async with local_store(**{limit: 2}) as store:
+        await store.ingest_otlp(export(*(gauge(1, labels={"n": str(number)}) for number in range(5))))
+        assert {*store.state.owners} == {*await store.read()}
+        assert len(store.state.owners) == 2
+
+
 async def test_during_an_upgrade_streams_are_separated_without_stored_owners() -> None:
     async with local_store() as store:
         set_upgraded(store, False)
