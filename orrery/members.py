@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 from orrery.errors import OperatorError
 from orrery.layout import cluster_nodes, resolve_node
+from orrery.owned_files import reject_foreign_data
 from orrery.registry_discovery import RegistryDiscovery, parse_addresses
 from orrery.state import ClusterDirectory, ClusterState, NodeState
 from orrery.supervisor import Supervisor
@@ -40,6 +41,7 @@ def add(directory: ClusterDirectory, *, service: str, wait: float, registry: str
     with directory.locked():
         state = directory.require_state()
         name = _next_node_name(state, service)
+        reject_foreign_data(directory.data_path(name))
         state.nodes[name] = NodeState(service)
         node = resolve_node(state, name)
         supervisor.require_free_ports(state, [node])

@@ -10,6 +10,7 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
 
+from orrery.errors import OperatorError
 from orrery.state import BACKUP_SCRATCH
 from services.deployment.catalogue import SERVICES
 
@@ -57,16 +58,22 @@ def _entries(directory: Path) -> list[Path]:
     return sorted(directory.iterdir()) if directory.is_dir() else []
 
 
-def is_foreign_data(directory: Path) -> bool:
+def _is_foreign_data(directory: Path) -> bool:
     """Returns whether a directory with the name of a node has files, but no member's identity."""
     names = {entry.name for entry in _entries(directory)}
     return _IDENTITY_FILE not in names and not names <= _MOUNTS
 
 
+def reject_foreign_data(directory: Path) -> None:
+    """Raises OperatorError if the directory of a new node has files, which its removal would delete."""
+    if _is_foreign_data(directory):
+        raise OperatorError(f"{directory} has files that Orrery did not create; move them or use another --data-dir")
+
+
 def _existing_patterns(root: Path, nodes: Collection[str]) -> dict[str, list[str]]:
     """Returns `_patterns`, in which a node's data is that of one of `nodes` or of a former member."""
     named = [each for each in _entries(root / "data") if each.is_dir() and _is_owned(each, _NODES)]
-    former = [each.name for each in named if not is_foreign_data(each)]
+    former = [each.name for each in named if not _is_foreign_data(each)]
     return _patterns() | {"data": [*nodes, *former, *_BACKUP_DIRECTORIES]}
 
 

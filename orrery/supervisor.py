@@ -22,7 +22,7 @@ from orrery.console.idle import CERTIFICATE, exec_idle_listener, open_listening_
 from orrery.errors import OperatorError
 from orrery.keys import create_key_file
 from orrery.logs import format_log_line, last_lines, node_of_line
-from orrery.owned_files import is_foreign_data
+from orrery.owned_files import reject_foreign_data
 from orrery.ports import port_unavailable_reason
 from orrery.preload import preload_services
 from orrery.stable_addresses import find_shared_port_conflicts
@@ -155,8 +155,7 @@ class Supervisor:
             for name in names or layout.node_names(service, state.profile):
                 state.nodes[name] = there.get(name) or NodeState(service)
         for path in map(self.directory.data_path, sorted(state.nodes.keys() - earlier_names)):
-            if is_foreign_data(path):
-                raise OperatorError(f"{path} has files that Orrery did not create; move them or use another --data-dir")
+            reject_foreign_data(path)
         layout.cluster_nodes(state)  # Validates the port range.
         self._merge_settings(state, settings or {}, there)
         return state

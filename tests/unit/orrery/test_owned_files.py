@@ -3,6 +3,7 @@ import subprocess
 import pytest
 
 from cluster.service import data_directory
+from orrery import members
 from orrery.errors import OperatorError
 from orrery.owned_files import find_conflicts, hide_from_git, remove_owned_files
 from orrery.state import ClusterDirectory
@@ -70,6 +71,16 @@ def test_new_node_does_not_take_a_directory_with_foreign_files(tmp_path):
     assert list(supervisor.prepare_state(["kv"], "127.0.0.1", None, "small").nodes) == ["kv-1"]
     with pytest.raises(OperatorError, match="cache-1 has files that Orrery did not create"):
         supervisor.prepare_state(["cache"], "127.0.0.1", None, "small")
+
+
+def test_added_node_does_not_take_a_directory_with_foreign_files(tmp_path, monkeypatch):
+    directory = ClusterDirectory(str(tmp_path))
+    directory.create()
+    directory.save(Supervisor(directory).prepare_state(["gateway"], "127.0.0.1", None, "standard"))
+    create(tmp_path, [f"data/{members.unused_node_names(directory.require_state(), 'gateway')[0]}/page.html"])
+    monkeypatch.setattr(Supervisor, "require_free_ports", lambda *_: pytest.fail("the node is being created"))
+    with pytest.raises(OperatorError, match="has files that Orrery did not create"):
+        members.add(directory, service="gateway", wait=0, registry=None)
 
 
 def test_git_ignores_a_dedicated_directory(tmp_path):
