@@ -99,6 +99,7 @@ class _WriteAuthorizer:
         serialize_route_changes(self._principal, plan, self._catalogue)
         if self._principal.holds_cluster_key:
             return
+        planned_tags: set[tuple[str, str]] = set()
         for key in {**plan.guards, **plan.writes}:
             stored, write = self._catalogue.get_stored(key), plan.writes.get(key)
             records = (stored.value if stored is not None else None, write.value if write is not None else None)
@@ -108,7 +109,7 @@ class _WriteAuthorizer:
                 elif isinstance(record, CheckRecord):
                     self._require_owner(key.name, record.definition.instance_id)
             if isinstance(records[1], Instance):
-                authorize_route_tags(self._principal, records[1], self._catalogue.services)
+                authorize_route_tags(self._principal, records[1], self._catalogue.services, planned_tags)
             # The first registration creates the shared node.
             if key.kind is KeyKind.NODE and write is not None and records != (None, self._shared):
                 self._require_node(key.name)

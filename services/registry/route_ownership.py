@@ -49,17 +49,24 @@ def serialize_route_changes(principal: "Principal", plan: WritePlan, catalogue: 
 
 
 def authorize_route_tags(
-    principal: "Principal", instance: Instance, tags_by_service: Callable[[], Mapping[str, AbstractSet[str]]]
+    principal: "Principal",
+    instance: Instance,
+    tags_by_service: Callable[[], Mapping[str, AbstractSet[str]]],
+    planned: set[tuple[str, str]],
 ) -> None:
-    """Raises PermissionDenied if `instance` adds a route to its service that belongs to someone else."""
+    """Raises PermissionDenied if `instance` adds a route that belongs to someone else, or exceeds ROUTES_MAX.
+
+    `planned` collects the services and tags that the instances of one transaction add.
+    """
     own = {tag for tag in instance.tags if tag.startswith(TAG)}
     if not own or principal.allows("write", None, _KIND):
         return
     registered, wanted = tags_by_service(), _route_targets(instance.tags)
     held = _own_tags(instance, registered)
-    if added := len(own.difference(held)):
+    if added := own.difference(held):
+        planned.update((fold_case(instance.service), tag) for tag in added)
         # Above the limit, the gateway would drop routes of other services, and a fallback would get their requests.
-        total = added + sum(tag.startswith(TAG) for tags in registered.values() for tag in tags)
+        total = len(planned) + sum(tag.startswith(TAG) for tags in registered.values() for tag in tags)
         if total > ROUTES_MAX and not principal.authorize("write", None, _KIND):
             raise PermissionDenied(f"Permission denied: the gateway accepts at most {ROUTES_MAX} route tags")
     for target in _route_targets(held):

@@ -27,7 +27,7 @@ def register(target: str, grant: Grant) -> None:
     users.set_user("ann", WRITE.for_name(b"shop"))
     users.set_user("bob", grant)
     principal = users.access.principal(users.directory.users["bob"])
-    authorize_route_tags(principal, Instance("node", "1", "blog", tags=(f"route={target}",)), lambda: REGISTERED)
+    authorize_route_tags(principal, Instance("node", "1", "blog", tags=(f"route={target}",)), lambda: REGISTERED, set())
 
 
 @pytest.mark.parametrize(
@@ -64,6 +64,17 @@ def test_limited_user_cannot_exceed_the_gateways_limit(monkeypatch: pytest.Monke
         register(target, WRITE.for_prefix(b"blog"))
 
 
+def test_instances_of_one_transaction_share_the_gateways_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("services.registry.route_ownership.ROUTES_MAX", 1)
+    users = LocalUsers("registry", SystemClock())
+    users.set_user("bob", WRITE.for_prefix(b"blog"))
+    principal, planned = users.access.principal(users.directory.users["bob"]), set()
+    for number in "12":
+        authorize_route_tags(principal, Instance("node", number, "blog", tags=("route=/a",)), dict, planned)
+    with pytest.raises(PermissionDenied, match="at most 1 route tags"):
+        authorize_route_tags(principal, Instance("node", "3", "blog", tags=("route=/b",)), dict, planned)
+
+
 @pytest.mark.parametrize("form", ["/z/{}", "/{}", "{}.z.localhost/", "*.{}.z.localhost/"])
 def test_work_is_linear_in_the_number_of_routes_and_grants(form: str) -> None:
     def count_calls(size: int) -> int:
@@ -74,7 +85,7 @@ def test_work_is_linear_in_the_number_of_routes_and_grants(form: str) -> None:
         own, foreign = ([f"route={form.format(f'{side}{number}')}" for number in range(size)] for side in "ab")
         with cProfile.Profile() as profile:
             authorize_route_tags(
-                principal, Instance("node", "1", "blog", tags=tuple(own)), lambda: {"shop": {*foreign}}
+                principal, Instance("node", "1", "blog", tags=tuple(own)), lambda: {"shop": {*foreign}}, set()
             )
         return sum(entry.callcount for entry in profile.getstats())
 
