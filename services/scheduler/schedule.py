@@ -106,7 +106,9 @@ class Schedule(Struct, frozen=True, omit_defaults=True):
         old, next_ms, last_ms, started_ms = previous or Progress(self, NEVER, NEVER)
         if isinstance(timing, OneTime) and (self.expression != old.expression or (old.paused and not resuming)):
             due_ms = self.due_after(self.start_ms - 1, 0)
-            return NEVER if due_ms in started_ms or due_ms == last_ms else due_ms
+            # Without `started_ms`, manual runs may have displaced the run of this expression from the history.
+            may_have_run = self.expression == old.expression and not started_ms and due_ms <= last_ms
+            return NEVER if due_ms in started_ms or may_have_run else due_ms
         backfills = isinstance(timing, OneTime) or (self.missed == "all" and self.start_ms > 0 and not last_ms)
         earliest_ms = 0 if backfills and not resuming else min(now_ms, next_ms or now_ms)
         delay_ms = timing.interval_ms if isinstance(timing, Interval) and not timing.starts_immediately else 0

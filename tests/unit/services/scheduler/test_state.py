@@ -78,7 +78,8 @@ def test_resuming_keeps_the_phase_of_an_interval(expression, now_ms, due_ms):
 
 
 @pytest.mark.parametrize(
-    ("last_ms", "started", "due_ms"), [(9000, [9000], 2000), (9000, [2000], NEVER), (2000, [], NEVER)]
+    ("last_ms", "started", "due_ms"),
+    [(9000, [9000], 2000), (9000, [2000], NEVER), (9999, [], NEVER), (NEVER, [], 2000)],
 )
 def test_enabling_runs_a_past_at_time_that_has_had_no_run(last_ms, started, due_ms):
     schedule = replace(JOB, expression="at(1970-01-01T00:00:02)")
