@@ -9,7 +9,7 @@ PROOFS = (
     MutationTest("kept_elsewhere", "broker-replicas", 5),
     MutationTest("quorum_sync", "broker-darkness", 5),
     MutationTest("queue_groups", "broker-queues", 1),
-    MutationTest("queue_quorum", "broker-queues", 2),
+    MutationTest("queue_quorum", "broker-queues", 3),
     MutationTest("queue_copy_first", "broker-queue-moves", 1),
     MutationTest("queue_batch_release", "broker-queue-moves", 7),
 )

@@ -3,6 +3,8 @@
 import asyncio
 import contextlib
 
+import grpc.aio
+
 from cluster.clients.queue import Message, QueueError, Queues
 from cluster.clients.queue import Queue as QueueClient
 from cluster.pb.orrery.broker.v1.broker_pb2 import QueueRequest
@@ -83,9 +85,13 @@ class QueueWorkload:
         """Waits until the queue is empty, then checks for lost and reordered messages."""
         async with self._new_client(runtime) as queues:
             while True:
-                queue = await queues.stub.Describe(QueueRequest(queue=NAME), wait_for_ready=True)
-                if not queue.ready + queue.leased + queue.delayed + queue.behind:
-                    break
+                try:
+                    queue = await queues.stub.Describe(QueueRequest(queue=NAME), wait_for_ready=True)
+                    if not queue.ready + queue.leased + queue.delayed + queue.behind:
+                        break
+                except grpc.aio.AioRpcError as error:
+                    if error.code() is not grpc.StatusCode.UNAVAILABLE:  # A quorum may not have formed again yet.
+                        raise
                 await asyncio.sleep(1)
         self.finished = True
         if lost := self._sent_message_groups.keys() - self._seen:

@@ -5,7 +5,7 @@ from lab.sim.scenario_config import MutationTest
 PROOFS = (
     MutationTest("commit_before_ack", "telemetry-catch-up", 1),
     MutationTest("metrics_read_barrier", "telemetry-catch-up", 1),
-    MutationTest("stale_read_warning", "telemetry", 1),
+    MutationTest("stale_read_warning", "telemetry", 18),
     MutationTest("block_fencing", "telemetry-sealing", 1),
     MutationTest("resume_frozen_head", "telemetry-sealing", 1),
     MutationTest("keep_unsealed_batches", "telemetry-sealing", 1),
