@@ -99,7 +99,8 @@ async def _read_lock_change(
     call: S3Request, action: str, parse: Callable[[bytes], _T], to_headers: Callable[[_T], dict[str, str]]
 ) -> _T:
     """Parses and authorizes a change to a version's lock. Policy conditions read it in the form of upload headers."""
-    call.headers = {name: value for name, value in call.headers.items() if not name.startswith(LOCK_PREFIX)}
+    for name in [name for name in call.headers if name.startswith(LOCK_PREFIX)]:
+        del call.headers[name]
     document = await call.read_document()
     try:
         requested = parse(document)
