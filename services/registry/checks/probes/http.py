@@ -83,19 +83,19 @@ async def _fetch_with_redirects(
 ) -> FetchResponse:
     """Follows redirects and returns the final response. Raises FetchFailed, OSError and ValueError."""
     loop = asyncio.get_running_loop()
-    deadline_s = loop.time() + timeout_s
+    deadline_s, within_s = loop.time() + timeout_s, timeout_s
     probe = build_probe_request(definition)
     for _ in range(REDIRECTS_MAX + 1):
         request = probe.to_outgoing()
         context = None
         if request.url.scheme == "https":
             context = tls.get(verify=not definition.skip_tls_verification, protocol="http/1.1")
-        within_s = max(0.0, round(deadline_s - loop.time(), 3))
         reply = await fetch(net, request, within_s=within_s, limits=LIMITS, tls=context)
         location = reply.headers.get("location")
         if reply.status not in _REDIRECTS or not location or not definition.follows_redirects:
             return reply
         probe = probe.follow_redirect(reply.status, location)
+        within_s = max(0.0, round(deadline_s - loop.time(), 3))
     raise FetchFailed(f"more than {REDIRECTS_MAX} redirects")
 
 
