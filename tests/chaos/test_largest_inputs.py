@@ -126,5 +126,5 @@ def test_largest_inputs_survive_background_work_and_a_restart(tmp_path, monkeypa
         _, errors = run_cases("read", reads)
         failures += find_node_failures(cluster, clients, pids) + errors
         if failures:
-            pytest.fail("\n".join([f"SEED={SEED}; the logs are in {tmp_path}", *failures]), pytrace=False)
+            pytest.fail("\n".join([*failures, f"SEED={SEED}; the logs are in {tmp_path}"]), pytrace=False)
     shutil.rmtree(tmp_path)  # It has several gigabytes, and pytest would keep it.

@@ -16,6 +16,7 @@ key NAME, and omits instances without that key. Every Orrery process has the key
 | `service` | only these services (repeatable) |
 | `tag` | only instances with all of these tags (repeatable) |
 | `passing` | only passing instances, so unhealthy ones are not scraped at all |
+| `label` | only these labels, named without the prefix `__meta_orrery_` (repeatable) |
 
 Each instance is a separate target group, because a group has one set of labels: `__meta_orrery_service`, `_service_id`,
 `_node`, `_address`, `_port`, `_tags` (enclosed in commas, as with Consul), `_health`, `_metadata_<key>` and
@@ -39,7 +40,7 @@ PARAMETERS_MAX = 64
 
 _PREFIX = "__meta_orrery_"
 _NOT_IN_NAMES = re.compile(r"[^a-zA-Z0-9_]")
-_KNOWN = frozenset({"port", "service", "tag", "passing"})
+_KNOWN = frozenset({"port", "service", "tag", "passing", "label"})
 
 
 class PrometheusDiscovery:
@@ -67,6 +68,7 @@ class PrometheusDiscovery:
         services = parameters.get("service") or sorted(catalogue.services())
         tags = parameters.get("tag", ())
         passing_only = parameters.get("passing", ("false",))[0] not in ("false", "0")
+        selected = [_PREFIX + name for name in parameters.get("label", ())]
 
         def target_group(endpoint: Endpoint) -> dict[str, Json] | None:
             if passing_only and endpoint.health is not Health.PASSING:
@@ -74,7 +76,10 @@ class PrometheusDiscovery:
             target = _scrape_address(endpoint, port_name)
             if not target or not all(tag in endpoint.instance.tags for tag in tags):
                 return None
-            return {"targets": [target], "labels": _target_labels(endpoint)}
+            labels = _target_labels(endpoint)
+            if selected:
+                labels = {name: labels[name] for name in selected if name in labels}
+            return {"targets": [target], "labels": labels}
 
         endpoints = [endpoint for service in dict.fromkeys(services) for endpoint in catalogue.endpoints(service)]
         return LazyItems(map(target_group, endpoints))

@@ -11,6 +11,7 @@
 import ssl
 from collections.abc import Sequence
 from typing import NamedTuple
+from urllib.parse import urlencode
 
 import msgspec
 
@@ -32,6 +33,9 @@ _REGISTRY_ALIAS = "consul"
 """The second name under which each registry process registers itself."""
 _PREFIX = "__meta_orrery_"
 _METRICS_KEY = _PREFIX + "metadata_metrics"
+_METADATA_KEYS = ("admin", "metrics", "metrics_path", "metrics_scheme")
+_LABELS = ("service", "service_id", "node", *(f"metadata_{key}" for key in _METADATA_KEYS))
+"""The labels that are requested. An instance's tags and other metadata can have 256 KiB."""
 
 
 class _TargetGroup(msgspec.Struct):
@@ -62,10 +66,10 @@ async def discover_targets(net: Net, registries: Sequence[str], tls: ssl.SSLCont
         try:
             url = f"{scheme}://{address}/v1/sd/prometheus"
             # The admin ports are requested last, so that they include a process that registers between the requests.
-            groups, is_complete = await _fetch_target_groups(net, url, tls)
+            groups, is_complete = await _fetch_target_groups(net, url, "", tls)
             for port in ("admin", "metrics"):
                 if port == "admin" or not is_complete or any(_METRICS_KEY in group.labels for group in groups):
-                    preferred, has_all = await _fetch_target_groups(net, f"{url}?port={port}", tls)
+                    preferred, has_all = await _fetch_target_groups(net, url, port, tls)
                     groups, is_complete = preferred + groups, is_complete and has_all
         except (FetchFailed, ValueError, *DECODE_ERRORS) as error:
             failure = f"{address}: {error}"
@@ -74,11 +78,18 @@ async def discover_targets(net: Net, registries: Sequence[str], tls: ssl.SSLCont
     raise FetchFailed(failure)
 
 
-async def _fetch_target_groups(net: Net, url: str, tls: ssl.SSLContext | None) -> tuple[list[_TargetGroup], bool]:
+async def _fetch_target_groups(
+    net: Net, url: str, port: str, tls: ssl.SSLContext | None
+) -> tuple[list[_TargetGroup], bool]:
     """Returns the target groups within the first RESPONSE_BYTES_MAX bytes of a response, and whether that is all."""
     headers = [("authorization", token)] if (token := authorization_of(net)) else []
-    request, limits = prepare_request(parse_url(url), headers=headers), FetchLimits(body_bytes_max=RESPONSE_BYTES_MAX)
-    response = await fetch(net, request, within_s=TIMEOUT_S, limits=limits, tls=tls)
+    limits = FetchLimits(body_bytes_max=RESPONSE_BYTES_MAX)
+    for labels in (_LABELS, ()):  # A registry of release dcfef0c4 rejects the parameter `label`.
+        query = urlencode({"port": port, "label": labels}, doseq=True)
+        request = prepare_request(parse_url(f"{url}?{query}"), headers=headers)
+        response = await fetch(net, request, within_s=TIMEOUT_S, limits=limits, tls=tls)
+        if response.status != 400:
+            break
     if response.status != 200:
         raise FetchFailed(f"HTTP status {response.status}")
     body = response.body

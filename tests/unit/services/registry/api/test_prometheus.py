@@ -58,6 +58,12 @@ async def test_query_parameters_select_targets(registry: Registry, query: str, t
     assert [target for group in groups for target in group["targets"]] == targets
 
 
+async def test_label_parameter_selects_labels(registry: Registry) -> None:
+    kv, web = (await registry.get("/v1/sd/prometheus?port=&label=service&label=metadata_admin")).json
+    assert kv["labels"] == {"__meta_orrery_service": "kv", "__meta_orrery_metadata_admin": "10.0.0.1:2391"}
+    assert web == {"targets": ["[2001:db8::1]:80"], "labels": {"__meta_orrery_service": "web"}}
+
+
 async def test_wildcard_admin_address_uses_service_address(registry: Registry) -> None:
     for admin in ("0.0.0.0:9", "[::]:9"):
         instance = Instance("kv-1", "kv-1", "kv", port=2379, metadata={"admin": admin})

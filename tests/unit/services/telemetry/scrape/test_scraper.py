@@ -5,6 +5,7 @@ import json
 from collections.abc import AsyncIterator
 from ipaddress import ip_network
 from typing import Any, cast
+from urllib.parse import parse_qs
 
 import pytest
 
@@ -34,22 +35,27 @@ class Site:
         """The metadata of each instance, or None while the registry fails."""
         self.pages: dict[str, bytes] = {}
         self.requested: list[str] = []
+        self.selects_labels = True
+        """False for a registry that rejects the parameter `label`."""
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         target = (await reader.readuntil(b"\r\n\r\n")).split()[1].decode()
         self.requested.append(target)
-        body = self.pages.get(target[1:])
+        status, body = 200, self.pages.get(target[1:])
         if target.startswith("/v1/sd/prometheus") and self.instances is not None:
-            port = target.partition("?port=")[2]
-            groups = [self._group(name, meta) for name, meta in self.instances.items() if not port or port in meta]
-            body = json.dumps(groups).encode()
-        status, body = (500, b"") if body is None else (200, body)
+            query = parse_qs(target.partition("?")[2])
+            port, selected = query.get("port", [""])[0], query.get("label")
+            found = [(name, meta) for name, meta in self.instances.items() if not port or port in meta]
+            body = json.dumps([self._group(name, meta, selected) for name, meta in found]).encode()
+            status = 400 if selected and not self.selects_labels else 200
+        status, body = (500, b"") if body is None else (status, body)
         writer.write(b"HTTP/1.1 %d X\r\ncontent-length: %d\r\n\r\n%s" % (status, len(body), body))
         writer.close()
 
-    def _group(self, name: str, metadata: dict[str, str]) -> object:
+    def _group(self, name: str, metadata: dict[str, str], selected: list[str] | None) -> object:
         labels = {"service": name, "service_id": name, "node": "n", "metadata_metrics_path": f"/{name}"}
         labels |= {f"metadata_{key}": value for key, value in metadata.items()}
+        labels = {key: value for key, value in labels.items() if not selected or key in selected}
         return {"targets": [self.address], "labels": {f"__meta_orrery_{key}": value for key, value in labels.items()}}
 
     def scraper(self, *denied: str) -> Scraper:
@@ -160,12 +166,23 @@ async def test_oversized_target_is_omitted_and_reported(site: Site) -> None:
     assert monitor.notices()
 
 
+async def test_unused_metadata_does_not_count_towards_the_size_of_the_list(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(discovery, "RESPONSE_BYTES_MAX", 2000)
+    monitor = site.monitor_jobs()
+    site.instances = {"large": {"text": "x" * 5000}, "last": {}}
+    await site.run_round(site.scraper())
+    assert (await site.targets()).keys() == {"large", "last"}
+    assert not monitor.notices()
+
+
 async def test_oversized_list_of_instances_is_used_in_part_and_reported(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(discovery, "RESPONSE_BYTES_MAX", 2000)
     monitor, scraper = site.monitor_jobs(), site.scraper()
-    site.instances = {"known": {}}
+    site.instances, site.selects_labels = {"known": {}}, False
     await site.run_round(scraper)
     assert not monitor.notices()
     large = {"text": '{"targets":' * 500}
