@@ -22,6 +22,8 @@ FLUSH_INTERVAL_S = 0.25
 """Seconds between access log flushes. Each flush reopens the file, so it can be rotated at any time."""
 BUFFERED_LINES_MAX = 100_000
 """Maximum number of buffered access log lines. Further lines are dropped, and a counter records them."""
+_CREDENTIALS = re.compile(rb"([?&](?:token|Signature|X-Amz-Signature|X-Amz-Security-Token|x-amz-security-token)=)[^&]+")
+"""The query parameters in which Consul's clients and presigned URLs carry credentials."""
 _log = logging.getLogger(__name__)
 _encode = msgspec.json.Encoder().encode
 
@@ -43,6 +45,8 @@ class AccessLog:
             return
         at = datetime.fromtimestamp(self._clock.wall_s() - took_s, UTC).isoformat(timespec="milliseconds")
         target = exchange.target
+        if b"?" in target:
+            target = _CREDENTIALS.sub(rb"\1...", target)
         if secrets is not None:
             target = secrets.sub(rb"\1...", target)
         line = {

@@ -28,6 +28,21 @@ async def test_log_line_records_request_outcome() -> None:
     assert (refused["status"], refused["server"], refused["why"]) == (400, "", "the path contains a . or .. segment")
 
 
+async def test_credentials_in_the_query_are_not_logged() -> None:
+    written: list[bytes] = []
+
+    async def append(data: bytes) -> None:
+        written.append(data)
+
+    async with running_proxy(respond_with(OK)) as run:
+        log = run.proxy.access_log = AccessLog(append, StoppedClock())
+        query = b"token=a&next_token=b&X-Amz-Security-Token=c&X-Amz-Signature=d"
+        await run.request(b"GET /?%b HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n" % query)
+        await log.flush()
+    logged = json.loads(b"".join(written))["target"]
+    assert logged == "/?token=...&next_token=b&X-Amz-Security-Token=...&X-Amz-Signature=..."
+
+
 async def test_log_records_client_address_behind_trusted_proxy() -> None:
     written: list[bytes] = []
 
