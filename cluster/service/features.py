@@ -29,10 +29,6 @@ class Features:
             (grpc.method_handlers_generic_handler(self._grpc_service, {self._method: handler}),)
         )
 
-    async def is_supported(self, feature: str, members: Sequence[grpc.aio.Channel]) -> bool:
-        """Returns whether all `members` support `feature`. An unreachable member counts as supporting it."""
-        return all(each is None or feature in each for each in await asyncio.gather(*map(self.query, members)))
-
     async def query(self, member: grpc.aio.Channel) -> frozenset[str] | None:
         """Returns the features of a member, or None if it is unreachable."""
         call = member.unary_unary(f"/{self._grpc_service}/{self._method}", bytes, bytes)

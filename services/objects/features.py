@@ -15,5 +15,4 @@ SUPPORTED = (
     NOTIFICATIONS,
 )
 
-_FEATURES = Features(SERVICE, METHOD, SUPPORTED)
-register_features_rpc, is_feature_supported = _FEATURES.register_rpc, _FEATURES.is_supported
+FEATURES = Features(SERVICE, METHOD, SUPPORTED)

@@ -40,7 +40,7 @@ from services.objects.drives.local import LocalDrive
 from services.objects.drives.remote import drive_handlers
 from services.objects.errors import S3Error
 from services.objects.expirer import LifecycleExpirer
-from services.objects.features import is_feature_supported, register_features_rpc
+from services.objects.features import FEATURES
 from services.objects.metadata.cluster import ListDrives
 from services.objects.metadata.interface import Metadata, ShardState
 from services.objects.metadata.replicated import NAME, RemoteMetadata, ReplicatedMetadata
@@ -97,7 +97,8 @@ class ObjectsService(ShardedService[ObjectsConfig]):
             self.drives, process.runtime.random, budget, self._on_fragments_missing, self._refresh_drives
         )
         self.data.readers.register_rpc_handler(self.internal_port.server)
-        register_features_rpc(self.internal_port.server)
+        FEATURES.register_rpc(self.internal_port.server)
+        self._features = self.create_feature_gate(FEATURES)
         section = config.objects
         denied = [*map(ip_network, section.networks_denied)]
         brokers = section.brokers or PolledSource(lambda: process.presence.member_addresses("broker", "grpc"))
@@ -239,7 +240,7 @@ class ObjectsService(ShardedService[ObjectsConfig]):
             sender=self._sender,
             may_send=self._may_send,
             lacks_room=lambda: self.full_disks.reject_reason,
-            supports=lambda feature: is_feature_supported(feature, self._peer_channels()),
+            supports=self._features.check,
             users=self.process.users,
             shared_users=None if self.process.users is None else SharedUsers(self.process.users.access),
         )
