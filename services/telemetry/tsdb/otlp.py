@@ -18,16 +18,14 @@ A parsed message can be 60 times larger than its encoding, so a request is parse
 import asyncio
 import math
 from collections import Counter
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Sequence
 from hashlib import blake2b
-from itertools import accumulate
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 from google.protobuf.message import DecodeError
 from opentelemetry.proto.metrics.v1 import metrics_pb2 as pb
 
-from services.telemetry.promql import format_value
 from services.telemetry.records.truncation import truncate_text
 from services.telemetry.records.wire import (
     LENGTH_DELIMITED,
@@ -38,25 +36,21 @@ from services.telemetry.records.wire import (
 )
 from services.telemetry.series import NAME_LABEL, Labels
 from services.telemetry.tsdb.deltas import RECENT_DELTAS_MAX
-from services.telemetry.tsdb.labels import LABEL_BYTES_MAX, LABELS_MAX, label_validation_error, make_labels
+from services.telemetry.tsdb.labels import LABEL_BYTES_MAX, label_validation_error, make_labels
 from services.telemetry.tsdb.otlp_labels import (
-    STREAM_LABEL,
     attribute_labels,
     read_attributes,
     rename_reserved,
-    text_size_bytes,
-    truncate_labels,
     truncate_value,
 )
 from services.telemetry.tsdb.otlp_names import translate_metric_name, unit_suffixes
-from services.telemetry.tsdb.otlp_streams import Stream, StreamPoints, stable_hash
+from services.telemetry.tsdb.otlp_series import Metric, Origin, PointTranslator, Scope
+from services.telemetry.tsdb.otlp_streams import StreamPoints, stable_hash
 from services.telemetry.tsdb.runs import STALE
 from services.telemetry.tsdb.state import FamilyMetadata
 from services.telemetry.tsdb.writer import SampleBatch, WriteResult
 
 REQUEST_SAMPLES_MAX = 200_000
-BUCKETS_MAX = 1000
-"""Maximum number of buckets or quantiles of a data point."""
 ATTRIBUTES_MAX = 256
 """Maximum number of attributes of a resource that are read."""
 PIECE_BYTES_MAX = 256 << 10
@@ -73,59 +67,16 @@ _TARGET_INFO = "target_info"
 _TARGET_VALUE_BYTES = (LABEL_BYTES_MAX, 1024, 256, 64)
 """The lengths to which the values of `target_info` are truncated in turn, until the series is within its limit."""
 _TARGET_ARRAY_BYTES_MAX = 32 << 10
-_BOUND_LABELS = {"histogram": ("le",), "summary": ("quantile",)}
 _SCOPE_NAME_BYTES_MAX = 96
-_ADDED_BYTES_MAX = 256
-"""The room that a name's suffix, a bound and STREAM_LABEL can take in a series."""
 _SIMULTANEOUS_DELTAS_MAX = RECENT_DELTAS_MAX // 2
 """The number of deltas with one series and time in a request that get their own IDs. The last includes all others."""
-_Shape = tuple[tuple[str, str, int], ...]
-"""The key and value type of each attribute of a point and, if labels join or omit values, the length of each value."""
-
-
-class _Scope(NamedTuple):
-    """An instrumentation scope."""
-
-    name: str
-    library: int
-    """A hash of the name and the attributes."""
-    version: int
-    """A hash of the version and the schema URL."""
-
-
-class _Origin(NamedTuple):
-    """The resource and scope of data points."""
-
-    identity: dict[str, str]
-    """The labels `job` and `instance`."""
-    scope: _Scope
-    digest: bytes
-    """A hash of the encoded resource and scope."""
-
-
-class _Metric(NamedTuple):
-    """The properties that the data points of a metric share."""
-
-    otlp_name: str
-    name: str
-    unit: str
-    kind: str
-    is_delta: bool
-    streams: dict[_Shape, Stream]
-
-    def stream(self, scope: _Scope, shape: _Shape) -> Stream:
-        """Returns the stream of the points whose attributes have a shape."""
-        if (stream := self.streams.get(shape)) is None:
-            instrument = stable_hash((scope.library, self.otlp_name, [key for key, _, _ in shape]))
-            stream_id = 0 if self.is_delta else stable_hash((instrument, scope.version, self.unit, self.kind, shape))
-            stream = self.streams[shape] = Stream(scope.name, instrument, stream_id)
-        return stream
 
 
 class OtlpConverter:
     """Converts one OTLP metrics export request to Prometheus series and samples."""
 
-    def __init__(self, *, has_delta_ids: bool) -> None:
+    def __init__(self, translator: PointTranslator, *, has_delta_ids: bool) -> None:
+        self._translator = translator
         self._has_delta_ids = has_delta_ids
         self.groups: dict[tuple[tuple[Labels, ...], int], StreamPoints] = {}
         """The converted points by their series and stream ID."""
@@ -184,7 +135,7 @@ class OtlpConverter:
         yield len(resource.attributes) + len(rest) // 10
         for scope in scopes:
             metrics, header = yield from _split_repeated_field(scope, 2)
-            origin = _Origin(identity, _parse_scope(header), blake2b(digest + header).digest())
+            origin = Origin(identity, _parse_scope(header), blake2b(digest + header).digest())
             yield len(header) // 10
             for metric in metrics:
                 for piece in [metric] if len(metric) <= PIECE_BYTES_MAX else (yield from self._split_metric(metric)):
@@ -199,7 +150,7 @@ class OtlpConverter:
             attributes = {name: truncate_text(value, bytes_max) for name, value in attributes.items()}
             labels = make_labels({**attributes, **identity, NAME_LABEL: _TARGET_INFO}.items())
             if not label_validation_error(labels):
-                self._add_sample(labels, time_ms, 1.0, 0)
+                self._add_samples((labels,), time_ms, (1.0,))
                 self._descriptions[_TARGET_INFO] = ("gauge", "Target metadata", "")
                 return
         self.omitted["target_info_too_large"] += 1  # The resource keeps its metrics.
@@ -224,7 +175,7 @@ class OtlpConverter:
             runs[-1] += _encode_field(1, point)
         return (header + _encode_field(kind, bytes(run)) for run in runs)
 
-    def _convert_metric(self, encoded: bytes, origin: _Origin) -> Iterator[int]:
+    def _convert_metric(self, encoded: bytes, origin: Origin) -> Iterator[int]:
         try:
             metric = pb.Metric.FromString(encoded)
         except DecodeError as error:
@@ -247,92 +198,75 @@ class OtlpConverter:
             return
         is_delta = getattr(data, "aggregation_temporality", None) == pb.AGGREGATION_TEMPORALITY_DELTA
         self._descriptions[name] = (kind, metric.description, "_".join(unit_suffixes(metric.unit)))
-        shared = _Metric(metric.name, name, metric.unit, kind, is_delta, {})
+        shared = Metric(origin, metric.name, name, metric.unit, kind, is_delta=is_delta)
         for point in data.data_points:
             before = len(self.labels)
             if before >= REQUEST_SAMPLES_MAX:
                 self.dropped.reject("too_large", f"the request has more than {REQUEST_SAMPLES_MAX} samples")
             else:
                 try:
-                    self._convert_point(point, shared, origin)
+                    self._convert_point(point, shared)
                     self.points += 1
                 except ValueError as error:
                     self.dropped.reject("invalid_point", str(error))
             yield MESSAGE_WORK + len(point.attributes) + len(self.labels) - before
 
-    def _convert_point(self, point: Any, metric: _Metric, origin: _Origin) -> None:
+    def _convert_point(self, point: Any, metric: Metric) -> None:
         """Adds the samples of a data point. Raises ValueError before adding any."""
-        if len(point.attributes) > LABELS_MAX:
-            raise ValueError(f"a data point has more than {LABELS_MAX} attributes")
-        attributes = read_attributes(point.attributes)
-        labels = attribute_labels(attributes)
-        is_joined = len(labels) < len(attributes)
-        shape = tuple([(key, value_type, len(value) if is_joined else 0) for key, value, value_type in attributes])
-        reserved = (*origin.identity, NAME_LABEL, STREAM_LABEL, *_BOUND_LABELS.get(metric.kind, ()))
-        has_renamed_labels = rename_reserved(labels, reserved)
         is_stale = bool(point.flags & pb.DATA_POINT_FLAGS_NO_RECORDED_VALUE_MASK)
-        samples = _data_point_to_samples(point, metric.kind, is_stale=is_stale)
-        labels = _fit_labels(labels | origin.identity, metric.name, samples)
-        series = [make_labels({**labels, **extra, NAME_LABEL: metric.name + end}.items()) for end, extra, _ in samples]
-        time_ms, increment_id = point.time_unix_nano // 1_000_000, 0
+        (series, owned, stream, has_renamed), values = self._translator.translate(point, metric, is_stale=is_stale)
+        time_ms, start_ms = point.time_unix_nano // 1_000_000, point.start_time_unix_nano // 1_000_000
+        new_group = StreamPoints(stream, owned, start_ms, time_ms, time_ms, has_renamed)
+        if (group := self.groups.setdefault((owned, stream.id), new_group)) is not new_group:
+            group.first_ms, group.last_ms = min(group.first_ms, time_ms), max(group.last_ms, time_ms)
+        first = len(self.labels)
         if metric.is_delta and not is_stale:
-            data = origin.digest + metric.otlp_name.encode() + point.SerializeToString()
+            data = metric.origin.digest + metric.otlp_name.encode() + point.SerializeToString()
             increment_id = int.from_bytes(blake2b(data, digest_size=8).digest()) % _INCREMENT_ID_MAX + 1
-        stream = metric.stream(origin.scope, shape)
-        if metric.is_delta and metric.kind == "histogram":
-            stream = stream._replace(id=stable_hash(tuple(point.explicit_bounds)))
-        owned = tuple([each for each, (_, extra, _) in zip(series, samples, strict=True) if not extra])
-        start_ms = point.start_time_unix_nano // 1_000_000
-        group = self.groups.setdefault(
-            (owned, stream.id), StreamPoints(stream, owned, start_ms, time_ms, time_ms, has_renamed_labels)
-        )
-        group.first_ms, group.last_ms = min(group.first_ms, time_ms), max(group.last_ms, time_ms)
-        for each, (_, _, value) in zip(series, samples, strict=True):
-            if increment_id and not math.isfinite(value):  # The running total would never recover.
-                self.dropped.reject("invalid_point", "a delta is not a finite number")
-            elif self._add_sample(each, time_ms, STALE if is_stale else value, increment_id):
-                group.positions.append(len(self.labels) - 1)
+            for each, value in zip(series, values, strict=True):
+                self._add_delta(each, time_ms, value, increment_id)
+        else:
+            self._add_samples(series, time_ms, [STALE] * len(series) if is_stale else values)
+        group.positions += range(first, len(self.labels))
 
-    def _add_sample(self, labels: Labels, time_ms: int, value: float, increment_id: int) -> bool:
-        """Adds a sample. Returns False if it is a delta that was added to an earlier one with its series and time."""
-        if increment_id:
-            # Each delta keeps its own ID, because a collector can retry the deltas of one request separately.
-            earlier, ids = self._increments.setdefault((labels, time_ms), []), self._increment_ids
-            if len(earlier) >= (_SIMULTANEOUS_DELTAS_MAX if self._has_delta_ids else 1):
-                self._values[earlier[-1]] += value
-                ids[earlier[-1]] = (ids[earlier[-1]] + increment_id) % _INCREMENT_ID_MAX + 1
-                return False
-            used = {ids[position] for position in earlier}
-            while increment_id in used:  # Equal points of one request are not retries of each other.
-                increment_id = increment_id % _INCREMENT_ID_MAX + 1
-            earlier.append(len(self.labels))
-        self.labels.append(labels)
-        self._times_ms.append(time_ms)
-        self._values.append(value)
-        self._increment_ids.append(increment_id)
-        return True
+    def _add_delta(self, labels: Labels, time_ms: int, value: float, increment_id: int) -> None:
+        """Adds a delta as a sample, or to an earlier delta with the same series and time."""
+        if not math.isfinite(value):  # The running total would never recover.
+            self.dropped.reject("invalid_point", "a delta is not a finite number")
+            return
+        # Each delta keeps its own ID, because a collector can retry the deltas of one request separately.
+        earlier, ids = self._increments.setdefault((labels, time_ms), []), self._increment_ids
+        if len(earlier) >= (_SIMULTANEOUS_DELTAS_MAX if self._has_delta_ids else 1):
+            self._values[earlier[-1]] += value
+            ids[earlier[-1]] = (ids[earlier[-1]] + increment_id) % _INCREMENT_ID_MAX + 1
+            return
+        used = {ids[position] for position in earlier} if earlier else ()
+        while increment_id in used:  # Equal points of one request are not retries of each other.
+            increment_id = increment_id % _INCREMENT_ID_MAX + 1
+        earlier.append(len(self.labels))
+        self._add_samples((labels,), time_ms, (value,), increment_id)
+
+    def _add_samples(
+        self, series: Sequence[Labels], time_ms: int, values: Sequence[float], increment_id: int = 0
+    ) -> None:
+        self.labels += series
+        self._values += values
+        self._times_ms += [time_ms] * len(series)
+        self._increment_ids += [increment_id] * len(series)
 
 
-def _fit_labels(labels: dict[str, str], name: str, samples: list[tuple[str, dict[str, str], float]]) -> dict[str, str]:
-    """Returns the labels of a point, truncated if one of its series would exceed the limit. Raises ValueError."""
-    room, size = LABEL_BYTES_MAX - len(NAME_LABEL) - len(name), text_size_bytes(labels)
-    if size + _ADDED_BYTES_MAX <= room or all(size + len(end) + text_size_bytes(b) <= room for end, b, _ in samples):
-        return labels
-    return truncate_labels(labels, room - _ADDED_BYTES_MAX)
-
-
-def _parse_scope(header: bytes) -> _Scope:
+def _parse_scope(header: bytes) -> Scope:
     """Parses an encoded `ScopeMetrics` without metrics. An invalid or oversized scope is identified by its bytes."""
     try:
         if len(header) <= PIECE_BYTES_MAX:
             message = pb.ScopeMetrics.FromString(header)
             name, attributes = message.scope.name, read_attributes(message.scope.attributes[:ATTRIBUTES_MAX])
             version = stable_hash((message.scope.version, message.schema_url))
-            return _Scope(truncate_text(name, _SCOPE_NAME_BYTES_MAX), stable_hash((name, attributes)), version)
+            return Scope(truncate_text(name, _SCOPE_NAME_BYTES_MAX), stable_hash((name, attributes)), version)
     except DecodeError as error:
         if not is_invalid_utf8(error):
             raise
-    return _Scope("", stable_hash(blake2b(header).digest()), 0)
+    return Scope("", stable_hash(blake2b(header).digest()), 0)
 
 
 def _split_repeated_field(data: bytes, number: int) -> Generator[int, None, tuple[list[bytes], bytes]]:
@@ -356,22 +290,3 @@ def _check_size_limit(data: bytes, subject: str) -> bytes:
     if len(data) > PIECE_BYTES_MAX:
         raise PayloadTooLarge(f"{subject} exceeds {PIECE_BYTES_MAX} bytes")
     return data
-
-
-def _data_point_to_samples(point: Any, kind: str, *, is_stale: bool) -> list[tuple[str, dict[str, str], float]]:
-    """Returns the name suffix, additional labels and value of each sample. Raises ValueError."""
-    if kind in ("counter", "gauge"):
-        if point.WhichOneof("value") is None and not is_stale:
-            raise ValueError("a data point has no value")
-        return [("", {}, point.as_double or float(point.as_int))]
-    samples: list[tuple[str, dict[str, str], float]] = [("_count", {}, float(point.count))]
-    if kind == "summary" or point.HasField("sum"):
-        samples.append(("_sum", {}, point.sum))
-    if len(point.quantile_values if kind == "summary" else point.explicit_bounds) > BUCKETS_MAX:
-        raise ValueError(f"a data point has more than {BUCKETS_MAX} buckets or quantiles")
-    if kind == "summary":
-        return samples + [("", {"quantile": format_value(each.quantile)}, each.value) for each in point.quantile_values]
-    if len(point.bucket_counts) not in (0, len(point.explicit_bounds) + 1):
-        raise ValueError("a histogram must have one more bucket than bounds")
-    buckets = [*zip(point.explicit_bounds, accumulate(point.bucket_counts), strict=False), (np.inf, point.count)]
-    return samples + [("_bucket", {"le": format_value(bound)}, float(count)) for bound, count in buckets]

@@ -151,6 +151,8 @@ class StreamAssigner:
     def _find_owned_value(self, group: StreamPoints) -> str | None:
         """Returns the value of STREAM_LABEL with which a stream owns all its series, or None."""
         owners, stream = self._machine.state.owners, group.stream
+        if len(group.series) == 1 and (owner := owners.get(group.series[0])) and owner.stream == stream.id:
+            return ""  # The usual case needs no other label values.
         for value in stream.label_values():
             if all((owner := owners.get(each)) and owner.stream == stream.id for each in group.series_with(value)):
                 return value

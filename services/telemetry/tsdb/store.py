@@ -20,6 +20,7 @@ from services.telemetry.tsdb.config import TsdbSection
 from services.telemetry.tsdb.conflicts import count_conflicts
 from services.telemetry.tsdb.maintenance import Maintenance
 from services.telemetry.tsdb.otlp import OtlpConverter
+from services.telemetry.tsdb.otlp_series import PointTranslator
 from services.telemetry.tsdb.otlp_streams import StreamAssigner
 from services.telemetry.tsdb.reader import SeriesReader
 from services.telemetry.tsdb.state import TsdbState
@@ -67,6 +68,7 @@ class TimeSeriesStore:
         self._config = config
         self._writer = SampleWriter(replicas, config, clock, reject_reason)
         self._reader = SeriesReader(self._machine)
+        self._translator = PointTranslator()
         self._streams = StreamAssigner(replicas, self._reader, self._writer)
         self.maintenance = Maintenance(replicas.shards[0], config, clock, retention_clock)
         self.counters = TsdbCounters()
@@ -117,7 +119,7 @@ class TimeSeriesStore:
         Each rejected sample of a histogram counts as a data point. Raises DecodeError, InvalidPayload, ReplicaError.
         """
         is_upgraded = self._supports_streams is None or await self._supports_streams()
-        converter = OtlpConverter(has_delta_ids=is_upgraded)
+        converter = OtlpConverter(self._translator, has_delta_ids=is_upgraded)
         batch, dropped = await converter.convert(payload), converter.dropped
         groups = [*converter.groups.values()]
         if self._update_clock is not None:

@@ -1,0 +1,169 @@
+"""Translates an OTLP data point to its series and their values.
+
+An exporter repeats the same points at every interval, so the series are cached.
+"""
+
+from array import array
+from collections.abc import Hashable, Sequence
+from hashlib import blake2b
+from itertools import accumulate
+from typing import Any, NamedTuple
+
+from services.telemetry.promql import format_value
+from services.telemetry.series import NAME_LABEL, Labels
+from services.telemetry.tsdb.labels import CACHE_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX, make_labels
+from services.telemetry.tsdb.otlp_labels import (
+    STREAM_LABEL,
+    attribute_labels,
+    read_attributes,
+    rename_reserved,
+    text_size_bytes,
+    truncate_labels,
+)
+from services.telemetry.tsdb.otlp_streams import Stream, stable_hash
+
+BUCKETS_MAX = 1000
+"""Maximum number of buckets or quantiles of a data point."""
+_ENTRY_BYTES, _SERIES_BYTES, _LABEL_BYTES = 500, 64, 32
+"""The estimated memory of a cache entry, and of each of its series and their labels, without their text."""
+_BOUND_LABELS = {"histogram": ("le",), "summary": ("quantile",)}
+_ADDED_BYTES_MAX = 256
+"""The room that a name's suffix, a bound and STREAM_LABEL can take in a series."""
+_Shape = tuple[tuple[str, str, int], ...]
+"""The key and value type of each attribute of a point and, if labels join or omit values, the length of each value."""
+_Layout = list[tuple[str, dict[str, str]]]
+"""The name suffix and the additional labels of each series of a point."""
+
+
+class Scope(NamedTuple):
+    """An instrumentation scope."""
+
+    name: str
+    library: int
+    """A hash of the name and the attributes."""
+    version: int
+    """A hash of the version and the schema URL."""
+
+
+class Origin(NamedTuple):
+    """The resource and scope of data points."""
+
+    identity: dict[str, str]
+    """The labels `job` and `instance`."""
+    scope: Scope
+    digest: bytes
+    """A hash of the encoded resource and scope."""
+
+
+class Metric:
+    """The properties that the data points of a metric share."""
+
+    def __init__(self, origin: Origin, otlp_name: str, name: str, unit: str, kind: str, *, is_delta: bool) -> None:
+        self.origin, self.otlp_name, self.name, self.kind, self.is_delta = origin, otlp_name, name, kind, is_delta
+        self.digest = blake2b(origin.digest + repr((otlp_name, unit, kind, is_delta)).encode(), digest_size=16).digest()
+        """A hash of all properties."""
+        self.text_bytes = sum(map(len, origin.identity.values()))
+        """The length of the label values that come from the resource."""
+        self._unit = unit
+        self._streams: dict[_Shape, Stream] = {}
+
+    def stream(self, shape: _Shape) -> Stream:
+        """Returns the stream of the points whose attributes have a shape."""
+        if (stream := self._streams.get(shape)) is None:
+            scope = self.origin.scope
+            instrument = stable_hash((scope.library, self.otlp_name, [key for key, _, _ in shape]))
+            stream_id = 0 if self.is_delta else stable_hash((instrument, scope.version, self._unit, self.kind, shape))
+            stream = self._streams[shape] = Stream(scope.name, instrument, stream_id)
+        return stream
+
+
+class PointSeries(NamedTuple):
+    """The series of a data point."""
+
+    labels: tuple[Labels, ...]
+    """The series of each value."""
+    owned: tuple[Labels, ...]
+    """The series that have an owner: all but buckets and quantiles."""
+    stream: Stream
+    has_renamed_labels: bool
+
+
+class PointTranslator:
+    """Translates data points, with a cache of their series. The cache is cleared when it is full."""
+
+    def __init__(self) -> None:
+        self._cache: dict[Hashable, PointSeries] = {}
+        self._bytes = 0
+
+    def translate(self, point: Any, metric: Metric, *, is_stale: bool) -> tuple[PointSeries, list[float]]:
+        """Returns the series of a data point and their values. Raises ValueError."""
+        if len(attributes := point.attributes) > LABELS_MAX:
+            raise ValueError(f"a data point has more than {LABELS_MAX} attributes")
+        values, has_sum, bounds = _read_values(point, metric.kind, is_stale=is_stale)
+        encoded = tuple([each.SerializeToString() for each in attributes])
+        key = metric.digest, has_sum, len(values), array("d", bounds).tobytes() if bounds else b"", encoded
+        if (found := self._cache.get(key)) is None:
+            found = _find_series(point, metric, has_sum=has_sum)
+            size = _ENTRY_BYTES + metric.text_bytes + 2 * sum(map(len, encoded))
+            size += len(values) * (_SERIES_BYTES + len(metric.name) + _LABEL_BYTES * len(found.labels[0]))
+            if self._bytes + size > CACHE_BYTES_MAX:
+                self._cache, self._bytes = {}, 0
+            self._cache[key] = found
+            self._bytes += size
+        return found, values
+
+
+def _read_values(point: Any, kind: str, *, is_stale: bool) -> tuple[list[float], bool, Sequence[float]]:
+    """Returns a point's values in the order of `_layout`, whether it has a sum, and its bounds or quantiles."""
+    if kind in ("counter", "gauge"):
+        if not is_stale and point.WhichOneof("value") is None:
+            raise ValueError("a data point has no value")
+        return [point.as_double or float(point.as_int)], False, ()
+    has_sum = kind == "summary" or point.HasField("sum")
+    values = [float(point.count), point.sum] if has_sum else [float(point.count)]
+    if len(point.quantile_values if kind == "summary" else point.explicit_bounds) > BUCKETS_MAX:
+        raise ValueError(f"a data point has more than {BUCKETS_MAX} buckets or quantiles")
+    if kind == "summary":
+        quantiles = point.quantile_values
+        return values + [each.value for each in quantiles], True, [each.quantile for each in quantiles]
+    counts, bounds = point.bucket_counts[:], point.explicit_bounds[:]
+    if len(counts) not in (0, len(bounds) + 1):
+        raise ValueError("a histogram must have one more bucket than bounds")
+    return [*values, *map(float, accumulate(counts[:-1])), values[0]], has_sum, bounds
+
+
+def _layout(point: Any, kind: str, *, has_sum: bool) -> _Layout:
+    if kind in ("counter", "gauge"):
+        return [("", {})]
+    totals: _Layout = [("_count", {}), ("_sum", {})] if has_sum else [("_count", {})]
+    if kind == "summary":
+        return totals + [("", {"quantile": format_value(each.quantile)}) for each in point.quantile_values]
+    bounds = point.explicit_bounds if point.bucket_counts else ()
+    return totals + [("_bucket", {"le": format_value(each)}) for each in (*bounds, float("inf"))]
+
+
+def _find_series(point: Any, metric: Metric, *, has_sum: bool) -> PointSeries:
+    layout = _layout(point, metric.kind, has_sum=has_sum)
+    attributes, identity = read_attributes(point.attributes), metric.origin.identity
+    labels = attribute_labels(attributes)
+    is_joined = len(labels) < len(attributes)
+    shape = tuple([(key, value_type, len(value) if is_joined else 0) for key, value, value_type in attributes])
+    reserved = (*identity, NAME_LABEL, STREAM_LABEL, *_BOUND_LABELS.get(metric.kind, ()))
+    has_renamed_labels = rename_reserved(labels, reserved)
+    labels = _fit_labels(labels | identity, metric.name, layout)
+    series = tuple([make_labels({**labels, **extra, NAME_LABEL: metric.name + end}.items()) for end, extra in layout])
+    stream = metric.stream(shape)
+    if metric.is_delta and metric.kind == "histogram":
+        stream = stream._replace(id=stable_hash(tuple(point.explicit_bounds)))
+    owned = tuple([each for each, (_, extra) in zip(series, layout, strict=True) if not extra])
+    return PointSeries(series, owned, stream, has_renamed_labels)
+
+
+def _fit_labels(labels: dict[str, str], name: str, layout: _Layout) -> dict[str, str]:
+    """Returns the labels of a point, truncated if one of its series would exceed the limit. Raises ValueError."""
+    room, size = LABEL_BYTES_MAX - len(NAME_LABEL) - len(name), text_size_bytes(labels)
+    if size + _ADDED_BYTES_MAX <= room or all(
+        size + len(end) + text_size_bytes(extra) <= room for end, extra in layout
+    ):
+        return labels
+    return truncate_labels(labels, room - _ADDED_BYTES_MAX)

@@ -1,0 +1,55 @@
+"""The cache of the series of OTLP data points."""
+
+import random
+from typing import Any
+
+from services.telemetry.tsdb import otlp_series
+from services.telemetry.tsdb.otlp import OtlpConverter
+from services.telemetry.tsdb.otlp_series import PointTranslator
+from tests.unit.services.telemetry.tsdb.test_otlp import ExportMetricsServiceRequest, attributes, points
+
+
+def random_request(rng: random.Random) -> bytes:
+    """Returns a request that differs from most others in only a few properties."""
+
+    def pick(usual: Any, *others: Any) -> Any:
+        return usual if rng.random() < 0.75 else rng.choice(others)
+
+    value = pick({"string_value": "1"}, {"int_value": 1}, {"string_value": ""}, {"string_value": "x" * 5000})
+    point = {"attributes": [{"key": pick("a.b", "a_b", "job", "le"), "value": value}], "flags": pick(0, 1)}
+    bounds, kind = pick([1.0], [0.0], [-0.0], [1.0, 2.0], []), pick("histogram", "sum", "gauge", "summary")
+    if kind == "histogram":
+        point |= {"count": 3, "sum": pick(2.0, None), "explicit_bounds": bounds}
+        point["bucket_counts"] = pick([1] * (len(bounds) + 1), [])
+    elif kind == "summary":
+        point["quantile_values"] = [{"quantile": each, "value": 1} for each in bounds]
+    else:
+        point["as_int"] = 1
+    data = points(**point) | ({"aggregation_temporality": pick(1, 2)} if kind in ("histogram", "sum") else {})
+    if kind == "sum":
+        data["is_monotonic"] = pick(True, False)
+    metric = {"name": pick("m.n", "m_n"), "unit": pick("", "s", "{x}"), kind: data}
+    scope = {"scope": {"name": pick("a", "b"), "version": pick("1", "2")}, "metrics": [metric]}
+    entry: Any = {"resource": {"attributes": attributes({"service.name": pick("a", "")})}, "scope_metrics": [scope]}
+    return ExportMetricsServiceRequest(resource_metrics=[entry]).SerializeToString()
+
+
+async def convert(translator: PointTranslator, request: bytes) -> object:
+    converter = OtlpConverter(translator, has_delta_ids=True)
+    batch = await converter.convert(request)
+    return batch.labels, batch.values.tobytes(), converter.groups
+
+
+async def test_cached_series_equal_computed_ones() -> None:
+    rng, shared = random.Random(1), PointTranslator()
+    for _ in range(2000):
+        request = random_request(rng)
+        assert await convert(shared, request) == await convert(PointTranslator(), request)
+
+
+async def test_cache_is_limited(monkeypatch) -> None:
+    monkeypatch.setattr(otlp_series, "CACHE_BYTES_MAX", 20_000)
+    rng, translator = random.Random(1), PointTranslator()
+    for _ in range(200):
+        await convert(translator, random_request(rng))
+    assert 0 < len(translator._cache) < 20
