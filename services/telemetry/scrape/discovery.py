@@ -16,7 +16,7 @@ from urllib.parse import urlencode
 import msgspec
 
 from net.bearer import authorization_of
-from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
+from net.http.fetch import FetchFailed, FetchLimits, FetchResponse, fetch, prepare_request
 from net.http.url import parse_url
 from runtime import Net
 from runtime.decode_errors import DECODE_ERRORS
@@ -84,12 +84,14 @@ async def _fetch_target_groups(
     """Returns the target groups within the first RESPONSE_BYTES_MAX bytes of a response, and whether that is all."""
     headers = [("authorization", token)] if (token := authorization_of(net)) else []
     limits = FetchLimits(body_bytes_max=RESPONSE_BYTES_MAX)
-    for labels in (_LABELS, ()):  # A registry of release dcfef0c4 rejects the parameter `label`.
+
+    async def get(labels: Sequence[str]) -> FetchResponse:
         query = urlencode({"port": port, "label": labels}, doseq=True)
         request = prepare_request(parse_url(f"{url}?{query}"), headers=headers)
-        response = await fetch(net, request, within_s=TIMEOUT_S, limits=limits, tls=tls)
-        if response.status != 400:
-            break
+        return await fetch(net, request, within_s=TIMEOUT_S, limits=limits, tls=tls)
+
+    if (response := await get(_LABELS)).status == 400:  # A registry of release dcfef0c4 rejects the parameter `label`.
+        response = await get(())
     if response.status != 200:
         raise FetchFailed(f"HTTP status {response.status}")
     body = response.body
