@@ -9,11 +9,12 @@ import logging
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from itertools import chain, islice
 from typing import TypeVar
 
 from cluster.jobs import spawn_job
-from cluster.replica import ReplicaError
+from cluster.replica import Leadership, ReplicaError
 from cluster.replica.batching import encoded_size, split_batches
 from cluster.replica.commands import CommandRefused, ResultT
 from runtime.tasks import TaskScope, wait_for_event
@@ -109,6 +110,8 @@ class QueueService:
 
     async def run(self) -> None:
         """Runs the timers of the queues whose shards this broker leads, until cancelled."""
+        for shard in self._node.shards:
+            shard.replica.on_leadership(partial(self._on_leadership, shard))
         async with TaskScope("queues") as scope:
             spawn_job(scope, "message mover", self._mover.run)
             for maintainer in self._maintainers:
@@ -353,6 +356,12 @@ class QueueService:
         self._maintainers[shard.number].changed.set()
         self._mover.on_queue_changed(name, shard.queues.queues.get(name))
         self._wake_waiters(name)
+
+    def _on_leadership(self, shard: DataShard, leadership: Leadership) -> None:
+        """Wakes the waiters of a shard that has lost its leader. Their read barrier fails if there is no quorum."""
+        for name, waiting in self._waiting.items() if not leadership.leader else ():
+            while waiting and self._node.shard_for_key(name) is shard:
+                waiting.popleft().set()
 
     def _wake_waiters(self, name: str) -> None:
         """Wakes one waiter per ready message, to avoid a thundering herd."""

@@ -104,6 +104,22 @@ def test_one_message_wakes_one_waiting_receiver() -> None:
     with_queues(test)
 
 
+def test_long_poll_survives_an_election_and_fails_without_a_quorum() -> None:
+    async def test(broker: LocalBroker, queues: QueueService) -> None:
+        replica = replica_of(broker)
+        waiting = asyncio.create_task(queues.receive("jobs", 1, wait_s=300))
+        await asyncio.sleep(1)
+        replica.set_leader(0)
+        replica.set_leader(replica.member_id)
+        await asyncio.sleep(1)
+        assert not waiting.done()
+        replica.set_leader(0)
+        with pytest.raises(ReplicaError):
+            await waiting
+
+    with_queues(test)
+
+
 def test_at_most_once() -> None:
     async def test(broker: LocalBroker, queues: QueueService) -> None:
         await send(queues, b"once")
