@@ -279,6 +279,21 @@ def test_alias_actions_select_from_the_state_before_the_request():
     run_client(steps)
 
 
+def test_the_work_of_alias_actions_is_limited():
+    async def steps(call):
+        names = [f"tenant-{number}" for number in range(1000)]
+        await succeed(call, "PUT", "/books", {"aliases": {name: {} for name in names}})
+        patterns = {"remove": {"index": "books", "aliases": [f"{name}*" for name in names]}}
+        await assert_rejected(call, "too many aliases", "POST", "/_aliases", {"actions": [patterns]})
+        removal = {"remove": {"index": "books", "aliases": names}}
+        await assert_rejected(call, "too many aliases", "POST", "/_aliases", {"actions": [removal] * 51})
+        assert len((await succeed(call, "GET", "/_alias"))["books"]["aliases"]) == 1000
+        await succeed(call, "POST", "/_aliases", {"actions": [removal] * 50})
+        assert await succeed(call, "GET", "/_alias") == {"books": {"aliases": {}}}
+
+    run_client(steps)
+
+
 def test_the_source_parameter_overrides_stored_fields():
     async def steps(call):
         await succeed(call, "PUT", "/books/_doc/1?refresh", {"tag": "a"})

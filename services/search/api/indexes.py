@@ -5,9 +5,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from services.search.api.alias_actions import AliasActions, select_aliases
 from services.search.api.rest import ACKNOWLEDGED, EXPANSION_PARAMETERS, Call, RestApi
 from services.search.catalog import Catalog, Expansion, Index, index_not_found
-from services.search.catalog_store import ALIASES_MAX, CatalogStore, alias_definition, build_index, validate_name
+from services.search.catalog_store import ALIASES_MAX, CatalogStore, build_index, validate_name
 from services.search.documents import DocumentStore
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.feeder import Feeder
@@ -21,19 +22,6 @@ API_VERSION = "3.5.0"
 _DELETE = Expansion(aliases=False, is_strict=True)
 _OPEN_OR_CLOSE = Expansion(is_strict=True)
 _REDEFINE = Expansion(allow_none=False, is_strict=True)
-_CHANGE_ALIASES = Expansion(allow_none=False, states=("open",), aliases=False, is_strict=True)
-
-
-def _matches(patterns: list[str], alias: str) -> bool:
-    """Returns whether a list of names, patterns and `-` exclusions selects an alias. The last match decides."""
-    for each in reversed(patterns):
-        if (pattern := each.removeprefix("-")) == "_all" or glob_matches(pattern, alias):
-            return pattern == each
-    return False
-
-
-def _aliases_not_found(reason: str) -> SearchError:
-    return SearchError("aliases_not_found_exception", reason, 404)
 
 
 def _settings(index: Index) -> Any:
@@ -230,8 +218,8 @@ class IndexApi:
     async def get_alias(self, call: Call, index: str = "", name: str = "") -> Any:
         found, patterns = {}, (name or "*").split(",")
         for each in await self._find(call, index):
-            if (aliases := {key: body for key, body in each.aliases.items() if _matches(patterns, key)}) or not name:
-                found[each.name] = {"aliases": aliases}
+            if (selected := select_aliases(patterns, each.aliases)) or not name:
+                found[each.name] = {"aliases": {key: body for key, body in each.aliases.items() if key in selected}}
         if name and not found and "*" not in name:
             call.status = 404
             return {"error": f"alias [{name}] missing", "status": 404}
@@ -252,46 +240,11 @@ class IndexApi:
         return await self._change_aliases(call, as_list(body.get("actions")))
 
     async def _change_aliases(self, call: Call, actions: list[Any]) -> Any:
-        """Applies the actions atomically. They select indexes and aliases in the catalog as it was before the first."""
-
-        def edit(catalog: Catalog) -> None:
-            before = replace(catalog, indexes=dict(catalog.indexes))
-            if not sum(self._apply_alias_action(call, before, catalog, action) for action in actions):
-                raise _aliases_not_found("none of the aliases to remove exists")
-
+        """Applies the actions atomically."""
         if not 0 < len(actions) <= ALIASES_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"a request requires 1 to {ALIASES_MAX} alias actions")
-        await self._catalog.change(edit)
+        await self._catalog.change(lambda catalog: AliasActions(call, self._catalog, catalog).apply(actions))
         return ACKNOWLEDGED
-
-    def _apply_alias_action(self, call: Call, before: Catalog, catalog: Catalog, action: Any) -> bool:
-        """Changes `catalog`. Returns False if the action finds no alias to remove and has no `must_exist`."""
-        kind, body = Options("actions", action).only_entry()
-        options = Options(kind, body)
-        expression = ",".join(options.texts("index") + options.texts("indices"))
-        names = options.texts("alias") + options.texts("aliases")
-        if kind not in ("add", "remove") or not expression or not 0 < len(names) <= ALIASES_MAX:
-            raise unsupported(f"the alias action [{kind}] with these options")
-        is_effective, must_exist = kind == "add" or "must_exist" in options.unread, False
-        if kind == "remove":
-            must_exist = options.flag("must_exist")
-            options.finish()
-        for index, _ in before.resolve(expression, call.caller, "admin", _CHANGE_ALIASES):
-            aliases = dict(catalog.indexes[index.name].aliases)
-            if kind == "add":
-                for name in names:
-                    call.caller.require("admin", name)
-                    aliases[name] = alias_definition(name, Options(kind, options.unread), self._catalog.mapping(index))
-            else:
-                selected = [key for key in index.aliases if _matches(names, key)]
-                for name in names if must_exist else ():
-                    if not any(key in aliases and _matches([name], key) for key in selected):
-                        raise _aliases_not_found(f"aliases [{name}] missing in the index [{index.name}]")
-                for key in selected:
-                    aliases.pop(key, None)
-                    is_effective = True
-            catalog.indexes[index.name] = replace(index, aliases=aliases)
-        return is_effective
 
 
 class _TemplateApi:

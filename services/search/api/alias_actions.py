@@ -1,0 +1,98 @@
+"""The actions of an `_aliases` request, and the selection of aliases by patterns."""
+
+from collections.abc import Collection
+from typing import Any
+
+from msgspec.structs import replace
+
+from services.search.api.rest import Call
+from services.search.catalog import Catalog, Expansion, Index
+from services.search.catalog_store import ALIASES_MAX, CatalogStore, alias_definition
+from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
+from services.search.options import Options, glob_matches
+
+WORK_MAX = 1_000_000
+"""The maximum work of one request, which cannot yield. Comparing a pattern with a name is one unit."""
+_NAME_WORK = 20
+"""The work of one name of an action, for one index."""
+_EXPANSION = Expansion(allow_none=False, states=("open",), aliases=False, is_strict=True)
+
+
+def select_aliases(patterns: list[str], aliases: Collection[str]) -> set[str]:
+    """Returns the aliases that a list of names, patterns and `-` exclusions selects. The last match decides."""
+    selected: set[str] = set()
+    for each in patterns:
+        if _is_pattern(pattern := each.removeprefix("-")):
+            matched = [alias for alias in aliases if pattern == "_all" or glob_matches(pattern, alias)]
+        else:
+            matched = [pattern] if pattern in aliases else []
+        if pattern == each:
+            selected.update(matched)
+        else:
+            selected.difference_update(matched)
+    return selected
+
+
+def _is_pattern(name: str) -> bool:
+    return "*" in name or name.removeprefix("-") == "_all"
+
+
+def _aliases_not_found(reason: str) -> SearchError:
+    return SearchError("aliases_not_found_exception", reason, 404)
+
+
+class AliasActions:
+    """Applies the actions of a request. They select indexes and aliases in the catalog as it was before the first."""
+
+    def __init__(self, call: Call, store: CatalogStore, catalog: Catalog) -> None:
+        self._caller, self._store, self._catalog = call.caller, store, catalog
+        self._before = replace(catalog, indexes=dict(catalog.indexes))
+        self._work = 0
+
+    def apply(self, actions: list[Any]) -> None:
+        """Changes the catalog. Raises SearchError."""
+        if not sum(map(self._apply_action, actions)):
+            raise _aliases_not_found("none of the aliases to remove exists")
+
+    def _apply_action(self, action: Any) -> bool:
+        """Returns False if the action finds no alias to remove and has no `must_exist`."""
+        kind, body = Options("actions", action).only_entry()
+        options = Options(kind, body)
+        expression = ",".join(options.texts("index") + options.texts("indices"))
+        names = options.texts("alias") + options.texts("aliases")
+        if kind not in ("add", "remove") or not expression or not 0 < len(names) <= ALIASES_MAX:
+            raise unsupported(f"the alias action [{kind}] with these options")
+        is_effective, must_exist = kind == "add" or "must_exist" in options.unread, False
+        if kind == "remove":
+            must_exist = options.flag("must_exist")
+            options.finish()
+        self._add_work(sum(map(_is_pattern, expression.split(","))) * len(self._before.indexes))
+        patterns = sum(map(_is_pattern, names))
+        for index, _ in self._before.resolve(expression, self._caller, "admin", _EXPANSION):
+            self._add_work(_NAME_WORK * len(names) + patterns * len(index.aliases))
+            aliases = dict(self._catalog.indexes[index.name].aliases)
+            if kind == "add":
+                for name in names:
+                    self._caller.require("admin", name)
+                    aliases[name] = alias_definition(name, Options(kind, options.unread), self._store.mapping(index))
+            else:
+                is_effective |= _remove_aliases(aliases, index, names, must_exist=must_exist)
+            self._catalog.indexes[index.name] = replace(index, aliases=aliases)
+        return is_effective
+
+    def _add_work(self, units: int) -> None:
+        self._work += units
+        if self._work > WORK_MAX:
+            raise SearchError(ILLEGAL_ARGUMENT, "the actions affect too many aliases; split them into several requests")
+
+
+def _remove_aliases(aliases: dict[str, Any], index: Index, names: list[str], *, must_exist: bool) -> bool:
+    """Removes from `aliases` those of `index` that `names` select. Returns whether they select any."""
+    selected = select_aliases(names, index.aliases)
+    present = {key for key in selected if key in aliases}
+    for name in names if must_exist else ():
+        if not select_aliases([name], present):
+            raise _aliases_not_found(f"aliases [{name}] missing in the index [{index.name}]")
+    for key in present:
+        del aliases[key]
+    return bool(selected)
