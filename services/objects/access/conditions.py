@@ -27,6 +27,8 @@ class NullCondition:
 
     key: str
     is_expected: bool
+    is_lowercase: bool
+    """Whether the policy's value is in lowercase, which release dcfef0c4 requires."""
 
     @property
     def holds_without_key(self) -> bool:
@@ -85,9 +87,9 @@ def _matches_or_false(test: ValuePredicate, value: str) -> bool:
 def parse_condition(name: str, key: str, values: tuple[str, ...]) -> NullCondition | ComparisonCondition:
     """Builds a condition. Raises ValueError for an unknown operator or an invalid value."""
     if name == "Null":
-        if values not in (("true",), ("false",)):
+        if len(values) != 1 or (value := values[0].lower()) not in ("true", "false"):
             raise ValueError(name)
-        return NullCondition(key, is_expected=values == ("false",))
+        return NullCondition(key, is_expected=value == "false", is_lowercase=value == values[0])
     quantifier, colon, name = name.rpartition(":")
     is_optional = name.endswith("IfExists")
     name = name.removesuffix("IfExists")

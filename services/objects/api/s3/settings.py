@@ -13,6 +13,7 @@ from services.objects.access.public_access import SETTING as PUBLIC_ACCESS_BLOCK
 from services.objects.access.public_access import parse_public_access_block, public_access_block_of
 from services.objects.api.s3.operation import ResourceLevel, S3Operation, S3Request, S3Response, xml_response
 from services.objects.errors import ErrorCode, S3Error
+from services.objects.features import require_policy_support
 from services.objects.metadata.buckets import EnableObjectLock, GetBucket, SetBucketSetting
 from services.objects.records import Bucket
 from services.objects.rules import cors, encryption, lifecycle, locking, tagging
@@ -49,7 +50,10 @@ class BucketSetting(NamedTuple):
         async def put(call: S3Request) -> S3Response:
             assert self.accept is not None
             bucket = await call.store.metadata.query(GetBucket(bucket=call.bucket))
-            await _store_setting(call, self.subresource, self.accept(bucket, await call.read_document()))
+            document = self.accept(bucket, await call.read_document())
+            if self.subresource == POLICY:
+                await require_policy_support(parse_policy(document, bucket.name), call.store.supports)
+            await _store_setting(call, self.subresource, document)
             return S3Response(self.put_status)
 
         async def delete(call: S3Request) -> S3Response:

@@ -15,7 +15,7 @@ from services.objects.access.denials import parse_new_policy
 from services.objects.access.shared_users import IMPORTED, POLICY_PREFIX
 from services.objects.api.s3.operation import S3Request
 from services.objects.errors import S3Error
-from services.objects.features import MULTI_SERVICE_POLICIES
+from services.objects.features import require_policy_support
 from services.objects.metadata.cluster import DeleteAccessKey, ListAccessKeys, ListUsers
 from services.objects.xml_documents import Content
 
@@ -145,13 +145,9 @@ def _validate_policy_name(user: User, name: str) -> None:
 
 async def _validate_policy_document(call: S3Request, document: str) -> None:
     try:
-        statements = parse_new_policy(document.encode(), None).statements
+        await require_policy_support(parse_new_policy(document.encode(), None), call.store.supports)
     except S3Error as error:
         raise AwsError("MalformedPolicyDocument", error.message) from error
-    if any(each.names_other_services for each in statements) and not await call.store.supports(MULTI_SERVICE_POLICIES):
-        raise AwsError(
-            "MalformedPolicyDocument", "A policy can name other services once all members have been upgraded."
-        )
 
 
 async def _import_users(call: S3Request, users: "ProcessUsers", own: list[records.User]) -> Content:

@@ -13,7 +13,7 @@ from tests.unit.cluster.users.local_users import LocalUsers
 from tests.unit.services.objects.access.test_policy import document, statement
 
 
-async def put_user_policy(*, is_upgraded: bool, **fields: str) -> None:
+async def put_user_policy(*, is_upgraded: bool, **fields: Any) -> None:
     users: Any = LocalUsers("objects", SystemClock())
     users.commit(lambda change: change.add_user("ann"), "objects")
     users.store = SimpleNamespace(load=lambda: asyncio.sleep(0, users.directory))
@@ -33,6 +33,13 @@ async def test_a_policy_for_other_services_requires_upgraded_members(fields: dic
     await put_user_policy(is_upgraded=True, **fields)
     with pytest.raises(AwsError, match="have been upgraded"):
         await put_user_policy(is_upgraded=False, **fields)
+
+
+async def test_a_null_condition_in_uppercase_requires_upgraded_members() -> None:
+    condition = {"Null": {"s3:prefix": "True"}}
+    await put_user_policy(is_upgraded=True, Condition=condition)
+    with pytest.raises(AwsError, match="must be in lowercase"):
+        await put_user_policy(is_upgraded=False, Condition=condition)
 
 
 async def test_a_policy_for_s3_is_accepted_during_an_upgrade() -> None:
