@@ -10,7 +10,6 @@ from services.broker.queues.queue import Queue
 
 ADVICE = "use `orrery users grants add --deny` instead"
 LISTED_QUEUES_MAX = 5
-_WITHOUT_TLS = [{"Bool": {"aws:SecureTransport": value}} for value in ("false", False, ["false"])]
 
 
 @lru_cache(maxsize=1024)
@@ -21,9 +20,17 @@ def has_denial(policy: str) -> bool:
     """
     statements: Any = msgspec.json.decode(policy).get("Statement", []) if policy else []
     return any(
-        isinstance(each, dict) and each.get("Effect") == "Deny" and each.get("Condition") not in _WITHOUT_TLS
+        isinstance(each, dict) and each.get("Effect") == "Deny" and not _is_without_tls(each.get("Condition"))
         for each in (statements if isinstance(statements, list) else [statements])
     )
+
+
+def _is_without_tls(condition: object) -> bool:
+    """Returns whether a statement's only condition is that the connection has no TLS."""
+    match condition:
+        case {"Bool": {"aws:SecureTransport": [value] | value, **other_keys}, **other_operators}:
+            return str(value).lower() == "false" and not (other_keys or other_operators)
+    return False
 
 
 def denial_warnings(queues: Mapping[str, Queue]) -> list[str]:

@@ -86,9 +86,10 @@ def test_a_queue_policy_with_a_denial_is_rejected():
 def test_a_queue_policy_may_require_tls():
     async def main():
         async with connected() as client:
-            denial = {"Effect": "Deny", "Condition": {"Bool": {"aws:SecureTransport": "false"}}}
-            policy = {"Policy": json.dumps({"Statement": denial})}
-            assert (await client.call("CreateQueue", QueueName="a", Attributes=policy))[0] == 200
+            for value, status in (("false", 200), ("False", 200), (False, 200), ([False], 200), ("True", 400)):
+                denial = {"Effect": "Deny", "Condition": {"Bool": {"aws:SecureTransport": value}}}
+                policy = {"Policy": json.dumps({"Statement": denial})}
+                assert (await client.call("SetQueueAttributes", QueueUrl="/0/jobs", Attributes=policy))[0] == status
             assert denial_warnings(await client.queues.list_queues()) == []
 
     run_simulated(main)
