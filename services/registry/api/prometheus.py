@@ -41,6 +41,8 @@ PARAMETERS_MAX = 64
 _PREFIX = "__meta_orrery_"
 _NOT_IN_NAMES = re.compile(r"[^a-zA-Z0-9_]")
 _KNOWN = frozenset({"port", "service", "tag", "passing", "label"})
+_FIXED_LABELS = ("service", "service_id", "node", "address", "port", "tags", "health")
+_METADATA_PREFIXES = ("metadata_", "node_metadata_")
 
 
 class PrometheusDiscovery:
@@ -93,6 +95,10 @@ def _parse_parameters(query: str) -> Mapping[str, Sequence[str]]:
     unknown = sorted(parameters.keys() - _KNOWN)
     if unknown:
         raise HttpError(400, f"unknown parameter {unknown[0]!r}; there are: {', '.join(sorted(_KNOWN))}")
+    for name in parameters.get("label", ()):
+        if name not in _FIXED_LABELS and not name.startswith(_METADATA_PREFIXES):
+            known = ", ".join((*_FIXED_LABELS, *(f"{prefix}KEY" for prefix in _METADATA_PREFIXES)))
+            raise HttpError(400, f"unknown label {name!r}; there are: {known}")
     return parameters
 
 

@@ -62,6 +62,9 @@ async def test_label_parameter_selects_labels(registry: Registry) -> None:
     kv, web = (await registry.get("/v1/sd/prometheus?port=&label=service&label=metadata_admin")).json
     assert kv["labels"] == {"__meta_orrery_service": "kv", "__meta_orrery_metadata_admin": "10.0.0.1:2391"}
     assert web == {"targets": ["[2001:db8::1]:80"], "labels": {"__meta_orrery_service": "web"}}
+    everything = (await registry.get("/v1/sd/prometheus?service=kv")).json
+    query = "&".join(f"label={name.removeprefix('__meta_orrery_')}" for name in everything[0]["labels"])
+    assert (await registry.get(f"/v1/sd/prometheus?service=kv&{query}")).json == everything
 
 
 async def test_wildcard_admin_address_uses_service_address(registry: Registry) -> None:
@@ -73,7 +76,7 @@ async def test_wildcard_admin_address_uses_service_address(registry: Registry) -
 
 
 async def test_invalid_requests_are_rejected(registry: Registry) -> None:
-    for query in ("?prot=admin", "?" + "&".join(["tag=a"] * 100)):
+    for query in ("?prot=admin", "?label=", "?label=__meta_orrery_service", "?" + "&".join(["tag=a"] * 100)):
         with pytest.raises(HttpError) as refused:
             await registry.get(f"/v1/sd/prometheus{query}")
         assert refused.value.status == 400
