@@ -36,11 +36,12 @@ async def test_credentials_in_the_query_are_not_logged() -> None:
 
     async with running_proxy(respond_with(OK)) as run:
         log = run.proxy.access_log = AccessLog(append, StoppedClock())
-        query = b"token=a&next_token=b&X-Amz-Security-Token=c&X-Amz-Signature=d"
+        query = b"token=a&next_token=b&X-Amz-Security-Token=c&X-Amz-Signature=d&Signature=e&x-amz-security-token=f"
         await run.request(b"GET /?%b HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n" % query)
         await log.flush()
     logged = json.loads(b"".join(written))["target"]
-    assert logged == "/?token=...&next_token=b&X-Amz-Security-Token=...&X-Amz-Signature=..."
+    version_4, version_2 = "X-Amz-Security-Token=...&X-Amz-Signature=...", "Signature=...&x-amz-security-token=..."
+    assert logged == f"/?token=...&next_token=b&{version_4}&{version_2}"
 
 
 async def test_log_records_client_address_behind_trusted_proxy() -> None:
