@@ -208,7 +208,7 @@ def format_status(report: StatusReport) -> str:
     services = {row.service: row.majority for row in report.rows if row.state != "stopped"}
     troubles += [_no_majority_message(name, report.rows) for name, majority in services.items() if majority is False]
     degraded = {row.service: row for row in report.rows if row.missing_replicas}
-    troubles += [_missing_replicas_message(row, report.rows) for row in degraded.values()]
+    troubles += [missing_replicas_message(row, report.rows) for row in degraded.values()]
     troubles += [
         f"{row.node} does not reach {', '.join(row.faults.cut_to)}; `orrery heal` restores the links"
         for row in report.rows
@@ -254,7 +254,8 @@ def _no_majority_message(service: str, rows: list[StatusRow]) -> str:
     )
 
 
-def _missing_replicas_message(row: StatusRow, rows: list[StatusRow]) -> str:
+def missing_replicas_message(row: StatusRow, rows: list[StatusRow]) -> str:
+    """Returns the warning that names the missing replicas of a row's service, and the state of each."""
     states = {each.node: "not voting yet" if each.state == "running" else each.state for each in rows}
     missing = ", ".join(f"{node} ({states.get(node, 'removed')})" for node in row.missing_replicas)
     available = len(row.replicas) - len(row.missing_replicas)

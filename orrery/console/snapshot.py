@@ -7,7 +7,7 @@ from typing import Literal
 import msgspec
 
 from orrery.console.samples import MetricsSample, ProcessRates, aggregate_by_service
-from orrery.status import StatusReport, StatusRow, has_quorum
+from orrery.status import StatusReport, StatusRow, has_quorum, missing_replicas_message
 from services.deployment.topology import Node
 
 
@@ -68,6 +68,15 @@ class ApplicationStatus(msgspec.Struct, frozen=True):
     passing: int
 
 
+class ReplicaStatus(msgspec.Struct, frozen=True):
+    """The replica counts of a service that has missing replicas."""
+
+    available: int
+    expected: int
+    message: str
+    """The warning that `orrery status` prints."""
+
+
 class ProcessCondition(msgspec.Struct, frozen=True):
     """The state of a process in the console's history. The console shows each change as an event."""
 
@@ -105,6 +114,8 @@ class ClusterSnapshot(msgspec.Struct, frozen=True):
     registry: str
     """The reason why the registry reports no health status, or an empty string."""
     applications: Sequence[ApplicationStatus] = ()
+    degraded: dict[str, ReplicaStatus] = {}
+    """The services that have missing replicas. A removed node's replica is missing although all processes run."""
 
     @property
     def history_entry(self) -> HistoryEntry:
@@ -164,7 +175,13 @@ def build_snapshot(
         cuts=[(row.node, target) for row in report.rows for target in row.faults.cut_to],
         lacks={row.service: _unwritable_reason(row, report.rows) for row in report.rows if row.majority is not None},
         registry=report.registry.problem,
+        degraded={row.service: _replica_status(row, report.rows) for row in report.rows if row.missing_replicas},
     )
+
+
+def _replica_status(row: StatusRow, rows: list[StatusRow]) -> ReplicaStatus:
+    expected = len(row.replicas)
+    return ReplicaStatus(expected - len(row.missing_replicas), expected, missing_replicas_message(row, rows))
 
 
 def _unwritable_reason(row: StatusRow, rows: list[StatusRow]) -> Literal["", "leader", "majority"]:

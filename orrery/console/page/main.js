@@ -57,6 +57,9 @@ function summarize() {
   if (picture.processes.every(each => each.pid === null)) troubles.splice(0, 1, "No process is running");
   else if (unwell.length > NAMED_MAX) troubles.push(`${unwell.length} of ${picture.processes.length} processes are unhealthy`);
   else troubles.push(...unwell.map(each => `${each.node} is ${STATES[each.state]}`));
+  const degraded = Object.entries(picture.degraded).filter(([service]) => !lost.includes(service));
+  if (degraded.length > NAMED_MAX) troubles.push(`${degraded.length} services have missing replicas`);
+  else troubles.push(...degraded.map(([service, { available, expected }]) => `${service} has ${available} of ${expected} replicas`));
   if (picture.cuts.length) troubles.push("the network is partitioned");
   say(troubles.join(" · ") || `All ${picture.processes.length} processes are healthy.`, troubles.length > 0);
 }

@@ -13,6 +13,7 @@ export class Panel {
     this.element = element;
     this.picked = picked;
     this.shown = "";
+    this.problem = make("p", { className: "problem" });
   }
 
   show(picture, selected) {
@@ -21,6 +22,12 @@ export class Panel {
     if (process) this.showProcess(process, picture);
     else if (this.shown !== service) this.showService(service, picture);
     else for (const listing of this.listings) listing.look();
+    if (!process) this.showProblem(picture.degraded[service]?.message ?? "");
+  }
+
+  showProblem(text) {
+    this.problem.textContent = text;
+    this.problem.hidden = !text;
   }
 
   showProcess(process, picture) {
@@ -28,7 +35,6 @@ export class Panel {
       this.shown = process.node;
       this.facts = make("dl");
       this.peers = make("table");
-      this.problem = make("p", { className: "problem" });
       this.log?.close();
       this.log = new Log(process.node);
       this.element.replaceChildren(
@@ -39,8 +45,7 @@ export class Panel {
       );
     }
     const cut = picture.cuts.filter(([source]) => source === process.node).map(([, target]) => target);
-    this.problem.textContent = [process.problem, ...process.notices].filter(Boolean).join(" ");
-    this.problem.hidden = !this.problem.textContent;
+    this.showProblem([process.problem, ...process.notices].filter(Boolean).join(" "));
     const facts = {
       State: STATES[process.state] ?? process.state,
       Health: process.health || "–",
@@ -86,7 +91,7 @@ export class Panel {
     this.listings = [];
     this.log?.close();
     const lists = make("div");
-    this.element.replaceChildren(make("h2", {}, service), lists);
+    this.element.replaceChildren(make("h2", {}, service), this.problem, lists);
     const page = picture.processes.find(each => each.service === service)?.endpoints[service];
     if (page?.startsWith("http")) this.element.append(make("p", {}, "Try the routes in the ", make("a", { href: page }, "API explorer"), "."));
     this.fill(lists, service);

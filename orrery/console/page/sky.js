@@ -135,9 +135,11 @@ export class Sky {
 
   tell(service) {
     const { group, told } = this.parts.get(service);
-    const lack = this.picture.lacks[service];
-    set(group, { class: `service${lack ? " lost" : ""}${this.selected === service ? " selected" : ""}` });
-    told.textContent = lack ? `no ${lack}` : `${rate(this.picture.moment.requests[service])}/s`;
+    const lack = this.picture.lacks[service], replicas = this.picture.degraded[service];
+    set(group, { class: `service${lack ? " lost" : replicas ? " degraded" : ""}${this.selected === service ? " selected" : ""}` });
+    if (lack) told.textContent = `no ${lack}`;
+    else if (replicas) told.textContent = `${replicas.available}/${replicas.expected} replicas`;
+    else told.textContent = `${rate(this.picture.moment.requests[service])}/s`;
   }
 
   connect(links) {

@@ -70,7 +70,8 @@ def admin_response(node: str, mood: str, path: str) -> Response:
     headers = {"date": time.strftime("%a, %d %b %Y %H:%M:%S GMT", now)}
     if path == "/info":
         role = "leader" if node == "kv-1" else "follower"
-        return 200, headers, f'{{"node": "{node}", "role": "{role}"}}'
+        replicas = ', "replicas": ["kv-1", "kv-2", "kv-3", "kv-4"]' if mood == "degraded" else ""
+        return 200, headers, f'{{"node": "{node}", "role": "{role}"{replicas}}}'
     if mood == "unready":
         return 503 if path == "/readyz" else 200, headers, "[-] leader known: none yet\nnot ready\n"
     return 200, headers, "ready\n"

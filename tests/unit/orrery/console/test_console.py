@@ -31,6 +31,7 @@ class Cluster(Protocol):
     directory: ClusterDirectory
     base: int
 
+    def mood(self, node: str, mood: str) -> None: ...
     def run(self, command: str, *arguments: str) -> int: ...
     def up(self, *arguments: str) -> int: ...
 
@@ -151,5 +152,25 @@ def test_a_browser_shows_a_kill(cluster: Cluster, tmp_path: Path) -> None:
                 )
                 assert await page.evaluate(script) in ("none", "opaque")
             assert states(cluster)["kv-3"] == "running"
+
+    asyncio.run(look())
+
+
+@pytest.mark.skipif(CHROMIUM is None, reason="no chromium on this machine")
+def test_a_browser_shows_a_missing_replica_while_all_processes_run(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.mood("kv-1", "degraded")
+    assert cluster.up() == 0
+
+    async def look() -> None:
+        async with browser(tmp_path / "profile") as page:
+
+            async def text(selector: str) -> Any:
+                return await page.evaluate(f"document.querySelector('{selector}')?.textContent")
+
+            await page.open(f"{address(cluster)}#{key(cluster)}")
+            await until(lambda: page.evaluate("document.querySelectorAll('.node.running').length === 3"))
+            assert await text("#verdict") == "kv has 3 of 4 replicas"
+            assert await text(".service.degraded .told") == "3/4 replicas"
+            assert "missing: kv-4 (removed)" in await text("#panel > .problem:not([hidden])")
 
     asyncio.run(look())

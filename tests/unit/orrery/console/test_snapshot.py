@@ -42,6 +42,19 @@ def test_missing_leader_is_distinguished_from_lost_quorum() -> None:
     assert lacks("", "", "follower") == {"kv": "majority"}
 
 
+def test_replica_of_a_removed_node_is_reported() -> None:
+    def degraded(*missing: str) -> object:
+        rows = [replace(row(node), replicas=["kv-1", "kv-2", "kv-4"], missing_replicas=[*missing]) for node in NODES]
+        return msgspec.to_builtins(build_snapshot(NODES, StatusReport(rows, RegistryHealth()), {}, {}, 5.0).degraded)
+
+    message = (
+        "kv has 2 of 3 replicas; missing: kv-4 (removed). "
+        "To regain the replicas of a removed node, restore a backup into a new cluster."
+    )
+    assert degraded() == {}
+    assert degraded("kv-4") == {"kv": {"available": 2, "expected": 3, "message": message}}
+
+
 def rates(sent: dict[str, float], received: dict[str, float]) -> ProcessRates:
     return ProcessRates(cpu=0.5, requests=10.0, took={0.01: 100.0, float("inf"): 100.0}, sent=sent, received=received)
 
