@@ -24,8 +24,8 @@ from services.telemetry.tsdb.otlp_streams import Stream, stable_hash
 
 BUCKETS_MAX = 1000
 """Maximum number of buckets or quantiles of a data point."""
-_ENTRY_BYTES, _SERIES_BYTES, _LABEL_BYTES = 500, 64, 32
-"""The estimated memory of a cache entry, and of each of its series and their labels, without their text."""
+_ENTRY_BYTES, _ATTRIBUTE_BYTES, _SERIES_BYTES, _LABEL_BYTES = 550, 240, 64, 32
+"""The estimated memory of a cache entry, and of each of its attributes, series and labels, without their text."""
 _BOUND_LABELS = {"histogram": ("le",), "summary": ("quantile",)}
 _ADDED_BYTES_MAX = 256
 """The room that a name's suffix, a bound and STREAM_LABEL can take in a series."""
@@ -104,7 +104,7 @@ class PointTranslator:
         key = metric.digest, has_sum, len(values), array("d", bounds).tobytes() if bounds else b"", encoded
         if (found := self._cache.get(key)) is None:
             found = _find_series(point, metric, has_sum=has_sum)
-            size = _ENTRY_BYTES + metric.text_bytes + 2 * sum(map(len, encoded))
+            size = _ENTRY_BYTES + metric.text_bytes + _ATTRIBUTE_BYTES * len(encoded) + 2 * sum(map(len, encoded))
             size += len(values) * (_SERIES_BYTES + len(metric.name) + _LABEL_BYTES * len(found.labels[0]))
             if self._bytes + size > CACHE_BYTES_MAX:
                 self._cache, self._bytes = {}, 0

@@ -1,11 +1,15 @@
 """The cache of the series of OTLP data points."""
 
 import random
+import sys
 from typing import Any
+
+import pytest
+from opentelemetry.proto.metrics.v1.metrics_pb2 import NumberDataPoint
 
 from services.telemetry.tsdb import otlp_series
 from services.telemetry.tsdb.otlp import OtlpConverter
-from services.telemetry.tsdb.otlp_series import PointTranslator
+from services.telemetry.tsdb.otlp_series import Metric, Origin, PointTranslator, Scope
 from tests.unit.services.telemetry.tsdb.test_otlp import ExportMetricsServiceRequest, attributes, points
 
 
@@ -53,3 +57,24 @@ async def test_cache_is_limited(monkeypatch) -> None:
     for _ in range(200):
         await convert(translator, random_request(rng))
     assert 0 < len(translator._cache) < 20
+
+
+def memory_bytes(cache: dict[Any, Any]) -> int:
+    """Returns the size of a dictionary of nested tuples. A shared object counts once."""
+    sizes, pending = {id(cache): sys.getsizeof(cache)}, [*cache, *cache.values()]
+    while pending:
+        each = pending.pop()
+        sizes[id(each)] = sys.getsizeof(each)
+        if isinstance(each, tuple):
+            pending += each
+    return sum(sizes.values())
+
+
+@pytest.mark.parametrize("attribute_count", [1, 6, 60])
+def test_estimate_covers_the_memory_of_the_cache(attribute_count: int) -> None:
+    translator = PointTranslator()
+    metric = Metric(Origin({"job": "shop"}, Scope("a", 1, 1), b""), "g", "g", "", "gauge", is_delta=False)
+    for number in range(100):
+        labels = attributes({f"key.{each}": f"value-{number}-{each}" for each in range(attribute_count)})
+        translator.translate(NumberDataPoint(as_int=1, attributes=labels), metric, is_stale=False)
+    assert translator._bytes / 2 < memory_bytes(translator._cache) <= translator._bytes
