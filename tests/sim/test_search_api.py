@@ -294,6 +294,29 @@ def test_the_work_of_alias_actions_is_limited():
     run_client(steps)
 
 
+def test_long_patterns_repeated_indexes_and_filters_count_as_alias_work(monkeypatch):
+    monkeypatch.setattr("services.search.api.alias_actions.WORK_MAX", 1000)
+
+    async def steps(call):
+        names = [f"tenant-{number}" for number in range(20)]
+        await succeed(call, "PUT", "/books", {"aliases": {name: {} for name in names}})
+        for action in (
+            {"remove": {"index": "books", "alias": "*" * 1000}},
+            {"remove": {"indices": ["books"] * 100, "alias": names[0]}},
+            {"add": {"index": "books", "alias": "a", "filter": {"ids": {"values": names * 10}}}},
+        ):
+            await assert_rejected(call, "too many aliases", "POST", "/_aliases", {"actions": [action]})
+        definition = {"filter": {"ids": {"values": names}}}
+        addition = {"index": "books", "aliases": names} | definition
+        await succeed(call, "POST", "/_aliases", {"actions": [{"add": addition}]})
+        assert (await succeed(call, "GET", "/_alias"))["books"]["aliases"] == dict.fromkeys(names, definition)
+        await assert_rejected(
+            call, "_b", "POST", "/_aliases", {"actions": [{"add": addition | {"aliases": ["a", "_b"]}}]}
+        )
+
+    run_client(steps)
+
+
 def test_the_source_parameter_overrides_stored_fields():
     async def steps(call):
         await succeed(call, "PUT", "/books/_doc/1?refresh", {"tag": "a"})

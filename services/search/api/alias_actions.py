@@ -3,18 +3,20 @@
 from collections.abc import Collection
 from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 
 from services.search.api.rest import Call
 from services.search.catalog import Catalog, Expansion, Index
-from services.search.catalog_store import ALIASES_MAX, CatalogStore, alias_definition
+from services.search.catalog_store import ALIASES_MAX, CatalogStore, alias_definition, validate_name
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.options import Options, glob_matches
 
 WORK_MAX = 1_000_000
-"""The maximum work of one request, which cannot yield. Comparing a pattern with a name is one unit."""
+"""The maximum work of one request, which cannot yield. Comparing a short pattern with a name is one unit."""
 _NAME_WORK = 20
 """The work of one name of an action, for one index."""
+_PATTERN_CHARACTERS_PER_UNIT, _FILTER_BYTES_PER_UNIT = 16, 2
 _EXPANSION = Expansion(allow_none=False, states=("open",), aliases=False, is_strict=True)
 
 
@@ -35,6 +37,11 @@ def select_aliases(patterns: list[str], aliases: Collection[str]) -> set[str]:
 
 def _is_pattern(name: str) -> bool:
     return "*" in name or name.removeprefix("-") == "_all"
+
+
+def _pattern_work(names: list[str]) -> int:
+    """Returns the work of comparing all patterns among `names` with one name."""
+    return sum(1 + len(each) // _PATTERN_CHARACTERS_PER_UNIT for each in names if _is_pattern(each))
 
 
 def _aliases_not_found(reason: str) -> SearchError:
@@ -66,19 +73,32 @@ class AliasActions:
         if kind == "remove":
             must_exist = options.flag("must_exist")
             options.finish()
-        self._add_work(sum(map(_is_pattern, expression.split(","))) * len(self._before.indexes))
-        patterns = sum(map(_is_pattern, names))
-        for index, _ in self._before.resolve(expression, self._caller, "admin", _EXPANSION):
-            self._add_work(_NAME_WORK * len(names) + patterns * len(index.aliases))
+        pattern_work = _pattern_work(names)
+        for index in self._resolve(expression):
+            self._add_work(_NAME_WORK * len(names) + pattern_work * len(index.aliases))
             aliases = dict(self._catalog.indexes[index.name].aliases)
             if kind == "add":
-                for name in names:
-                    self._caller.require("admin", name)
-                    aliases[name] = alias_definition(name, Options(kind, options.unread), self._store.mapping(index))
+                aliases |= self._define_aliases(index, names, Options(kind, options.unread))
             else:
                 is_effective |= _remove_aliases(aliases, index, names, must_exist=must_exist)
             self._catalog.indexes[index.name] = replace(index, aliases=aliases)
         return is_effective
+
+    def _resolve(self, expression: str) -> list[Index]:
+        parts = expression.split(",")
+        self._add_work(_pattern_work(parts) * len(self._before.indexes))
+        indexes = [index for index, _ in self._before.resolve(expression, self._caller, "admin", _EXPANSION)]
+        self._add_work(_NAME_WORK * max(0, len(parts) - len(indexes)))  # Repeated names and exclusions.
+        return indexes
+
+    def _define_aliases(self, index: Index, names: list[str], options: Options) -> dict[str, Any]:
+        """Returns the definition of each name. They share a filter, which is compiled once."""
+        for name in names:
+            self._caller.require("admin", name)
+            validate_name(name, "alias")
+        if query := options.unread.get("filter"):
+            self._add_work(len(msgspec.json.encode(query)) // _FILTER_BYTES_PER_UNIT)
+        return dict.fromkeys(names, alias_definition(names[0], options, self._store.mapping(index)))
 
     def _add_work(self, units: int) -> None:
         self._work += units
