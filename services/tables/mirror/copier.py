@@ -4,7 +4,7 @@ The table's offsets are the only state. After any error, the copier loads the ta
 does not need to know whether its last commit succeeded.
 """
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 
 import pyarrow as pa
@@ -159,7 +159,13 @@ class Copier:
     def _select_columns(self, table: Table) -> tuple[tuple[str, str], ...]:
         """Returns the columns to fill. A column that a mirror has filled must not silently become null."""
         names = {field.name for field in table.schema().fields}
-        pairs = (each.partition(":")[::2] for each in table.properties.get(SCHEMA_PROPERTY, "").split(","))
+        pairs = [each.partition(":")[::2] for each in table.properties.get(SCHEMA_PROPERTY, "").split(",")]
+        for name, new_name in _find_renamed_columns(table, dict(pairs)).items():
+            if new_name not in dict(self._mirror.columns):
+                raise MirrorFailed(
+                    f"the column {name} was renamed to {new_name}; rename it back, or add {new_name} to --schema to "
+                    "fill it from the field of that name"
+                )
         filled = tuple(pair for pair in pairs if pair[0] in names)
         columns = self._mirror.columns or filled
         if omitted := sorted(dict(filled).keys() - dict(columns).keys()):
@@ -185,6 +191,15 @@ class Copier:
 
 def _format_columns(columns: tuple[tuple[str, str], ...]) -> str:
     return ",".join(map(":".join, columns))
+
+
+def _find_renamed_columns(table: Table, names: Collection[str]) -> dict[str, str]:
+    """Returns the current name of each of the columns `names` that the table has only under another name."""
+    current = {field.field_id: field.name for field in table.schema().fields}
+    absent = set(names).difference(current.values())
+    schemas = sorted(table.metadata.schemas, key=lambda schema: schema.schema_id) if absent else ()
+    last_ids = {field.name: field.field_id for schema in schemas for field in schema.fields if field.name in absent}
+    return {name: current[field_id] for name, field_id in last_ids.items() if field_id in current}
 
 
 def _find_daily_spec(table: Table) -> int:

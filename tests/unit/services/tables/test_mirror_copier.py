@@ -144,6 +144,17 @@ def test_a_restarted_mirror_never_stops_filling_a_column(catalog, topic):
     assert copy(catalog, topic, other).table.properties["orrery.schema"] == "name:string"
 
 
+def test_a_renamed_column_stops_the_mirror_until_the_schema_names_it(catalog, topic):
+    copy(catalog, topic).table.update_schema().rename_column("id", "number").commit()
+    topic.produce(2)
+    for mirror in (MIRROR, Mirror(MIRROR.table, "orders")):
+        with pytest.raises(MirrorFailed, match="the column id was renamed to number"):
+            copy(catalog, topic, mirror)
+    table = copy(catalog, topic, Mirror(MIRROR.table, "orders", (("number", "long"),))).table
+    assert table.properties["orrery.schema"] == "number:long"
+    assert table.scan(row_filter="_offset = 2").to_arrow()["_value"].to_pylist() == [b'{"id": 2}']
+
+
 def test_an_unrelated_table_is_not_changed(catalog, topic):
     location = catalog.create_table(MIRROR.table).metadata_location
     with pytest.raises(MirrorFailed, match="not a mirror of orders"):
