@@ -71,7 +71,10 @@ def _body(call: Call) -> dict[str, Any]:
 
 def _shard_selection(options: Options, *, is_strict: bool) -> ShardSelection:
     """Reads `routing` and `preference`. A preference for nodes has no effect, because every node has every shard."""
-    routing, preference = [*filter(None, options.text("routing", "").split(","))], options.text("preference", "")
+    has_routing, preference = "routing" in options.unread, options.text("preference", "")
+    routing = [*filter(None, options.text("routing", "").split(","))]
+    if is_strict and has_routing and not routing:  # A search would use all shards instead.
+        raise SearchError(ILLEGAL_ARGUMENT, "the parameter [routing] must not be empty")
     numbers = []
     if preference.startswith("_shards:"):
         listed, _, preference = preference.removeprefix("_shards:").partition("|")
