@@ -18,11 +18,12 @@ from services.tables import errors
 from services.tables.caller import Caller
 from services.tables.errors import CatalogError, require
 from services.tables.files import FileStore, decompress_file
+from services.tables.location_grants import reject_protected_locations, require_namespace_location
 from services.tables.metadata.commits import Builder, Commit, TableCommit, apply_commit, parse_file
 from services.tables.metadata.documents import FILE_VALUES_MAX, check_limits, decode
 from services.tables.metadata.table import PATH_PROPERTIES, Snapshot, TableBuilder
 from services.tables.metadata.updates import AddSnapshot
-from services.tables.names import Identifier, Kind
+from services.tables.names import SEPARATOR, Identifier, Kind, Levels
 from services.tables.state import CatalogState, DropEntry, Entry, PointerSwap, ReadState, SwapPointers
 from services.tables.warehouse import Warehouse, contains, find_assigned_directory, is_assigned_directory
 from structures.lru_cache import LruCache
@@ -82,6 +83,15 @@ class Catalog:
             if error.definite:
                 raise CatalogError(errors.UNAVAILABLE, f"The catalog is unavailable: {error}") from error
             raise CatalogError(errors.STATE_UNKNOWN, f"The change may or may not be applied: {error}") from error
+
+    async def reject_denied_creation(self, caller: Caller, namespace: Levels) -> None:
+        """Raises CatalogError if `admin` is denied on a namespace, or on one of its ancestors, that does not exist."""
+        if caller.principal is None:
+            return
+        existing = (await self.read()).namespaces
+        for levels in (namespace[: depth + 1] for depth in range(len(namespace))):
+            if SEPARATOR.join(levels) not in existing and caller.principal.denies("admin", ".".join(levels)):
+                caller.require("admin", levels, " to create it")
 
     def require_free_space(self) -> None:
         reason = self._reject_reason()
@@ -203,7 +213,7 @@ class Catalog:
         metadata, previous = builder.metadata, base.metadata_location if base else ""
         if base is None and not metadata.location:
             metadata.location = self.warehouse.default_location(identifier, builder.uuid)
-        self._check_locations(caller, identifier, builder, known)
+        await self._check_locations(caller, identifier.namespace, builder, known)
         directory = self.warehouse.metadata_directory(identifier, builder.uuid, metadata.location, metadata.properties)
         location = f"{directory}/{_next_version(previous):05}-{self._new_uuid()}.metadata.json"
         shared, content = _shared_directories(builder, base), builder.build(previous)
@@ -211,26 +221,24 @@ class Catalog:
         entry = Entry(commit.kind, builder.uuid, metadata.location, location, _digest(content), len(content), shared)
         return entry, content
 
-    def _check_locations(self, caller: Caller, identifier: Identifier, builder: Builder, known: set[str]) -> None:
+    async def _check_locations(self, caller: Caller, namespace: Levels, builder: Builder, known: set[str]) -> None:
         """Checks the locations in new metadata, except the `known` ones, which an earlier commit has checked."""
-        directories = _directories(builder)
+        directories, added = _directories(builder), []
         for directory in directories:
             if directory not in known:
                 self.warehouse.validate_directory(directory)
+                added.append(directory)
                 # A table that was renamed into another namespace may still use its own directory.
                 if not any(contains(each, directory) for each in directories if each in known):
-                    self._authorize_location(caller, identifier, directory)
+                    require_namespace_location(caller, self.warehouse, namespace, directory)
         for file in builder.referenced_files():
             if file not in known:
                 self.warehouse.validate(file)
                 if not any(contains(directory, file) for directory in directories):
-                    self._authorize_location(caller, identifier, file)
-
-    def _authorize_location(self, caller: Caller, identifier: Identifier, location: str) -> None:
-        # The catalog accesses files with its own credentials, so a grant on one namespace must not reach the others.
-        directory = self.warehouse.namespace_directory(identifier.namespace)
-        if not contains(directory, location):
-            caller.require("admin", None, f" to use a location outside {directory}/")
+                    added.append(file)
+                    require_namespace_location(caller, self.warehouse, namespace, file)
+        if added and caller.principal is not None:
+            reject_protected_locations(caller, self.warehouse, await self.read(), namespace, added)
 
     async def register(
         self, caller: Caller, kind: Kind, identifier: Identifier, location: str, *, overwrite: bool = False
@@ -244,7 +252,8 @@ class Catalog:
             state.require_vacant(kind, identifier)
         self.warehouse.validate(location)
         require(self.warehouse.holds(location), f"The metadata file {location!r} must be in the warehouse")
-        self._authorize_location(caller, identifier, location)
+        require_namespace_location(caller, self.warehouse, identifier.namespace, location)
+        reject_protected_locations(caller, self.warehouse, state, identifier.namespace, [location])
         content = decompress_file(await self.files.read(location))
         check_limits(content, FILE_VALUES_MAX)
         await _yield_if_large(content)
@@ -252,7 +261,7 @@ class Catalog:
         await _yield_if_large(content)
         builder.validate_file()
         await _yield_if_large(content)
-        self._check_locations(caller, identifier, builder, set())
+        await self._check_locations(caller, identifier.namespace, builder, set())
         await _yield_if_large(content)
         shared = _shared_directories(builder, old if old and old.uuid == builder.uuid else None)
         directory = builder.metadata.location.rstrip("/")

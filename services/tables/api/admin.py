@@ -1,15 +1,19 @@
 """The gRPC and JSON API, `orrery.tables.v1.Tables`."""
 
-from typing import Any
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any
 
 import grpc
 import grpc.aio
 
 from cluster.pb.orrery.tables.v1 import tables_pb2 as pb
-from net.rpc.servicers import Behavior, Unary, add_servicer
+from net.rpc.servicers import Behavior, add_servicer
 from services.tables.catalog import Catalog
 from services.tables.errors import CatalogError
 from services.tables.names import SEPARATOR
+
+if TYPE_CHECKING:
+    from cluster.users.access import Principal
 
 PAGE_ENTRIES_MAX = 1000
 _STATUS_CODES = {
@@ -27,9 +31,11 @@ class TablesApi:
         self._catalog = catalog
 
     def register(self, server: grpc.aio.Server) -> None:
-        add_servicer(server, pb.DESCRIPTOR.services_by_name["Tables"], self, map_errors_to_grpc_status)
+        add_servicer(server, pb.DESCRIPTOR.services_by_name["Tables"], self, make_behavior)
 
-    async def list_tables(self, request: pb.ListTablesRequest) -> pb.ListTablesResponse:
+    async def list_tables(
+        self, request: pb.ListTablesRequest, principal: "Principal | None" = None
+    ) -> pb.ListTablesResponse:
         state, limit = await self._catalog.read(), min(request.limit or PAGE_ENTRIES_MAX, PAGE_ENTRIES_MAX)
         rows = sorted(
             (token, key.replace(SEPARATOR, "."), name, entry)
@@ -37,6 +43,7 @@ class TablesApi:
             if request.namespace in ("", key.replace(SEPARATOR, "."))
             for name, entry in namespace.entries.items()
             if (token := f"{key}\x01{name}") >= request.page_token
+            and (principal is None or not principal.denies("read", f"{key.replace(SEPARATOR, '.')}.{name}"))
         )
         tables = [
             pb.Table(
@@ -51,18 +58,20 @@ class TablesApi:
         ]
         return pb.ListTablesResponse(tables=tables, next_page_token=rows[limit][0] if len(rows) > limit else "")
 
-    async def list_metadata_locations(self, _: pb.ListMetadataLocationsRequest) -> pb.ListMetadataLocationsResponse:
+    async def list_metadata_locations(
+        self, _request: pb.ListMetadataLocationsRequest, _principal: "Principal | None"
+    ) -> pb.ListMetadataLocationsResponse:
         namespaces = (await self._catalog.read()).namespaces.values()
         locations = [entry.metadata_location for namespace in namespaces for entry in namespace.entries.values()]
         return pb.ListMetadataLocationsResponse(locations=locations)
 
 
-def map_errors_to_grpc_status(method: Unary) -> Behavior:
-    """Returns a gRPC behavior that converts CatalogError to a status."""
+def make_behavior(method: Callable[..., Awaitable[object]]) -> Behavior:
+    """Returns a gRPC behavior that passes the request and the client, and converts CatalogError to a status."""
 
     async def call(request: Any, context: Any) -> object:
         try:
-            return await method(request)
+            return await method(request, context.principal)
         except CatalogError as error:
             return await context.abort(_STATUS_CODES.get(error.status, grpc.StatusCode.UNAVAILABLE), error.message)
 

@@ -1,20 +1,27 @@
 """The gRPC and JSON API `orrery.tables.v1.Mirrors`."""
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import grpc.aio
 from msgspec.structs import asdict, replace
 
 from cluster.pb.orrery.tables.v1 import mirrors_pb2 as pb
-from net.rpc.servicers import Behavior, add_servicer
+from net.rpc.servicers import add_servicer
 from runtime import Randomness
 from services.tables import errors
-from services.tables.api.admin import map_errors_to_grpc_status
+from services.tables.api.admin import make_behavior
+from services.tables.caller import Caller
 from services.tables.catalog import Catalog
 from services.tables.errors import require
 from services.tables.mirror.authorization import find_missing_grant, find_table_denial, owner_of
 from services.tables.mirror.commands import StartMirror, StopMirror
-from services.tables.mirror.definition import DEFAULT_INTERVAL_S, Mirror, MirrorStatus, default_table
+from services.tables.mirror.definition import (
+    COMPACTION_SKIPPED,
+    DEFAULT_INTERVAL_S,
+    Mirror,
+    MirrorStatus,
+    default_table,
+)
 from services.tables.mirror.extra import missing_extra_message
 
 if TYPE_CHECKING:
@@ -28,14 +35,7 @@ class MirrorsApi:
         self._catalog, self._access, self._random = catalog, access, random
 
     def register(self, server: grpc.aio.Server) -> None:
-        add_servicer(server, pb.DESCRIPTOR.services_by_name["Mirrors"], self, self._pass_principal)
-
-    def _pass_principal(self, method: Any) -> Behavior:
-        async def call(request: Any, context: Any) -> object:
-            principal = context.principal if self._access is not None else None
-            return await map_errors_to_grpc_status(lambda request: method(request, principal))(request, context)
-
-        return call
+        add_servicer(server, pb.DESCRIPTOR.services_by_name["Mirrors"], self, make_behavior)
 
     async def start_mirror(self, request: pb.Mirror, principal: "Principal | None") -> pb.Mirror:
         mirror = Mirror(
@@ -49,6 +49,7 @@ class MirrorsApi:
         if self._access is not None and principal is not None:
             missing = find_missing_grant(self._access, principal, mirror)
             require(not missing, missing, errors.FORBIDDEN)
+            await self._catalog.reject_denied_creation(Caller(principal), tuple(mirror.namespace.split(".")))
             mirror = replace(mirror, owner=owner_of(principal))
         require(not (problem := missing_extra_message()), problem)
         self._catalog.require_free_space()
@@ -58,7 +59,7 @@ class MirrorsApi:
     async def list_mirrors(self, _: pb.ListMirrorsRequest, principal: "Principal | None") -> pb.ListMirrorsResponse:
         return pb.ListMirrorsResponse(
             mirrors=[
-                _mirror_message(mirror, status)
+                _mirror_message(mirror, _visible_status(status, principal))
                 for _, (mirror, status) in sorted((await self._catalog.read()).mirrors.items())
                 if principal is None
                 or (principal.allows("read", mirror.namespace) and not principal.denies("read", mirror.table))
@@ -70,6 +71,14 @@ class MirrorsApi:
             require(not (denial := find_table_denial(principal, request.table)), denial, errors.FORBIDDEN)
         await self._catalog.propose(StopMirror(request.table))
         return pb.StopMirrorResponse()
+
+
+def _visible_status(status: MirrorStatus, principal: "Principal | None") -> MirrorStatus:
+    """Returns the status that a client may see. Orphan removal reads all tables, so its errors can name any file."""
+    error = status.maintenance_error
+    if not error or error.startswith(COMPACTION_SKIPPED) or principal is None or principal.allows("read"):
+        return status
+    return replace(status, maintenance_error="maintenance is incomplete; the cause requires read on all namespaces")
 
 
 def _mirror_message(mirror: Mirror, status: MirrorStatus) -> pb.Mirror:

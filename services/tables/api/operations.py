@@ -170,6 +170,7 @@ class Operations:
         validate_namespace(body.namespace)
         call.caller.require("admin", body.namespace)
         if not call.is_replay:
+            await self._catalog.reject_denied_creation(call.caller, body.namespace)
             self._catalog.require_free_space()
             await self._catalog.propose(CreateNamespace(call.caller.request_key, body.namespace, body.properties or {}))
         return json_response({"namespace": body.namespace, "properties": body.properties or {}})
@@ -255,6 +256,8 @@ class Operations:
 
     async def _commit_one(self, call: Call, identifier: Identifier, commit: Commit) -> Response:
         if call.is_replay:
+            # The key may have been used for another table, and the table may have changed since its creation.
+            call.caller.require_entry(identifier, "read")
             return await self._respond_with_entry(commit.kind, identifier)
         (file,) = await self._catalog.commit(call.caller, {identifier: commit})
         return await self._respond_with_file(file)
@@ -265,7 +268,7 @@ class Operations:
         require(len(commits) == len(changes), "Each change of a transaction needs the identifier of a different table")
         for identifier in commits:
             identifier.validate()
-            call.caller.require_entry(identifier, "write")
+            call.caller.require_entry(identifier, "write", "read")
         if not call.is_replay:
             await self._catalog.commit(call.caller, commits)
         return NO_CONTENT

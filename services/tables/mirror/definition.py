@@ -10,6 +10,8 @@ from services.tables.names import NAME_BYTES_MAX
 
 MIRRORS_MAX = 64
 COLUMNS_MAX = 500
+COMPACTION_SKIPPED = "skipped compaction: "
+"""The start of a maintenance error that concerns only the mirror's own table."""
 ERROR_CHARACTERS_MAX = 500
 DEFAULT_NAMESPACE = "topics"
 DEFAULT_INTERVAL_S, INTERVAL_S_MAX = 10, 3600

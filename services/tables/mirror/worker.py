@@ -24,7 +24,13 @@ from runtime.real import SystemClock
 from services.tables.client.catalog import CatalogClient
 from services.tables.maintenance.run import maintain
 from services.tables.mirror.copier import Copier
-from services.tables.mirror.definition import ERROR_CHARACTERS_MAX, Mirror, MirrorFailed, MirrorStatus
+from services.tables.mirror.definition import (
+    COMPACTION_SKIPPED,
+    ERROR_CHARACTERS_MAX,
+    Mirror,
+    MirrorFailed,
+    MirrorStatus,
+)
 from services.tables.mirror.protocol import Assignment, Report
 from services.tables.mirror.topics import TopicReader
 
@@ -97,7 +103,7 @@ class MirrorTask:
         try:
             now_ms = int(self._clock.wall_s() * 1000)
             result = maintain(copier.table.refresh(), catalog.io, list_tables if with_orphans else None, now_ms)
-            error = result.compaction_skipped and _shorten(f"skipped compaction: {result.compaction_skipped}")
+            error = result.compaction_skipped and _shorten(COMPACTION_SKIPPED + result.compaction_skipped)
             reason = result.orphan_removal_skipped
             orphans_error = reason and _shorten(f"skipped orphan removal: {reason}")
         except Exception as failure:  # noqa: BLE001 - the mirror continues without maintenance

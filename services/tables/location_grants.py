@@ -1,0 +1,71 @@
+"""The grants that the locations in a table's metadata need.
+
+The catalog accesses files with its own credentials. A grant on one namespace must therefore reach neither the files of
+another namespace, nor those of a table that the caller may not use.
+"""
+
+from collections.abc import Collection, Iterator
+
+from services.tables.caller import Caller
+from services.tables.errors import FORBIDDEN, CatalogError
+from services.tables.names import SEPARATOR, Identifier, Levels
+from services.tables.state import CatalogState
+from services.tables.warehouse import Warehouse, contains
+
+_ACTIONS = ("read", "write")
+
+
+def require_namespace_location(caller: Caller, warehouse: Warehouse, namespace: Levels, location: str) -> None:
+    """Raises CatalogError unless a location is in the namespace's directory, or the caller may use any location."""
+    directory = warehouse.namespace_directory(namespace)
+    if not contains(directory, location):
+        caller.require("admin", None, f" to use a location outside {directory}/")
+
+
+def reject_protected_locations(
+    caller: Caller, warehouse: Warehouse, state: CatalogState, namespace: Levels, locations: Collection[str]
+) -> None:
+    """Raises CatalogError if a location lies in, or contains, a directory of a table that the caller may not use."""
+    principal = caller.principal
+    if principal is None or not locations or all(map(principal.allows, _ACTIONS)):
+        return
+    by_path, home = {_path(each): each for each in locations}, _path(warehouse.namespace_directory(namespace))
+    paths = tuple(by_path)
+    # A table whose directory contains the namespace's must not prevent the creation of all others.
+    protected = {
+        path for path in map(_path, _protected_directories(caller, state, namespace)) if not home.startswith(path)
+    }
+    enclosing = {each for path in protected if path.startswith(paths) for each in _prefixes(path)}
+    for path, location in by_path.items():
+        if path in enclosing or not protected.isdisjoint(_prefixes(path)):
+            principal.audit_denial(f"use location {location!r}")
+            raise CatalogError(FORBIDDEN, f"Location {location} has files of a table that {principal.name} may not use")
+
+
+def _protected_directories(caller: Caller, state: CatalogState, own: Levels) -> Iterator[str]:
+    """Yields the directories of the tables and views that the caller may not read or may not write."""
+    principal = caller.principal
+    assert principal is not None
+    may_use_any_location = principal.allows("admin")
+    for key, namespace in state.namespaces.items():
+        levels = tuple(key.split(SEPARATOR))
+        name = ".".join(levels)
+        # A table that was renamed into another namespace still has its files in the directory of the first.
+        is_protected = levels != own and any(
+            principal.denies(action, name) or not (may_use_any_location or principal.allows(action, name))
+            for action in _ACTIONS
+        )
+        for table, entry in namespace.entries.items():
+            if is_protected or any(caller.denies(action, Identifier(levels, table)) for action in _ACTIONS):
+                yield from entry.directories
+
+
+def _path(location: str) -> str:
+    """Returns a location without its scheme, of which S3 has several, and with one trailing slash."""
+    return f"{location.partition('://')[2].rstrip('/')}/"
+
+
+def _prefixes(path: str) -> Iterator[str]:
+    end = 0
+    while end := path.find("/", end) + 1:
+        yield path[:end]

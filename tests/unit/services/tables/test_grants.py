@@ -1,0 +1,147 @@
+"""No entry point reveals or changes a table that the user is denied, under its own name or through its files."""
+
+import json
+
+import pytest
+
+from cluster.pb.orrery.tables.v1 import mirrors_pb2
+from cluster.pb.orrery.tables.v1.tables_pb2 import ListTablesRequest
+from cluster.users.records import Grant
+from runtime.real import SystemRandomness
+from services.tables.api.admin import TablesApi
+from services.tables.api.mirrors import MirrorsApi
+from services.tables.api.operations import Operations
+from services.tables.errors import CatalogError
+from services.tables.mirror.commands import SetMirrorStatus, StartMirror
+from services.tables.mirror.definition import Mirror, MirrorStatus
+from tests.unit.services.tables.local_catalog import SCHEMA, TABLES, LocalCatalog, append, commit
+from tests.unit.services.tables.test_rest import KEY, VERSION, log_in
+
+ALL, IN_DB = Grant("*", ("*",)), Grant("tables", ("read", "write")).for_name(b"db")
+SECRET, OTHER = {"namespace": ["db"], "name": "secret"}, {"namespace": ["db"], "name": "other"}
+REGISTRATION = {"name": "secret", "metadata-location": "s3://warehouse/db.db/file"}
+ENTRY_OPERATIONS = {
+    "create_table": ("write", {"name": "secret", "schema": SCHEMA}),
+    "create_view": ("write", {"name": "secret", "schema": SCHEMA, "view-version": VERSION}),
+    "commit_transaction": ("read write", {"table-changes": [commit() | {"identifier": SECRET}]}),
+    "report_metrics": ("read", {}),
+    **{
+        name.format(kind): value
+        for kind in ("table", "view")
+        for name, value in {
+            "load_{}": ("read", b""),
+            "{}_exists": ("read", b""),
+            "commit_{}": ("read write", commit()),
+            "drop_{}": ("write", b""),
+            "register_{}": ("read write", REGISTRATION),
+            "rename_{}": ("read write", {"source": SECRET, "destination": OTHER}),
+        }.items()
+    },
+}
+"""The actions that each operation needs on `db.secret`, and its request."""
+OTHER_OPERATIONS = {
+    "get_config", "list_namespaces", "create_namespace", "load_namespace", "namespace_exists", "drop_namespace",
+    "update_namespace", "list_tables", "list_views",
+}  # fmt: skip
+
+
+def denial(name, *actions):
+    return Grant("tables", actions or ("*",), deny=True).for_name(name.encode())
+
+
+def principal_of(rest):
+    users = rest.api._users
+    return users.access.principal(users.directory.users["ann"])
+
+
+async def test_every_operation_on_a_table_or_view_applies_its_denials():
+    rest = LocalCatalog()
+    await rest.create("secret")
+    routes = {name: route for route, (name, _) in Operations(rest.catalog, {}, rest.budget).routes.items()}
+    assert routes.keys() == ENTRY_OPERATIONS.keys() | OTHER_OPERATIONS
+    for name, (actions, body) in ENTRY_OPERATIONS.items():
+        method, path = routes[name].format(namespace="db", table="secret", view="secret").split(" /")
+        for action in actions.split():
+            log_in(rest, ALL, denial("db.secret", action))
+            assert (await rest.call(method, path, body))[0] == 403, (name, action)
+
+
+async def test_the_administration_api_omits_a_denied_table():
+    rest = LocalCatalog()
+    for name in "a", "secret":
+        await rest.create(name)
+    log_in(rest, IN_DB, denial("db.secret"))
+    page = await TablesApi(rest.catalog).list_tables(ListTablesRequest(namespace="db", limit=1), principal_of(rest))
+    assert ([each.name for each in page.tables], page.next_page_token) == (["a"], "")
+
+
+@pytest.mark.parametrize("protection", ["read denial", "write denial", "rename", "namespace denial"])
+async def test_the_files_of_a_protected_table_cannot_be_used(protection):
+    rest = LocalCatalog()
+    directory, own = (await rest.create("secret"))["location"], await rest.create("own")
+    file = (await rest.ok("GET", f"{TABLES}/secret"))["metadata-location"]
+    await rest.create("wide", location="s3://warehouse/db.db")
+    rest.store.files[copy := "s3://warehouse/db.db/copies/1.metadata.json"] = rest.store.files[file]
+    if protection in ("rename", "namespace denial"):
+        await rest.ok("POST", "namespaces", {"namespace": ["hr"]})
+        await rest.ok("POST", "tables/rename", {"source": SECRET, "destination": SECRET | {"namespace": ["hr"]}})
+    grants = {"rename": [IN_DB], "namespace denial": [ALL, denial("hr", "read")]}
+    log_in(rest, *grants.get(protection, [IN_DB, denial("db.secret", protection.split()[0])]))
+    places = (directory, f"{directory}/", f"{directory}/data", directory.replace("s3:", "s3a:"))
+    creation, moves = {"name": "new", "schema": SCHEMA}, [{"action": "set-location", "location": at} for at in places]
+    moves += [{"action": "set-properties", "updates": {f"write.{at}.path": directory}} for at in ("data", "metadata")]
+    requests = [
+        *(("namespaces/db/register", {"name": "new", "metadata-location": each}) for each in (file, copy)),
+        ("namespaces/db/register-view", {"name": "new", "metadata-location": file}),
+        *((TABLES, creation | {"location": each}) for each in (*places, "s3://warehouse/db.db")),
+        (TABLES, creation | {"location": directory, "stage-create": True}),
+        ("namespaces/db/views", creation | {"location": directory, "view-version": VERSION}),
+        *((f"{TABLES}/{name}", commit(move)) for name in ("own", "wide") for move in moves),
+        (f"{TABLES}/own", append(own, 1, manifest_list=f"{directory}/metadata/snap-1.avro")),
+        ("transactions/commit", {"table-changes": [commit(moves[0]) | {"identifier": SECRET | {"name": "own"}}]}),
+    ]
+    assert [(await rest.call("POST", *request))[0] for request in requests] == [403] * len(requests)
+    await rest.ok("POST", f"{TABLES}/own", append(own, 1))
+    await rest.ok("POST", TABLES, creation | {"location": f"{directory}2"})
+
+
+async def test_a_denied_table_in_the_namespace_directory_does_not_prevent_new_tables():
+    rest = LocalCatalog()
+    await rest.create("secret", location="s3://warehouse/db.db")
+    file = (await rest.ok("GET", f"{TABLES}/secret"))["metadata-location"]
+    log_in(rest, IN_DB, denial("db.secret"))
+    await rest.create("new")
+    assert (await rest.call("POST", "namespaces/db/register", {"name": "copy", "metadata-location": file}))[0] == 403
+
+
+async def test_a_reused_idempotency_key_does_not_load_another_table():
+    rest = LocalCatalog()
+    await rest.create("secret", properties={"note": "confidential"})
+    log_in(rest, Grant("tables", ("write",)))
+    await rest.ok("POST", TABLES, {"name": "new", "schema": SCHEMA}, idempotency_key=KEY)
+    status, document = await rest.call("POST", TABLES, {"name": "secret", "schema": SCHEMA}, idempotency_key=KEY)
+    assert (status, "confidential" in json.dumps(document)) == (500, False)
+
+
+async def test_a_denied_namespace_is_not_created_implicitly():
+    rest = LocalCatalog()
+    await rest.create()
+    log_in(rest, ALL, denial("hr", "admin"), denial("db", "admin"))
+    assert (await rest.call("POST", "namespaces", {"namespace": ["hr", "inner"]}))[0] == 403
+    await rest.ok("POST", "namespaces", {"namespace": ["db", "inner"]})
+    api = MirrorsApi(rest.catalog, rest.api._users.access, SystemRandomness())
+    with pytest.raises(CatalogError, match="admin grant on namespace hr"):
+        await api.start_mirror(mirrors_pb2.Mirror(topic="orders", table="hr.orders"), principal_of(rest))
+
+
+async def test_a_maintenance_error_does_not_name_the_files_of_other_tables():
+    rest = LocalCatalog()
+    await rest.catalog.propose(StartMirror(Mirror("db.orders", "orders")))
+    status = MirrorStatus(maintenance_error="FileNotFoundError: warehouse/hr.db/secret")
+    await rest.catalog.propose(SetMirrorStatus("db.orders", "", status))
+    for grant, is_shown in (ALL, True), (IN_DB, False):
+        log_in(rest, grant)
+        api = MirrorsApi(rest.catalog, rest.api._users.access, SystemRandomness())
+        (mirror,) = (await api.list_mirrors(mirrors_pb2.ListMirrorsRequest(), principal_of(rest))).mirrors
+        assert mirror.maintenance_error
+        assert ("secret" in mirror.maintenance_error) == is_shown
