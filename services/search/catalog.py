@@ -5,6 +5,7 @@ from collections.abc import Collection
 from typing import Any, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from cluster.replica import Command, Query
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
@@ -38,6 +39,11 @@ class Index(Struct, frozen=True):
     def route(self, routing: str) -> bytes:
         """Returns the key of the shard for a routing value or document ID."""
         return choose_shard(self.shard_keys, routing)
+
+    def without_denied_aliases(self, caller: Caller, action: str) -> "Index":
+        """Returns the entry as a client may see it. The result must not be stored."""
+        aliases = {name: each for name, each in self.aliases.items() if not caller.denies(action, name)}
+        return self if len(aliases) == len(self.aliases) else replace(self, aliases=aliases)
 
 
 def choose_shard(keys: list[bytes], routing: str) -> bytes:

@@ -120,13 +120,14 @@ def _fail(operations: Iterable[Operation], error: Exception) -> None:
             each.error = converted
 
 
-def _restrict_to_writing(operation: Operation, caller: Caller) -> None:
-    """Keeps an update from revealing the stored document to a client that may not read its index."""
+def _restrict_to_writing(operation: Operation, caller: Caller, name: str) -> None:
+    """Keeps an update from revealing the document to a client that may not read its index or the alias `name`."""
     assert operation.update is not None
     # The result `noop` would confirm a guessed value.
     operation.update = dataclasses.replace(operation.update, detect_noop=False)
     if operation.update.returned is not False:
         try:
+            caller.reject_denied_alias("read", name)
             caller.require("read", operation.index)
         except SearchError as error:
             operation.error = error
@@ -243,8 +244,8 @@ class DocumentStore:
             own = by_index.setdefault(index.id, (index, []))[1]
             for each in consecutive:
                 each.index = index.name
-                if each.update is not None and not caller.allows("read", index.name):
-                    _restrict_to_writing(each, caller)
+                if each.update is not None and (caller.denies("read", name) or not caller.allows("read", index.name)):
+                    _restrict_to_writing(each, caller, name)
                 own.append(each)
         await asyncio.gather(*(self._write_index(index, own, refresh) for index, own in by_index.values()))
         return None

@@ -1,7 +1,7 @@
 """The permissions of the search service. Resources are the names of indexes."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from cluster.service.permissions import ADMIN, PUBLIC, READ, Permission
 from services.search.errors import SearchError
@@ -36,6 +36,10 @@ class Caller:
         """Raises SearchError if a denial applies to the name that a request uses, which may be an alias."""
         if self.denies(action, name):
             self.require(action, name)
+
+    def with_denials_of(self, other_action: str) -> "Caller":
+        """Returns this client for a request that also performs `other_action`. Patterns then skip its denials too."""
+        return replace(self, denies=lambda action, name: self.denies(action, name) or self.denies(other_action, name))
 
 
 UNRESTRICTED = Caller()

@@ -1,6 +1,6 @@
 """The gRPC and JSON API, `orrery.scheduler.v1.Scheduler`. Responses never contain the secrets of a target."""
 
-from typing import TYPE_CHECKING, Any, TypeVar, get_args
+from typing import TYPE_CHECKING, Any, TypeVar, cast, get_args
 
 import grpc
 import grpc.aio
@@ -40,7 +40,7 @@ class SchedulerApi:
 
     def _make_behavior(self, method: Unary) -> Behavior:
         behavior = _map_errors_to_grpc_status(method)
-        if method != self.put or self._access is None:
+        if self._access is None:
             return behavior
 
         async def check_targets(request: pb.Schedule, context: Any) -> object:
@@ -51,7 +51,18 @@ class SchedulerApi:
                 return await context.abort(grpc.StatusCode.PERMISSION_DENIED, str(error))
             return await behavior(request, context)
 
-        return check_targets
+        async def hide_definition(request: pb.ScheduleRequest, context: Any) -> object:
+            schedule = cast(pb.Schedule, await behavior(request, context))
+            if context.principal.allows("read", request.name):
+                return schedule
+            return pb.Schedule(name=schedule.name, paused=schedule.paused, next_run_time=schedule.next_run_time)
+
+        behaviors: dict[Unary, Behavior] = {
+            self.put: check_targets,
+            self.pause: hide_definition,
+            self.resume: hide_definition,
+        }
+        return behaviors.get(method, behavior)
 
     async def put(self, request: pb.Schedule) -> pb.Schedule:
         schedule = _parse_schedule(request)

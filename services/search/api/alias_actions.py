@@ -73,6 +73,9 @@ class AliasActions:
         if kind == "remove":
             must_exist = options.flag("must_exist")
             options.finish()
+            for name in names:
+                if not (_is_pattern(name) or name.startswith("-")):
+                    self._caller.reject_denied_alias("admin", name)
         pattern_work = _pattern_work(names)
         for index in self._resolve(expression):
             self._add_work(_NAME_WORK * len(names) + pattern_work * len(index.aliases))
@@ -80,7 +83,9 @@ class AliasActions:
             if kind == "add":
                 aliases |= self._define_aliases(index, names, Options(kind, options.unread))
             else:
-                is_effective |= _remove_aliases(aliases, index, names, must_exist=must_exist)
+                is_effective |= _remove_aliases(
+                    aliases, index.without_denied_aliases(self._caller, "admin"), names, must_exist=must_exist
+                )
             self._catalog.indexes[index.name] = replace(index, aliases=aliases)
         return is_effective
 

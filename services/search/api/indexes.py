@@ -75,7 +75,7 @@ class IndexApi:
 
     async def _find(self, call: Call, expression: str) -> list[Index]:
         targets = (await self._catalog.read()).resolve(expression, call.caller, "read", call.expansion())
-        return [each.entry for each in targets]
+        return [each.entry.without_denied_aliases(call.caller, "read") for each in targets]
 
     async def _edit(self, call: Call, expression: str, default: Expansion, edit: Callable[[Index], Index]) -> Any:
         def edit_all(catalog: Catalog) -> None:

@@ -3,6 +3,7 @@
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from services.search.api.documents import INVALID, SOURCE_PARAMETERS, source_filter
 from services.search.api.rest import (
@@ -224,7 +225,12 @@ class SearchApi:
         body.finish("timeout", "max_docs")
         call.options.unread["allow_partial_search_results"] = False
         request |= {"seq_no_primary_term": True, "track_total_hits": True}
-        scroll, page = await self._start(call, index, request, call.options, _CHANGE, is_scroll=True)
+        # The writes name the indexes of the hits, so they cannot apply the denial of an alias.
+        for name in index.split(","):
+            if "*" not in name and not name.startswith(("-", "_")):
+                call.caller.reject_denied_alias("write", name)
+        search = replace(call, caller=call.caller.with_denials_of("write"))
+        scroll, page = await self._start(search, index, request, call.options, _CHANGE, is_scroll=True)
         counts = {
             "total": min(remaining, page["hits"]["total"]["value"]),
             "updated": 0,
