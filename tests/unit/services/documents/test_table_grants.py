@@ -1,11 +1,15 @@
 """A table is authorized by its name, however a request names it, and return values need a `read` grant."""
 
+import json
+
 import pytest
 
 from cluster.aws.authentication import AwsCaller
 from cluster.users.records import Grant
 from runtime.real import SystemClock
+from services.documents.execution.streams import Iterator
 from services.documents.model.errors import RequestError
+from services.documents.requests.dispatch import TARGETS
 from tests.unit.cluster.users.local_users import LocalUsers
 from tests.unit.services.documents.local_store import LocalStore, store_loop  # noqa: F401
 
@@ -23,17 +27,35 @@ REQUESTS_BY_ARN = {
     "TransactGetItems": {"TransactItems": [{"Get": {"TableName": ARN, "Key": KEY}}]},
     "TransactWriteItems": {"TransactItems": [{"Put": {"TableName": ARN, "Item": KEY}}]},
 }
+SELECT, STREAM = {"Statement": "SELECT * FROM things WHERE id = 'a'"}, {"StreamArn": f"{ARN}/stream/2026"}
+REQUESTS = REQUESTS_BY_ARN | {
+    **{action: {"TableName": ARN} for action in ("DeleteTable", "DescribeTimeToLive", "DescribeContinuousBackups")},
+    "DeleteItem": {"TableName": ARN, "Key": KEY},
+    "Query": {"TableName": ARN, "KeyConditionExpression": "id = :a", "ExpressionAttributeValues": {":a": KEY["id"]}},
+    "ExecuteStatement": SELECT,
+    "BatchExecuteStatement": {"Statements": [SELECT]},
+    "ExecuteTransaction": {"TransactStatements": [SELECT]},
+    "CreateTable": {
+        "TableName": "things",
+        "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
+        "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}],
+        "BillingMode": "PAY_PER_REQUEST",
+    },
+    "UpdateTable": {"TableName": ARN, "DeletionProtectionEnabled": True},
+    "UpdateTimeToLive": {"TableName": ARN, "TimeToLiveSpecification": {"Enabled": True, "AttributeName": "t"}},
+    "TagResource": {"ResourceArn": ARN, "Tags": [{"Key": "a", "Value": "b"}]},
+    "UntagResource": {"ResourceArn": ARN, "TagKeys": ["a"]},
+    "ListStreams": {"TableName": "things"},
+    "DescribeStream": STREAM,
+    "GetShardIterator": STREAM | {"ShardId": "s" * 28, "ShardIteratorType": "LATEST"},
+    "GetRecords": {"ShardIterator": Iterator("things", "2026", 1, 0, 0, 0).encode()},
+}
+"""A request of each operation that names a table."""
 
 
 def store_with(*grants: Grant) -> LocalStore:
     store, users = LocalStore(), LocalUsers("documents", SystemClock())
-    store.call(
-        "CreateTable",
-        TableName="things",
-        KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],
-        AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
-        BillingMode="PAY_PER_REQUEST",
-    )
+    store.call("CreateTable", **REQUESTS["CreateTable"])
     users.set_user("ann", *grants)
     store.caller = AwsCaller("ann", users.access.principal(users.directory.users["ann"]))
     return store
@@ -45,6 +67,16 @@ def test_an_arn_is_authorized_as_its_table(action: str) -> None:
     assert isinstance(store_with(everything.for_name(b"things")).call(action, **request), dict)
     with pytest.raises(RequestError, match="not authorized"):
         store_with(everything, Grant("documents", ("*",), deny=True).for_name(b"things")).call(action, **request)
+
+
+def test_every_operation_applies_a_denial() -> None:
+    store = store_with(Grant("documents", ("*",)), Grant("documents", ("*",), deny=True).for_name(b"things"))
+    for target in TARGETS:
+        if (action := target.partition(".")[2]) in ("ListTables", "DescribeLimits", "DescribeEndpoints"):
+            assert "things" not in str(store.send(target, b"{}"))
+            continue
+        with pytest.raises(RequestError, match="not authorized"):
+            store.send(target, json.dumps(REQUESTS[action]).encode())
 
 
 def test_a_write_returns_no_item_without_a_read_grant() -> None:
