@@ -17,12 +17,15 @@ import msgspec
 
 from runtime import Clock
 from services.gateway.proxy.exchange import Exchange
+from services.gateway.query_secrets import secret_parameter_pattern
 
 FLUSH_INTERVAL_S = 0.25
 """Seconds between access log flushes. Each flush reopens the file, so it can be rotated at any time."""
 BUFFERED_LINES_MAX = 100_000
 """Maximum number of buffered access log lines. Further lines are dropped, and a counter records them."""
-_CREDENTIALS = re.compile(rb"([?&](?:token|Signature|X-Amz-Signature|X-Amz-Security-Token|x-amz-security-token)=)[^&]+")
+_CREDENTIALS = secret_parameter_pattern(
+    ("token", "Signature", "X-Amz-Signature", "X-Amz-Security-Token", "x-amz-security-token")
+)
 """The query parameters in which Consul's clients and presigned URLs carry credentials."""
 _log = logging.getLogger(__name__)
 _encode = msgspec.json.Encoder().encode

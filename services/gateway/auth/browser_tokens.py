@@ -13,6 +13,7 @@ from services.gateway.auth.options import AuthOptions
 from services.gateway.cors import CorsOptions
 from services.gateway.proxy.exchange import Exchange, Filter, GatewayResponse
 from services.gateway.proxy.heads import RequestHead
+from services.gateway.query_secrets import secret_parameter_pattern
 from services.gateway.routing.route import RouteFile
 
 CROSS_ORIGIN_RESPONSE = GatewayResponse(403, "cookie authentication is not allowed for cross-origin requests")
@@ -69,8 +70,7 @@ def is_unsafe_cross_origin(exchange: Exchange, trusted: re.Pattern[bytes] | None
 def token_parameter_pattern(file: RouteFile) -> re.Pattern[bytes] | None:
     """Returns a pattern for the token parameters of all routes, so that even misrouted tokens are redacted in logs."""
     auths = [route.auth for route in file.routes if route.auth is not None and route.auth.query]
-    names = sorted({re.escape(auth.query) for auth in auths})
-    return re.compile(rb"([?&](?:%b)=)[^&]+" % "|".join(names).encode()) if names else None
+    return secret_parameter_pattern(sorted({auth.query for auth in auths})) if auths else None
 
 
 def _strip_query_parameter(parameter: bytes, target: bytes) -> tuple[bytes, list[bytes]]:

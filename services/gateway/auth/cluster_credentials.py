@@ -107,9 +107,12 @@ class CredentialDetectionFilter(Filter):
         """The Basic credentials that have a user's name but not its password, by epoch and hash."""
 
     def on_request(self, exchange: Exchange) -> "asyncio.Future[GatewayResponse | None] | None":
-        if b"token=" in exchange.upstream_target:  # Consul's clients can send their token in the query.
-            for part in exchange.upstream_target.partition(b"?")[2].split(b"&"):
-                if part.startswith(b"token=") and self._is_token(unquote_plus(part[6:].decode("latin-1"))):
+        query = exchange.upstream_target.partition(b"?")[2]
+        # Consul's clients can send their token in the query. The registry decodes the parameter's name too.
+        if b"token=" in query or b"%" in query:
+            for part in query.split(b"&"):
+                name, _, token = part.decode("latin-1").partition("=")
+                if unquote_plus(name) == "token" and self._is_token(unquote_plus(token)):
                     exchange.cluster_credentials += ((_IN_QUERY, part),)
         if not exchange.head.has_any(CREDENTIAL_HEADERS):
             return None

@@ -40,7 +40,9 @@ _HOP_BY_HOP = frozenset(
 DESTINATION = b"destination"
 """The name of the header that gives the destination URL of a WebDAV COPY or MOVE request."""
 REQUEST_ID = b"x-request-id"
-CREDENTIAL_HEADERS = frozenset({b"authorization", b"x-consul-token", b"token", b"grpc-metadata-token"})
+CREDENTIAL_HEADERS = frozenset(
+    {b"authorization", b"x-consul-token", b"token", b"grpc-metadata-authorization", b"grpc-metadata-token"}
+)
 """The request headers in which Orrery's own services accept credentials."""
 FORWARDED = frozenset(
     (

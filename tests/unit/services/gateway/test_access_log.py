@@ -37,11 +37,13 @@ async def test_credentials_in_the_query_are_not_logged() -> None:
     async with running_proxy(respond_with(OK)) as run:
         log = run.proxy.access_log = AccessLog(append, StoppedClock())
         query = b"token=a&next_token=b&X-Amz-Security-Token=c&X-Amz-Signature=d&Signature=e&x-amz-security-token=f"
+        query += b"&%74oken=g&t%6Fke%6e=h&X%2DAmz-Signature=i"
         await run.request(b"GET /?%b HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n" % query)
         await log.flush()
     logged = json.loads(b"".join(written))["target"]
     version_4, version_2 = "X-Amz-Security-Token=...&X-Amz-Signature=...", "Signature=...&x-amz-security-token=..."
-    assert logged == f"/?token=...&next_token=b&{version_4}&{version_2}"
+    encoded = "%74oken=...&t%6Fke%6e=...&X%2DAmz-Signature=..."
+    assert logged == f"/?token=...&next_token=b&{version_4}&{version_2}&{encoded}"
 
 
 async def test_log_records_client_address_behind_trusted_proxy() -> None:

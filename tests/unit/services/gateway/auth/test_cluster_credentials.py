@@ -34,15 +34,17 @@ async def test_applications_receive_only_their_own_credentials(
     monkeypatch.setattr(local_proxy, "AuthProviders", partial(AuthProviders, users=users))  # type: ignore[arg-type]
     serve = local_proxy.respond_with(b"HTTP/1.1 204 No Content\r\n\r\n", heads)
     route = Route(path="/*", upstream="u", forwards_credentials=forwards)
-    ours = f"Authorization: Bearer {token}", f"X-Consul-Token:  {token} ", basic(f"ann:{token}"), basic("ann:secret")
+    ours = [f"Authorization: Bearer {token}", f"X-Consul-Token:  {token} ", basic(f"ann:{token}"), basic("ann:secret")]
+    ours += [f"Grpc-Metadata-{name}: {token}" for name in ("Authorization", "Token")]
     theirs = "Authorization: Bearer a.b.c", basic("ann:password of the shop"), basic("bob:secret"), "Token: 1"
     async with local_proxy.running_proxy(serve, route, service=service, limits=HttpLimits()) as proxy:
         for header in (*ours, *theirs) * 2:
             await proxy.request(f"GET / HTTP/1.1\r\nhost: localhost\r\n{header}\r\nconnection: close\r\n\r\n".encode())
             assert (header.split()[-1].encode() in heads.pop()) == (is_forwarded or header in theirs), header
-        target = f"/?token=1&token={token}&a=b"
-        await proxy.request(f"GET {target} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n".encode())
-        assert heads.pop().split()[1].decode() == (target if is_forwarded else "/?token=1&a=b")
+        for name in ("token", "%74oken", "t%6Fke%6e"):
+            target = f"/?{name}=1&{name}={token}&a=b"
+            await proxy.request(f"GET {target} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n".encode())
+            assert heads.pop().split()[1].decode() == (target if is_forwarded else f"/?{name}=1&a=b")
 
 
 @pytest.mark.parametrize("cache", [None, CacheOptions()])

@@ -1,0 +1,15 @@
+"""Finds the query parameters that carry credentials."""
+
+import re
+from collections.abc import Iterable
+
+
+def secret_parameter_pattern(names: Iterable[str]) -> re.Pattern[bytes]:
+    """Returns a pattern for the named parameters and their values. Group 1 is the text before a value.
+
+    Servers decode a parameter's name, so the pattern also matches names with percent-encoded characters.
+    """
+    spellings = (
+        b"".join(b"(?:%b|(?i:%%%02x))" % (re.escape(bytes([byte])), byte) for byte in name.encode()) for name in names
+    )
+    return re.compile(rb"([?&](?:%b)=)[^&]+" % b"|".join(spellings))
