@@ -181,7 +181,7 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         routes = [route for api in apis for route in discover_routes(api)]
         new_session = None
         if self.process.users is not None:
-            from services.broker.security.routes import protect_routes  # Only a cluster with users loads this package.
+            from services.broker.security.routes import protect_routes  # Only a cluster with users loads this module.
 
             routes, new_session = protect_routes(routes, node, self.process.users)
         RequestMetrics(self.process.metrics, routes, produce.errors)

@@ -1,6 +1,6 @@
 """The permission of every Kafka API. The operations and error codes are those of Kafka's authorizer."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from services.broker.api.groups import TRANSACTION
@@ -24,6 +24,7 @@ from services.broker.security.operations import CLUSTER, DENIAL_CODES, GROUP, TO
 from services.broker.security.operations import Operation as Op
 from services.broker.security.session import ClientSession, session_of
 from services.broker.topics.configs import ResourceType
+from services.broker.wire.batch import HEADER_BYTES, MAGIC, parse_header_at
 from services.broker.wire.messages import cluster as admin
 from services.broker.wire.messages import connection, groups, records, transactions
 from services.broker.wire.messages.topics import ByTopic, PartitionOutcome, build_partition_errors
@@ -77,7 +78,27 @@ def _produce(handler: Handler) -> Handler:
 
     plain = require_each(Op.WRITE, _TOPIC, "topic_data", "responses", reject_topic)(handler)
     transactional = require(Op.WRITE, _TRANSACTION, reject)(plain)
-    return lambda request, call: (plain if request.transactional_id is None else transactional)(request, call)
+
+    async def reject_without_id(request: records.ProduceRequest, call: RequestContext) -> records.ProduceResponse:
+        session_of(call).principal.audit_denial("write a transactional batch without a transactional ID")
+        return reject(request, DENIAL_CODES[TRANSACTIONAL_ID])
+
+    def checked(request: records.ProduceRequest, call: RequestContext) -> Awaitable[Any]:
+        if request.transactional_id is not None:
+            return transactional(request, call)
+        return (reject_without_id if _has_transactional_batch(request) else plain)(request, call)
+
+    return checked
+
+
+def _has_transactional_batch(request: records.ProduceRequest) -> bool:
+    for topic in request.topic_data:
+        for partition in topic.partitions:
+            if (batch := partition.records) is not None and len(batch) >= HEADER_BYTES:
+                header = parse_header_at(batch)
+                if header.magic == MAGIC and header.is_transactional:
+                    return True
+    return False
 
 
 def _hide_topics(request: admin.MetadataRequest, response: admin.MetadataResponse, session: ClientSession) -> None:

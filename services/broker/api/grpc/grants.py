@@ -1,8 +1,28 @@
-"""The checks that gRPC methods make in addition to their declared permissions. Each raises GrpcStatusError."""
+"""The checks of gRPC methods in addition to their declared permissions. The functions raise GrpcStatusError."""
+
+from collections.abc import Iterable
 
 from grpc import StatusCode
 
+from cluster.users.policy import Policy
 from services.broker.api.grpc.errors import CallContext, GrpcStatusError
+from services.broker.security.operations import TOPIC, compile_operations
+
+
+class Visibility:
+    """The topics, groups and topic configurations that Kafka's API would show to the client of a call."""
+
+    def __init__(self, context: CallContext) -> None:
+        self._operations: Policy | None = None
+        if (principal := getattr(context, "principal", None)) is not None:
+            self._operations = compile_operations(() if (policy := principal.policy) is None else policy.grants)
+
+    def may_describe(self, kind: str, name: str) -> bool:
+        return self._operations is None or self._operations.allows("describe", name, kind)
+
+    def hides_configs(self, topic: str) -> bool:
+        """Returns whether `describe_configs` is denied. gRPC does not require an allowance of it."""
+        return self._operations is not None and self._operations.denies("describe_configs", topic, TOPIC)
 
 
 def require_queue_grant(context: CallContext, action: str, queue: str) -> None:
@@ -10,6 +30,13 @@ def require_queue_grant(context: CallContext, action: str, queue: str) -> None:
     principal = getattr(context, "principal", None)
     if queue and principal is not None and not principal.authorize(action, queue, "queue"):
         raise GrpcStatusError(StatusCode.PERMISSION_DENIED, f"a {action} grant on queue {queue!r} is required")
+
+
+def require_source_grants(context: CallContext, sources: Iterable[str]) -> None:
+    """Requires `write` on the source queues of a dead-letter queue. The error names none, as they may be hidden."""
+    principal = getattr(context, "principal", None)
+    if principal is not None and not all(principal.authorize("write", each, "queue") for each in sources):
+        raise GrpcStatusError(StatusCode.PERMISSION_DENIED, "a write grant on every source queue is required")
 
 
 def reject_denied_operation(context: CallContext, operation: str, name: str, kind: str) -> None:

@@ -7,9 +7,10 @@ from grpc import StatusCode
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from cluster.pb.orrery.broker.v1.broker_pb2_grpc import GroupsServicer
 from services.broker.api.grpc.errors import CallContext, GrpcStatusError, map_errors_to_status
-from services.broker.api.grpc.grants import reject_denied_operation
+from services.broker.api.grpc.grants import Visibility, reject_denied_operation
 from services.broker.groups.coordinator import GroupCoordinator, GroupView
 from services.broker.node import BrokerNode
+from services.broker.security.operations import GROUP, TOPIC
 
 
 class GroupServicer(GroupsServicer):
@@ -22,8 +23,9 @@ class GroupServicer(GroupsServicer):
     @map_errors_to_status
     async def List(self, request: pb.ListGroupsRequest, context: CallContext) -> pb.ListGroupsResponse:  # noqa: N802
         await asyncio.gather(*(shard.read_barrier() for shard in self._node.shards))
-        names = [name for shard in self._node.shards for name in shard.groups.groups]
-        return pb.ListGroupsResponse(groups=sorted(name for name in names if name.startswith(request.prefix)))
+        names = [name for shard in self._node.shards for name in shard.groups.groups if name.startswith(request.prefix)]
+        visibility = Visibility(context)
+        return pb.ListGroupsResponse(groups=sorted(name for name in names if visibility.may_describe(GROUP, name)))
 
     @map_errors_to_status
     async def Describe(self, request: pb.GroupRequest, context: CallContext) -> pb.Group:  # noqa: N802
@@ -32,9 +34,9 @@ class GroupServicer(GroupsServicer):
         view = self._coordinator.describe_group(request.group)
         if view is None:
             raise GrpcStatusError(StatusCode.NOT_FOUND, f"there is no group {request.group!r}")
-        return self._group_to_proto(view)
+        return self._group_to_proto(view, Visibility(context))
 
-    def _group_to_proto(self, view: GroupView) -> pb.Group:
+    def _group_to_proto(self, view: GroupView, visibility: Visibility) -> pb.Group:
         name, record, group = view
         response = pb.Group(
             name=name,
@@ -56,6 +58,8 @@ class GroupServicer(GroupsServicer):
             ],
         )
         for topic, offsets in sorted(record.offsets.items()):
+            if not visibility.may_describe(TOPIC, topic):
+                continue
             for number, offset in sorted(offsets.partitions.items()):
                 response.offsets.append(
                     pb.GroupOffset(

@@ -1,6 +1,7 @@
 """The gRPC service `orrery.broker.v1.Queues`."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 
 from msgspec.structs import asdict, replace
@@ -10,7 +11,8 @@ from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from cluster.pb.orrery.broker.v1.broker_pb2_grpc import QueuesServicer
 from cluster.replica.commands import CommandRefused
 from services.broker.api.grpc.errors import CallContext, invalid_argument, map_errors_to_status
-from services.broker.api.grpc.grants import require_queue_grant
+from services.broker.api.grpc.grants import require_queue_grant, require_source_grants
+from services.broker.api.sqs.attributes import allows_redrive_from
 from services.broker.api.sqs.messages import apply_sqs_rules
 from services.broker.node import BrokerNode
 from services.broker.queues import commands
@@ -58,7 +60,7 @@ class QueueServicer(QueuesServicer):
     async def Create(self, request: pb.CreateQueueRequest, context: CallContext) -> pb.Queue:  # noqa: N802
         if reason := name_validation_error(request.queue):
             raise invalid_argument(reason)
-        require_queue_grant(context, "write", request.settings.dead_letter_queue)
+        await self._authorize_dead_letter_queue(context, request.queue, request.settings.dead_letter_queue)
         definition = _merge_settings(request.queue, request.settings, QueueDefinition(QueueSettings()))
         if definition.is_basic:
             queue = await self._queues.create(request.queue, definition.settings)
@@ -70,7 +72,7 @@ class QueueServicer(QueuesServicer):
 
     @map_errors_to_status
     async def Configure(self, request: pb.ConfigureQueueRequest, context: CallContext) -> pb.Queue:  # noqa: N802
-        require_queue_grant(context, "write", request.settings.dead_letter_queue)
+        await self._authorize_dead_letter_queue(context, request.queue, request.settings.dead_letter_queue)
         queue = await self._queues.redefine(request.queue, partial(_merge_settings, request.queue, request.settings))
         return self._queue_to_proto(request.queue, queue)
 
@@ -95,12 +97,9 @@ class QueueServicer(QueuesServicer):
             require_queue_grant(context, "write", request.destination)
             await self._queues.get_queue(request.destination)
         else:
-            sources, principal = (
-                await self._queues.dead_letter_sources(request.queue),
-                getattr(context, "principal", None),
-            )
-            for source in sources:
-                require_queue_grant(context, "write", source)
+            sources = await self._queues.dead_letter_sources(request.queue)
+            require_source_grants(context, sources)
+            principal = getattr(context, "principal", None)
             allowed_sources = None if principal is None or principal.allows("write", None, "queue") else sources
         task = await self._queues.start_move(request.queue, request.destination, request.rate, allowed_sources)
         return _task_to_proto(task)
@@ -207,6 +206,25 @@ class QueueServicer(QueuesServicer):
     @map_errors_to_status
     async def Purge(self, request: pb.PurgeRequest, context: CallContext) -> pb.CountResponse:  # noqa: N802
         return pb.CountResponse(count=await self._queues.propose(commands.PurgeQueue(request.queue, request.dead)))
+
+    async def _authorize_dead_letter_queue(self, context: CallContext, source: str, target: str) -> None:
+        """Requires a grant on `target`, and that its RedriveAllowPolicy admits `source`. Raises GrpcStatusError.
+
+        A source may keep the target that it has, because applications declare their queues at each start.
+        """
+        if not target:
+            return
+        require_queue_grant(context, "write", target)
+        try:
+            definition = (await self._queues.get_queue(target)).record.definition
+        except CommandRefused:
+            return  # The target may be created later.
+        if allows_redrive_from(definition, source):
+            return
+        with suppress(CommandRefused):
+            if (await self._queues.get_queue(source)).record.policy.dead_letter_queue == target:
+                return
+        raise invalid_argument(f"dead_letter_queue: the RedriveAllowPolicy of {target!r} does not allow this queue")
 
     async def _propose_receipt_command(
         self,

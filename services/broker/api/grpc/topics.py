@@ -17,10 +17,11 @@ from services.broker.api.grpc.errors import (
     map_errors_to_status,
     report_corruption,
 )
-from services.broker.api.grpc.grants import reject_denied_operation
+from services.broker.api.grpc.grants import Visibility, reject_denied_operation
 from services.broker.catalog import DeleteTopic, Topic
 from services.broker.errors import ErrorCode, KafkaApiError
 from services.broker.node import BrokerNode
+from services.broker.security.operations import TOPIC
 from services.broker.shard.appender import Appender
 from services.broker.shard.partitions import AppendResult
 from services.broker.topics.batch_validation import check_record
@@ -59,7 +60,7 @@ class TopicServicer(TopicsServicer):
         await self._node.refresh_catalog()
         partitions = request.partitions or self._default_partitions
         _raise_on_error(*await create_topic(self._node, request.topic, partitions, request.configs))
-        return self._topic_to_proto(find_topic(self._node, request.topic))
+        return self._topic_to_proto(find_topic(self._node, request.topic), Visibility(context))
 
     @map_errors_to_status
     async def Delete(self, request: pb.TopicRequest, context: CallContext) -> pb.DeleteTopicResponse:  # noqa: N802
@@ -73,14 +74,14 @@ class TopicServicer(TopicsServicer):
     async def Describe(self, request: pb.TopicRequest, context: CallContext) -> pb.Topic:  # noqa: N802
         reject_denied_operation(context, "describe", request.topic, "topic")
         await self._node.refresh_catalog()
-        return self._topic_to_proto(find_topic(self._node, request.topic))
+        return self._topic_to_proto(find_topic(self._node, request.topic), Visibility(context))
 
     async def List(self, request: pb.ListTopicsRequest, context: CallContext) -> pb.ListTopicsResponse:  # noqa: N802
         await self._node.refresh_catalog()
-        response = pb.ListTopicsResponse()
+        response, visibility = pb.ListTopicsResponse(), Visibility(context)
         for name, topic in sorted(self._node.catalog.topics.items()):
-            if name.startswith(request.prefix):
-                response.topics.append(self._topic_to_proto(topic))
+            if name.startswith(request.prefix) and visibility.may_describe(TOPIC, name):
+                response.topics.append(self._topic_to_proto(topic, visibility))
                 # Yield to other clients, because there may be thousands of topics.
                 await asyncio.sleep(0)
         return response
@@ -160,8 +161,8 @@ class TopicServicer(TopicsServicer):
         except LogCorrupted as damage:
             await context.abort(*report_corruption(damage))
 
-    def _topic_to_proto(self, topic: Topic) -> pb.Topic:
-        response = pb.Topic(name=topic.name, configs=topic.configs)
+    def _topic_to_proto(self, topic: Topic, visibility: Visibility) -> pb.Topic:
+        response = pb.Topic(name=topic.name, configs={} if visibility.hides_configs(topic.name) else topic.configs)
         for number, shard in enumerate(topic.shards):
             leader = self._node.shard_leader(self._node.shards[shard])
             partition = self._node.shards[shard].partitions.get(topic.id, number)

@@ -291,3 +291,16 @@ async def test_acls_grant_and_deny_access(broker: Broker) -> None:
     deleted = await admin.call(connection.DeleteAclsRequest([structs.replace(everything, permission_type=2)]))
     assert [each.principal for each in deleted.filter_results[0].matching_acls] == ["User:*"]
     assert not list(error_codes(await ann.call(fetch())))
+
+
+@with_broker
+async def test_transactional_batch_requires_a_transactional_id(broker: Broker) -> None:
+    ann, request = await broker.log_in("ann", WRITE_T), example(records.ProduceRequest)
+    request.transactional_id, partition = None, request.topic_data[0].partitions[0]
+    partition.index, partition.records = (
+        0,
+        encode_batch(
+            [KafkaRecord(None, b"x", 1)], producer_id=7, producer_epoch=0, base_sequence=0, is_transactional=True
+        ),
+    )
+    assert list(error_codes(await ann.call(request))) == [ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED]

@@ -1,27 +1,21 @@
 """A move task that is started through gRPC stays within the grants of its creator."""
 
 import asyncio
-from types import SimpleNamespace
 
 import pytest
 from grpc import StatusCode
 
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from cluster.users.records import Grant
-from runtime.real import SystemClock
 from services.broker.api.grpc.queues import QueueServicer
 from services.broker.queues.records import MoveStatus, QueueDefinition, QueuePolicy, QueueSettings
 from services.broker.wire.records import KafkaRecord
-from tests.unit.cluster.users.local_users import LocalUsers
+from tests.unit.services.broker.api.grpc.test_grants import CallAborted, context_of
 from tests.unit.services.broker.queues.test_service import with_queues
 
 SETTINGS = QueueSettings(deliveries_max=1)
 WITH_DEAD_LETTER_QUEUE = QueueDefinition(SETTINGS, QueuePolicy(dead_letter_queue="dead"))
 WRITE_ALL = Grant("broker", ("write",), kind="queue")
-
-
-class CallAborted(Exception):
-    """The servicer ended the call with the status code and the message in `args`."""
 
 
 def grant(action, queue):
@@ -30,15 +24,8 @@ def grant(action, queue):
 
 async def start_move(broker, queues, grants, destination=""):
     """Starts a move from the queue `dead` as a user with `grants`, and returns the task when it has ended."""
-
-    async def abort(code, message):
-        raise CallAborted(code, message)
-
-    users = LocalUsers("broker", SystemClock())
-    users.set_user("ann", *grants)
-    context = SimpleNamespace(principal=users.access.principal(users.directory.users["ann"]), abort=abort)
     request = pb.StartMoveRequest(queue="dead", destination=destination)
-    await QueueServicer(queues, broker.node).StartMove(request, context)
+    await QueueServicer(queues, broker.node).StartMove(request, context_of(*grants))
     await asyncio.sleep(10)
     return (await queues.get_queue("dead")).record.move_tasks[0]
 
@@ -69,7 +56,8 @@ def test_move_requires_each_grant(destination, required):
             others = [grant(*each) for each in required if each != (action, queue)]
             with pytest.raises(CallAborted) as aborted:
                 await start_move(broker, queues, others, destination)
-            message = f"a {action} grant on queue {queue!r} is required"
+            target = f"queue {queue!r}" if destination else "every source queue"
+            message = f"a {action} grant on {target} is required"
             assert aborted.value.args == (StatusCode.PERMISSION_DENIED, message)
         assert not (await queues.get_queue("dead")).record.move_tasks
         task = await start_move(broker, queues, [grant(*each) for each in required], destination)
