@@ -19,6 +19,8 @@ class Subscriber(Protocol):
     @property
     def is_in_cluster_mode(self) -> bool: ...
 
+    def is_key_hidden(self, key: bytes) -> bool: ...
+
 
 class Subscriptions:
     """The Pub/Sub subscriptions of one kind: to channels, to patterns or to shard channels."""
@@ -85,18 +87,16 @@ class Channels:
                 subscriptions.remove(session, name)
         session.is_subscriber = False
 
-    def publish(self, channel: bytes, message: bytes, *, is_event: bool = False) -> int:
-        """Sends a message to the subscribers of a channel, and returns the number of deliveries."""
-        skips_cluster_clients = is_event and self.is_applying_replicated_writes
-        count = _push_to_subscribers(
-            self.plain.subscribers.get(channel), PushMessage((b"message", channel, message)), skips_cluster_clients
-        )
+    def publish(self, channel: bytes, message: bytes, *, event_key: bytes | None = None) -> int:
+        """Sends a message to the subscribers of a channel, and returns the number of deliveries.
+
+        `event_key` is the key that a keyspace notification is about.
+        """
+        count = self._push(self.plain.subscribers.get(channel), PushMessage((b"message", channel, message)), event_key)
         if self.patterns.subscribers:
             for pattern in self.patterns.index.matching(channel):
                 subscribers = self.patterns.subscribers[pattern]
-                count += _push_to_subscribers(
-                    subscribers, PushMessage((b"pmessage", pattern, channel, message)), skips_cluster_clients
-                )
+                count += self._push(subscribers, PushMessage((b"pmessage", pattern, channel, message)), event_key)
         return count
 
     def drop_shard_channels(self, names: Iterable[bytes]) -> None:
@@ -108,7 +108,7 @@ class Channels:
 
     def publish_sharded(self, channel: bytes, message: bytes) -> int:
         """Sends a message to the subscribers of a shard channel, and returns their number."""
-        return _push_to_subscribers(self.sharded.subscribers.get(channel), PushMessage((b"smessage", channel, message)))
+        return self._push(self.sharded.subscribers.get(channel), PushMessage((b"smessage", channel, message)))
 
     def keyspace_event_listener(self, flags: str) -> KeyspaceListener | None:
         """Returns a function that publishes the events selected by notify-keyspace-events, or None if none are."""
@@ -120,19 +120,20 @@ class Channels:
         def notify(database: Database, key: bytes, kind: str, event: str) -> None:
             if kind in kinds:
                 if by_key:
-                    self.publish(b"__keyspace@%d__:%b" % (database.number, key), event.encode(), is_event=True)
+                    self.publish(b"__keyspace@%d__:%b" % (database.number, key), event.encode(), event_key=key)
                 if by_event:
-                    self.publish(b"__keyevent@%d__:%b" % (database.number, event.encode()), key, is_event=True)
+                    self.publish(b"__keyevent@%d__:%b" % (database.number, event.encode()), key, event_key=key)
 
         return notify
 
-
-def _push_to_subscribers(
-    subscribers: dict[Subscriber, None] | None, message: PushMessage, skips_cluster_clients: bool = False
-) -> int:
-    if not subscribers:
-        return 0
-    for session in subscribers:
-        if not (skips_cluster_clients and session.is_in_cluster_mode):
-            session.push(message)
-    return len(subscribers)
+    def _push(
+        self, subscribers: dict[Subscriber, None] | None, message: PushMessage, event_key: bytes | None = None
+    ) -> int:
+        if not subscribers:
+            return 0
+        for session in subscribers:
+            if event_key is None or not (
+                (self.is_applying_replicated_writes and session.is_in_cluster_mode) or session.is_key_hidden(event_key)
+            ):
+                session.push(message)
+        return len(subscribers)

@@ -152,6 +152,10 @@ class Session:
     def is_in_cluster_mode(self) -> bool:
         return self.cluster is not None
 
+    def is_key_hidden(self, key: bytes) -> bool:
+        """Returns whether this client must not receive keyspace notifications about a key."""
+        return self.user is not None and self.user.is_read_denied(key)
+
     @property
     def lists_all_keys(self) -> bool:
         """Whether SCAN, KEYS and DBSIZE report all keys. On masters other than the primary they report none."""

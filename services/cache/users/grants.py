@@ -7,12 +7,15 @@ The actions `read` and `write` apply to resources of the kinds `key` and `channe
 from enum import Enum, auto
 
 from cluster.users.policy import Policy
-from cluster.users.records import Grant
+from cluster.users.records import ALL, Grant
 from services.cache.commands.key_access_flags import channels_of, keys_with_access_flags
 from services.cache.commands.table import SUBCOMMANDS, Argv, Command, iter_all_commands
 from services.cache.users.permissions import CHANNEL, COMMAND, KEY, AclSelector, MissingPermission
 
 _WRITE_FLAGS = frozenset({"insert", "update", "delete"})
+_CLAIM_COMMANDS = frozenset({"xclaim", "xautoclaim"})
+"""The commands that return stream entries, although Redis requires only write access for them."""
+_ALL_NAMES = b"", b""
 
 
 class Access(Enum):
@@ -53,6 +56,27 @@ def required_access(command: Command) -> Access | None:
     return Access.LOGIN if is_help or command.categories & {"connection", "transaction"} else None
 
 
+def denies_read(policy: Policy, key: bytes) -> bool:
+    """Returns whether a denial of `read` applies to a key."""
+    return policy.denies("read", (key, key + b"\0"), "key")
+
+
+def _denied_access(policy: Policy) -> set[Access]:
+    """Returns the access that a denial withholds even from a user that is granted a command by name."""
+    is_denied = {
+        Access.READ_ALL_KEYS: policy.denies("read", _ALL_NAMES, "key"),
+        Access.WRITE_ALL_KEYS: policy.denies("write", _ALL_NAMES, "key"),
+        Access.READ_ALL_CHANNELS: policy.denies("read", _ALL_NAMES, "channel"),
+        # A denial with a name concerns keys and channels, not administration.
+        Access.ADMIN: any(
+            {"admin", ALL} & {*each.actions}
+            for each in policy.grants
+            if each.deny and each.kind in ("", "command") and (each.start, each.end) == _ALL_NAMES
+        ),
+    }
+    return {access for access, applies in is_denied.items() if applies}
+
+
 class GrantSelector(AclSelector):
     """An ACL selector that checks keys and channels against ranges, because glob patterns cannot express denials."""
 
@@ -77,10 +101,14 @@ class GrantSelector(AclSelector):
         by_name = [grant for grant in policy.grants if grant.kind == "command"]
         allowed = Policy(grant for grant in by_name if not grant.deny)
         denied = Policy(Grant(each.service, each.actions, each.start, each.end) for each in by_name if each.deny)
-        commands = list(iter_all_commands())
+        commands, denied_access = list(iter_all_commands()), _denied_access(policy)
         for command in commands:
             names = {command.name, command.name.partition("|")[0]} if by_name else set()
-            is_held = held[required_access(command)] or any(allowed.allows("execute", n, "command") for n in names)
+            access = required_access(command)
+            # The code of functions is not a key, so a denial of keys does not hide it.
+            is_code = access is Access.READ_ALL_KEYS and command.name.startswith("function|")
+            is_grantable = is_code or access not in denied_access
+            is_held = held[access] or (is_grantable and any(allowed.allows("execute", n, "command") for n in names))
             if is_held and not any(denied.allows("execute", name) for name in names):
                 self._allowed.add(command.name)
         self.allows_all = len(self._allowed) == len(commands)
@@ -96,7 +124,7 @@ class GrantSelector(AclSelector):
             return KEY, 0, b"*"  # Broadcast invalidations name the keys of other users.
         if not (self._reads_all and self._writes_all):
             for position, (key, access) in enumerate(keys_with_access_flags(command, argv)):
-                if not self.allows_key(key, access):
+                if not self.allows_key(key, access) or (name in _CLAIM_COMMANDS and denies_read(self._policy, key)):
                     return KEY, position, key
         for position, channel in enumerate(channels_of(command, argv)):
             if not (

@@ -12,7 +12,7 @@ from services.cache.commands.table import SIMPLE_COMMANDS, Argv, BlockOnKeys
 from services.cache.fast_path import FAST_PATHS
 from services.cache.reply import CommandError, Reply
 from services.cache.session import NodeBase, Session
-from services.cache.users.grants import GrantSelector
+from services.cache.users.grants import GrantSelector, denies_read
 from services.cache.users.prefix_checks import compile_key_check, restrict_fast_path
 from services.cache.users.users import DEFAULT, UNKNOWN_USER, User
 
@@ -28,6 +28,9 @@ class SharedUser(User):
         super().__init__(principal.name.encode())
         self.principal = principal
         self._policy: Policy | None = None
+
+    def is_read_denied(self, key: bytes) -> bool:
+        return self._policy is not None and denies_read(self._policy, key)
 
     def compile(self, policy: Policy) -> None:
         """Replaces the permissions, unless the grants are unchanged."""

@@ -131,6 +131,10 @@ class User:
             for selector in self.selectors
         )
 
+    def is_read_denied(self, key: bytes) -> bool:
+        """Returns whether a grant denies reading a key. ACL rules cannot express a denial."""
+        return False
+
     def allows_channel(self, channel: bytes, *, is_pattern: bool) -> bool:
         return any(selector.allows_channel(channel, is_pattern=is_pattern) for selector in self.selectors)
 

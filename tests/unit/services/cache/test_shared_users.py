@@ -245,3 +245,42 @@ async def test_shared_user_disables_the_acl_user_with_its_name(cache: Cache) -> 
     assert await old.reply() is CLOSED
     assert await Client(cache)("AUTH worker old") == "WRONGPASS"
     assert await shared("SET b:1 x") == "NOPERM"
+
+
+@pytest.mark.parametrize(
+    ("denial", "commands"),
+    [
+        (Grant("cache", ("read",), deny=True).for_prefix(b"b:"), ["KEYS *", "SCAN 0", "RANDOMKEY", "PUBSUB CHANNELS"]),
+        (Grant("cache", ("write",), deny=True).for_prefix(b"b:"), ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1"]),
+        (Grant("cache", ("admin",), deny=True), ["CONFIG GET maxmemory", "ACL USERS"]),
+        (Grant("cache", ("admin",), deny=True, kind="command"), ["ACL USERS"]),
+    ],
+)
+async def test_denial_overrides_a_command_that_is_granted_by_name(
+    cache: Cache, denial: Grant, commands: list[str]
+) -> None:
+    every_command = Grant("cache", ("execute",), kind="command")
+    ann, bob = await cache.log_in("ann", every_command), await cache.log_in("bob", every_command, denial)
+    for command in commands:
+        assert await ann(command) != "NOPERM", command
+        assert await bob(command) == "NOPERM", command
+    assert await bob("FUNCTION LIST") == []
+
+
+@pytest.mark.parametrize("command", ["XCLAIM a:s g c 0 1-1", "XAUTOCLAIM a:s g c 0 0"])
+async def test_denial_of_reads_applies_to_claiming_stream_entries(cache: Cache, command: str) -> None:
+    ann = await cache.log_in("ann", Grant("cache", ("write",)))
+    bob = await cache.log_in("bob", OWN, Grant("cache", ("read",), deny=True).for_name(b"a:s"))
+    assert await bob("XGROUP CREATE a:s g 0 MKSTREAM") == b"OK"
+    assert isinstance(await ann(command), list)
+    assert await bob(command) == "NOPERM"
+
+
+@pytest.mark.parametrize("subscription", ["SUBSCRIBE __keyevent@0__:set", "PSUBSCRIBE __keyspace@0__:*"])
+async def test_keyspace_notifications_omit_denied_keys(cache: Cache, subscription: str) -> None:
+    root = await cache.log_in("admin", Grant("cache", ("*",)))
+    ann = await cache.log_in("ann", Grant("cache", ("read",)), Grant("cache", ("read",), deny=True).for_prefix(b"b:"))
+    assert await root("CONFIG SET notify-keyspace-events KEA") == b"OK"
+    assert (await ann(subscription))[-1] == 1
+    assert [await root("SET b:1 x"), await root("SET a:1 x")] == [b"OK", b"OK"]
+    assert b"a:1" in b" ".join(await ann.reply())
