@@ -89,7 +89,10 @@ class ConsoleUsers:
     def allows(self, principal: Principal, action: str, service: str = SERVICE) -> bool:
         """Returns whether a user may perform an action on all resources of a service."""
         policy = self._access.granted_policy(principal, service) if principal.policy is not None else None
-        return policy is not None and policy.allows(action)
+        if policy is None or not policy.allows(action):
+            return False
+        # `read` implies the broker's `describe`, which can be denied separately.
+        return action != "read" or not policy.denies("describe", (b"", b""))
 
     def require(self, request: Request, principal: Principal, action: str, service: str = SERVICE) -> None:
         """Raises HttpError, and records the denial, unless `allows` is true."""
