@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 from services.deployment.catalogue import SERVICES
 from services.registry.catalogue import MemoryCatalogue
 from services.registry.domain import Instance, fold_case
+from services.registry.hidden_nodes import HiddenNodes
 from services.registry.interface import Endpoint, HealthCheck, NodeView, PermissionDenied
 from services.registry.records import CheckRecord, Key, KeyKind
 from services.registry.registrar import CatalogueRegistrar
@@ -41,6 +42,8 @@ class _VisibleCatalogue:
     def __init__(self, catalogue: MemoryCatalogue, principal: "Principal") -> None:
         self._catalogue = catalogue
         self._principal = principal
+        self._policy = principal.policy
+        self._hidden = HiddenNodes.of(self._policy)
 
     def __getattr__(self, name: str) -> Any:
         if name not in ("is_ready", "staleness", "revision", "last_change_revision", "wait_for_index", "topics"):
@@ -51,10 +54,12 @@ class _VisibleCatalogue:
         return {name: tags for name, tags in self._catalogue.services().items() if self._may_read(name)}
 
     def endpoints(self, service: str) -> Sequence[Endpoint]:
-        return self._catalogue.endpoints(service) if self._may_read(service) else ()
+        endpoints = self._catalogue.endpoints(service) if self._may_read(service) else ()
+        hidden = self._hidden_nodes()
+        return [each for each in endpoints if not hidden.includes(each.instance.node)] if hidden.ranges else endpoints
 
     def instance(self, node: str, instance_id: str) -> Endpoint | None:
-        found = self._catalogue.instance(node, instance_id)
+        found = None if self._hidden_nodes().includes(node) else self._catalogue.instance(node, instance_id)
         return found if found is not None and self._may_read(found.instance.service) else None
 
     def nodes(self) -> Sequence[NodeView]:
@@ -70,14 +75,21 @@ class _VisibleCatalogue:
         found = self._catalogue.check(node, check_id)
         return found if found is not None and self._may_read_check(found) else None
 
+    def _hidden_nodes(self) -> HiddenNodes:
+        if (policy := self._principal.policy) is not self._policy:
+            self._policy, self._hidden = policy, HiddenNodes.of(policy)
+        return self._hidden
+
     def _may_read(self, name: str, kind: str = SERVICE) -> bool:
         return self._principal.allows("read", fold_case(name), kind)
 
     def _may_read_check(self, check: HealthCheck) -> bool:
+        if self._hidden_nodes().includes(check.node):
+            return False
         return self._may_read(check.service) if check.service else self._may_read(check.node, NODE)
 
     def _filter_node(self, view: NodeView | None) -> NodeView | None:
-        if view is None:
+        if view is None or self._hidden_nodes().includes(view.node.name):
             return None
         instances = [each for each in view.instances if self._may_read(each.service)]
         return replace(view, instances=instances) if instances or self._may_read(view.node.name, NODE) else None

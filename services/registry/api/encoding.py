@@ -11,6 +11,7 @@ from typing import NamedTuple
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
 from services.registry.api.messages import endpoint_to_message, freshness_message
 from services.registry.domain import fold_case
+from services.registry.hidden_nodes import HiddenNodes
 from services.registry.interface import CatalogueStaleness, Endpoint
 from structures.lru_cache import LruCache
 
@@ -32,6 +33,7 @@ class InstanceFilter(NamedTuple):
     tags: tuple[str, ...]
     """The sorted tags that an instance must all have to match the filter."""
     passing_only: bool
+    hidden_nodes: HiddenNodes = HiddenNodes()
 
     @staticmethod
     def normalized(service: str, tags: Iterable[str], *, passing_only: bool) -> "InstanceFilter":
@@ -40,6 +42,8 @@ class InstanceFilter(NamedTuple):
 
     def matches(self, endpoint: Endpoint) -> bool:
         if self.service and fold_case(endpoint.instance.service) != self.service:
+            return False
+        if self.hidden_nodes.includes(endpoint.instance.node):
             return False
         if self.passing_only and endpoint.health.severity:
             return False

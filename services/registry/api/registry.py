@@ -1,7 +1,7 @@
 """The registry's gRPC API, `orrery.registry.v1.Registry`."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable
 from copy import copy as copy_object
 from dataclasses import KW_ONLY, dataclass
 from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias
@@ -19,12 +19,13 @@ from services.registry.api.watch_hub import WatchHub
 from services.registry.authorization import SERVICE, authorized_registrar, visible_catalogue
 from services.registry.catalogue import MemoryCatalogue
 from services.registry.checks.checks import CheckRunner
+from services.registry.hidden_nodes import HiddenNodes
 from services.registry.metrics import RegistryCounters
 from services.registry.records import KeyKind
 from services.registry.registrar import CatalogueRegistrar
 
 if TYPE_CHECKING:
-    from cluster.users.access import AccessControl
+    from cluster.users.access import AccessControl, Principal
 
 Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
 
@@ -60,6 +61,8 @@ class RegistryServicer:
         self._encoder = ResponseEncoder()
         self._hub = WatchHub(self.copy, self._encoder, self.counters)
         self._stopped = asyncio.Event()
+        self._client: Principal | None = None
+        """The client of the unary call for which this servicer is a copy."""
 
     async def run(self) -> None:
         await self._hub.run()
@@ -81,6 +84,7 @@ class RegistryServicer:
             principal, servicer = context.principal, self
             if not principal.holds_cluster_key:
                 servicer = copy_object(self)
+                servicer._client = principal
                 servicer.registrar = authorized_registrar(self.registrar, principal)
                 if isinstance(request, pb.ListServicesRequest | pb.ListNodesRequest):
                     servicer.copy = visible_catalogue(self.copy, principal)
@@ -169,7 +173,7 @@ class RegistryServicer:
         validation.validate_service_name(request.service)
         topic = interface.WatchTopic(interface.WatchTopicKind.SERVICE, request.service)
         await self._wait_for_index(topic, request.block)
-        asked = _build_filter(request.service, request.tags, passing_only=request.passing_only)
+        asked = _build_filter(request, self._client)
         copy = self.copy
         return self._encoder.encode_list(
             asked, copy.endpoints(request.service), copy.last_change_revision(topic), copy.staleness
@@ -184,11 +188,12 @@ class RegistryServicer:
 
     async def watch(self, request: pb.WatchRequest, context: Context) -> AsyncIterator[bytes]:
         """Yields encoded WatchResponses: a snapshot, and then each change."""
+        client: Principal | None = getattr(context, "principal", None)
         try:
             self._check_ready()
             if request.service:
                 validation.validate_service_name(request.service)
-            asked = _build_filter(request.service, request.tags, passing_only=request.passing_only)
+            asked = _build_filter(request, client)
             if self.counters.watchers >= self.watchers_max:
                 await context.abort(
                     StatusCode.RESOURCE_EXHAUSTED, f"{self.watchers_max} streams of changes are open already"
@@ -196,6 +201,12 @@ class RegistryServicer:
         except interface.RegistryError as error:
             await _abort_with_error(context, error)
         watcher = self._hub.watch(asked)
+
+        def end_if_outdated() -> None:
+            if _hidden_nodes(client) != asked.hidden_nodes:
+                watcher.end()
+
+        unsubscribe = self.access.subscribe(end_if_outdated) if self.access is not None else lambda: None
         self.counters.watchers += 1
         try:
             while parts := await watcher.next_responses():
@@ -203,8 +214,10 @@ class RegistryServicer:
                     yield part
         finally:
             self.counters.watchers -= 1
+            unsubscribe()
             watcher.close()
-        await context.abort(StatusCode.UNAVAILABLE, "this process is about to stop")
+        reason = "this process is about to stop" if self._stopped.is_set() else "the client's grants have changed"
+        await context.abort(StatusCode.UNAVAILABLE, reason)
 
     async def status(self, request: pb.StatusRequest) -> pb.StatusResponse:
         copy, checks = self.copy, self.checks()
@@ -259,11 +272,15 @@ class _TooManyWaiters(interface.RegistryError):
     """Too many blocking queries are waiting in this process."""
 
 
-def _build_filter(service: str, tags: Iterable[str], *, passing_only: bool) -> InstanceFilter:
-    asked = InstanceFilter.normalized(service, tags, passing_only=passing_only)
+def _hidden_nodes(client: "Principal | None") -> HiddenNodes:
+    return HiddenNodes.of(None if client is None else client.policy)
+
+
+def _build_filter(request: pb.ListInstancesRequest | pb.WatchRequest, client: "Principal | None") -> InstanceFilter:
+    asked = InstanceFilter.normalized(request.service, request.tags, passing_only=request.passing_only)
     if len(asked.tags) > FILTER_TAGS_MAX:
         raise interface.InvalidRequest(f"tags: {len(asked.tags)} of them; at most {FILTER_TAGS_MAX}")
-    return asked
+    return asked._replace(hidden_nodes=_hidden_nodes(client))
 
 
 def _with_error_mapping(method: Unary) -> Behavior:
