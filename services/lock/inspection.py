@@ -1,6 +1,7 @@
 """Operator requests: lists a lock's holders and waiters, and forces releases."""
 
 from collections import deque
+from typing import TYPE_CHECKING
 
 import msgspec
 from grpc import StatusCode
@@ -16,6 +17,9 @@ from services.lock.queue import QueueEntry, blockers_by_key, iter_holders
 from services.lock.records import AUDIT, AuditRecord, check_name, decode_record, lock_name_of
 from services.lock.store import read_lock_queue
 from services.lock.validation import check_text
+
+if TYPE_CHECKING:
+    from cluster.users.access import Principal
 
 FORCED_RELEASE_HOLDERS_MAX = 32
 """Maximum holders that one forced release removes. Each takes one transaction."""
@@ -36,8 +40,12 @@ class LockAdmin:
         waits = blockers_by_key(entries)
         return lock_pb2.InspectResponse(queue=[_entry_to_proto(entry, waits.get(entry.key, b"")) for entry in entries])
 
-    async def list_locks(self, request: lock_pb2.ListRequest) -> lock_pb2.ListResponse:
-        """Lists the locks whose names start with `request.prefix`. Lock keys are recognized by their format."""
+    async def list_locks(self, request: lock_pb2.ListRequest, client: "Principal | None") -> lock_pb2.ListResponse:
+        """Lists the locks whose names start with `request.prefix`. Lock keys are recognized by their format.
+
+        Other keys of kv count against the limit only for the operator. A user could otherwise learn their names from
+        the page tokens, or from the positions at which pages end.
+        """
         limit = request.limit or 1000
         if limit > limits.LIST_PAGE_MAX:
             raise invalid_argument(f"limit is {limit}; at most {limits.LIST_PAGE_MAX}")
@@ -49,14 +57,23 @@ class LockAdmin:
         end = prefix_end(prefix) if prefix else b"\0"
         entries: dict[str, int] = {}
         next_page_token = b""
-        async for page in self._kv.pages(pb.RangeRequest(key=start, range_end=end, limit=limit, keys_only=True)):
+        user = None if client is None or client.holds_cluster_key else client
+        scan = pb.RangeRequest(key=start, range_end=end, limit=limit if user is None else 0, keys_only=True)
+        async for page in self._kv.pages(scan):
             for pair in page.kvs:
                 name = lock_name_of(pair.key, pair.lease)
-                if name is not None and not pair.key.startswith(b"orrery/lock/"):
-                    entries[name] = entries.get(name, 0) + 1
+                if (
+                    name is None
+                    or pair.key.startswith(b"orrery/lock/")
+                    or not (user is None or user.allows("read", name))
+                ):
+                    continue
+                if not limit:
+                    return _list_response(entries, pair.key)
+                limit -= 1
+                entries[name] = entries.get(name, 0) + 1
             next_page_token = page.kvs[-1].key + b"\0" if page.more else b""
-        listed = [lock_pb2.Listed(name=name, places=count) for name, count in entries.items()]
-        return lock_pb2.ListResponse(locks=listed, next_page_token=next_page_token)
+        return _list_response(entries, next_page_token)
 
     async def force_release(self, request: lock_pb2.ForceReleaseRequest) -> lock_pb2.ForceReleaseResponse:
         """Removes the holders' entries, and writes an audit record with the operator and the reason."""
@@ -137,6 +154,11 @@ class LockAdmin:
         end = oldest.kvs[-1].key
         delete = pb.DeleteRangeRequest(key=AUDIT, range_end=end)
         await self._kv.txn(pb.TxnRequest(success=[pb.RequestOp(request_delete_range=delete)]))
+
+
+def _list_response(entries: dict[str, int], next_page_token: bytes) -> lock_pb2.ListResponse:
+    listed = [lock_pb2.Listed(name=name, places=count) for name, count in entries.items()]
+    return lock_pb2.ListResponse(locks=listed, next_page_token=next_page_token)
 
 
 def _entry_to_proto(entry: QueueEntry, waits: bytes) -> lock_pb2.Place:

@@ -82,7 +82,7 @@ class SessionRecord(msgspec.Struct, frozen=True):
     lock_delay_s: Annotated[int, msgspec.Meta(ge=0, le=limits.LOCK_DELAY_S_MAX)]
     owner: Annotated[str, msgspec.Meta(max_length=limits.OWNER_BYTES_MAX)] = ""
     user_id: str | msgspec.UnsetType = msgspec.UNSET
-    """The ID of the user that opened the session. It is omitted if the client was not a stored user."""
+    """The ID of the user that opened the session, or the name of a holder of the cluster key, or else omitted."""
 
 
 class AuditRecord(msgspec.Struct, frozen=True):

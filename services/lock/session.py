@@ -108,7 +108,14 @@ async def open_session(
     validation.check_open_request(request)
     if request.session_id:
         return await _resume_session(kv, request.session_id, client, is_ending=is_ending)
-    return await _create_session(kv, request, client.user_id if client is not None else "")
+    return await _create_session(kv, request, _owner_id(client))
+
+
+def _owner_id(client: "Principal | None") -> str:
+    """Returns the ID that a session records for its client. Only anonymous clients have none."""
+    if client is None:
+        return ""
+    return client.name if client.holds_cluster_key else client.user_id
 
 
 async def _create_session(kv: KvClient, request: pb.Open, user_id: str) -> SessionState:
@@ -131,7 +138,7 @@ async def _resume_session(kv: KvClient, lease: int, client: "Principal | None", 
         record = decode_record(found.kvs[0].value, SessionRecord) if found.kvs else None
         if record is None:
             raise limits.SessionGone("there is no such session")
-        if client is not None and (record.user_id or "") != client.user_id and not client.authorize("write"):
+        if client is not None and (record.user_id or "") != _owner_id(client) and not client.authorize("write"):
             raise limits.LockRequestError(StatusCode.PERMISSION_DENIED, "the session belongs to another user")
         if client is not None and not is_ending:
             await _require_grants_for_locks(kv, lease, client)
