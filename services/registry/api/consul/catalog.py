@@ -153,7 +153,7 @@ class CatalogHandler:
     async def _write_node(self, node: RegistryNode, instance: Instance | None, *, keeps_node: bool) -> None:
         # SkipNodeUpdate creates a missing node but never updates one. Clients cannot update the shared node.
         keeps_node = keeps_node or fold_case(node.name) == fold_case(self._registrar.shared_node)
-        written = None if keeps_node and self._catalogue.node(node.name) is not None else node
+        written = None if keeps_node and self._registrar.copy.node(node.name) is not None else node
         if instance is not None:
             await self._registrar.register(instance, (), node=written, keep_other_checks=True, take_over=True)
         elif written is not None:

@@ -8,9 +8,11 @@ from grpc import StatusCode
 
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
 from cluster.users.records import Grant
-from runtime.real import SystemClock
+from net.http import Headers, Request
+from runtime.real import SystemClock, SystemRandomness
+from services.registry.api.consul.handler import ConsulHandler, ConsulSettings
 from services.registry.api.registry import RegistryServicer
-from services.registry.authorization import visible_catalogue
+from services.registry.authorization import authorized_registrar, visible_catalogue
 from services.registry.domain import CheckDefinition, CheckKind, Instance, RegistryNode
 from services.registry.metrics import RegistryCounters
 from tests.unit.cluster.users.local_users import LocalUsers
@@ -94,3 +96,15 @@ async def test_watch_ends_at_a_denial_and_resumes_without_the_node(registry, ser
     stream = registry.servicer.watch(pb.WatchRequest(service=service), registry)
     assert [each.instance.node for each in pb.WatchResponse.FromString(await anext(stream)).changed] == ["public"]
     await stream.aclose()
+
+
+async def test_skip_node_update_keeps_a_node_that_the_client_cannot_see(registry) -> None:
+    registry.users.set_user("ann", Grant("registry", ("write",)))
+    catalogue, registrar = registry.servicer.copy, authorized_registrar(registry.servicer.registrar, registry.principal)
+    view = visible_catalogue(catalogue, registry.principal)
+    consul = ConsulHandler(catalogue, registrar, SystemClock(), SystemRandomness(), ConsulSettings("10.0.0.9:1"))
+    body = b'{"Node": "Secret", "Address": "10.0.0.2", "SkipNodeUpdate": true, "Service": {"Service": "db"}}'
+    response = await consul.restricted(view, registrar, str)(
+        Request("PUT", "/v1/catalog/register", Headers([]), body, "1.1")
+    )
+    assert (response.status, catalogue.endpoints("db")[0].node.address) == (200, "10.0.0.1")
