@@ -19,7 +19,11 @@ from runtime import Clock
 ANONYMOUS = "anonymous"
 """The name of clients without credentials, and of the optional role whose grants they have."""
 CACHED_TOKENS_MAX = 16_384
+CACHED_GRANTS_MAX = 1_000_000
+"""The maximum total number of grants in cached policies. Each policy counts as `POLICY_WEIGHT` further grants."""
+POLICY_WEIGHT = 50
 _EVERYTHING, _NOTHING = Policy(BUILT_IN_ROLES["root"].grants), Policy(())
+_ANONYMOUS_USER = User(ANONYMOUS, "", roles=(ANONYMOUS,))
 
 _log = logging.getLogger(__name__)
 
@@ -118,12 +122,16 @@ class AccessControl:
             for name in (tokens.ROOT, tokens.INTERNAL)
         }
         self._verified_tokens: dict[str, Principal] = {}
+        self._policies: dict[tuple[str, str, tuple[str, ...], str, str], Policy] = {}
+        """The policies compiled from the current directory, by user name, ID, roles, assumed role and service."""
+        self._cached_grants = 0
         self._listeners: dict[Callable[[], None], None] = {}
 
     def install(self, directory: Directory | None) -> None:
         """Replaces the users, and calls the listeners."""
         self.directory = directory
         self.epoch += 1
+        self._clear_policies()
         self.is_required = directory is None or directory.requirements.get(self.service, self._is_required_by_default)
         for listener in list(self._listeners):
             try:
@@ -158,11 +166,11 @@ class AccessControl:
         if self.directory is None:
             return None if principal.user_id else _NOTHING
         if not principal.user_id:
-            return Policy(self.directory.grants(User(ANONYMOUS, "", roles=(ANONYMOUS,)), self.service))
+            return self._stored_policy(self.directory, _ANONYMOUS_USER, self.service)
         user = self.find_user(principal.name)
         if user is None or (user.id, user.generation) != (principal.user_id, principal.generation):
             return None
-        return Policy(self.directory.grants(user, self.service)) if self.is_required else _EVERYTHING
+        return self._stored_policy(self.directory, user, self.service) if self.is_required else _EVERYTHING
 
     def granted_policy(self, principal: Principal, service: str = "") -> Policy | None:
         """Returns the stored grants of an authenticated client in a service, whether or not it requires users.
@@ -178,13 +186,29 @@ class AccessControl:
             return None
         if (user.id, user.generation) != (principal.user_id, principal.generation):
             return None
-        grants = list(self.directory.grants(user, service or self.service))
-        if not principal.role:
-            return Policy(grants)
-        if principal.role not in user.roles or not {*user.roles} <= self.directory.roles.keys():
+        role = principal.role
+        if role and (role not in user.roles or not {*user.roles} <= self.directory.roles.keys()):
             return None
-        assumed = self.directory.grants(User(user.name, "", roles=(principal.role,)), service or self.service)
-        return Policy([*assumed, *(grant for grant in grants if grant.deny)])
+        return self._stored_policy(self.directory, user, service or self.service, role)
+
+    def _stored_policy(self, directory: Directory, user: User, service: str, role: str = "") -> Policy:
+        """Returns the grants of a user or of its assumed role. All requests share them until the users change."""
+        key = user.name, user.id, user.roles, role, service
+        if (policy := self._policies.get(key)) is not None:
+            return policy
+        grants = list(directory.grants(user, service))
+        if role:
+            assumed = directory.grants(User(user.name, "", roles=(role,)), service)
+            grants = [*assumed, *(grant for grant in grants if grant.deny)]
+        if self._cached_grants >= CACHED_GRANTS_MAX:
+            self._clear_policies()
+        self._cached_grants += POLICY_WEIGHT + len(grants)
+        policy = self._policies[key] = Policy(grants)
+        return policy
+
+    def _clear_policies(self) -> None:
+        self._policies.clear()
+        self._cached_grants = 0
 
     def assume_role(self, principal: Principal, role: str) -> Principal | None:
         """Returns the principal restricted to one of its roles, or None. The operator can assume any role."""
@@ -232,11 +256,11 @@ class AccessControl:
         """Returns whether a client may perform an action on a resource of another service, and audits a denial."""
         if principal.holds_cluster_key or (self.directory and not self.directory.requirements.get(service, True)):
             return True
-        user = self.find_user(principal.name) if principal.user_id else User(ANONYMOUS, "", roles=(ANONYMOUS,))
+        user = self.find_user(principal.name) if principal.user_id else _ANONYMOUS_USER
         if self.directory is not None and user is not None and not user.scope and principal.policy is not None:
             is_anonymous = not (principal.user_id or principal.role)
             policy = (
-                Policy(self.directory.grants(user, service))
+                self._stored_policy(self.directory, user, service)
                 if is_anonymous
                 else self.granted_policy(principal, service)
             )

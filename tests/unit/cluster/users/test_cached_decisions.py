@@ -87,3 +87,31 @@ def test_cached_access_keys_end_with_the_key_or_the_session() -> None:
     assert shared.find_access_key(key.id, "") is not None
     users.commit(lambda change: change.update_user("ann", access_keys=()))
     assert shared.find_access_key(key.id, "") is None
+
+
+def test_requests_with_an_access_key_share_a_policy_until_the_users_change() -> None:
+    users = LocalUsers("documents", ManualWallClock())
+    users.set_user("ann", Grant("documents", ("read",)))
+    users.set_user("bob")
+    ann, bob = (users.commit(lambda change, name=name: change.add_access_key(name)).id for name in ("ann", "bob"))
+    first, second, other = (users.access.find_access_key(key)[1] for key in (ann, ann, bob))
+    assert first.policy is second.policy
+    assert first.allows("read", "table")
+    assert not other.allows("read", "table")
+    users.set_user("ann", Grant("documents", ("write",)))
+    for principal in first, users.access.find_access_key(ann)[1]:
+        assert principal.allows("write", "table")
+        assert not principal.allows("read", "table")
+
+
+def test_shared_policies_are_separate_for_each_role_and_service() -> None:
+    users = LocalUsers("documents", ManualWallClock())
+    users.commit(lambda change: change.add_role("auditor"))
+    users.commit(lambda change: change.update_role("auditor", grants=(Grant("documents", ("read",)),)))
+    users.set_user("ann", Grant("documents", ("write",)))
+    access, user = users.access, users.commit(lambda change: change.update_user("ann", roles=("auditor",)))
+    ann = access.principal(user)
+    assert ann.policy.granted_actions == {"read", "write"}
+    assert access.assume_role(ann, "auditor").policy.granted_actions == {"read"}
+    assert not access.granted_policy(ann, "broker").grants
+    assert access.granted_policy(ann, "broker") is access.granted_policy(access.principal(user), "broker")
