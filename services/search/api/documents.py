@@ -12,7 +12,8 @@ from services.search.catalog import Catalog, index_not_found
 from services.search.catalog_store import CatalogStore
 from services.search.documents import DocumentStore, Operation, Update
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
-from services.search.execution.hits import HITS_BYTES_MAX, filter_source
+from services.search.execution.hits import HITS_BYTES_MAX
+from services.search.execution.source_filter import SourceFilter
 from services.search.options import Options, as_list
 from services.search.query.page import PATTERNS_MAX
 from services.search.records import VERSION_MAX, Write
@@ -71,8 +72,27 @@ def _source_patterns(selection: Any) -> tuple[list[str], list[str]]:
     return includes, excludes
 
 
-def _filtered(source: bytes, includes: list[str], excludes: list[str]) -> msgspec.Raw:
-    return msgspec.Raw(msgspec.json.encode(filter_source(msgspec.json.decode(source), includes, excludes)))
+class _Selection:
+    """The current `_source` option of a request. Consecutive documents with the same patterns share a filter."""
+
+    def __init__(self, option: Any = True) -> None:
+        self.option = option
+        self._parsed_option: Any = True
+        self._patterns: tuple[list[str], list[str]] = [], []
+        self._filter: SourceFilter | None = None
+
+    def count_patterns(self) -> int:
+        """Returns the number of patterns. Raises SearchError if the option is invalid."""
+        if self.option is not self._parsed_option:
+            if (patterns := _source_patterns(self.option)) != self._patterns:
+                self._patterns, self._filter = patterns, None
+            self._parsed_option = self.option
+        return sum(map(len, self._patterns))
+
+    def apply(self, source: bytes) -> msgspec.Raw:
+        """Filters a source with the patterns that `count_patterns` has parsed."""
+        self._filter = self._filter or SourceFilter(*self._patterns)
+        return msgspec.Raw(msgspec.json.encode(self._filter.apply(msgspec.json.decode(source))))
 
 
 def _operation(action: str, index: str, document_id: str, source: bytes, options: Options) -> Operation:
@@ -179,7 +199,7 @@ class DocumentApi:
         await self._store.execute([operation], call.caller, refresh=call.flag("refresh"))
         if operation.error is not None:
             raise operation.error
-        result = await self._result_with_source(operation)
+        result = await self._result_with_source(operation, _Selection())
         call.status = result.pop("status")
         return result
 
@@ -213,32 +233,34 @@ class DocumentApi:
         if not operations:
             raise SearchError(INVALID, "no requests added")
         await self._store.execute(operations, call.caller, refresh=call.flag("refresh"))
-        items = [{each.action: await self._result_with_source(each)} for each in operations]
+        selection = _Selection()
+        items = [{each.action: await self._result_with_source(each, selection)} for each in operations]
         return {"took": call.elapsed_ms(), "errors": any(each.error for each in operations), "items": items}
 
-    async def _result_with_source(self, operation: Operation) -> dict[str, Any]:
+    async def _result_with_source(self, operation: Operation, selection: _Selection) -> dict[str, Any]:
         item = _result(operation)
         if operation.error is None and operation.update and operation.update.returned is not False:
-            item["get"] = {"found": True, "_source": await self._selected(operation.source, operation.update.returned)}
+            selection.option = operation.update.returned
+            item["get"] = {"found": True, "_source": await self._selected(operation.source, selection)}
         if self._yielder.should_yield(RESULT_US):
             await asyncio.sleep(0)
         return item
 
-    async def _selected(self, source: bytes, selection: Any) -> msgspec.Raw:
+    async def _selected(self, source: bytes, selection: _Selection) -> msgspec.Raw:
         """Returns the part of a source that a `_source` option selects. An expensive filter runs in a thread."""
-        includes, excludes = _source_patterns(selection)
-        if not (patterns := len(includes) + len(excludes)):
+        if not (patterns := selection.count_patterns()):
             return msgspec.Raw(source)
-        # Each key, about every 16 bytes, is matched against each pattern.
+        # Each key, about every 16 bytes, is matched against each pattern unless its path is cached.
         if (cost_us := (1 + patterns) * (1 + len(source) // 16)) <= SLICE_US:
             await self._yielder.record_work(cost_us)
-            return _filtered(source, includes, excludes)
+            return selection.apply(source)
         async with self._filter_thread:
-            return await asyncio.get_running_loop().run_in_executor(None, _filtered, source, includes, excludes)
+            return await asyncio.get_running_loop().run_in_executor(None, selection.apply, source)
 
     async def get(self, call: Call, index: str, name: str) -> Any:
         routing = call.options.text("routing", "")
-        found = await self._read(call, await self._catalog.read(), (index, name, routing), source_filter(call), set())
+        catalog = await self._catalog.read()
+        found = await self._read(call, catalog, (index, name, routing), _Selection(source_filter(call)), set())
         call.status = 200 if found["found"] else 404
         return found
 
@@ -249,7 +271,8 @@ class DocumentApi:
 
     async def mget(self, call: Call, index: str = "") -> Any:
         body = call.json(floats_as_text=True)
-        selection, routing = source_filter(call), call.options.text("routing", "")
+        selection = _Selection()
+        default, routing = source_filter(call), call.options.text("routing", "")
         wanted = as_list(body.get("docs")) + [{"_id": each} for each in as_list(body.get("ids"))]
         if not 0 < len(wanted) <= MGET_ITEMS_MAX:
             raise SearchError(INVALID, f"_mget requires 1 to {MGET_ITEMS_MAX} documents")
@@ -257,8 +280,9 @@ class DocumentApi:
         for each in (Options("docs", each) for each in wanted):
             address = each.text("_index", index), each.text("_id"), each.text("routing", routing)
             each.finish("_source", "_type")
+            selection.option = each.get("_source", default)
             try:
-                found = await self._read(call, catalog, address, each.get("_source", selection), current)
+                found = await self._read(call, catalog, address, selection, current)
             except SearchError as error:
                 found = {"_index": address[0], "_id": address[1], "error": error.body()["error"]}
             documents.append(encoded := msgspec.Raw(msgspec.json.encode(found)))
@@ -268,7 +292,7 @@ class DocumentApi:
         return {"docs": documents}
 
     async def _read(
-        self, call: Call, catalog: Catalog, address: tuple[str, str, str], selection: Any, current: set[bytes]
+        self, call: Call, catalog: Catalog, address: tuple[str, str, str], selection: _Selection, current: set[bytes]
     ) -> Any:
         """Reads a document. `current` has the shards whose read barrier this request has passed."""
         name, document_id, routing = address
@@ -283,6 +307,6 @@ class DocumentApi:
             found.update(_version=document.version, _seq_no=document.sequence - 1, _primary_term=1)
             if document.routing:
                 found["_routing"] = document.routing
-            if selection is not False:
+            if selection.option is not False:
                 found["_source"] = await self._selected(document.source, selection)
         return found

@@ -10,10 +10,10 @@ from runtime.search_index import Snapshot
 from services.search.errors import SearchError
 from services.search.execution.highlighting import highlight
 from services.search.execution.ranking import BY_SCORE, Ranked, sort_items
+from services.search.execution.source_filter import SourceFilter
 from services.search.mapping.documents import Stored, decode_stored, field_values, values_at
 from services.search.mapping.fields import display_value, source_value
 from services.search.mapping.mapping import Mapping
-from services.search.options import glob_matches
 from services.search.plan import Hit, Hits, Page
 from services.search.query.page import missing_sort_value
 
@@ -41,30 +41,6 @@ _encode = msgspec.json.Encoder().encode
 _address, _json = attrgetter("address"), attrgetter("json")
 
 
-def _selects(patterns: list[str], path: str) -> bool:
-    """Returns whether a pattern matches the path or an object that contains it. A key can contain dots."""
-    return any(
-        glob_matches(pattern, path) or ("." in path and glob_matches(pattern + ".*", path)) for pattern in patterns
-    )
-
-
-def filter_source(source: Any, includes: list[str], excludes: list[str], prefix: str = "") -> Any:
-    """Returns the part of a source that the patterns select. An empty `includes` selects everything."""
-    if isinstance(source, list):
-        kept = [filter_source(each, includes, excludes, prefix) for each in source]
-        return [each for each in kept if each] if includes else kept
-    if not isinstance(source, dict):
-        return None if includes else source
-    result = {}
-    for key, value in source.items():
-        path = prefix + key
-        if not _selects(excludes, path):
-            own = [] if _selects(includes, path) else includes
-            if (kept := filter_source(value, own, excludes, path + ".")) or not own:
-                result[key] = kept
-    return result
-
-
 def _fields(mapping: Mapping, page: Page, stored: Stored, source: Any) -> dict[str, list[Any]]:
     """Returns the requested fields of a hit. Doc values are sorted, and all other values have the source's order."""
     scope = stored.nested[-1][0] if stored.nested else ""
@@ -85,7 +61,9 @@ def _fields(mapping: Mapping, page: Page, stored: Stored, source: Any) -> dict[s
     return found
 
 
-def _apply_options(hit: _HitJson, mapping: Mapping, page: Page, match: Ranked, stored: Stored) -> None:
+def _apply_options(
+    hit: _HitJson, mapping: Mapping, page: Page, match: Ranked, stored: Stored, selection: SourceFilter | None
+) -> None:
     """Adds the optional parts of a hit, and filters its source."""
     document = stored.document
     if page.version:
@@ -98,12 +76,11 @@ def _apply_options(hit: _HitJson, mapping: Mapping, page: Page, match: Ranked, s
         level["_nested"] = {"field": path.removeprefix(parent), "offset": offset}
         level, parent = level["_nested"], path + "."
     hit._nested = outermost.get("_nested")
-    is_filtered = bool(page.includes or page.excludes)
-    source = msgspec.json.decode(document.source) if is_filtered or page.fields or page.highlights else None
+    source = msgspec.json.decode(document.source) if selection or page.fields or page.highlights else None
     if not page.source:
         hit._source = None
-    elif is_filtered:
-        hit._source = filter_source(source, page.includes, page.excludes, parent)
+    elif selection:
+        hit._source = selection.apply(source, parent)
     if page.fields:
         hit.fields = _fields(mapping, page, stored, source) or None
     if page.highlights:
@@ -121,11 +98,12 @@ def fetch_hits(snapshot: Snapshot, index: str, mapping: Mapping, page: Page, tot
     if not matches:
         return Hits(total, None, [])
     hits, size, has_options = [], 0, page != Page(page.start, page.size)
+    selection = SourceFilter(page.includes, page.excludes) if page.includes or page.excludes else None
     for match, stored in zip(matches, map(decode_stored, snapshot.stored(map(_address, matches))), strict=True):
         document = stored.document
         hit = _HitJson(index, document.id, match.score, document.routing, msgspec.Raw(document.source))
         if has_options or stored.nested:
-            _apply_options(hit, mapping, page, match, stored)
+            _apply_options(hit, mapping, page, match, stored, selection)
         encoded = _encode(hit)
         if (size := size + len(encoded)) > HITS_BYTES_MAX:
             raise SearchError(

@@ -1,0 +1,60 @@
+"""Selects the parts of a document's source that a `_source` option requests."""
+
+from typing import Any
+
+from services.search.options import glob_matches
+
+CACHED_PATHS_MAX = 10_000
+CACHED_PATH_LENGTH_MAX = 1024
+
+
+class _PathPatterns:
+    """A list of patterns that remembers its result for each field path."""
+
+    def __init__(self, patterns: list[str]) -> None:
+        self._patterns = [(max(pattern.split("*"), key=len), pattern) for pattern in dict.fromkeys(patterns)]
+        """Each pattern after its longest literal part, which a matching path must contain."""
+        self._results: dict[str, bool] = {}
+
+    def selects(self, path: str) -> bool:
+        """Returns whether a pattern matches the path or an object that contains it. A key can contain dots."""
+        if not self._patterns:
+            return False
+        if (result := self._results.get(path)) is None:
+            result = any(
+                glob_matches(pattern, path) or ("." in path and glob_matches(pattern + ".*", path))
+                for literal, pattern in self._patterns
+                if literal in path
+            )
+            if len(self._results) < CACHED_PATHS_MAX and len(path) <= CACHED_PATH_LENGTH_MAX:
+                self._results[path] = result
+        return result
+
+
+class SourceFilter:
+    """The patterns of a `_source` option. Use one filter for all documents of a request, which share most paths."""
+
+    def __init__(self, includes: list[str], excludes: list[str]) -> None:
+        """Creates a filter. An empty `includes` selects everything."""
+        self._includes = _PathPatterns(includes)
+        self._excludes = _PathPatterns(excludes)
+        self._includes_all = not includes
+
+    def apply(self, source: Any, prefix: str = "") -> Any:
+        """Returns the selected part of a source. `prefix` is the path of a nested document, with a final dot."""
+        return self._select(source, prefix, self._includes_all)
+
+    def _select(self, source: Any, prefix: str, is_included: bool) -> Any:
+        if isinstance(source, list):
+            kept = [self._select(each, prefix, is_included) for each in source]
+            return kept if is_included else [each for each in kept if each]
+        if not isinstance(source, dict):
+            return source if is_included else None
+        result = {}
+        for key, value in source.items():
+            path = prefix + key
+            if not self._excludes.selects(path):
+                is_selected = is_included or self._includes.selects(path)
+                if (kept := self._select(value, path + ".", is_selected)) or is_selected:
+                    result[key] = kept
+        return result
