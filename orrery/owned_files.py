@@ -26,7 +26,7 @@ _BACKUP_DIRECTORIES = (BACKUP_SCRATCH, "backup")
 _SHARED_DIRECTORIES = {
     "certificates": [
         *(f"{name}.{suffix}" for name in (*_NODES, "ca", "client", "console") for suffix in ("crt", "key")),
-        *("client.p12", "users"),
+        *("client.p12", "pyiceberg", "users"),
     ],
     "backup": [],  # Earlier releases leave it empty after a backup.
 }

@@ -20,6 +20,7 @@ OWNED = (
     "secrets/objects.root_secret_key",
     "secrets/certificates/ca.key",
     "secrets/certificates/kv-1.crt",
+    "secrets/certificates/pyiceberg/.pyiceberg.yaml",
     "secrets/certificates/users/ada.key",
     "data/orrery-backup-scratch/4711/kv-0",
 )
