@@ -79,6 +79,8 @@ class ServiceApiClient:
         self.http = http
         self.rank: Callable[[str], int] = lambda node: 0
         """A function that maps a node name to a sort key. Requests try the nodes in ascending order of that key."""
+        self.reads_from_ready_node = False
+        """Whether reads also go to a ready node first. A node without a quorum serves some reads with stale data."""
 
     async def request(self, target: str, body: object = None, method: str = "") -> Any:
         """Sends a GET, or a POST if there is a body, and returns the first process's response. Raises HttpError."""
@@ -101,7 +103,9 @@ class ServiceApiClient:
         """
         why = f"no process of {self.service} is running"
         nodes = sorted(self.live_nodes(), key=lambda node: self.rank(node.name))
-        for node in nodes if is_read else await self._ready_node_first(nodes):
+        if self.reads_from_ready_node or not is_read:
+            nodes = await self._ready_node_first(nodes)
+        for node in nodes:
             # A service with a separate gRPC port serves JSON on that port.
             port = node.ports.get("grpc", node.ports["client"])
             url = Url("https" if node.certificates else "http", node.host, port, target)
@@ -147,7 +151,7 @@ def request_blocking(
 ) -> Any:
     """Sends one blocking request to a service of the cluster in `data_dir`. Raises OperatorError.
 
-    The process named `first_node` is tried before the others.
+    The process named `first_node` is tried before the others. Without it, a ready process is.
     """
     directory = ClusterDirectory(data_dir)
     state = directory.require_state()
@@ -158,6 +162,7 @@ def request_blocking(
         http = HttpClient(with_token(EventLoopNet(), local_cluster_token(state.users_keys_file)), tls=tls)
         client = ServiceApiClient(service, directory, http)
         client.rank = lambda node: node != first_node
+        client.reads_from_ready_node = not first_node
         try:
             return await client.request(target, body, method)
         except HttpError as error:

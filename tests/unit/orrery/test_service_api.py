@@ -11,8 +11,13 @@ from orrery import service_api
 
 @pytest.mark.parametrize(
     ("body", "ready", "expected"),
-    [(None, "ab", ["a", "b"]), ({}, "b", ["b"]), ({}, "ab", ["a"])],
-    ids=["a read is repeated", "a write goes to a ready node", "a write is not repeated"],
+    [(None, "ab", ["a", "b"]), (None, "b", ["b"]), ({}, "b", ["b"]), ({}, "ab", ["a"])],
+    ids=[
+        "a read is repeated",
+        "a read goes to a ready node",
+        "a write goes to a ready node",
+        "a write is not repeated",
+    ],
 )
 async def test_node_without_a_quorum_is_avoided(monkeypatch, body, ready, expected):
     called = []
@@ -30,6 +35,7 @@ async def test_node_without_a_quorum_is_avoided(monkeypatch, body, ready, expect
     client = service_api.ServiceApiClient("tables", None, None)
     nodes = [SimpleNamespace(name=name, host=name, ports={"client": 1, "admin": 2}, certificates="") for name in "ab"]
     client.live_nodes = lambda: nodes
+    client.reads_from_ready_node = body is None
     with pytest.raises(HttpError) if expected == ["a"] else nullcontext():
         await client.request("/v1/mirrors", body)
     assert called == expected
