@@ -26,6 +26,7 @@ RENEW_DAYS = 30
 """The number of days before its expiration within which a certificate is replaced at the next start."""
 CLOCK_SKEW = timedelta(hours=1)
 """The period by which certificates are backdated, because container and VM clocks may be behind."""
+_AUTHORITY_NAME = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "Orrery cluster authority")])
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,15 +47,31 @@ class CertificateAuthority:
         self._key_file = directory / "ca.key"
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         if not self.certificate.exists():
-            key = ec.generate_private_key(ec.SECP256R1())
-            name = _x509_name("Orrery cluster authority")
-            builder = _certificate_builder(name, name, key.public_key(), AUTHORITY_DAYS).add_extension(
-                x509.BasicConstraints(ca=True, path_length=0), critical=True
-            )
-            write_atomically(self._key_file, _private_key_pem(key))
-            write_atomically(
-                self.certificate, builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
-            )
+            write_atomically(self._key_file, _private_key_pem(ec.generate_private_key(ec.SECP256R1())))
+            self._write_authority()
+        elif _lacks_key_identifier(found := _read_certificate(self.certificate)) and found.subject == _AUTHORITY_NAME:
+            # The key and the name stay, so earlier certificates and copies of the earlier `ca.crt` remain valid.
+            self._write_authority()
+
+    def _write_authority(self) -> None:
+        key = _read_key(self._key_file)
+        usage = x509.KeyUsage(
+            digital_signature=False,
+            content_commitment=False,
+            key_encipherment=False,
+            data_encipherment=False,
+            key_agreement=False,
+            key_cert_sign=True,
+            crl_sign=True,
+            encipher_only=False,
+            decipher_only=False,
+        )
+        builder = (
+            _certificate_builder(_AUTHORITY_NAME, _AUTHORITY_NAME, key.public_key(), AUTHORITY_DAYS)
+            .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+            .add_extension(usage, critical=True)
+        )
+        write_atomically(self.certificate, builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
 
     def issue(self, name: str, hosts: Iterable[str] = ()) -> Certificate:
         """Returns a certificate for `name` that covers `hosts` (names or addresses), reusing one that is
@@ -76,14 +93,14 @@ class CertificateAuthority:
     def _write(
         self, made: Certificate, name: str, usages: list[x509.ObjectIdentifier], wanted: list[x509.GeneralName]
     ) -> None:
-        authority = x509.load_pem_x509_certificate(self.certificate.read_bytes())
-        authority_key = serialization.load_pem_private_key(self._key_file.read_bytes(), None)
-        assert isinstance(authority_key, ec.EllipticCurvePrivateKey)
+        authority, authority_key = _read_certificate(self.certificate), _read_key(self._key_file)
+        identifier = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority_key.public_key())
         key = ec.generate_private_key(ec.SECP256R1())
         builder = (
             _certificate_builder(_x509_name(name), authority.subject, key.public_key(), CERTIFICATE_DAYS)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+            .add_extension(identifier, critical=False)
         )
         if wanted:
             builder = builder.add_extension(x509.SubjectAlternativeName(wanted), critical=False)
@@ -94,10 +111,8 @@ class CertificateAuthority:
 
     def write_pkcs12_bundle(self, name: str) -> Path:
         """Writes the certificate and key of `name` as a PKCS #12 file for browsers, and returns its path."""
-        certificate = x509.load_pem_x509_certificate((self.directory / f"{name}.crt").read_bytes())
-        key = serialization.load_pem_private_key((self.directory / f"{name}.key").read_bytes(), None)
-        assert isinstance(key, ec.EllipticCurvePrivateKey)
-        authority = x509.load_pem_x509_certificate(self.certificate.read_bytes())
+        certificate = _read_certificate(self.directory / f"{name}.crt")
+        key, authority = _read_key(self.directory / f"{name}.key"), _read_certificate(self.certificate)
         # Older systems support no newer algorithms.
         encryption = (
             serialization.PrivateFormat.PKCS12.encryption_builder()
@@ -112,9 +127,24 @@ class CertificateAuthority:
         return file
 
 
+def _read_certificate(file: Path) -> x509.Certificate:
+    return x509.load_pem_x509_certificate(file.read_bytes())
+
+
+def _read_key(file: Path) -> ec.EllipticCurvePrivateKey:
+    key = serialization.load_pem_private_key(file.read_bytes(), None)
+    assert isinstance(key, ec.EllipticCurvePrivateKey)
+    return key
+
+
+def _lacks_key_identifier(certificate: x509.Certificate) -> bool:
+    """Returns whether a certificate is from a release that omitted the extensions which Python 3.13 requires."""
+    return not any(isinstance(each.value, x509.SubjectKeyIdentifier) for each in certificate.extensions)
+
+
 def _is_certificate_reusable(certificate: Path, wanted: list[x509.GeneralName]) -> bool:
-    found = x509.load_pem_x509_certificate(certificate.read_bytes())
-    if found.not_valid_after_utc < datetime.now(UTC) + timedelta(days=RENEW_DAYS):
+    found = _read_certificate(certificate)
+    if _lacks_key_identifier(found) or found.not_valid_after_utc < datetime.now(UTC) + timedelta(days=RENEW_DAYS):
         return False
     try:
         names = list(found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
@@ -149,6 +179,7 @@ def _certificate_builder(
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - CLOCK_SKEW)
         .not_valid_after(now + timedelta(days=days))
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
 
 

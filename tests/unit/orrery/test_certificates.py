@@ -1,6 +1,8 @@
 """The cluster's certificate authority: issuing and renewing certificates."""
 
+import ssl
 import stat
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -8,7 +10,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 from orrery import certificates
-from orrery.certificates import CertificateAuthority
+from orrery.certificates import Certificate, CertificateAuthority
 
 
 def test_certificate_lists_hosts_and_keys_are_private(tmp_path: Path) -> None:
@@ -42,3 +44,50 @@ def test_pkcs12_bundle_contains_key_certificate_and_ca(tmp_path: Path) -> None:
     assert key is not None
     assert key.public_key() == certificate.public_key()
     assert ca == x509.load_pem_x509_certificate(authority.certificate.read_bytes())
+
+
+def handshake(ca: Path, server: Certificate, client: Certificate, *, is_strict: bool) -> None:
+    """Completes a mutual TLS handshake in memory. Strict verification is the default since Python 3.13."""
+    to_server, to_client, sides = ssl.MemoryBIO(), ssl.MemoryBIO(), []
+    for purpose, own, pipes, host in (
+        (ssl.Purpose.SERVER_AUTH, client, (to_client, to_server), "kv-1"),
+        (ssl.Purpose.CLIENT_AUTH, server, (to_server, to_client), None),
+    ):
+        context = ssl.create_default_context(purpose, cafile=ca)
+        context.verify_mode = ssl.CERT_REQUIRED
+        context.verify_flags = ssl.VERIFY_X509_STRICT if is_strict else ssl.VERIFY_DEFAULT
+        context.load_cert_chain(own.certificate, own.key)
+        sides.append(context.wrap_bio(*pipes, server_side=host is None, server_hostname=host))
+    for side in sides * 2:
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    assert all(side.getpeercert() for side in sides)
+
+
+def test_certificates_pass_strict_verification(tmp_path: Path) -> None:
+    authority = CertificateAuthority(tmp_path)
+    server = authority.issue("kv-1", ["kv-1"])
+    for client in (authority.issue("client"), authority.issue_for_client("ann", tmp_path)):
+        handshake(authority.certificate, server, client, is_strict=True)
+
+
+def test_certificates_of_an_earlier_release_are_replaced_and_stay_valid(tmp_path: Path) -> None:
+    add_extension = x509.CertificateBuilder.add_extension
+    newer = x509.KeyUsage | x509.SubjectKeyIdentifier | x509.AuthorityKeyIdentifier
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(
+            x509.CertificateBuilder,
+            "add_extension",
+            lambda self, value, critical: self if isinstance(value, newer) else add_extension(self, value, critical),
+        )
+        old = CertificateAuthority(tmp_path)
+        server, user = old.issue("kv-1", ["kv-1"]), old.issue_for_client("ann", tmp_path)
+    (old_ca := tmp_path / "copy.crt").write_bytes(old.certificate.read_bytes())
+    with pytest.raises(ssl.SSLCertVerificationError):
+        handshake(old_ca, server, user, is_strict=True)
+
+    new = CertificateAuthority(tmp_path)
+    handshake(new.certificate, server, user, is_strict=False)
+    server = new.issue("kv-1", ["kv-1"])
+    handshake(new.certificate, server, new.issue("client"), is_strict=True)
+    handshake(old_ca, server, user, is_strict=False)

@@ -55,7 +55,7 @@ def users(data_dir: str, *words: str) -> Any:
 
 def status(url: str, files: dict[str, str], method: str = "GET", body: object = None, **headers: str) -> int:
     context = ssl.create_default_context(cafile=files["ca_file"])
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.verify_flags |= ssl.VERIFY_X509_STRICT  # The default since Python 3.13.
     context.load_cert_chain(files["certificate_file"], files["key_file"])
     request = Request(url, None if body is None else json.dumps(body).encode(), headers, method=method)
     try:
