@@ -8,9 +8,10 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import lru_cache
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_network
 from typing import TypeAlias
 
+from net.http.address import parse_ip
 from services.objects.access.patterns import compile_wildcard, escape_wildcards
 from services.objects.access.request import IDENTITY_KEYS, AccessRequest
 from services.objects.times import parse_iso_time
@@ -142,7 +143,7 @@ def _arn_like(value: str) -> ValuePredicate:
     return test
 
 
-_parse_address = lru_cache(maxsize=1024)(ip_address)
+_parse_address = lru_cache(maxsize=1024)(parse_ip)
 
 
 def _ip_in_network(value: str) -> ValuePredicate:

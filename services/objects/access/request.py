@@ -61,7 +61,8 @@ class AccessRequest(msgspec.Struct, frozen=True, kw_only=True):
             return None
         address = headers.get("x-real-ip") or headers.get("x-forwarded-for", self.source_address)
         is_secure = headers.get("x-forwarded-proto", "https" if self.is_secure else "") == "https"
-        return msgspec.structs.replace(self, source_address=address.rpartition(",")[2].strip(), is_secure=is_secure)
+        client = _without_port(address.rpartition(",")[2].strip())
+        return msgspec.structs.replace(self, source_address=client, is_secure=is_secure)
 
     def header(self, name: str) -> str | None:
         """Returns a header that describes a write, or None if it is absent or the action does not use it.
@@ -264,3 +265,10 @@ _ABSENT_NAMES = """
 """
 _ABSENT_KEYS = frozenset(_ABSENT_NAMES.lower().split())
 """The keys of AWS features that a cluster does not have. AWS also omits them if a request does not use the feature."""
+
+
+def _without_port(address: str) -> str:
+    """Removes the port and the brackets that some proxies add to a client's address."""
+    if address.startswith("["):
+        return address[1:].partition("]")[0]
+    return address.partition(":")[0] if address.count(":") == 1 else address

@@ -178,7 +178,8 @@ async def test_copy_reads_the_tags_of_its_source(ann: S3Client) -> None:
 async def test_headers_of_a_proxy_can_only_restrict_a_request(ann: S3Client, header: str) -> None:
     await deny(ann, "s3:GetObject", "IpAddress", "aws:SourceIp", "192.0.2.0/24")
     assert (await ann("GET", "/anns/a", **{header: "198.51.100.1"})).status == 200
-    assert (await ann("GET", "/anns/a", **{header: "192.0.2.1"})).status == DENIED
+    for address in ("192.0.2.1", "192.0.2.1:51234", "::ffff:192.0.2.1", "[::ffff:192.0.2.1]:51234"):
+        assert (await ann("GET", "/anns/a", **{header: address})).status == DENIED
     await deny(ann, "s3:GetObject", "NotIpAddress", "aws:SourceIp", "192.0.2.0/24")
     assert (await ann("GET", "/anns/a", **{header: "192.0.2.1"})).status == DENIED
     await deny(ann, "s3:GetObject", "Bool", "aws:SecureTransport", "false")
