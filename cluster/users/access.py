@@ -179,9 +179,7 @@ class AccessControl:
         """
         if principal.holds_cluster_key:
             return _EVERYTHING
-        user = (
-            self.find_user(principal.name) if principal.user_id else User(principal.name, "", roles=(principal.role,))
-        )
+        user = self.find_user(principal.name) if principal.user_id else self._operator_in_role(principal)
         if self.directory is None or user is None:
             return None
         if (user.id, user.generation) != (principal.user_id, principal.generation):
@@ -190,6 +188,11 @@ class AccessControl:
         if role and (role not in user.roles or not {*user.roles} <= self.directory.roles.keys()):
             return None
         return self._stored_policy(self.directory, user, service or self.service, role)
+
+    def _operator_in_role(self, principal: Principal) -> User:
+        """Returns the user that an operator's session stands for. Its generation is that of the assumed role."""
+        role = self.directory.roles.get(principal.role) if self.directory is not None else None
+        return User(principal.name, "", generation=role.generation if role else 0, roles=(principal.role,))
 
     def _stored_policy(self, directory: Directory, user: User, service: str, role: str = "") -> Policy:
         """Returns the grants of a user or of its assumed role. All requests share them until the users change."""
@@ -214,6 +217,8 @@ class AccessControl:
         """Returns the principal restricted to one of its roles, or None. The operator can assume any role."""
         assumed = Principal(self, principal.name, principal.user_id, principal.generation, principal.expires_s)
         assumed.role = role
+        if principal.holds_cluster_key:
+            assumed.generation = self._operator_in_role(assumed).generation
         return assumed if role and not principal.role and assumed.policy is not None else None
 
     def failure(self, name: str, peer: str, mechanism: str) -> LoginFailed:

@@ -121,7 +121,7 @@ class Change:
     def add_role(self, name: str) -> Role:
         """Adds a role without grants."""
         self._check_new_name("role", name, is_taken=name in self.roles)
-        self.roles[name] = role = Role(name, self._scope)
+        self.roles[name] = role = Role(name, self._scope, generation=int.from_bytes(self._random.bytes(6)))
         self._put(role, f"add role {name}")
         return role
 

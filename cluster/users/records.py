@@ -108,6 +108,8 @@ class Role(Struct, frozen=True, omit_defaults=True, tag="role"):
     """The only service in which the role is valid. Empty means all services."""
     grants: tuple[Grant, ...] = ()
     attributes: dict[str, str] = {}
+    generation: int = 0
+    """A random number, which distinguishes this role from a removed role with the same name."""
 
 
 class Requirement(Struct, frozen=True, tag="requirement"):

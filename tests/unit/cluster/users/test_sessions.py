@@ -40,6 +40,18 @@ def test_role_session_keeps_denials_and_ends_with_the_role_or_its_duration() -> 
     assert access.find_access_key(*key) is None
 
 
+def test_session_of_root_ends_with_its_role() -> None:
+    store = Store()
+    access = store.access
+    store.commit(lambda change: change.add_role("photos"))
+    session = access.session_credentials(cast(Any, access.assume_role(access.root, "photos")), 3600)
+    store.commit(lambda change: change.update_role("photos", grants=(Grant("*", ("read",)),)))
+    assert cast(Any, access.find_access_key(session.id, session.token))[1].allows("read")
+    store.commit(lambda change: change.remove_role("photos"))
+    store.commit(lambda change: change.add_role("photos"))
+    assert access.find_access_key(session.id, session.token) is None
+
+
 async def test_certificate_identifies_an_http_client() -> None:
     store = Store()
     store.commit(lambda change: change.update_user("ann", certificates=("laptop",)))
