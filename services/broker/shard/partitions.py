@@ -131,7 +131,8 @@ class Partition:
     def end_offset_for_epoch(self, epoch: int) -> EpochEntry:
         """Returns the largest leader epoch not above `epoch`, and the offset at which it ends (KIP-101)."""
         found = EpochEntry(-1, -1)
-        for each, after in zip(self.epochs, [*(next_.start for next_ in self.epochs[1:]), self.log.end], strict=True):
+        # A partition without records has an end but no epoch.
+        for each, after in zip(self.epochs, [*(next_.start for next_ in self.epochs[1:]), self.log.end], strict=False):
             if each.epoch <= epoch:
                 found = EpochEntry(each.epoch, after)
         return found
