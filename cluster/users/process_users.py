@@ -11,11 +11,10 @@ from cluster.service.config import ServiceConfig
 from cluster.service.permissions import Permission
 from cluster.telemetry import Check
 from cluster.users.access import AccessControl
-from cluster.users.changes import Change
 from cluster.users.guard import Guard
 from cluster.users.logins import PasswordLogins
 from cluster.users.replica import UserReplica
-from cluster.users.store import UserStore
+from cluster.users.store import Edit, UserStore
 from cluster.users.tokens import INTERNAL, cluster_token
 from runtime import Disk, Net, Runtime
 
@@ -60,7 +59,7 @@ class ProcessUsers:
         has_copy = self.access.directory is not None
         return Check("users loaded", has_copy, "" if has_copy else "waiting for the users to load from kv")
 
-    async def change(self, edit: Callable[[Change], T], *, actor: str, also: str = "") -> tuple[T, list[str]]:
+    async def change(self, edit: Edit[T], *, actor: str, also: str = "") -> tuple[T, list[str]]:
         """Commits a change for a protocol's administration call, which can edit only users and roles of this service.
 
         Returns the result of `edit`, and the service's processes that have not confirmed the change in time. Raises

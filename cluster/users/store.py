@@ -5,9 +5,9 @@ reports the version that it has applied and saved. A change is confirmed once al
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from typing import Generic, NamedTuple, TypeVar
+from typing import Generic, NamedTuple, TypeAlias, TypeVar
 
 import grpc
 import msgspec
@@ -28,6 +28,8 @@ CONFIRM_S_MAX = 2.0
 CONFIRM_POLL_S = 0.02
 
 T = TypeVar("T")
+Edit: TypeAlias = Callable[[Change], Awaitable[T] | T]
+"""A function that makes the edits of one change. A long one is a coroutine, so that it can yield."""
 
 
 class ChangeEntry(msgspec.Struct, frozen=True):
@@ -70,12 +72,13 @@ class UserStore:
         """Returns the current users and roles."""
         return Directory((await self.read())[0])
 
-    async def commit(self, edit: Callable[[Change], T], *, actor: str, scope: str = "") -> Committed[T]:
+    async def commit(self, edit: Edit[T], *, actor: str, scope: str = "") -> Committed[T]:
         """Commits the edits that `edit` makes. It is called again after a conflict. Raises ChangeRejected."""
         for _ in range(ATTEMPTS_MAX):
             values, revision = await self.read()
             change = Change(Directory(values), self._random, scope)
-            result = edit(change)
+            edited = edit(change)
+            result = await edited if isinstance(edited, Awaitable) else edited
             if not change.writes:
                 return Committed(result, change.directory.version)
             change.check_limits()

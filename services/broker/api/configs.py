@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TypeAlias
 
+from services.broker.api.pacing import RequestPacer
 from services.broker.api.route import RequestContext
 from services.broker.catalog import ERROR_MESSAGES, ConfigureTopic
 from services.broker.config import BrokerSection
@@ -32,6 +33,9 @@ from services.broker.wire.messages.cluster import (
     IncrementalAlterConfigsResponse,
 )
 
+CHANGES_MAX = 1000
+"""Maximum configuration changes per resource and request. A topic has far fewer settings."""
+
 _Result = DescribeConfigsResponse.Result
 _ConfigEntry = DescribeConfigsResponse.Result.Config
 ConfigChange: TypeAlias = IncrementalAlterConfigsRequest.Resource.Config
@@ -48,7 +52,8 @@ class ConfigsApi:
     async def describe(self, request: DescribeConfigsRequest, call: RequestContext) -> DescribeConfigsResponse:
         await self._node.refresh_catalog()
         response = DescribeConfigsResponse()
-        for resource in {(each.resource_type, each.resource_name): each for each in request.resources}.values():
+        distinct = {(each.resource_type, each.resource_name): each async for each in call.pacer.each(request.resources)}
+        for resource in distinct.values():
             # Yield to other clients, because a request may name thousands of resources.
             await asyncio.sleep(0)
             result = _Result(resource_type=resource.resource_type, resource_name=resource.resource_name)
@@ -57,8 +62,9 @@ class ConfigsApi:
             if isinstance(entries, tuple):
                 result.error_code, result.error_message = entries
                 continue
+            keys = {key async for key in call.pacer.each(resource.configuration_keys or ())}
             for config in entries:
-                if resource.configuration_keys and config.name not in resource.configuration_keys:
+                if keys and config.name not in keys:
                     continue
                 result.configs.append(config)
                 if not request.include_synonyms:
@@ -128,25 +134,40 @@ class ConfigsApi:
     async def alter_configs(self, request: AlterConfigsRequest, call: RequestContext) -> AlterConfigsResponse:
         """Handles AlterConfigs. Omitted settings revert to their defaults."""
         resources = [
-            (resource, [ConfigChange(each.name, ConfigOperation.SET, each.value) for each in resource.configs])
-            for resource in request.resources
+            (
+                resource,
+                [
+                    ConfigChange(each.name, ConfigOperation.SET, each.value)
+                    async for each in call.pacer.each(resource.configs)
+                ],
+            )
+            async for resource in call.pacer.each(request.resources)
         ]
-        return AlterConfigsResponse(responses=await self._alter_resources(resources, request.validate_only, keep=False))
+        return AlterConfigsResponse(
+            responses=await self._alter_resources(resources, request.validate_only, call.pacer, keep=False)
+        )
 
     async def incremental_alter_configs(
         self, request: IncrementalAlterConfigsRequest, call: RequestContext
     ) -> IncrementalAlterConfigsResponse:
         """Handles IncrementalAlterConfigs. Omitted settings are unchanged (KIP-339)."""
-        resources = [(resource, resource.configs) for resource in request.resources]
+        resources = [(resource, resource.configs) async for resource in call.pacer.each(request.resources)]
         return IncrementalAlterConfigsResponse(
-            responses=await self._alter_resources(resources, request.validate_only, keep=True)
+            responses=await self._alter_resources(resources, request.validate_only, call.pacer, keep=True)
         )
 
     async def _alter_resources(
-        self, resources: Iterable[tuple[_Resource, Sequence[ConfigChange]]], validate_only: bool, *, keep: bool
+        self,
+        resources: Iterable[tuple[_Resource, Sequence[ConfigChange]]],
+        validate_only: bool,
+        pacer: RequestPacer,
+        *,
+        keep: bool,
     ) -> list[AlterConfigsResponse.Response]:
         responses = []
         for resource, changes in resources:
+            # A list value has an entry for every few characters.
+            await pacer.count(1 + sum(1 + len(each.value or "") // 100 for each in changes[:CHANGES_MAX]))
             outcome = await self._alter_resource(resource, changes, validate_only, keep=keep)
             responses.append(AlterConfigsResponse.Response(*outcome, resource.resource_type, resource.resource_name))
         return responses
@@ -178,6 +199,8 @@ class ConfigsApi:
 
 def apply_config_changes(configs: Mapping[str, str], changes: Sequence[ConfigChange]) -> dict[str, str]:
     """Returns `configs` with `changes` applied, without validating names and values. Raises ValueError."""
+    if len(changes) > CHANGES_MAX:
+        raise ValueError(f"A resource can have at most {CHANGES_MAX} configuration changes.")
     after = dict(configs)
     if len({change.name for change in changes}) < len(changes):
         raise ValueError("A configuration is named more than once.")
@@ -199,9 +222,11 @@ def apply_config_changes(configs: Mapping[str, str], changes: Sequence[ConfigCha
         present = [part for part in after.get(name, definition.default).split(",") if part]
         named = [part for part in value.split(",") if part]
         if operation == ConfigOperation.APPEND:
-            present += [part for part in named if part not in present]
+            known = set(present)
+            present += [part for part in named if part not in known]
         else:
-            present = [part for part in present if part not in named]
+            removed = set(named)
+            present = [part for part in present if part not in removed]
         after[name] = ",".join(present)
     return after
 

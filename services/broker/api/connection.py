@@ -17,6 +17,7 @@ from net.draining import STREAM_IDLE_S_MAX
 from net.http.address import split_address
 from runtime import Net
 from services.broker.api.frames import FrameReader
+from services.broker.api.pacing import RequestPacer
 from services.broker.api.route import (
     ApiRoute,
     DeferredResponse,
@@ -26,7 +27,15 @@ from services.broker.api.route import (
     UnackedRequestError,
 )
 from services.broker.errors import ErrorCode
-from services.broker.wire.codec import Buffer, KafkaMessage, MalformedMessage, MessageWriter, decode, encode
+from services.broker.wire.codec import (
+    Buffer,
+    KafkaMessage,
+    MalformedMessage,
+    MessageWriter,
+    TooManyElements,
+    decode,
+    encode,
+)
 from services.broker.wire.messages.connection import ApiVersionsRequest, ApiVersionsResponse
 
 log = logging.getLogger(__name__)
@@ -53,6 +62,10 @@ OTHER_REQUEST_BYTES_MAX = 16 << 20
 """Maximum size of a request other than Produce. Decoding can expand it a hundredfold."""
 LARGE_REQUEST_BYTES = 256 << 10
 """The size in bytes above which a request other than Produce is decoded in a worker thread."""
+LARGE_REQUEST_ELEMENTS = 80_000
+"""The weighted count of array elements (10,000 partitions) above which any request is decoded in a worker thread."""
+LARGE_PACED_ENTRIES = 10_000
+"""The count of entries that a request has processed above which its response is encoded in a worker thread."""
 LARGE_RESPONSE_ENTRIES = 200
 """The entry count (topics, groups and so on) above which a response is encoded in a worker thread."""
 IDLE_CHECK_INTERVAL_S = 10.0
@@ -391,20 +404,24 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if route is None or not route.request.api.versions[0] <= version <= route.request.api.versions[1]:
             raise MalformedMessage(f"API {key} of version {version} is not served")
         client_id, body = _parse_request_header(frame, is_flexible=version >= route.request.api.flexible)
-        loop = asyncio.get_running_loop()
+        request = None
         if key == PRODUCE or len(body) <= LARGE_REQUEST_BYTES:
-            request = decode(route.request, body, version)
-        elif len(body) <= OTHER_REQUEST_BYTES_MAX:
-            request = await loop.run_in_executor(None, decode, route.request, body, version)
-        else:
+            try:
+                request = decode(route.request, body, version, LARGE_REQUEST_ELEMENTS)
+            except TooManyElements:
+                pass
+        elif len(body) > OTHER_REQUEST_BYTES_MAX:
             raise MalformedMessage(f"a request of {len(body)} bytes is too large")
+        loop = asyncio.get_running_loop()
+        if request is None:
+            request = await loop.run_in_executor(None, decode, route.request, body, version)
         call = RequestContext(version, client_id, self._host, self._port.name, id(self), session)
         answer = await route.handler(request, call)
-        if answer is None or (isinstance(answer, KafkaMessage) and not _is_large_response(answer)):
+        if answer is None or (isinstance(answer, KafkaMessage) and not _is_large_response(answer, call.pacer)):
             return _encode_response(answer, version, correlation)
         if isinstance(answer, KafkaMessage):
             return await loop.run_in_executor(None, _encode_response, answer, version, correlation)
-        return partial(_encode_deferred_response, answer, version, correlation)
+        return partial(_encode_deferred_response, answer, version, correlation, call.pacer)
 
     def _encode_api_versions(self, version: int, writer: MessageWriter) -> list[Buffer]:
         """Encodes an ApiVersions response. Its header is never flexible, so that any client can parse it (KIP-511)."""
@@ -439,7 +456,9 @@ def _response_writer(correlation: int) -> MessageWriter:
     return writer
 
 
-def _is_large_response(response: KafkaMessage) -> bool:
+def _is_large_response(response: KafkaMessage, pacer: RequestPacer) -> bool:
+    if pacer.entries > LARGE_PACED_ENTRIES:
+        return True
     parts = (getattr(response, name) for name in response.__struct_fields__)
     return any(isinstance(part, list) and len(part) > LARGE_RESPONSE_ENTRIES for part in parts)
 
@@ -453,8 +472,13 @@ def _encode_response(response: KafkaMessage | None, version: int, correlation: i
     return encode(response, version, writer)
 
 
-async def _encode_deferred_response(later: DeferredResponse, version: int, correlation: int) -> list[Buffer] | None:
-    return _encode_response(await later(), version, correlation)
+async def _encode_deferred_response(
+    later: DeferredResponse, version: int, correlation: int, pacer: RequestPacer
+) -> list[Buffer] | None:
+    response = await later()
+    if pacer.entries > LARGE_PACED_ENTRIES:
+        return await asyncio.get_running_loop().run_in_executor(None, _encode_response, response, version, correlation)
+    return _encode_response(response, version, correlation)
 
 
 def _parse_request_header(frame: memoryview, *, is_flexible: bool) -> tuple[str, memoryview]:

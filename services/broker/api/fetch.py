@@ -12,6 +12,7 @@ from functools import partial
 import msgspec
 
 from net.rpc.response_budget import ResponseBudget
+from services.broker.api.pacing import RequestPacer
 from services.broker.api.route import RequestContext
 from services.broker.catalog import Topic
 from services.broker.errors import ErrorCode
@@ -26,6 +27,8 @@ _log = logging.getLogger(__name__)
 
 SESSIONS_MAX = 1000
 """Maximum fetch sessions. The least recently used is evicted, and its consumer opens a new one."""
+SESSION_PARTITIONS_MAX = 250_000
+"""Maximum partitions per fetch session, as in one request. A session that grows beyond it is evicted."""
 FETCH_BYTES_MAX = 55 << 20
 """Maximum record bytes per response, regardless of the client's limit."""
 FINAL_EPOCH = -1
@@ -61,7 +64,8 @@ class FetchApi:
         """Topic names by ID. Newer clients fetch by ID, for many topics at a time."""
 
     async def fetch(self, request: FetchRequest, call: RequestContext) -> FetchResponse:
-        session = self._resolve_session(request, "" if call.session is None else call.session.user_name)
+        owner = "" if call.session is None else call.session.user_name
+        session = await self._resolve_session(request, owner, call.pacer)
         if isinstance(session, ErrorCode):
             return FetchResponse(error_code=session)
         bytes_max = min(max(request.max_bytes, 0), FETCH_BYTES_MAX)
@@ -70,15 +74,19 @@ class FetchApi:
         ):
             reading = _PendingFetch(self._node, session.asked, self._topic_names_by_id, request, bytes_max, call)
             await reading.read_until_complete()
-        return self._build_response(session, reading.responses)
+        return await self._build_response(session, reading.responses, call.pacer)
 
-    def _resolve_session(self, request: FetchRequest, owner: str) -> _FetchSession | ErrorCode:
+    async def _resolve_session(
+        self, request: FetchRequest, owner: str, pacer: RequestPacer
+    ) -> _FetchSession | ErrorCode:
         """Returns the request's session, or FETCH_SESSION_ID_NOT_FOUND or INVALID_FETCH_SESSION_EPOCH."""
-        requested = {
-            (topic.topic, topic.topic_id, partition.partition): partition
-            for topic in request.topics
-            for partition in topic.partitions
-        }
+        requested: dict[_Key, _PartitionRequest] = {}
+        for topic in request.topics:
+            await pacer.count()
+            for partition in topic.partitions:
+                requested[topic.topic, topic.topic_id, partition.partition] = partition
+                if pacer.should_yield():
+                    await asyncio.sleep(0)
         found = self._sessions.get(request.session_id)
         if found is not None and found.owner != owner:
             found = None
@@ -99,15 +107,23 @@ class FetchApi:
         self._sessions.move_to_end(found.id)
         found.epoch = found.epoch + 1 if found.epoch < (1 << 31) - 1 else 1
         for forgotten in request.forgotten_topics_data:
-            for number in forgotten.partitions:
+            await pacer.count()
+            async for number in pacer.each(forgotten.partitions):
                 found.asked.pop((forgotten.topic, forgotten.topic_id, number), None)
                 found.told.pop((forgotten.topic, forgotten.topic_id, number), None)
         found.asked.update(requested)
+        if len(found.asked) > SESSION_PARTITIONS_MAX:
+            self._sessions.pop(found.id, None)
+            return ErrorCode.FETCH_SESSION_ID_NOT_FOUND
         return found
 
-    def _build_response(self, session: _FetchSession, answers: dict[_Key, _PartitionResponse]) -> FetchResponse:
+    async def _build_response(
+        self, session: _FetchSession, answers: dict[_Key, _PartitionResponse], pacer: RequestPacer
+    ) -> FetchResponse:
         topics: dict[tuple[str, bytes], FetchResponse.Response] = {}
         for key, answer in answers.items():
+            if pacer.should_yield():
+                await asyncio.sleep(0)
             marks = (answer.high_watermark, answer.last_stable_offset, answer.log_start_offset)
             if session.id and not answer.records and not answer.error_code and session.told.get(key) == marks:
                 continue
@@ -135,6 +151,7 @@ class _PendingFetch:
         call: RequestContext,
     ) -> None:
         self._client = call.session
+        self._pacer = call.pacer
         self.responses: dict[_Key, _PartitionResponse] = {}
         self._names = names
         self._node = node
@@ -155,7 +172,9 @@ class _PendingFetch:
             return
         watched: list[tuple[Partition, Callable[[], None]]] = []
         try:
-            for key in self._requested:
+            for key in tuple(self._requested):
+                if self._pacer.should_yield():
+                    await asyncio.sleep(0)
                 partition = self._find_partition(key)
                 if isinstance(partition, Partition):
                     watch: Callable[[], None] = partial(self._on_append, key)
@@ -184,6 +203,8 @@ class _PendingFetch:
 
     async def _read_partitions(self, keys: Iterable[_Key]) -> None:
         for key in keys:
+            if self._pacer.should_yield():
+                await asyncio.sleep(0)
             before = self.responses.get(key)
             if before is not None and before.records:
                 continue

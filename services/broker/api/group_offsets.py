@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from cluster.replica import ReplicaError
+from services.broker.api.pacing import RequestPacer
 from services.broker.api.route import RequestContext
 from services.broker.errors import ErrorCode, KafkaApiError
 from services.broker.groups.consumer_protocol import CONSUMER, subscribed_topics
@@ -20,7 +21,7 @@ from services.broker.wire.messages.groups import (
     OffsetFetchRequest,
     OffsetFetchResponse,
 )
-from services.broker.wire.messages.topics import ByTopic, TopicPartitions, build_partition_errors
+from services.broker.wire.messages.topics import TopicPartitions
 from services.broker.wire.messages.transactions import TxnOffsetCommitRequest, TxnOffsetCommitResponse
 
 METADATA_BYTES_MAX = 4096
@@ -37,8 +38,8 @@ class GroupOffsetsApi:
     async def commit(self, request: OffsetCommitRequest, call: RequestContext) -> OffsetCommitResponse:
         command = CommitOffsets(request.group_id, request.generation_id_or_member_epoch, {})
         expires_ms = 0 if request.retention_time_ms < 0 else self._node.now_ms() + request.retention_time_ms
-        errors = await self._commit_offsets(command, request, expires_ms)
-        return OffsetCommitResponse(topics=build_partition_errors(request.topics, errors))
+        errors = await self._commit_offsets(command, request, expires_ms, call.pacer)
+        return OffsetCommitResponse(topics=await call.pacer.partition_errors(request.topics, errors))
 
     async def commit_in_transaction(
         self, request: TxnOffsetCommitRequest, call: RequestContext
@@ -47,11 +48,15 @@ class GroupOffsetsApi:
         command = CommitOffsets(
             request.group_id, request.generation_id, {}, request.producer_id, request.producer_epoch
         )
-        errors = await self._commit_offsets(command, request, 0)
-        return TxnOffsetCommitResponse(topics=build_partition_errors(request.topics, errors))
+        errors = await self._commit_offsets(command, request, 0, call.pacer)
+        return TxnOffsetCommitResponse(topics=await call.pacer.partition_errors(request.topics, errors))
 
     async def _commit_offsets(
-        self, command: CommitOffsets, request: OffsetCommitRequest | TxnOffsetCommitRequest, expires_ms: int
+        self,
+        command: CommitOffsets,
+        request: OffsetCommitRequest | TxnOffsetCommitRequest,
+        expires_ms: int,
+        pacer: RequestPacer,
     ) -> Callable[[str, int], ErrorCode]:
         """Adds the request's offsets to `command` and proposes it. Returns a lookup of each partition's error code."""
         refused: dict[tuple[str, int], ErrorCode] = {}
@@ -60,8 +65,10 @@ class GroupOffsetsApi:
         )
         now_ms = self._node.now_ms()
         for topic in request.topics:
+            await pacer.count()
             known = self._node.catalog.topics.get(topic.name)
             for each in topic.partitions:
+                await pacer.count()
                 metadata = each.committed_metadata or ""
                 if known is None or not 0 <= each.partition_index < len(known.shards):
                     refused[topic.name, each.partition_index] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
@@ -97,19 +104,24 @@ class GroupOffsetsApi:
 
     async def fetch(self, request: OffsetFetchRequest, call: RequestContext) -> OffsetFetchResponse:
         if call.version >= 8:
-            requested = {each.group_id: each for each in request.groups}
-            groups = [await self._fetch_group_offsets(each, request.require_stable) for each in requested.values()]
+            requested = {each.group_id: each async for each in call.pacer.each(request.groups)}
+            groups = [
+                await self._fetch_group_offsets(each, request.require_stable, call.pacer)
+                async for each in call.pacer.each(requested.values())
+            ]
             return OffsetFetchResponse(groups=groups)
         group = await self._fetch_group_offsets(
-            OffsetFetchRequest.Group(request.group_id, topics=request.topics), request.require_stable
+            OffsetFetchRequest.Group(request.group_id, topics=request.topics), request.require_stable, call.pacer
         )
         if group.error_code and call.version < 2:
             # These versions have no top-level error code.
-            group.topics = [_empty_topic_offsets(topic, group.error_code) for topic in request.topics or ()]
+            group.topics = await call.pacer.map_partitions(
+                request.topics or (), lambda _, number: _no_offset(number, group.error_code)
+            )
         return OffsetFetchResponse(topics=group.topics, error_code=group.error_code)
 
     async def _fetch_group_offsets(
-        self, request: OffsetFetchRequest.Group, require_stable: bool
+        self, request: OffsetFetchRequest.Group, require_stable: bool, pacer: RequestPacer
     ) -> OffsetFetchResponse.Group:
         name, answer = request.group_id, OffsetFetchResponse.Group(request.group_id)
         try:
@@ -124,25 +136,28 @@ class GroupOffsetsApi:
             return answer
         committed = records.groups.get(name, GroupRecord()).offsets
         await self._node.refresh_catalog_if_unknown((topic, 0) for topic in committed)
+        # The copies keep the response consistent while it is built.
         offsets = {
-            topic: each.partitions
+            topic: each.partitions.copy()
             for topic, each in committed.items()
             if (known := self._node.catalog.topics.get(topic)) is not None and known.id == each.id
         }
         unstable = _partitions_with_pending_commits(records, name) if require_stable else frozenset()
+        await pacer.count(len(offsets) + len(unstable) + (len(records.transactions) if require_stable else 0))
         requested = request.topics
         if requested is None:
-            requested = [TopicPartitions(topic, list(partitions)) for topic, partitions in offsets.items()]
-        for topic in _distinct_partitions(requested):
-            found = _empty_topic_offsets(topic)
-            for each in found.partitions:
-                offset = offsets.get(topic.name, {}).get(each.partition_index)
-                if (topic.name, each.partition_index) in unstable:
-                    each.error_code = ErrorCode.UNSTABLE_OFFSET_COMMIT
-                elif offset is not None:
-                    each.committed_offset, each.committed_leader_epoch = offset.offset, offset.leader_epoch
-                    each.metadata = offset.metadata
-            answer.topics.append(found)
+            requested = [TopicPartitions(topic, list(offsets[topic])) async for topic in pacer.each(offsets)]
+
+        def describe(topic: str, number: int) -> OffsetFetchPartition:
+            if (topic, number) in unstable:
+                return _no_offset(number, ErrorCode.UNSTABLE_OFFSET_COMMIT)
+            found = _no_offset(number)
+            if (offset := offsets.get(topic, {}).get(number)) is not None:
+                found.committed_offset, found.committed_leader_epoch = offset.offset, offset.leader_epoch
+                found.metadata = offset.metadata
+            return found
+
+        answer.topics = await pacer.map_partitions(await _distinct_partitions(requested, pacer), describe)
         return answer
 
     async def delete(self, request: OffsetDeleteRequest, call: RequestContext) -> OffsetDeleteResponse:
@@ -151,11 +166,17 @@ class GroupOffsetsApi:
             record = self._coordinator.replicated_groups_for(name).groups.get(name)
             if record is None:
                 return OffsetDeleteResponse(error_code=ErrorCode.GROUP_ID_NOT_FOUND)
-            topics_read = _subscribed_topics_of(self._coordinator.get_group(name))
+            revision = record.revision  # The command fails if the group has a new generation by then.
+            topics_read = await _subscribed_topics_of(self._coordinator.get_group(name), call.pacer)
             if topics_read is None:
                 return OffsetDeleteResponse(error_code=ErrorCode.NON_EMPTY_GROUP)
-            unread = {topic.name: topic.partitions for topic in request.topics if topic.name not in topics_read}
-            command = DeleteOffsets(name, record.revision, unread, FOREVER_MS)
+            unread = {
+                topic.name: topic.partitions
+                async for topic in call.pacer.each(request.topics)
+                if topic.name not in topics_read
+            }
+            stored = {topic: unread[topic] async for topic in call.pacer.each(unread) if topic in record.offsets}
+            command = DeleteOffsets(name, revision, stored, FOREVER_MS)
             if not await self._node.shard_for_key(name).propose(command):
                 return OffsetDeleteResponse(error_code=ErrorCode.REBALANCE_IN_PROGRESS)
         except KafkaApiError as refusal:
@@ -163,23 +184,24 @@ class GroupOffsetsApi:
         except ReplicaError:
             return OffsetDeleteResponse(error_code=ErrorCode.COORDINATOR_NOT_AVAILABLE)
         subscribed = ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
-        errors = build_partition_errors(
+        errors = await call.pacer.partition_errors(
             request.topics, lambda topic, _: ErrorCode.NONE if topic in unread else subscribed
         )
         return OffsetDeleteResponse(topics=errors)
 
 
-def _distinct_partitions(topics: list[TopicPartitions]) -> list[TopicPartitions]:
+async def _distinct_partitions(topics: list[TopicPartitions], pacer: RequestPacer) -> list[TopicPartitions]:
     """Returns each topic and partition once. A repetition costs 4 bytes, but would copy the offset's metadata."""
     merged: dict[str, list[int]] = {}
-    for topic in topics:
+    async for topic in pacer.each(topics):
         merged.setdefault(topic.name, []).extend(topic.partitions)
-    return [TopicPartitions(name, list(dict.fromkeys(partitions))) for name, partitions in merged.items()]
+    return [
+        TopicPartitions(name, list(dict.fromkeys(partitions))) async for name, partitions in pacer.each(merged.items())
+    ]
 
 
-def _empty_topic_offsets(topic: TopicPartitions, error: int = ErrorCode.NONE) -> ByTopic[OffsetFetchPartition]:
-    partitions = [OffsetFetchPartition(each, -1, metadata="", error_code=error) for each in topic.partitions]
-    return ByTopic(topic.name, partitions)
+def _no_offset(number: int, error: int = ErrorCode.NONE) -> OffsetFetchPartition:
+    return OffsetFetchPartition(number, -1, metadata="", error_code=error)
 
 
 def _partitions_with_pending_commits(records: ConsumerGroupsState, group: str) -> frozenset[tuple[str, int]]:
@@ -191,12 +213,16 @@ def _partitions_with_pending_commits(records: ConsumerGroupsState, group: str) -
     )
 
 
-def _subscribed_topics_of(group: ConsumerGroup) -> frozenset[str] | None:
+async def _subscribed_topics_of(group: ConsumerGroup, pacer: RequestPacer) -> set[str] | None:
     """Returns the topics that the group subscribes to, or None if its subscriptions cannot be decoded."""
     if not group.members:
-        return frozenset()
+        return set()
     if group.protocol_type != CONSUMER or not group.protocol:
         return None
-    topics = [subscribed_topics(member.protocols.get(group.protocol, b"")) for member in group.members]
-    known = [each for each in topics if each is not None]
-    return frozenset().union(*known) if len(known) == len(topics) else None
+    subscribed: set[str] = set()
+    for metadata in [member.protocols.get(group.protocol, b"") for member in group.members]:
+        if (topics := subscribed_topics(metadata)) is None:
+            return None
+        subscribed |= topics
+        await pacer.count(len(metadata) // 10)
+    return subscribed

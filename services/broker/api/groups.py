@@ -31,6 +31,8 @@ GROUP, TRANSACTION = 0, 1
 """The FindCoordinator key types for a consumer group and for a transactional ID."""
 CLASSIC_GROUP_TYPE = "Classic"
 """The group type with client-side partition assignment (KIP-848)."""
+LEAVE_BATCH_SIZE = 1000
+"""The number of members that leave a group in one step."""
 
 
 class GroupsApi:
@@ -42,7 +44,7 @@ class GroupsApi:
 
     async def find_coordinator(self, request: FindCoordinatorRequest, call: RequestContext) -> FindCoordinatorResponse:
         keys = request.coordinator_keys if call.version >= 4 else [request.key]
-        found = [self._find_coordinator(key, request.key_type, call.listener) for key in keys]
+        found = [self._find_coordinator(key, request.key_type, call.listener) async for key in call.pacer.each(keys)]
         if call.version >= 4:
             return FindCoordinatorResponse(coordinators=found)
         (one,) = found
@@ -93,7 +95,10 @@ class GroupsApi:
         leaving = request.members if call.version >= 3 else [LeaveGroupRequest.Member(request.member_id)]
         try:
             _validate_group_id(request.group_id)
-            errors = self._coordinator.leave(request.group_id, leaving)
+            errors = self._coordinator.leave(request.group_id, leaving[:LEAVE_BATCH_SIZE])
+            for start in range(LEAVE_BATCH_SIZE, len(leaving), LEAVE_BATCH_SIZE):
+                await call.pacer.count(LEAVE_BATCH_SIZE)
+                errors += self._coordinator.leave(request.group_id, leaving[start : start + LEAVE_BATCH_SIZE])
         except KafkaApiError as refusal:
             return LeaveGroupResponse(error_code=refusal.code)
         if call.version < 3:
@@ -102,15 +107,17 @@ class GroupsApi:
         return LeaveGroupResponse(
             members=[
                 member(each.member_id, each.group_instance_id, error)
-                for each, error in zip(leaving, errors, strict=True)
+                async for each, error in call.pacer.each(zip(leaving, errors, strict=True))
             ]
         )
 
     async def describe(self, request: DescribeGroupsRequest, call: RequestContext) -> DescribeGroupsResponse:
-        response = DescribeGroupsResponse(groups=[self._describe_group(name) for name in dict.fromkeys(request.groups)])
-        if request.include_authorized_operations:
-            for each in response.groups:
-                each.authorized_operations = GROUP_OPERATIONS
+        response = DescribeGroupsResponse()
+        for name in dict.fromkeys(request.groups):
+            response.groups.append(group := self._describe_group(name))
+            if request.include_authorized_operations:
+                group.authorized_operations = GROUP_OPERATIONS
+            await call.pacer.count(1 + len(group.members))
         return response
 
     def _describe_group(self, name: str) -> DescribeGroupsResponse.Group:
@@ -140,22 +147,22 @@ class GroupsApi:
         return answer
 
     async def list_groups(self, request: ListGroupsRequest, call: RequestContext) -> ListGroupsResponse:
+        states = {each.lower() async for each in call.pacer.each(request.states_filter)}
+        types = {each.lower() async for each in call.pacer.each(request.types_filter)}
         if self._coordinator.is_loading:
             return ListGroupsResponse(error_code=ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
-        states = {each.lower() for each in request.states_filter}
-        types = {each.lower() for each in request.types_filter}
         groups = self._coordinator.list_group_states() if not types or CLASSIC_GROUP_TYPE.lower() in types else {}
         return ListGroupsResponse(
             groups=[
                 ListGroupsResponse.Group(name, protocol_type, state, CLASSIC_GROUP_TYPE)
-                for name, (protocol_type, state) in groups.items()
+                async for name, (protocol_type, state) in call.pacer.each(groups.items())
                 if not states or state.lower() in states
             ]
         )
 
     async def delete_groups(self, request: DeleteGroupsRequest, call: RequestContext) -> DeleteGroupsResponse:
         response = DeleteGroupsResponse()
-        for name in request.groups_names:
+        async for name in call.pacer.each(request.groups_names):
             try:
                 error = await self._coordinator.delete(name)
             except KafkaApiError as refusal:

@@ -4,12 +4,14 @@ Each request first refreshes the local catalog, so a topic created on one broker
 """
 
 import asyncio
+import heapq
 from collections.abc import Iterator
 
 import msgspec
 
 from net.http.address import split_address
 from services.broker.api.acls import CLUSTER_OPERATIONS, OPERATIONS_NOT_REQUESTED, TOPIC_OPERATIONS
+from services.broker.api.pacing import RequestPacer
 from services.broker.api.route import RequestContext
 from services.broker.catalog import Topic
 from services.broker.config import BrokerSection
@@ -32,6 +34,8 @@ from services.broker.wire.messages.cluster import (
 
 AUTO_CREATE_TOPICS_MAX = 100
 PAGE_PARTITIONS_MAX = 2000
+SORTED_RUN_NAMES = 10_000
+"""The number of names that are sorted without yielding."""
 BROKER_ENDPOINT_TYPE = 1
 """The broker endpoint type of DescribeCluster. There are no separate controller processes."""
 
@@ -63,12 +67,12 @@ class MetadataApi:
                     name=each.name,
                     topic_id=each.id,
                     is_internal=each.name in INTERNAL_TOPICS,
-                    partitions=self._partition_metadata(each, leaders),
+                    partitions=await self._partition_metadata(each, range(len(each.shards)), leaders, call.pacer),
                     topic_authorized_operations=operations,
                 )
                 if isinstance(each, Topic)
                 else each
-                for each in found
+                async for each in call.pacer.each(found)
             ],
             cluster_authorized_operations=(
                 CLUSTER_OPERATIONS if request.include_cluster_authorized_operations else OPERATIONS_NOT_REQUESTED
@@ -101,7 +105,8 @@ class MetadataApi:
         left = min(max(request.response_partition_limit, 1), PAGE_PARTITIONS_MAX)
         cursor = request.cursor
         leaders = self._shard_metadata()
-        for name in sorted({topic.name for topic in request.topics} or self._node.catalog.topics):
+        names = {topic.name async for topic in call.pacer.each(request.topics)} or self._node.catalog.topics
+        async for name in call.pacer.each(await _sorted_names(list(names), call.pacer)):
             if cursor is not None and name < cursor.topic_name:
                 continue
             if call.session is not None and not call.session.may_describe(name):
@@ -124,7 +129,9 @@ class MetadataApi:
                 )
                 continue
             described.topic_id = topic.id
-            for partition in self._partition_metadata(topic, leaders)[first : first + left]:
+            numbers = range(len(topic.shards))[first : first + left]
+            partitions = await self._partition_metadata(topic, numbers, leaders, call.pacer)
+            async for partition in call.pacer.each(partitions):
                 fields = msgspec.structs.asdict(partition)
                 described.partitions.append(
                     described.Partition(**fields, eligible_leader_replicas=[], last_known_elr=[])
@@ -137,19 +144,26 @@ class MetadataApi:
 
     async def _resolve_topics(self, request: MetadataRequest, call: RequestContext) -> list[Topic | _TopicMetadata]:
         """Resolves each requested topic once, by name or ID. Auto-creates missing topics if allowed."""
-        catalog = self._node.catalog
-        ids = dict.fromkeys(requested.topic_id for requested in request.topics or () if requested.topic_id != NO_UUID)
-        names = dict.fromkeys(
-            requested.name or "" for requested in request.topics or () if requested.topic_id == NO_UUID
-        )
+        catalog, pacer = self._node.catalog, call.pacer
+        ids: dict[bytes, None] = {}
+        names: dict[str, None] = {}
+        async for requested in pacer.each(request.topics or ()):
+            if requested.topic_id == NO_UUID:
+                names[requested.name or ""] = None
+            else:
+                ids[requested.topic_id] = None
         errors: dict[str, ErrorCode] = {}
         if request.allow_auto_topic_creation and self._config.auto_create_topics:
-            missing = [name for name in names if name not in catalog.topics and name not in INTERNAL_TOPICS]
-            errors = dict.fromkeys(missing, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-            if call.session is not None:
-                missing = list(filter(call.session.may_auto_create, missing))
-            # Clients retry for the topics beyond `AUTO_CREATE_TOPICS_MAX`.
-            errors |= dict.fromkeys(missing, ErrorCode.LEADER_NOT_AVAILABLE)
+            missing = []
+            async for name in pacer.each(names):
+                if name in catalog.topics or name in INTERNAL_TOPICS:
+                    continue
+                if call.session is None or call.session.may_auto_create(name):
+                    # Clients retry for the topics beyond `AUTO_CREATE_TOPICS_MAX`.
+                    errors[name] = ErrorCode.LEADER_NOT_AVAILABLE
+                    missing.append(name)
+                else:
+                    errors[name] = ErrorCode.TOPIC_AUTHORIZATION_FAILED
             made = [
                 create_topic(self._node, name, self._config.default_partitions, {})
                 for name in missing[:AUTO_CREATE_TOPICS_MAX]
@@ -157,9 +171,9 @@ class MetadataApi:
             errors.update((name, error) for name, (error, _) in zip(missing, await asyncio.gather(*made), strict=False))
         found: list[Topic | _TopicMetadata] = [
             catalog.topic_by_id(each) or _TopicMetadata(error_code=ErrorCode.UNKNOWN_TOPIC_ID, topic_id=each)
-            for each in ids
+            async for each in pacer.each(ids)
         ]
-        for name in names:
+        async for name in pacer.each(names):
             error = errors.get(name) or ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
             if name_validation_error(name):
                 error = ErrorCode.INVALID_TOPIC_EXCEPTION
@@ -197,14 +211,15 @@ class MetadataApi:
         leader = self._node.shard_leader(self._node.catalog_shard)
         return -1 if leader is None else leader.id
 
-    def _partition_metadata(
-        self, topic: Topic, leaders: list[_TopicMetadata.Partition]
+    async def _partition_metadata(
+        self, topic: Topic, numbers: range, leaders: list[_TopicMetadata.Partition], pacer: RequestPacer
     ) -> list[_TopicMetadata.Partition]:
         partitions = [
-            msgspec.structs.replace(leaders[number], partition_index=index) for index, number in enumerate(topic.shards)
+            msgspec.structs.replace(leaders[topic.shards[number]], partition_index=number)
+            async for number in pacer.each(numbers)
         ]
         if topic.replication_factor or topic.assignments or len(self._node.numbers()) > REPLICAS_MIN:
-            for partition in partitions:
+            async for partition in pacer.each(partitions):
                 self._set_reported_replicas(topic, partition)
         return partitions
 
@@ -220,3 +235,12 @@ class MetadataApi:
         partition.replica_nodes = replicas
         partition.isr_nodes = [broker for broker in replicas if broker in in_sync]
         partition.offline_replicas = [broker for broker in replicas if broker not in in_sync]
+
+
+async def _sorted_names(names: list[str], pacer: RequestPacer) -> Iterator[str]:
+    """Returns the names in order. It sorts them in runs, which the iterator merges."""
+    runs = []
+    for start in range(0, len(names), SORTED_RUN_NAMES):
+        runs.append(sorted(names[start : start + SORTED_RUN_NAMES]))
+        await pacer.count(len(runs[-1]))
+    return heapq.merge(*runs)

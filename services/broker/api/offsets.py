@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 from typing import TypeVar
 
 from cluster.replica import ReplicaError
+from services.broker.api.pacing import RequestPacer
 from services.broker.api.route import RequestContext
 from services.broker.errors import ErrorCode
 from services.broker.node import BrokerNode
@@ -50,7 +51,7 @@ class OffsetsApi:
         response = ListOffsetsResponse()
         is_committed = request.isolation_level == READ_COMMITTED
         async for partition, requested, answer in self._iter_leader_partitions(
-            request.topics, ListOffsetsResponse.Partition, response.topics
+            request.topics, ListOffsetsResponse.Partition, response.topics, call.pacer
         ):
             end = partition.last_stable_offset if is_committed else partition.log.end
             answer.timestamp, answer.offset = await _offset_for_timestamp(partition, requested.timestamp, end)
@@ -62,7 +63,9 @@ class OffsetsApi:
     ) -> OffsetForLeaderEpochResponse:
         response = OffsetForLeaderEpochResponse()
         kind = OffsetForLeaderEpochResponse.Partition
-        async for partition, requested, answer in self._iter_leader_partitions(request.topics, kind, response.topics):
+        async for partition, requested, answer in self._iter_leader_partitions(
+            request.topics, kind, response.topics, call.pacer
+        ):
             found = partition.end_offset_for_epoch(requested.leader_epoch)
             answer.leader_epoch, answer.end_offset = found.epoch, found.start
         return response
@@ -70,7 +73,9 @@ class OffsetsApi:
     async def delete_records(self, request: DeleteRecordsRequest, call: RequestContext) -> DeleteRecordsResponse:
         response = DeleteRecordsResponse()
         kind = DeleteRecordsResponse.Partition
-        async for partition, requested, answer in self._iter_leader_partitions(request.topics, kind, response.topics):
+        async for partition, requested, answer in self._iter_leader_partitions(
+            request.topics, kind, response.topics, call.pacer
+        ):
             topic = self._node.catalog.topics[response.topics[-1].name]
             offset = partition.log.end if requested.offset == -1 else requested.offset
             if not TopicSettings.for_topic(topic).deletes:
@@ -94,14 +99,15 @@ class OffsetsApi:
         topics: list[ByTopic[PartitionRequestT]],
         kind: type[PartitionResponseT],
         answers: list[ByTopic[PartitionResponseT]],
+        pacer: RequestPacer,
     ) -> AsyncIterator[tuple[Partition, PartitionRequestT, PartitionResponseT]]:
         """Yields (partition, request, response) for partitions that this broker leads. Sets errors on the rest."""
         await self._node.refresh_catalog_if_unknown(
             (topic.name, each.partition_index) for topic in topics for each in topic.partitions
         )
-        for topic in topics:
+        async for topic in pacer.each(topics):
             answers.append(ByTopic(topic.name, []))
-            for requested in topic.partitions:
+            async for requested in pacer.each(topic.partitions):
                 answer = kind(partition_index=requested.partition_index)
                 answers[-1].partitions.append(answer)
                 epoch = getattr(requested, "current_leader_epoch", -1)

@@ -18,6 +18,9 @@ from services.broker.wire.codec import Buffer
 from services.broker.wire.messages.records import ProduceRequest, ProduceResponse
 from services.broker.wire.messages.topics import ByTopic
 
+QUEUED_APPENDS_MAX = 1000
+"""Maximum uncommitted batches per request. A shard applies those that are queued together without yielding."""
+
 _Partition = ProduceResponse.Partition
 _PendingAppends = list[tuple[_Partition, asyncio.Future[AppendResult]]]
 
@@ -42,10 +45,16 @@ class ProduceApi:
         )
         response = ProduceResponse()
         waiting: _PendingAppends = []
+        pacer = call.pacer
         for topic in request.topic_data:
+            await pacer.count()
             results: list[_Partition] = []
             response.responses.append(ByTopic(topic.name, results))
             for partition in topic.partitions:
+                await pacer.count()
+                if len(waiting) == QUEUED_APPENDS_MAX:
+                    await _await_acks(self.errors, response, waiting, None)
+                    waiting = []
                 result = _Partition(index=partition.index, base_offset=-1)
                 results.append(result)
                 try:
@@ -90,7 +99,7 @@ class ProduceApi:
 
 
 async def _await_acks(
-    errors: Counter[int], response: ProduceResponse, waiting: _PendingAppends, timeout_s: float
+    errors: Counter[int], response: ProduceResponse, waiting: _PendingAppends, timeout_s: float | None
 ) -> ProduceResponse:
     await asyncio.wait([future for _, future in waiting], timeout=timeout_s)
     for result, future in waiting:
@@ -103,7 +112,7 @@ async def _await_acks(
 
 async def _raise_if_append_failed(response: ProduceResponse, waiting: _PendingAppends) -> None:
     """Raises UnackedRequestError if an `acks=0` batch failed, so that the producer refreshes its metadata."""
-    errors = [result.error_code for each in response.responses for result in each.partitions]
-    errors += [(await future).error for _, future in waiting]
+    errors = {result.error_code for each in response.responses for result in each.partitions}
+    errors.update([(await future).error for _, future in waiting])
     if any(errors):
         raise UnackedRequestError(", ".join(sorted({ErrorCode(error).name for error in errors if error})))

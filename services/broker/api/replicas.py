@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
 
+from services.broker.api.pacing import RequestPacer
 from services.broker.api.route import RequestContext
 from services.broker.catalog import AssignReplicas, Topic
 from services.broker.errors import SUCCESS, ErrorAndMessage, ErrorCode
@@ -47,13 +48,16 @@ class ReplicasApi:
         await self._node.refresh_catalog()
         topics, requested = self._node.catalog.topics, request.topic_partitions
         if requested is None:
-            requested = [TopicPartitions(name, list(range(len(topic.shards)))) for name, topic in topics.items()]
+            requested = [
+                TopicPartitions(topic.name, list(range(len(topic.shards))))
+                async for topic in call.pacer.each(list(topics.values()))
+            ]
         shards = {
-            (each.name, index): topics[each.name].shards[index]
-            for each in requested
-            if each.name in topics
-            for index in each.partitions
-            if 0 <= index < len(topics[each.name].shards)
+            (each.name, index): topic.shards[index]
+            async for each in call.pacer.each(requested)
+            if (topic := topics.get(each.name)) is not None
+            async for index in call.pacer.each(each.partitions)
+            if 0 <= index < len(topic.shards)
         }
         timeout_s = min(max(request.timeout_ms / 1000, 0), ELECTION_S_MAX)
         numbers = sorted(set(shards.values()))
@@ -62,10 +66,10 @@ class ReplicasApi:
         ]
         outcomes = dict(zip(numbers, await asyncio.gather(*elections), strict=True))
         response = ElectLeadersResponse()
-        for each in requested:
+        async for each in call.pacer.each(requested):
             results = [
                 PartitionOutcome(index, *outcomes.get(shards.get((each.name, index), -1), _UNKNOWN))
-                for index in each.partitions
+                async for index in call.pacer.each(each.partitions)
             ]
             if request.topic_partitions is None:
                 # A request for all partitions omits those that needed no election.
@@ -96,13 +100,14 @@ class ReplicasApi:
 
     async def describe_log_dirs(self, request: DescribeLogDirsRequest, call: RequestContext) -> DescribeLogDirsResponse:
         """Handles DescribeLogDirs. A broker stores all partitions in one directory."""
-        wanted = None if request.topics is None else {each.name: set(each.partitions) for each in request.topics}
+        wanted = await _partitions_by_topic(request.topics, call.pacer)
         result = DescribeLogDirsResponse.Result(log_dir=self._data_dir)
         topics = self._node.catalog.topics
-        for topic in topics.values() if wanted is None else [topics[name] for name in wanted if name in topics]:
+        found = list(topics.values()) if wanted is None else [topics[name] for name in wanted if name in topics]
+        async for topic in call.pacer.each(found):
             described: list[DescribeLogDirsResponse.Result.Partition] = []
             result.topics.append(ByTopic(topic.name, described))
-            for index, number in enumerate(topic.shards):
+            async for index, number in call.pacer.each(enumerate(topic.shards)):
                 if wanted is None or index in wanted[topic.name]:
                     size = self._node.shards[number].partitions.size_bytes(topic.id, index)
                     described.append(result.Partition(partition_index=index, partition_size=size))
@@ -116,11 +121,11 @@ class ReplicasApi:
         is_cancelled = any(each.replicas is None for requested in request.topics for each in requested.partitions)
         copying = await self._copying() if is_cancelled else {}
         response = AlterPartitionReassignmentsResponse()
-        for requested in request.topics:
+        async for requested in call.pacer.each(request.topics):
             topic = self._node.catalog.topics.get(requested.name)
             wanted: dict[int, list[int]] = {}
             results = []
-            for each in requested.partitions:
+            async for each in call.pacer.each(requested.partitions):
                 outcome = _UNKNOWN
                 if topic is not None and 0 <= each.partition_index < len(topic.shards):
                     outcome = self._validate_reassignment(topic, each, copying, request.allow_replication_factor_change)
@@ -168,11 +173,11 @@ class ReplicasApi:
         self, request: ListPartitionReassignmentsRequest, call: RequestContext
     ) -> ListPartitionReassignmentsResponse:
         copying, topics = await self._copying(), self._node.catalog.topics
-        wanted = None if request.topics is None else {each.name: set(each.partitions) for each in request.topics}
+        wanted = await _partitions_by_topic(request.topics, call.pacer)
         response = ListPartitionReassignmentsResponse()
-        for topic in topics.values() if any(copying.values()) else ():
+        for topic in list(topics.values()) if any(copying.values()) else ():
             described = []
-            for number in range(len(topic.shards)):
+            async for number in call.pacer.each(range(len(topic.shards))):
                 adding = self._replicas_still_copying(topic, number, copying)
                 if adding and (wanted is None or number in wanted.get(topic.name, ())):
                     replicas, before = self._reported_replicas(topic, number), topic.earlier.get(number, [])
@@ -181,3 +186,8 @@ class ReplicasApi:
             if described:
                 response.topics.append(ByTopic(topic.name, described))
         return response
+
+
+async def _partitions_by_topic(topics: list[TopicPartitions] | None, pacer: RequestPacer) -> dict[str, set[int]] | None:
+    """Returns the requested partitions, or None for a request for all partitions."""
+    return None if topics is None else {each.name: set(each.partitions) async for each in pacer.each(topics)}

@@ -8,10 +8,13 @@ A broker API is an object with one method per request type, selected by the anno
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar, cast
+from typing import Any, Protocol, TypeAlias, TypeVar, cast
+
+import msgspec
 
 from cluster.telemetry.series import Distribution
 from net.rpc.grpc_series import BUCKETS_S
+from services.broker.api.pacing import RequestPacer
 from services.broker.wire.codec import KafkaMessage, KafkaRequest
 from services.broker.wire.messages.connection import SaslAuthenticateResponse
 
@@ -61,7 +64,7 @@ class KafkaSession(Protocol):
 SessionFactory: TypeAlias = Callable[[ClientConnection, asyncio.BaseTransport], KafkaSession]
 
 
-class RequestContext(NamedTuple):
+class RequestContext(msgspec.Struct, frozen=True):
     """The listener and client connection on which a Kafka request arrived."""
 
     version: int
@@ -73,6 +76,7 @@ class RequestContext(NamedTuple):
     """The ID of the request's connection, which is unique among open connections."""
     session: KafkaSession | None = None
     """The client's identity and permissions, or None in a cluster without users."""
+    pacer: RequestPacer = msgspec.field(default_factory=RequestPacer)
 
 
 class ApiRoute:

@@ -7,12 +7,13 @@ The requested replicas determine which brokers retain the records: see `topics/p
 import asyncio
 from collections import Counter
 
+from services.broker.api.pacing import RequestPacer
 from services.broker.api.route import RequestContext
 from services.broker.catalog import ERROR_MESSAGES, AddPartitions, DeleteTopic
 from services.broker.config import BrokerSection
 from services.broker.errors import SUCCESS, ErrorAndMessage, ErrorCode
 from services.broker.node import BrokerNode
-from services.broker.topics.configs import DEFINITIONS, config_source
+from services.broker.topics.configs import DEFINITIONS, ConfigSource
 from services.broker.topics.creation import create_topic
 from services.broker.topics.placement import REPLICAS_MIN, assignment_validation_error
 from services.broker.wire.codec import NO_UUID
@@ -28,6 +29,13 @@ from services.broker.wire.messages.cluster import (
 CREATE_BATCH_SIZE = 100
 """Number of topics that are created concurrently, so that they share one fsync."""
 
+_Config = CreateTopicsResponse.Topic.Config
+_DEFAULT_CONFIGS = [
+    _Config(name=name, value=definition.default, config_source=ConfigSource.DEFAULT)
+    for name, definition in DEFINITIONS.items()
+]
+"""The entries that all responses share, so that a request for many topics does not allocate millions."""
+
 
 class TopicsApi:
     """Creates, extends and deletes topics."""
@@ -39,23 +47,32 @@ class TopicsApi:
     async def create(self, request: CreateTopicsRequest, call: RequestContext) -> CreateTopicsResponse:
         await self._node.refresh_catalog()
         response = CreateTopicsResponse()
-        named = Counter(topic.name for topic in request.topics)
-        once = [requested for requested in request.topics if named[requested.name] == 1]
+        named: Counter[str] = Counter()
+        async for topic in call.pacer.each(request.topics):
+            named[topic.name] += 1
+        once = [requested async for requested in call.pacer.each(request.topics) if named[requested.name] == 1]
         for start in range(0, len(once), CREATE_BATCH_SIZE):
             together = once[start : start + CREATE_BATCH_SIZE]
             response.topics += await asyncio.gather(
-                *[self._create_topic(requested, validate_only=request.validate_only) for requested in together]
+                *[
+                    self._create_topic(requested, call.pacer, validate_only=request.validate_only)
+                    for requested in together
+                ]
             )
         error, reason = ErrorCode.INVALID_REQUEST, "The request names this topic more than once."
-        response.topics += [response.Topic(name, NO_UUID, error, reason) for name in named if named[name] > 1]
+        response.topics += [
+            response.Topic(name, NO_UUID, error, reason) async for name in call.pacer.each(named) if named[name] > 1
+        ]
         return response
 
     async def _create_topic(
-        self, requested: CreateTopicsRequest.Topic, *, validate_only: bool
+        self, requested: CreateTopicsRequest.Topic, pacer: RequestPacer, *, validate_only: bool
     ) -> CreateTopicsResponse.Topic:
-        configs = {config.name: config.value for config in requested.configs if config.value is not None}
+        configs = {
+            config.name: config.value async for config in pacer.each(requested.configs) if config.value is not None
+        }
         partitions = requested.num_partitions
-        error, reason = self._validate_replicas(requested)
+        error, reason = await self._validate_replicas(requested, pacer)
         if not error:
             if requested.assignments:
                 partitions = len(requested.assignments)
@@ -85,15 +102,17 @@ class TopicsApi:
             if requested.replication_factor > 0
             else min(REPLICAS_MIN, len(self._node.numbers()))
         )
-        answer.configs = [
-            CreateTopicsResponse.Topic.Config(
-                name=name, value=configs.get(name, definition.default), config_source=config_source(name, configs)
-            )
-            for name, definition in DEFINITIONS.items()
-        ]
+        answer.configs = _DEFAULT_CONFIGS
+        if configs:
+            answer.configs = [
+                _Config(name=each.name, value=configs[each.name], config_source=ConfigSource.TOPIC)
+                if each.name in configs
+                else each
+                for each in _DEFAULT_CONFIGS
+            ]
         return answer
 
-    def _validate_replicas(self, requested: CreateTopicsRequest.Topic) -> ErrorAndMessage:
+    async def _validate_replicas(self, requested: CreateTopicsRequest.Topic, pacer: RequestPacer) -> ErrorAndMessage:
         """Validates the requested replicas. A topic may get more replicas than requested, but never fewer."""
         brokers = len(self._node.numbers())
         if not requested.assignments:
@@ -104,29 +123,30 @@ class TopicsApi:
         if requested.num_partitions != -1 or requested.replication_factor != -1:
             reason = "With assignments, the numbers of partitions and replicas must be -1."
             return ErrorCode.INVALID_REQUEST, reason
-        if sorted(each.partition_index for each in requested.assignments) != list(range(len(requested.assignments))):
+        numbers = {each.partition_index async for each in pacer.each(requested.assignments)}
+        if not numbers.issuperset(range(len(requested.assignments))):
             return ErrorCode.INVALID_REPLICA_ASSIGNMENT, "Each partition from 0 on must be assigned once."
-        return self._validate_assignments([each.broker_ids for each in requested.assignments])
+        return await self._validate_assignments([each.broker_ids for each in requested.assignments], pacer)
 
-    def _validate_assignments(self, assignments: list[list[int]]) -> ErrorAndMessage:
-        known = self._node.numbers().values()
-        reason = next(
-            (reason for brokers in assignments if (reason := assignment_validation_error(brokers, known))), None
-        )
-        return (ErrorCode.INVALID_REPLICA_ASSIGNMENT, reason) if reason else SUCCESS
+    async def _validate_assignments(self, assignments: list[list[int]], pacer: RequestPacer) -> ErrorAndMessage:
+        known = list(self._node.numbers().values())
+        async for brokers in pacer.each(assignments):
+            if reason := assignment_validation_error(brokers, known):
+                return ErrorCode.INVALID_REPLICA_ASSIGNMENT, reason
+        return SUCCESS
 
     async def create_partitions(
         self, request: CreatePartitionsRequest, call: RequestContext
     ) -> CreatePartitionsResponse:
         await self._node.refresh_catalog()
         response = CreatePartitionsResponse()
-        for requested in request.topics:
-            outcome = await self._add_partitions(requested, validate_only=request.validate_only)
+        async for requested in call.pacer.each(request.topics):
+            outcome = await self._add_partitions(requested, call.pacer, validate_only=request.validate_only)
             response.results.append(response.Result(requested.name, *outcome))
         return response
 
     async def _add_partitions(
-        self, requested: CreatePartitionsRequest.Topic, *, validate_only: bool
+        self, requested: CreatePartitionsRequest.Topic, pacer: RequestPacer, *, validate_only: bool
     ) -> ErrorAndMessage:
         topic = self._node.catalog.topics.get(requested.name)
         if topic is None:
@@ -138,7 +158,7 @@ class TopicsApi:
             if len(requested.assignments) != requested.count - present:
                 reason = f"{requested.count - present} new partitions, and {len(requested.assignments)} assignments."
                 return ErrorCode.INVALID_REPLICA_ASSIGNMENT, reason
-            refusal = self._validate_assignments([each.broker_ids for each in requested.assignments])
+            refusal = await self._validate_assignments([each.broker_ids for each in requested.assignments], pacer)
             if refusal != SUCCESS:
                 return refusal
         if validate_only:
@@ -150,8 +170,10 @@ class TopicsApi:
     async def delete(self, request: DeleteTopicsRequest, call: RequestContext) -> DeleteTopicsResponse:
         await self._node.refresh_catalog()
         response = DeleteTopicsResponse()
-        requested = request.topics or [DeleteTopicsRequest.Topic(name=name) for name in request.topic_names]
-        for each in requested:
+        requested = request.topics or [
+            DeleteTopicsRequest.Topic(name=name) async for name in call.pacer.each(request.topic_names)
+        ]
+        async for each in call.pacer.each(requested):
             answer = response.Response(name=each.name, topic_id=each.topic_id)
             response.responses.append(answer)
             if each.name is None:

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable
 
 from cluster.replica import ReplicaError
+from services.broker.api.pacing import RequestPacer
 from services.broker.api.route import RequestContext
 from services.broker.errors import ErrorCode
 from services.broker.node import BrokerNode
@@ -14,7 +15,7 @@ from services.broker.transactions.records import (
     TransactionStatus,
     check_producer,
 )
-from services.broker.wire.messages.topics import ByTopic, TopicErrors, TopicPartitions, build_partition_errors
+from services.broker.wire.messages.topics import ByTopic, TopicErrors, TopicPartitions
 from services.broker.wire.messages.transactions import (
     AddOffsetsToTxnRequest,
     AddOffsetsToTxnResponse,
@@ -65,8 +66,8 @@ class TransactionsApi:
             result = AddPartitionsToTxnResponse.ResultsByTransaction
             return AddPartitionsToTxnResponse(
                 results_by_transaction=[
-                    result(each.transactional_id, await self._add_partitions(each, call.version))
-                    for each in request.transactions
+                    result(each.transactional_id, await self._add_partitions(each, call.version, call.pacer))
+                    async for each in call.pacer.each(request.transactions)
                 ]
             )
         transaction = _Transaction(
@@ -76,24 +77,32 @@ class TransactionsApi:
             topics=request.v3_and_below_topics,
         )
         return AddPartitionsToTxnResponse(
-            results_by_topic_v3_and_below=await self._add_partitions(transaction, call.version)
+            results_by_topic_v3_and_below=await self._add_partitions(transaction, call.version, call.pacer)
         )
 
-    async def _add_partitions(self, request: _Transaction, version: int) -> list[TopicErrors]:
+    async def _add_partitions(self, request: _Transaction, version: int, pacer: RequestPacer) -> list[TopicErrors]:
         """Adds the requested partitions to a transaction atomically: either all of them or none."""
         name, producer = request.transactional_id, ProducerEpoch(request.producer_id, request.producer_epoch)
-        requested = dict.fromkeys((each.name, number) for each in request.topics for number in each.partitions)
+        requested = {
+            (each.name, number): None
+            async for each in pacer.each(request.topics)
+            async for number in pacer.each(each.partitions)
+        }
         await self._node.refresh_catalog_if_unknown(requested)
-        found = {key: location for key in requested if (location := self._locate_partition(*key)) is not None}
+        found = {
+            key: location
+            async for key in pacer.each(requested)
+            if (location := self._locate_partition(*key)) is not None
+        }
         if len(found) < len(requested):
             unknown, others = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.OPERATION_NOT_ATTEMPTED
-            return build_partition_errors(request.topics, lambda *key: others if key in found else unknown)
+            return await pacer.partition_errors(request.topics, lambda *key: others if key in found else unknown)
         if request.verify_only:
             record = self._coordinator.get_state(name)
             error = self._coordinator_error(name) or check_producer(record, producer)
             has = record.partitions if record is not None else {}
             missing = ErrorCode.TRANSACTION_ABORTABLE if version >= 5 else ErrorCode.INVALID_TXN_STATE
-            return build_partition_errors(
+            return await pacer.partition_errors(
                 request.topics, lambda *key: error or (error if found[key][0] in has else missing)
             )
         answer = await self._call_coordinator(
@@ -101,7 +110,7 @@ class TransactionsApi:
             lambda: self._coordinator.add_partitions(name, producer, dict(found.values())),
             can_tell_fenced=version >= 2,
         )
-        return build_partition_errors(request.topics, lambda *_: answer.error)
+        return await pacer.partition_errors(request.topics, lambda *_: answer.error)
 
     def _locate_partition(self, name: str, number: int) -> tuple[PartitionKey, int] | None:
         """Returns a partition's key and shard number, or None if it does not exist."""
@@ -136,16 +145,16 @@ class TransactionsApi:
     async def write_markers(self, request: WriteTxnMarkersRequest, call: RequestContext) -> WriteTxnMarkersResponse:
         """Handles WriteTxnMarkers, with which operators end a transaction in a partition, bypassing its coordinator."""
         response = WriteTxnMarkersResponse()
-        for marker in request.markers:
+        async for marker in call.pacer.each(request.markers):
             await self._node.refresh_catalog_if_unknown(
                 (topic.name, number) for topic in marker.topics for number in topic.partitions
             )
             errors = {
                 (topic.name, number): await self._write_marker(marker, topic.name, number)
-                for topic in marker.topics
-                for number in topic.partitions
+                async for topic in call.pacer.each(marker.topics)
+                async for number in call.pacer.each(topic.partitions)
             }
-            results = build_partition_errors(marker.topics, lambda *key, errors=errors: errors[key])
+            results = await call.pacer.partition_errors(marker.topics, lambda *key, errors=errors: errors[key])
             response.markers.append(WriteTxnMarkersResponse.Marker(marker.producer_id, results))
         return response
 
@@ -178,15 +187,15 @@ class TransactionsApi:
         await self._node.refresh_catalog_if_unknown(
             (each.name, number) for each in request.topics for number in each.partitions
         )
-        return DescribeProducersResponse(
-            topics=[
-                ByTopic(
-                    each.name,
-                    [self._describe_producers(each.name, number) for number in dict.fromkeys(each.partitions)],
-                )
-                for each in {each.name: each for each in request.topics}.values()
-            ]
-        )
+        response = DescribeProducersResponse()
+        distinct = {each.name: each async for each in call.pacer.each(request.topics)}
+        async for each in call.pacer.each(distinct.values()):
+            partitions: list[_Producers] = []
+            response.topics.append(ByTopic(each.name, partitions))
+            for number in dict.fromkeys(each.partitions):
+                partitions.append(partition := self._describe_producers(each.name, number))
+                await call.pacer.count(1 + len(partition.active_producers))
+        return response
 
     def _describe_producers(self, name: str, number: int) -> _Producers:
         partition = self._node.get_led_partition(self._node.catalog.topics.get(name), number)
@@ -211,9 +220,11 @@ class TransactionsApi:
     async def describe(
         self, request: DescribeTransactionsRequest, call: RequestContext
     ) -> DescribeTransactionsResponse:
-        return DescribeTransactionsResponse(
-            transaction_states=[self._describe_transaction(name) for name in dict.fromkeys(request.transactional_ids)]
-        )
+        response = DescribeTransactionsResponse()
+        for name in dict.fromkeys(request.transactional_ids):
+            response.transaction_states.append(state := self._describe_transaction(name))
+            await call.pacer.count(1 + sum(len(topic.partitions) for topic in state.topics))
+        return response
 
     def _describe_transaction(self, name: str) -> _Description:
         error, record = self._coordinator_error(name), self._coordinator.get_state(name)
@@ -239,18 +250,22 @@ class TransactionsApi:
     async def list_transactions(
         self, request: ListTransactionsRequest, call: RequestContext
     ) -> ListTransactionsResponse:
+        known = {status.value for status in TransactionStatus}
+        states = known.intersection(request.state_filters)
+        unknown_states = [name async for name in call.pacer.each(request.state_filters) if name not in known]
+        producer_ids = {each async for each in call.pacer.each(request.producer_id_filters)}
         # Flink aborts the transactions of a failed job from this list, so a new leader must not omit any.
         if any(shard.leadership.is_self and not shard.is_active_leader for shard in self._node.shards):
             return ListTransactionsResponse(error_code=ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
-        known = {status.value for status in TransactionStatus}
-        states, producer_ids = set(request.state_filters), set(request.producer_id_filters)
         now_ms = self._node.now_ms()
         return ListTransactionsResponse(
-            unknown_state_filters=[name for name in request.state_filters if name not in known],
+            unknown_state_filters=unknown_states,
             transaction_states=[
                 ListTransactionsResponse.TransactionState(name, record.producer.id, record.status)
-                for name, record in self._coordinator.coordinated_transactional_ids()
-                if (not states or record.status in states)
+                async for name, record in call.pacer.each(
+                    dict(self._coordinator.coordinated_transactional_ids()).items()
+                )
+                if (not request.state_filters or record.status in states)
                 and (not producer_ids or record.producer.id in producer_ids)
                 and (
                     request.duration_filter < 0

@@ -39,6 +39,10 @@ INITIAL_DELAYS_MAX = 3
 REBALANCE_MS_MIN = 1000
 """Lower bound for the rebalance timeout. A shorter one would leave members no time to rejoin."""
 NAME_CHARACTERS_MAX = 256
+PROTOCOLS_MAX = 100
+"""Maximum protocols (assignment strategies) per member. Clients offer a few."""
+ASSIGNMENTS_MAX = 10_000
+"""Maximum assignments in a SyncGroup request, unless the group has more members."""
 
 
 class GroupState(StrEnum):
@@ -202,7 +206,8 @@ class ConsumerGroup:
         if error is ErrorCode.NONE and self.state is GroupState.PREPARING:
             error = ErrorCode.REBALANCE_IN_PROGRESS
         if error is ErrorCode.NONE and (
-            sum(len(each.assignment) for each in request.assignments) > self._settings.metadata_bytes_max
+            len(request.assignments) > max(ASSIGNMENTS_MAX, len(self._members))
+            or sum(len(each.assignment) for each in request.assignments) > self._settings.metadata_bytes_max
         ):
             error = ErrorCode.MESSAGE_TOO_LARGE
         if error is not ErrorCode.NONE:
@@ -297,6 +302,8 @@ class ConsumerGroup:
         if not settings.session_ms_min <= request.session_timeout_ms <= settings.session_ms_max:
             return ErrorCode.INVALID_SESSION_TIMEOUT
         if max(len(request.protocol_type), len(request.group_instance_id or "")) > NAME_CHARACTERS_MAX:
+            return ErrorCode.INVALID_REQUEST
+        if len(request.protocols) > PROTOCOLS_MAX:
             return ErrorCode.INVALID_REQUEST
         known = request.member_id or self._instances.get(request.group_instance_id or "", "")
         if not known and len(self._members) + len(self._pending_members) >= settings.members_max:

@@ -5,7 +5,7 @@ list nor change other roles.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import NamedTuple, TypeVar
 
 from cluster.clients.kv import KvError
@@ -13,6 +13,7 @@ from cluster.users.changes import Change, ChangeRejected
 from cluster.users.directory import acl_role_name
 from cluster.users.process_users import ProcessUsers
 from cluster.users.records import ALL, Grant, Role
+from services.broker.api.pacing import RequestPacer
 from services.broker.api.route import RequestContext
 from services.broker.errors import ErrorCode, KafkaApiError
 from services.broker.security.operations import CLUSTER, GROUP, TOPIC, TRANSACTIONAL_ID, Operation
@@ -81,13 +82,14 @@ def _to_grant(acl: CreateAclsRequest.Creation) -> tuple[str, Grant]:
     raise KafkaApiError(ErrorCode.INVALID_REQUEST, reason)
 
 
-def _stored_acls(roles: Mapping[str, Role]) -> Iterator[tuple[Acl, str, Grant]]:
-    """Yields each ACL with its role's name and its grant. It skips grants that no ACL can express."""
-    for role in roles.values():
+async def _stored_acls(roles: Mapping[str, Role], pacer: RequestPacer) -> list[tuple[Acl, str, Grant]]:
+    """Returns each ACL with its role's name and its grant. It skips grants that no ACL can express."""
+    stored = []
+    async for role in pacer.each(roles.values()):
         user = role.name.partition(".")[2] or ALL
         if role.scope != SERVICE or role.name != acl_role_name(SERVICE, user):
             continue
-        for grant in role.grants:
+        async for grant in pacer.each(role.grants):
             name, pattern = grant.start.decode(errors="replace"), LITERAL
             if not grant.start and not grant.end:
                 name = CLUSTER_NAME if grant.kind == CLUSTER else ALL
@@ -98,7 +100,8 @@ def _stored_acls(roles: Mapping[str, Role]) -> Iterator[tuple[Acl, str, Grant]]:
             if grant.kind in _KIND_CODES and grant.actions in _ACTION_CODES:
                 kind, operation = _KIND_CODES[grant.kind], _ACTION_CODES[grant.actions]
                 acl = Acl(kind, name, pattern, f"User:{user}", ALL, operation, DENY if grant.deny else ALLOW)
-                yield acl, role.name, grant
+                stored.append((acl, role.name, grant))
+    return stored
 
 
 def _matches(wanted: DescribeAclsRequest, acl: Acl) -> bool:
@@ -130,15 +133,15 @@ class StoredAclApi:
         if directory is None:
             return DescribeAclsResponse(error_code=ErrorCode.REQUEST_TIMED_OUT, error_message="The ACLs are loading.")
         resources: dict[tuple[int, str, int], DescribeAclsResponse.Resource] = {}
-        for acl, _, _ in _stored_acls(directory.roles):
+        async for acl, _, _ in call.pacer.each(await _stored_acls(directory.roles, call.pacer)):
             if _matches(request, acl):
                 resource = resources.setdefault(acl[:3], DescribeAclsResponse.Resource(*acl[:3]))
                 resource.acls.append(resource.Acl(*acl[3:]))
         return DescribeAclsResponse(resources=list(resources.values()))
 
     async def create(self, request: CreateAclsRequest, call: RequestContext) -> CreateAclsResponse:
-        def add_grants(change: Change) -> list[CreateAclsResponse.Result]:
-            return [_add_grant(change, each) for each in request.creations]
+        async def add_grants(change: Change) -> list[CreateAclsResponse.Result]:
+            return [await _add_grant(change, each, call.pacer) for each in request.creations]
 
         try:
             results = await self._change(add_grants, len(request.creations), call)
@@ -149,17 +152,21 @@ class StoredAclApi:
     async def delete(self, request: DeleteAclsRequest, call: RequestContext) -> DeleteAclsResponse:
         result = DeleteAclsResponse.FilterResult
 
-        def remove_grants(change: Change) -> list[DeleteAclsResponse.FilterResult]:
-            stored, results = list(_stored_acls(change.roles)), []
+        async def remove_grants(change: Change) -> list[DeleteAclsResponse.FilterResult]:
+            stored, results = await _stored_acls(change.roles, call.pacer), []
             if len(stored) * len(request.filters) > COMPARISONS_MAX:
                 raise ChangeRejected("limit", "the request has too many filters for the number of ACLs")
             removed: dict[str, set[Grant]] = {}
+            entries = [result.MatchingAcl(0, None, *acl) async for acl, _, _ in call.pacer.each(stored)]
             for wanted in request.filters:
-                found = [each for each in stored if _matches(wanted, each[0])]
-                results.append(result(matching_acls=[result.MatchingAcl(0, None, *acl) for acl, _, _ in found]))
-                for _, role, grant in found:
-                    removed.setdefault(role, set()).add(grant)
+                results.append(found := result())
+                async for (acl, role, grant), entry in call.pacer.each(zip(stored, entries, strict=True)):
+                    if _matches(wanted, acl):
+                        found.matching_acls.append(entry)
+                        removed.setdefault(role, set()).add(grant)
             for role, grants in removed.items():
+                # The removal of a role visits every user.
+                await call.pacer.count(len(change.roles[role].grants) + len(change.users) // 50)
                 if kept := tuple(each for each in change.roles[role].grants if each not in grants):
                     change.update_role(role, grants=kept)
                 else:
@@ -172,23 +179,25 @@ class StoredAclApi:
             results = [result(error.code, str(error))] * len(request.filters)
         return DeleteAclsResponse(filter_results=results)
 
-    async def _change(self, edit: Callable[[Change], T], entries: int, call: RequestContext) -> T:
+    async def _change(self, edit: Callable[[Change], Awaitable[T]], entries: int, call: RequestContext) -> T:
         """Commits a change to the user store. Raises KafkaApiError."""
         if entries > ENTRIES_MAX:
             raise KafkaApiError(ErrorCode.INVALID_REQUEST, f"A request can have at most {ENTRIES_MAX} entries.")
         try:
             async with self._changing:
-                return (await self._users.change(edit, actor=session_of(call).principal.name))[0]
+                changed: tuple[T, list[str]] = await self._users.change(edit, actor=session_of(call).principal.name)
+            return changed[0]
         except ChangeRejected as error:
             raise KafkaApiError(ErrorCode.INVALID_REQUEST, str(error)) from error
         except KvError as error:
             raise KafkaApiError(ErrorCode.REQUEST_TIMED_OUT, "kv, which stores the ACLs, is unavailable.") from error
 
 
-def _add_grant(change: Change, acl: CreateAclsRequest.Creation) -> CreateAclsResponse.Result:
+async def _add_grant(change: Change, acl: CreateAclsRequest.Creation, pacer: RequestPacer) -> CreateAclsResponse.Result:
     try:
         name, grant = _to_grant(acl)
         role = change.role(name) if name in change.roles else change.add_role(name)
+        await pacer.count(1 + len(role.grants) // 4)
         if grant not in role.grants:
             change.update_role(name, grants=(*role.grants, grant))
     except (KafkaApiError, ChangeRejected) as error:

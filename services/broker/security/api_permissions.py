@@ -1,9 +1,12 @@
 """The permission of every Kafka API. The operations and error codes are those of Kafka's authorizer."""
 
-from collections.abc import Awaitable, Callable, Sequence
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 from services.broker.api.groups import TRANSACTION
+from services.broker.api.pacing import RequestPacer
 from services.broker.api.route import RequestContext, UnackedRequestError
 from services.broker.errors import ErrorCode
 from services.broker.node import BrokerNode
@@ -19,6 +22,7 @@ from services.broker.security.checks import (
     named,
     require,
     require_each,
+    simple,
 )
 from services.broker.security.operations import CLUSTER, DENIAL_CODES, GROUP, TOPIC, TRANSACTIONAL_ID
 from services.broker.security.operations import Operation as Op
@@ -27,7 +31,7 @@ from services.broker.topics.configs import ResourceType
 from services.broker.wire.batch import HEADER_BYTES, MAGIC, parse_header_at
 from services.broker.wire.messages import cluster as admin
 from services.broker.wire.messages import connection, groups, records, transactions
-from services.broker.wire.messages.topics import ByTopic, PartitionOutcome, build_partition_errors
+from services.broker.wire.messages.topics import ByTopic, PartitionOutcome
 
 _TOPIC, _GROUP = named(TOPIC, "name"), named(GROUP, "group_id")
 _TRANSACTION = named(TRANSACTIONAL_ID, "transactional_id")
@@ -38,19 +42,18 @@ checked_by_handler = any_client
 
 
 def _per_partition(result: Callable[..., Any]) -> Rejection:
-    def reject(topic: Any, code: ErrorCode) -> ByTopic[Any]:
-        indexes = (getattr(each, "partition_index", each) for each in topic.partitions)
-        return ByTopic(topic.name, [result(partition_index=index, error_code=code) for index in indexes])
+    async def reject(topic: Any, code: ErrorCode, pacer: RequestPacer) -> ByTopic[Any]:
+        return (await pacer.map_partitions([topic], lambda _, index: result(partition_index=index, error_code=code)))[0]
 
     return reject
 
 
-def _topic_errors(topic: Any, code: ErrorCode) -> Any:
-    return build_partition_errors([topic], lambda *_: code)[0]
+async def _topic_errors(topic: Any, code: ErrorCode, pacer: RequestPacer) -> Any:
+    return (await pacer.partition_errors([topic], lambda *_: code))[0]
 
 
-def _all_topic_errors(request: Any, code: ErrorCode) -> Any:
-    return request.response(topics=build_partition_errors(request.topics, lambda *_: code))
+async def _all_topic_errors(request: Any, code: ErrorCode, pacer: RequestPacer) -> Any:
+    return request.response(topics=await pacer.partition_errors(request.topics, lambda *_: code))
 
 
 def _each_topic(operation: Op, reject: Rejection = _topic_errors) -> Check:
@@ -63,37 +66,40 @@ def _each_config(operation: Op, results: str, result: Callable[..., Any]) -> Che
         lambda each: (TOPIC, each.resource_name) if each.resource_type == ResourceType.TOPIC else cluster(each),
         "resources",
         results,
-        lambda each, code: result(code, None, each.resource_type, each.resource_name),
+        simple(lambda each, code: result(code, None, each.resource_type, each.resource_name)),
     )
 
 
 def _produce(handler: Handler) -> Handler:
-    def reject_topic(topic: Any, code: ErrorCode) -> ByTopic[Any]:
-        return ByTopic(topic.name, [records.ProduceResponse.Partition(p.index, code, -1) for p in topic.partitions])
+    async def reject_topic(topic: Any, code: ErrorCode, pacer: RequestPacer) -> ByTopic[Any]:
+        result = records.ProduceResponse.Partition
+        return ByTopic(topic.name, [result(each.index, code, -1) async for each in pacer.each(topic.partitions)])
 
-    def reject(request: records.ProduceRequest, code: ErrorCode) -> records.ProduceResponse:
+    async def reject(request: records.ProduceRequest, code: ErrorCode, pacer: RequestPacer) -> records.ProduceResponse:
         if not request.acks:
             raise UnackedRequestError(code.name)
-        return records.ProduceResponse([reject_topic(topic, code) for topic in request.topic_data])
+        topics = [await reject_topic(topic, code, pacer) async for topic in pacer.each(request.topic_data)]
+        return records.ProduceResponse(topics)
 
     plain = require_each(Op.WRITE, _TOPIC, "topic_data", "responses", reject_topic)(handler)
     transactional = require(Op.WRITE, _TRANSACTION, reject)(plain)
 
-    async def reject_without_id(request: records.ProduceRequest, call: RequestContext) -> records.ProduceResponse:
-        session_of(call).principal.audit_denial("write a transactional batch without a transactional ID")
-        return reject(request, DENIAL_CODES[TRANSACTIONAL_ID])
-
-    def checked(request: records.ProduceRequest, call: RequestContext) -> Awaitable[Any]:
+    async def checked(request: records.ProduceRequest, call: RequestContext) -> Any:
         if request.transactional_id is not None:
-            return transactional(request, call)
-        return (reject_without_id if _has_transactional_batch(request) else plain)(request, call)
+            return await transactional(request, call)
+        if not await _has_transactional_batch(request, call.pacer):
+            return await plain(request, call)
+        session_of(call).principal.audit_denial("write a transactional batch without a transactional ID")
+        return await reject(request, DENIAL_CODES[TRANSACTIONAL_ID], call.pacer)
 
     return checked
 
 
-def _has_transactional_batch(request: records.ProduceRequest) -> bool:
+async def _has_transactional_batch(request: records.ProduceRequest, pacer: RequestPacer) -> bool:
     for topic in request.topic_data:
         for partition in topic.partitions:
+            if pacer.should_yield():
+                await asyncio.sleep(0)
             if (batch := partition.records) is not None and len(batch) >= HEADER_BYTES:
                 header = parse_header_at(batch)
                 if header.magic == MAGIC and header.is_transactional:
@@ -101,10 +107,13 @@ def _has_transactional_batch(request: records.ProduceRequest) -> bool:
     return False
 
 
-def _hide_topics(request: admin.MetadataRequest, response: admin.MetadataResponse, session: ClientSession) -> None:
-    names, ids = {each.name for each in request.topics or ()}, {each.topic_id for each in request.topics or ()}
+async def _hide_topics(
+    request: admin.MetadataRequest, response: admin.MetadataResponse, session: ClientSession, pacer: RequestPacer
+) -> None:
+    names = {each.name async for each in pacer.each(request.topics or ())}
+    ids = {each.topic_id async for each in pacer.each(request.topics or ())}
     found, response.topics = response.topics, []
-    for topic in found:
+    async for topic in pacer.each(found):
         if topic.name is None or session.may_describe(topic.name):
             response.topics.append(topic)
         elif request.topics and not session.authorize(Op.DESCRIBE, TOPIC, topic.name):
@@ -114,25 +123,27 @@ def _hide_topics(request: admin.MetadataRequest, response: admin.MetadataRespons
                 response.topics.append(response.Topic(_TOPIC_DENIED, topic_id=topic.topic_id))
 
 
-def _mask_topic_operations(_: object, response: Any, session: ClientSession) -> None:
-    for each in response.topics:
+async def _mask_topic_operations(_: object, response: Any, session: ClientSession, pacer: RequestPacer) -> None:
+    async for each in pacer.each(response.topics):
         mask = each.topic_authorized_operations
         each.topic_authorized_operations = session.authorized_operations(mask, TOPIC, each.name)
 
 
-def _mask_cluster_operations(_: object, response: Any, session: ClientSession) -> None:
+async def _mask_cluster_operations(_: object, response: Any, session: ClientSession, _pacer: RequestPacer) -> None:
     mask = response.cluster_authorized_operations
     response.cluster_authorized_operations = session.authorized_operations(mask, CLUSTER)
 
 
-def _mask_group_operations(_: object, response: groups.DescribeGroupsResponse, session: ClientSession) -> None:
-    for each in response.groups:
+async def _mask_group_operations(
+    _: object, response: groups.DescribeGroupsResponse, session: ClientSession, pacer: RequestPacer
+) -> None:
+    async for each in pacer.each(response.groups):
         each.authorized_operations = session.authorized_operations(each.authorized_operations, GROUP, each.group_id)
 
 
-def _hide_transaction_topics(_: object, response: Any, session: ClientSession) -> None:
-    for each in response.transaction_states:
-        each.topics = [topic for topic in each.topics if session.may_describe(topic.name)]
+async def _hide_transaction_topics(_: object, response: Any, session: ClientSession, pacer: RequestPacer) -> None:
+    async for each in pacer.each(response.transaction_states):
+        each.topics = [topic async for topic in pacer.each(each.topics) if session.may_describe(topic.name)]
 
 
 def _find_coordinator(handler: Handler) -> Handler:
@@ -144,28 +155,30 @@ def _find_coordinator(handler: Handler) -> Handler:
         def reject(key: str, code: ErrorCode) -> Any:
             return groups.FindCoordinatorResponse.Coordinator(key, -1, "", -1, code)
 
-        check = require_each(Op.DESCRIBE, named(kind), "coordinator_keys", "coordinators", reject)
+        check = require_each(Op.DESCRIBE, named(kind), "coordinator_keys", "coordinators", simple(reject))
         return await check(handler)(request, call)
 
     return checked
 
 
 def _offset_fetch(handler: Handler) -> Handler:
-    def reject_topic(topic: Any, code: ErrorCode) -> ByTopic[Any]:
-        indexes = (getattr(each, "partition_index", each) for each in topic.partitions)
-        return ByTopic(topic.name, [groups.OffsetFetchPartition(index, -1, -1, "", code) for index in indexes])
+    reject_topic = _per_partition(
+        partial(groups.OffsetFetchPartition, committed_offset=-1, committed_leader_epoch=-1, metadata="")
+    )
 
-    def reject(request: groups.OffsetFetchRequest, code: ErrorCode) -> Any:
-        topics = [reject_topic(topic, code) for topic in request.topics or ()]
+    async def reject(request: groups.OffsetFetchRequest, code: ErrorCode, pacer: RequestPacer) -> Any:
+        topics = [await reject_topic(topic, code, pacer) for topic in request.topics or ()]
         return groups.OffsetFetchResponse(topics=topics, error_code=code)
 
-    def hide_topics(request: groups.OffsetFetchRequest, response: Any, session: ClientSession) -> None:
-        named_topics = {each.group_id: each.topics for each in request.groups}
-        for group in response.groups or [response]:
+    async def hide_topics(
+        request: groups.OffsetFetchRequest, response: Any, session: ClientSession, pacer: RequestPacer
+    ) -> None:
+        named_topics = {each.group_id: each.topics async for each in pacer.each(request.groups)}
+        async for group in pacer.each(response.groups or [response]):
             is_named = (request.topics if group is response else named_topics[group.group_id]) is not None
             group.topics = [
-                topic if session.may_describe(topic.name) else reject_topic(topic, _TOPIC_DENIED)
-                for topic in group.topics
+                topic if session.may_describe(topic.name) else await reject_topic(topic, _TOPIC_DENIED, pacer)
+                async for topic in pacer.each(group.topics)
                 if is_named or session.may_describe(topic.name)
             ]
 
@@ -176,7 +189,7 @@ def _offset_fetch(handler: Handler) -> Handler:
         _GROUP,
         "groups",
         "groups",
-        lambda each, code: groups.OffsetFetchResponse.Group(each.group_id, [], code),
+        simple(lambda each, code: groups.OffsetFetchResponse.Group(each.group_id, [], code)),
     )(filtered)
     return lambda request, call: (batched if call.version >= 8 else single)(request, call)
 
@@ -202,13 +215,17 @@ def _add_partitions_to_transaction(handler: Handler) -> Handler:
             return await between_brokers(request, call)
         session, topics = session_of(call), request.v3_and_below_topics
         if session.authorize(Op.WRITE, TRANSACTIONAL_ID, request.v3_and_below_transactional_id):
-            denied = {topic.name for topic in topics if not session.authorize(Op.WRITE, TOPIC, topic.name)}
+            denied = {
+                topic.name
+                async for topic in call.pacer.each(topics)
+                if not session.authorize(Op.WRITE, TOPIC, topic.name)
+            }
             if not denied:
                 return await handler(request, call)
             others = ErrorCode.OPERATION_NOT_ATTEMPTED
         else:
             denied, others = set(), DENIAL_CODES[TRANSACTIONAL_ID]
-        errors = build_partition_errors(topics, lambda name, _: _TOPIC_DENIED if name in denied else others)
+        errors = await call.pacer.partition_errors(topics, lambda name, _: _TOPIC_DENIED if name in denied else others)
         return transactions.AddPartitionsToTxnResponse(results_by_topic_v3_and_below=errors)
 
     return checked
@@ -223,11 +240,13 @@ def _delete_topics(node: BrokerNode) -> Check:
         return admin.DeleteTopicsResponse.Response(entry.name, entry.topic_id, code)
 
     def check(handler: Handler) -> Handler:
-        inner = require_each(Op.DELETE, resource_of, "topics", "responses", reject)(handler)
+        inner = require_each(Op.DELETE, resource_of, "topics", "responses", simple(reject))(handler)
 
         async def checked(request: admin.DeleteTopicsRequest, call: RequestContext) -> Any:
             await node.refresh_catalog()
-            request.topics = request.topics or [request.Topic(name) for name in request.topic_names]
+            request.topics = request.topics or [
+                request.Topic(name) async for name in call.pacer.each(request.topic_names)
+            ]
             request.topic_names = []
             return await inner(request, call)
 
@@ -236,19 +255,19 @@ def _delete_topics(node: BrokerNode) -> Check:
     return check
 
 
-def _reject_markers(request: transactions.WriteTxnMarkersRequest, code: ErrorCode) -> Any:
+async def _reject_markers(request: transactions.WriteTxnMarkersRequest, code: ErrorCode, pacer: RequestPacer) -> Any:
     response = transactions.WriteTxnMarkersResponse
     return response(
         [
-            response.Marker(each.producer_id, build_partition_errors(each.topics, lambda *_: code))
-            for each in request.markers
+            response.Marker(each.producer_id, await pacer.partition_errors(each.topics, lambda *_: code))
+            async for each in pacer.each(request.markers)
         ]
     )
 
 
-def _reject_election(request: admin.ElectLeadersRequest, code: ErrorCode) -> Any:
+async def _reject_election(request: admin.ElectLeadersRequest, code: ErrorCode, pacer: RequestPacer) -> Any:
     # Version 0 has no top-level error code.
-    results = [_per_partition(PartitionOutcome)(topic, code) for topic in request.topic_partitions or ()]
+    results = await pacer.map_partitions(request.topic_partitions or (), lambda _, index: PartitionOutcome(index, code))
     return admin.ElectLeadersResponse(error_code=code, replica_election_results=results)
 
 
@@ -269,8 +288,8 @@ def api_permissions(node: BrokerNode) -> dict[type, Sequence[Check]]:
         connection.SaslHandshakeRequest: [any_client],
         connection.SaslAuthenticateRequest: [any_client],
         connection.DescribeAclsRequest: [require(Op.DESCRIBE, cluster)],
-        connection.CreateAclsRequest: [require(Op.ALTER, cluster, _reject_acl_creations)],
-        connection.DeleteAclsRequest: [require(Op.ALTER, cluster, _reject_acl_deletions)],
+        connection.CreateAclsRequest: [require(Op.ALTER, cluster, simple(_reject_acl_creations))],
+        connection.DeleteAclsRequest: [require(Op.ALTER, cluster, simple(_reject_acl_deletions))],
         records.ProduceRequest: [_produce],
         records.FetchRequest: [checked_by_handler],
         records.ListOffsetsRequest: [_each_topic(Op.DESCRIBE, _per_partition(records.ListOffsetsResponse.Partition))],
@@ -282,7 +301,9 @@ def api_permissions(node: BrokerNode) -> dict[type, Sequence[Check]]:
         admin.DescribeClusterRequest: [edit_response(_mask_cluster_operations)],
         admin.DescribeTopicPartitionsRequest: [edit_response(_mask_topic_operations), checked_by_handler],
         admin.CreateTopicsRequest: [
-            _each_topic(Op.CREATE, lambda each, code: admin.CreateTopicsResponse.Topic(each.name, error_code=code))
+            _each_topic(
+                Op.CREATE, simple(lambda each, code: admin.CreateTopicsResponse.Topic(each.name, error_code=code))
+            )
         ],
         admin.DeleteTopicsRequest: [_delete_topics(node)],
         admin.CreatePartitionsRequest: [
@@ -291,7 +312,7 @@ def api_permissions(node: BrokerNode) -> dict[type, Sequence[Check]]:
                 _TOPIC,
                 "topics",
                 "results",
-                lambda each, code: admin.CreatePartitionsResponse.Result(each.name, code),
+                simple(lambda each, code: admin.CreatePartitionsResponse.Result(each.name, code)),
             )
         ],
         admin.DescribeConfigsRequest: [
@@ -305,7 +326,9 @@ def api_permissions(node: BrokerNode) -> dict[type, Sequence[Check]]:
         admin.ListPartitionReassignmentsRequest: [require(Op.DESCRIBE, cluster)],
         groups.FindCoordinatorRequest: [_find_coordinator],
         groups.JoinGroupRequest: [
-            require(Op.READ, _GROUP, lambda _, code: groups.JoinGroupResponse(error_code=code, protocol_name=""))
+            require(
+                Op.READ, _GROUP, simple(lambda _, code: groups.JoinGroupResponse(error_code=code, protocol_name=""))
+            )
         ],
         groups.SyncGroupRequest: [read_group],
         groups.HeartbeatRequest: [read_group],
@@ -316,13 +339,13 @@ def api_permissions(node: BrokerNode) -> dict[type, Sequence[Check]]:
                 named(GROUP),
                 "groups",
                 "groups",
-                lambda name, code: groups.DescribeGroupsResponse.Group(code, name),
+                simple(lambda name, code: groups.DescribeGroupsResponse.Group(code, name)),
             ),
             edit_response(_mask_group_operations),
         ],
         groups.ListGroupsRequest: [list_describable(_GROUP, "groups")],
         groups.DeleteGroupsRequest: [
-            require_each(Op.DELETE, named(GROUP), "groups_names", "results", groups.DeleteGroupsResponse.Result)
+            require_each(Op.DELETE, named(GROUP), "groups_names", "results", simple(groups.DeleteGroupsResponse.Result))
         ],
         groups.OffsetCommitRequest: [require(Op.READ, _GROUP, _all_topic_errors), _each_topic(Op.READ)],
         groups.OffsetFetchRequest: [_offset_fetch],
@@ -346,7 +369,7 @@ def api_permissions(node: BrokerNode) -> dict[type, Sequence[Check]]:
                 named(TRANSACTIONAL_ID),
                 "transactional_ids",
                 "transaction_states",
-                lambda name, code: transactions.DescribeTransactionsResponse.TransactionState(code, name),
+                simple(lambda name, code: transactions.DescribeTransactionsResponse.TransactionState(code, name)),
             ),
             edit_response(_hide_transaction_topics),
         ],

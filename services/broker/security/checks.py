@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeAlias
 
+from services.broker.api.pacing import RequestPacer
 from services.broker.api.route import RequestContext, UnackedRequestError
 from services.broker.errors import ErrorCode
 from services.broker.security.operations import CLUSTER, DENIAL_CODES, Operation
@@ -13,8 +14,12 @@ Check: TypeAlias = Callable[[Handler], Handler]
 Resource: TypeAlias = tuple[str, str | None]
 """A resource type and a name. None stands for all resources of the type."""
 ResourceOf: TypeAlias = Callable[[Any], Resource]
-Rejection: TypeAlias = Callable[[Any, ErrorCode], Any]
+Rejection: TypeAlias = Callable[[Any, ErrorCode, RequestPacer], Awaitable[Any]]
 """Builds the response to a denied request, or the response entry for a denied entry of a request."""
+ResponseEdit: TypeAlias = Callable[[Any, Any, ClientSession, RequestPacer], Awaitable[None]]
+
+UNPACED_ENTRIES_MAX = 100
+"""The number of entries up to which a request is checked without a coroutine, which matters for Produce."""
 
 
 def named(kind: str, field: str = "") -> ResourceOf:
@@ -32,7 +37,16 @@ def any_client(handler: Handler) -> Handler:
     return handler
 
 
-def top_level_error(request: Any, code: ErrorCode) -> Any:
+def simple(build: Callable[[Any, ErrorCode], Any]) -> Rejection:
+    """Returns the rejection for a function that does not loop over the request."""
+
+    async def reject(entry: Any, code: ErrorCode, _: RequestPacer) -> Any:
+        return build(entry, code)
+
+    return reject
+
+
+async def top_level_error(request: Any, code: ErrorCode, _: RequestPacer) -> Any:
     """Returns a response that has only an error code."""
     return request.response(error_code=code)
 
@@ -45,7 +59,7 @@ def require(operation: Operation, resource_of: ResourceOf, reject: Rejection = t
             kind, name = resource_of(request)
             if session_of(call).authorize(operation, kind, name):
                 return await handler(request, call)
-            return reject(request, DENIAL_CODES[kind])
+            return await reject(request, DENIAL_CODES[kind], call.pacer)
 
         return checked
 
@@ -59,20 +73,24 @@ def require_each(operation: Operation, resource_of: ResourceOf, entries: str, re
 
     def check(handler: Handler) -> Handler:
         def checked(request: Any, call: RequestContext) -> Awaitable[Any]:
-            session = session_of(call)
-            for entry in getattr(request, entries):
+            session, requested = session_of(call), getattr(request, entries)
+            if len(requested) > UNPACED_ENTRIES_MAX:
+                return handle_allowed(request, call)
+            for entry in requested:
                 if not session.allows(operation, *resource_of(entry)):
                     return handle_allowed(request, call)
             return handler(request, call)
 
         async def handle_allowed(request: Any, call: RequestContext) -> Any:
             allowed, errors = [], []
-            for entry in getattr(request, entries):
+            async for entry in call.pacer.each(getattr(request, entries)):
                 kind, name = resource_of(entry)
                 if session_of(call).authorize(operation, kind, name):
                     allowed.append(entry)
                 else:
-                    errors.append(reject(entry, DENIAL_CODES[kind]))
+                    errors.append(await reject(entry, DENIAL_CODES[kind], call.pacer))
+            if not errors:
+                return await handler(request, call)
             setattr(request, entries, allowed)
 
             def add_errors(response: Any) -> Any:
@@ -92,13 +110,13 @@ def require_each(operation: Operation, resource_of: ResourceOf, entries: str, re
     return check
 
 
-def edit_response(edit: Callable[[Any, Any, ClientSession], None]) -> Check:
-    """Returns a check that calls `edit(request, response, session)` before the response is sent."""
+def edit_response(edit: ResponseEdit) -> Check:
+    """Returns a check that calls `edit(request, response, session, pacer)` before the response is sent."""
 
     def check(handler: Handler) -> Handler:
         async def checked(request: Any, call: RequestContext) -> Any:
             response = await handler(request, call)
-            edit(request, response, session_of(call))
+            await edit(request, response, session_of(call), call.pacer)
             return response
 
         return checked
@@ -109,8 +127,10 @@ def edit_response(edit: Callable[[Any, Any, ClientSession], None]) -> Check:
 def list_describable(resource_of: ResourceOf, results: str) -> Check:
     """Returns a check that omits the resources that the client may not describe from the response's list `results`."""
 
-    def omit(_: object, response: Any, session: ClientSession) -> None:
+    async def omit(_: object, response: Any, session: ClientSession, pacer: RequestPacer) -> None:
         listed = getattr(response, results)
-        listed[:] = [each for each in listed if session.allows(Operation.DESCRIBE, *resource_of(each))]
+        listed[:] = [
+            each async for each in pacer.each(listed) if session.allows(Operation.DESCRIBE, *resource_of(each))
+        ]
 
     return edit_response(omit)

@@ -46,6 +46,8 @@ def reported_replicas(topic: Topic, number: int, replicas: Sequence[int], leader
 
 def assignment_validation_error(assigned: Sequence[int], brokers: Collection[int]) -> str:
     """Returns why an assignment is invalid, or an empty string if it is valid."""
+    if len(assigned) > len(brokers):
+        return f"A partition cannot have {len(assigned)} replicas: the brokers are {sorted(brokers)}."
     if assigned and len(set(assigned)) == len(assigned) and set(assigned) <= set(brokers):
         return ""
     return f"Partitions cannot be assigned to {list(assigned)}: the brokers are {sorted(brokers)}."

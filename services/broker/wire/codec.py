@@ -32,6 +32,10 @@ class MalformedMessage(ValueError):
     """The bytes are not a valid message of the expected type and version."""
 
 
+class TooManyElements(MalformedMessage):
+    """A message has more array elements and tagged fields than the limit."""
+
+
 class Versions(NamedTuple):
     """The inclusive range of Kafka API versions in which a message field is present."""
 
@@ -98,17 +102,17 @@ class KafkaRequest(KafkaMessage, Generic[MessageT_co]):
 
 
 ELEMENTS_MAX = 2_000_000
-"""The maximum number of array elements per message. Each non-numeric element counts as ELEMENT_WEIGHT."""
+"""The maximum number of array elements and tagged fields per message."""
 ELEMENT_WEIGHT = 8
-"""The weight of a non-numeric array element towards ELEMENTS_MAX. A numeric element counts as 1."""
+"""The weight of a non-numeric array element towards ELEMENTS_MAX. Others count as 1."""
 COPY_BYTES_MAX = 4096
 """The largest buffer that the encoder copies. It includes longer buffers by reference."""
 
 
-def decode(kind: type[MessageT], data: memoryview, version: int) -> MessageT:
+def decode(kind: type[MessageT], data: memoryview, version: int, elements_max: int = ELEMENTS_MAX) -> MessageT:
     """Decodes a complete message. Raises MalformedMessage."""
     try:
-        message, end = _compile_decoder(kind, version)(data)
+        message, end = _compile_decoder(kind, version)(data, elements_max)
     except (struct.error, IndexError, UnicodeDecodeError) as error:
         raise MalformedMessage(f"{kind.__name__} of version {version}: {error}") from error
     # The generated decoders do not detect a truncated last string or buffer; this check does.
@@ -235,6 +239,7 @@ class _SourceBuilder:
             "numbers": _array_struct,
             "read_varint": _read_varint,
             "refuse": _raise_malformed,
+            "TooManyElements": TooManyElements,
         }
 
     def add(self, *lines: str) -> None:
@@ -275,12 +280,12 @@ def _group_fields_by_format(kind: type[KafkaMessage], version: int) -> Iterator[
 
 
 @cache
-def _compile_decoder(kind: type[KafkaMessage], version: int) -> Callable[[memoryview], tuple[object, int]]:
+def _compile_decoder(kind: type[KafkaMessage], version: int) -> Callable[[memoryview, int], tuple[object, int]]:
     """Generates the decoder, which returns a message and the position of its end."""
-    source = _SourceBuilder("def function(data):", kind, version)
+    source = _SourceBuilder("def function(data, elements_max):", kind, version)
     source.add("position = elements = 0")
     source.add(f"return {_emit_read_message(source, kind)}, position")
-    return cast("Callable[[memoryview], tuple[object, int]]", source.compile())
+    return cast("Callable[[memoryview, int], tuple[object, int]]", source.compile())
 
 
 def _emit_read(source: _SourceBuilder, hint: object) -> str:
@@ -327,12 +332,18 @@ def _emit_read_numbers(source: _SourceBuilder, formats: str, count: int) -> list
     return names
 
 
+def _emit_count_elements(source: _SourceBuilder, count: str) -> None:
+    source.add(f"elements += {count}")
+    with source.block("if elements > elements_max:"):
+        source.add("raise TooManyElements('too many array elements')")
+
+
 def _emit_read_array(source: _SourceBuilder, element: object, length: str, value: str) -> None:
     number = _wire_type(element).format
     is_weighted = number is None or element == PartitionIndex
-    source.add(f"elements += {length} * {ELEMENT_WEIGHT}" if is_weighted else f"elements += {length}")
-    with source.block(f"if {length} > len(data) - position or elements > {ELEMENTS_MAX}:"):
+    with source.block(f"if {length} > len(data) - position:"):
         source.add(f"refuse(f'an array of {{{length}}} elements')")
+    _emit_count_elements(source, f"{length} * {ELEMENT_WEIGHT}" if is_weighted else length)
     if number is not None and len(number) == 1:
         layout = source.new_variable()
         source.add(f"{layout} = numbers({number!r}, {length})")
@@ -364,6 +375,7 @@ def _emit_skip_tagged_fields(source: _SourceBuilder) -> None:
     with source.block("if data[position - 1]:"):
         count, size = source.new_variable(), source.new_variable()
         source.add(f"{count}, position = read_varint(data, position - 1)")
+        _emit_count_elements(source, count)
         with source.block(f"for _ in range({count}):"):
             source.add("_, position = read_varint(data, position)", f"{size}, position = read_varint(data, position)")
             source.add(f"position += {size}")

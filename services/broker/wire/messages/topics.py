@@ -1,7 +1,6 @@
 """Structures that several messages share."""
 
-from collections.abc import Callable, Iterable
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
 from services.broker.wire.codec import Int16, Int32, KafkaMessage, PartitionIndex
 
@@ -32,17 +31,3 @@ class PartitionOutcome(KafkaMessage):
 
 TopicPartitions = ByTopic[PartitionIndex]
 TopicErrors = ByTopic[PartitionError]
-
-
-def build_partition_errors(topics: Iterable[ByTopic[Any]], error_of: Callable[[str, int], int]) -> list[TopicErrors]:
-    """Returns the error code that `error_of(topic, partition)` gives for each partition of a request."""
-
-    def make_entry(topic: str, number: int) -> PartitionError:
-        return PartitionError(number, error_of(topic, number))
-
-    return [
-        ByTopic(
-            topic.name, [make_entry(topic.name, getattr(each, "partition_index", each)) for each in topic.partitions]
-        )
-        for topic in topics
-    ]

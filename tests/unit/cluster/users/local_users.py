@@ -1,6 +1,6 @@
 """A user store in memory, for tests of the protocols that use it."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from cluster.users.access import AccessControl
@@ -9,6 +9,7 @@ from cluster.users.directory import Directory
 from cluster.users.logins import PasswordLogins
 from cluster.users.passwords import HASHES, make_verifier
 from cluster.users.records import Grant
+from cluster.users.store import Edit
 from runtime import Clock
 from runtime.real import SystemRandomness
 
@@ -28,13 +29,20 @@ class LocalUsers:
     def commit(self, edit: Callable[[Change], T], scope: str = "") -> T:
         change = Change(self.directory, SystemRandomness(), scope)
         result = edit(change)
+        self._install(change)
+        return result
+
+    def _install(self, change: Change) -> None:
         values = {**self.directory.values, **change.writes}
         self.directory = Directory({key: value for key, value in values.items() if value is not None}, self.directory)
         self.access.install(self.directory)
-        return result
 
-    async def change(self, edit: Callable[[Change], T], *, actor: str) -> tuple[T, list[str]]:
-        return self.commit(edit, self.access.service), []
+    async def change(self, edit: Edit[T], *, actor: str) -> tuple[T, list[str]]:
+        change = Change(self.directory, SystemRandomness(), self.access.service)
+        edited = edit(change)
+        result = await edited if isinstance(edited, Awaitable) else edited
+        self._install(change)
+        return result, []
 
     def set_user(self, name: str, *grants: Grant) -> None:
         """Adds a user if necessary, and replaces its grants."""

@@ -53,7 +53,7 @@ class Broker:
 
     def __init__(self, node: BrokerNode) -> None:
         self.node, self.users, config = node, LocalUsers("broker", LoopClock()), BrokerSection()
-        coordinator = GroupCoordinator(node, GroupSettings())
+        self.coordinator = coordinator = GroupCoordinator(node, GroupSettings())
         apis = (
             *(api(node, config) for api in (ConfigsApi, TopicsApi)),
             *(api(node, coordinator) for api in (GroupOffsetsApi, GroupsApi)),
@@ -63,7 +63,8 @@ class Broker:
             ReplicasApi(node, "data", no_pending_copies),
             TransactionsApi(node, TransactionCoordinator(node)),
         )
-        routes, sessions = protect_routes([each for api in apis for each in discover_routes(api)], node, self.users)
+        self.unprotected_routes = [each for api in apis for each in discover_routes(api)]
+        routes, sessions = protect_routes(self.unprotected_routes, node, self.users)
         self.port = KafkaPort(
             None, "h:1", "clients", routes, frame_max=1 << 20, idle_s_max=600, connections_max=999, new_session=sessions
         )
