@@ -8,6 +8,7 @@ from contextlib import ExitStack, contextmanager
 from types import FrameType
 from typing import Literal
 
+from net.http.address import is_wildcard_address
 from orrery import layout, processes
 from orrery.errors import OperatorError
 from orrery.owned_files import find_conflicts, hide_from_git
@@ -56,6 +57,8 @@ def up(
             "Add --secure, or --insecure to accept that.",
             code=2,
         )
+    if is_wildcard_address(host):
+        raise OperatorError(f"--host {host} is not an address that clients can connect to; name one interface", code=2)
     wanted, changes = layout.parse_services(services), parse_settings(settings)
     directory.create()
     if conflicts := find_conflicts(directory.root):

@@ -143,6 +143,7 @@ def test_a_directory_that_cannot_be_made_is_named(cluster: Cluster, capsys: Capt
     [
         (("--services", "kv,nope"), "there is no service 'nope'; there are: kv"),
         (("--host", "0.0.0.0"), "or --insecure"),
+        (("--host", "::", "--insecure"), "name one interface"),
         (("--port-base", "65530"), "leaves too few ports"),
         (("--set", "kv.engin=lsm"), "--set kv.engin=lsm: unknown key; known here: kv.added_members, kv.advertise"),
         (("--set", "kv.engine=tape"), "there are: memory, lsm, btree"),
