@@ -10,14 +10,17 @@ from cluster.replica.batching import encoded_size, pop_batch
 from cluster.replica.interface import Overloaded, ReplicaError
 from runtime.tasks import TaskScope, wait_for_event
 from services.documents.execution.store import Store, Unavailable, routing_key
+from services.documents.expressions.program import count_copies
 from services.documents.model.tables import Table
 from services.documents.model.writes import Write
 from services.documents.state.records import Outcome
 from services.documents.state.writes import SUCCESS, NumberedWrite, WriteBatch
 
 BATCH_WRITES_MAX = 256
-SEARCH_WEIGHT_BYTES = 16 << 10
-"""The weight of a `contains` in the size of a batch. Each can search a whole item, and a batch applies in one step."""
+TRAVERSAL_WEIGHT_BYTES = 16 << 10
+"""The weight of a `contains`, or of a copied attribute, in the size of a batch. Each can traverse a whole item, and a
+batch applies in one step.
+"""
 QUEUE_WRITES_MAX = 8192
 COMMIT_SIBLINGS_MIN = 6
 """The number of concurrent writes to a shard from which a batch waits for more, like PostgreSQL's `commit_siblings`."""
@@ -125,7 +128,8 @@ def _write_size(queued: _QueuedWrite) -> int:
     write = queued.write
     if not (write.actions or write.condition):
         return len(write.item) + len(write.key)
-    return encoded_size(write) + SEARCH_WEIGHT_BYTES * sum(step.op == "contains" for step in write.condition)
+    traversals = sum(step.op == "contains" for step in write.condition) + sum(map(count_copies, write.actions))
+    return encoded_size(write) + TRAVERSAL_WEIGHT_BYTES * traversals
 
 
 def _fail(writes: list[_QueuedWrite], error: ReplicaError) -> None:

@@ -44,6 +44,14 @@ def value_step(value: Value) -> Step:
     return Step("value", value=value)
 
 
+def count_copies(action: Action) -> int:
+    """Returns how many stored values an action copies, apart from the value that it replaces and from numbers."""
+    if not action.operand or action.operand[-1].op in ("+", "-"):
+        return 0
+    paths = [step.path for step in action.operand if step.op == "path"]
+    return len(paths) - (action.path in paths)
+
+
 def join(op: str, programs: list[Program]) -> Program:
     """Combines conditions with AND or OR. The empty program is the condition that is always true."""
     steps = [step for program in programs for step in program]

@@ -7,10 +7,12 @@ from msgspec import Struct
 from cluster.replica.commands import Command, Steps
 from runtime.pacing import CooperativeYielder
 from services.documents.expressions.evaluation import evaluation_cost_us
+from services.documents.expressions.program import count_copies
 from services.documents.model.errors import RequestError
 from services.documents.model.items import count_values
 from services.documents.model.keys import ID_BYTES, ROUTING_BYTES
 from services.documents.model.tables import Table
+from services.documents.model.values import ITEM_BYTES_MAX
 from services.documents.model.writes import Write, evaluate
 from services.documents.state import records
 from services.documents.state.records import Change, Decision, Lock, Outcome, Receipt, Transaction
@@ -63,7 +65,8 @@ def _evaluate(state: ItemShard, write: Write, old: bytes | None) -> Outcome:
 def _cost_us(write: Write, old: bytes | None) -> int:
     """Returns the estimated time to evaluate a write."""
     steps = len(write.condition) + sum(1 + len(action.operand) for action in write.actions)
-    return evaluation_cost_us(steps, len(old or b"")) if steps else 1
+    copied_bytes = min(sum(map(count_copies, write.actions)) * len(old or b""), ITEM_BYTES_MAX)
+    return evaluation_cost_us(steps, len(old or b"")) + copied_bytes // 8 if steps else 1
 
 
 def _is_plain_put(each: NumberedWrite) -> bool:

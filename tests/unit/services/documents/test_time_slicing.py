@@ -12,6 +12,7 @@ from services.documents.expressions import evaluation
 from services.documents.expressions.program import Step, path_step, value_step
 from services.documents.model import operations, tables, writes
 from services.documents.model.items import decode_item
+from services.documents.state.writes import WriteBatch
 from tests.unit.services.documents.local_store import store_loop  # noqa: F401
 from tests.unit.services.documents.test_document_model import KEY, filled_store, number, read_pages
 
@@ -109,6 +110,21 @@ def test_a_set_lookup_equals_the_in_operator():
         assert evaluation.matches(evaluation.optimize_filter(condition), item) == evaluation.matches(condition, item)
     condition = (path_step("a"), *(value_step(number(each)) for each in range(100)), Step("IN", 101))
     assert len(evaluation.optimize_filter(condition)) == 3
+
+
+@pytest.mark.parametrize(
+    ("assignment", "batch_sizes"),
+    [("c{0} = list_append(l, l)", [1] * 5), ("n{0} = a + a", [5]), ("l{0} = list_append(l{0}, [1])", [5])],
+)
+def test_updates_that_copy_attributes_do_not_share_a_batch(monkeypatch, assignment, batch_sizes):
+    store, sizes, apply = filled_store(), [], WriteBatch.apply
+    monkeypatch.setattr(
+        WriteBatch, "apply", lambda self, state: (sizes.append(len(self.writes)), apply(self, state))[1]
+    )
+    update = "UPDATE things SET " + ", ".join(map(assignment.format, range(40)))
+    statements = [{"Statement": f"{update} WHERE p = 'x' AND s = {each}"} for each in range(5)]
+    store.call("BatchExecuteStatement", Statements=statements)
+    assert sizes == batch_sizes
 
 
 def test_many_expressions_are_parsed_in_a_thread():
