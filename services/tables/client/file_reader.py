@@ -27,6 +27,8 @@ from services.tables.client.projection import Projection, index_by_id
 
 ALL_ROWS = AlwaysTrue()
 BATCH_ROWS = 65_536
+BATCH_BYTES = 16 << 20
+"""The uncompressed size of a batch of large rows, according to the mean size in their row group."""
 
 
 class ReadCounts(Struct, kw_only=True):
@@ -120,7 +122,9 @@ class FileReader:
         counts.bytes += sum(groups[index].column(leaf).total_compressed_size for index in selected for leaf in leaves)
         first_rows = [0, *accumulate(group.num_rows for group in groups)]
         for index in selected:
-            batches = file.reader.iter_batches(BATCH_ROWS, [index], column_indices=leaves, use_threads=False)
+            size = sum(groups[index].column(leaf).total_uncompressed_size for leaf in leaves)
+            rows = max(1, min(BATCH_ROWS, BATCH_BYTES * groups[index].num_rows // max(1, size)))
+            batches = file.reader.iter_batches(rows, [index], column_indices=leaves, use_threads=False)
             yield from _number(batches, first_rows[index])
 
     def _translate(

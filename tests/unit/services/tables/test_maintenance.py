@@ -67,6 +67,14 @@ def test_compaction_keeps_the_rows_of_a_concurrent_append_and_of_an_older_schema
     assert (summary.operation.value, summary["total-records"], summary["total-data-files"]) == ("replace", "11", "2")
 
 
+def test_large_rows_are_read_in_small_batches_and_keep_their_positions(table, monkeypatch):
+    monkeypatch.setattr("services.tables.client.file_reader.BATCH_BYTES", 1)
+    delete_rows(table, monkeypatch, file=append(table, 1, 2, 3), positions=[1])
+    scan = Scan(table.metadata, table.io)
+    (task,) = scan.tasks
+    assert [batch["id"].to_pylist() for batch in scan.read(task, ["id"]) if len(batch)] == [[1], [3]]
+
+
 def test_compaction_applies_deletes(table, monkeypatch):
     files = fill(table)
     delete_rows(table, monkeypatch, file=files[0], positions=[1])
