@@ -7,6 +7,7 @@ behind or being rebuilt. A scroll keeps its snapshots on the node that opened it
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from math import inf
 from typing import Any, Literal, cast
 
 import grpc
@@ -42,6 +43,7 @@ KEEP_ALIVE_S_MAX = 86_400
 INLINE_COST_MAX = 500_000
 """The most postings that a search on the event loop may read, which takes up to about 10 ms."""
 INLINE_TIMEOUT_S = 0.02
+SHARD_PAGE_BYTES_MIN = 1 << 20
 TIMEOUT = "timeout_exception"
 
 
@@ -115,6 +117,7 @@ class _Cursor(Struct, eq=False):
     mapping: Mapping
     opened: tuple[_TimedSnapshot, ShardSearch] | None = None
     offset: int = 0
+    source_bytes_max: float = inf
     result: ShardResult | None = None
     error: SearchError | None = None
 
@@ -128,6 +131,11 @@ class Scroll(Struct, eq=False):
     keep_alive_s: float = 0.0
     expires_s: float = 0.0
     lock: asyncio.Lock | None = None
+
+    def limit_pages(self, source_bytes_max: int) -> None:
+        """Shortens pages of large documents. Every match is still returned once, but not in order across shards."""
+        for cursor in self.cursors:
+            cursor.source_bytes_max = max(SHARD_PAGE_BYTES_MIN, source_bytes_max // len(self.cursors))
 
 
 class ShardSelection(Struct, frozen=True):
@@ -314,7 +322,7 @@ class Searches:
                 await asyncio.sleep(0)
             snapshot.deadline_s = self._now_s() + timeout_s
             with self.rounds.on_thread():
-                return await self._indexes.run(partial(search.execute, cursor.offset))
+                return await self._indexes.run(partial(search.execute, cursor.offset, cursor.source_bytes_max))
         except QueryFailed:
             self._feeder.verify(cursor.key)
             raise

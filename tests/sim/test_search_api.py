@@ -53,11 +53,33 @@ def test_a_parameter_applies_to_every_batch_and_every_search():
         search = [{}, {"aggs": {"a": {"max": {"field": "year"}}}}]
         responses = (await succeed(call, "POST", "/books/_msearch?typed_keys", *search * 2))["responses"]
         assert [[*each["aggregations"]] for each in responses] == [["max#a"]] * 2
-        with patch.object(searches, "BATCH_DOCUMENTS", 2):
-            assert (await succeed(call, "POST", "/books/_delete_by_query?refresh", EVERYTHING))["batches"] == 3
+        await assert_rejected(call, "scroll_size", "POST", "/books/_delete_by_query?scroll_size=0", EVERYTHING)
+        deleted = await succeed(call, "POST", "/books/_delete_by_query?refresh&scroll_size=2", EVERYTHING)
+        assert deleted["batches"] == 3
         assert await count(call, "books") == 0
 
     run_client(steps)
+
+
+def test_a_change_by_query_takes_smaller_batches_of_large_documents():
+    async def steps(call):
+        await succeed(call, "PUT", "/books", {"settings": {"number_of_shards": 3}, "mappings": {"dynamic": False}})
+        lines = [line for at in range(40) for line in ({"index": {"_id": at}}, {"text": "x" * 100 * at})]
+        await succeed(call, "POST", "/books/_bulk?refresh", *lines)
+        assert (await call("GET", "/books/_search?size=40"))[0] == 429
+        updated = await succeed(call, "POST", "/books/_update_by_query?refresh")
+        assert (updated["updated"], updated["batches"] > 1) == (40, True)
+        found = await succeed(call, "GET", "/books/_search?size=40&version&_source=false")
+        assert [each["_version"] for each in found["hits"]["hits"]] == [2] * 40
+        deleted = await succeed(call, "POST", "/books/_delete_by_query?refresh&scroll_size=4", EVERYTHING)
+        assert (deleted["deleted"], await count(call, "books")) == (40, 0)
+
+    with (
+        patch("services.search.execution.hits.HITS_BYTES_MAX", 10_000),
+        patch("services.search.searches.SHARD_PAGE_BYTES_MIN", 1),
+        patch.object(searches, "BATCH_BYTES", 9000),
+    ):
+        run_client(steps)
 
 
 def test_unsupported_parameters_and_options_are_rejected_before_any_change():

@@ -26,12 +26,13 @@ from services.search.searches import KEEP_ALIVE_S_MAX, SCROLLS_MAX, Scroll, Scro
 
 MSEARCH_ITEMS_MAX = 1000
 INLINE_BODY_BYTES_MAX = 4096
-BATCH_DOCUMENTS = 1000
+BATCH_DOCUMENTS, BATCH_BYTES = 1000, 16 << 20
+"""The limits of one batch of a deletion or an update by query."""
 _SEARCH = Expansion()
 _CHANGE = Expansion(states=("open",), is_strict=True)
 _CHANGE_HINTS = (
     "batched_reduce_size cancel_after_time_interval ccs_minimize_roundtrips max_concurrent_shard_requests "
-    "pre_filter_shard_size request_cache requests_per_second scroll scroll_size search_timeout search_type slices stats"
+    "pre_filter_shard_size request_cache requests_per_second scroll search_timeout search_type slices stats"
 )
 """The URL parameters that only tune a deletion or an update by query. They have no effect."""
 _NODE_PREFERENCES = ("_local", "_only_local", "_prefer_nodes", "_primary", "_primary_first", "_replica_first")
@@ -107,7 +108,7 @@ class SearchApi:
         rest.add("GET POST", "/_count /{index}/_count", self.count, query)
         rest.add("GET POST", "/_search/scroll /_search/scroll/{name}", self.scroll, "scroll scroll_id")
         rest.add("DELETE", "/_search/scroll /_search/scroll/{name}", self.clear_scroll, "scroll_id")
-        change = f"{query} {EXPANSION_PARAMETERS} conflicts max_docs preference refresh wait_for_completion"
+        change = f"{query} {EXPANSION_PARAMETERS} conflicts max_docs preference refresh scroll_size wait_for_completion"
         change += f" {_CHANGE_HINTS}"
         rest.add("POST", "/{index}/_delete_by_query", self.delete_by_query, change)
         rest.add("POST", "/{index}/_update_by_query", self.update_by_query, change)
@@ -121,6 +122,7 @@ class SearchApi:
         default: Expansion = _SEARCH,
         *,
         is_scroll: bool = False,
+        page_bytes_max: int = 0,
     ) -> tuple[Scroll, Any]:
         catalog, joined = await self._searches.rounds.join(index)
         expansion = call.expansion(default, None if options is call.options else options.unread)
@@ -135,6 +137,8 @@ class SearchApi:
         search = await self._searches.prepare(targets, body, shards, is_large=is_large, is_strict=expansion.is_strict)
         if is_scroll and (search.plan.page.start or not search.plan.page.size):
             raise SearchError(INVALID, "a scroll cannot have [from] or a [size] of 0")
+        if page_bytes_max:
+            search.limit_pages(page_bytes_max)
         timeout_s = self._searches.timeout_s
         if body.get("timeout") not in (None, -1, "-1"):
             timeout_s = min(timeout_s, parse_seconds(as_text(body["timeout"])))
@@ -221,7 +225,8 @@ class SearchApi:
         )
         if body.unread.get("query") is None and (action == "delete" or "query" in body.unread):
             raise SearchError(INVALID, "query is missing")
-        request = {"query": body.get("query"), "size": BATCH_DOCUMENTS, "_source": action != "delete", "sort": ["_doc"]}
+        size = min(call.options.integer("scroll_size", BATCH_DOCUMENTS, 1), BATCH_DOCUMENTS)
+        request = {"query": body.get("query"), "size": size, "_source": action != "delete", "sort": ["_doc"]}
         body.finish("timeout", "max_docs")
         call.options.unread["allow_partial_search_results"] = False
         request |= {"seq_no_primary_term": True, "track_total_hits": True}
@@ -230,7 +235,9 @@ class SearchApi:
             if "*" not in name and not name.startswith(("-", "_")):
                 call.caller.reject_denied_alias("write", name)
         search = replace(call, caller=call.caller.with_denials_of("write"))
-        scroll, page = await self._start(search, index, request, call.options, _CHANGE, is_scroll=True)
+        scroll, page = await self._start(
+            search, index, request, call.options, _CHANGE, is_scroll=True, page_bytes_max=BATCH_BYTES
+        )
         counts = {
             "total": min(remaining, page["hits"]["total"]["value"]),
             "updated": 0,

@@ -1,6 +1,7 @@
 """Encodes the hits of one shard, and merges the hits of several shards."""
 
 from functools import cache, partial
+from math import inf
 from operator import attrgetter
 from typing import Any
 
@@ -93,8 +94,16 @@ def _apply_options(
         ]
 
 
-def fetch_hits(snapshot: Snapshot, index: str, mapping: Mapping, page: Page, total: int, matches: list[Ranked]) -> Hits:
-    """Reads and encodes the documents of the matches."""
+def fetch_hits(
+    snapshot: Snapshot,
+    index: str,
+    mapping: Mapping,
+    page: Page,
+    total: int,
+    matches: list[Ranked],
+    source_bytes_max: float = inf,
+) -> Hits:
+    """Reads and encodes the documents of the matches. It stops after the one that reaches `source_bytes_max`."""
     if not matches:
         return Hits(total, None, [])
     hits, size, has_options = [], 0, page != Page(page.start, page.size)
@@ -110,6 +119,8 @@ def fetch_hits(snapshot: Snapshot, index: str, mapping: Mapping, page: Page, tot
                 "circuit_breaking_exception", f"the hits exceed {HITS_BYTES_MAX} bytes; reduce [size]", 429
             )
         hits.append(Hit(match.values, encoded))
+        if (source_bytes_max := source_bytes_max - len(document.source)) <= 0:
+            break
     return Hits(total, max([match.score for match in matches if match.score is not None], default=None), hits)
 
 

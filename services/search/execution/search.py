@@ -45,8 +45,11 @@ class ShardSearch:
             return inf
         return self._snapshot.cost(self._query) * (1 + len(aggregations))
 
-    def execute(self, offset: int = 0) -> ShardResult:
-        """Returns `from + size` hits that start at `offset`, and the aggregations if `offset` is 0."""
+    def execute(self, offset: int = 0, source_bytes_max: float = inf) -> ShardResult:
+        """Returns `from + size` hits that start at `offset`, and the aggregations if `offset` is 0.
+
+        The hits end early if their sources reach `source_bytes_max`.
+        """
         plan = self._plan
         end = offset + plan.page.start + plan.page.size
         if end > self._ranking[0]:
@@ -55,7 +58,9 @@ class ShardSearch:
             count_max = COUNT_NONE if plan.total_max is None else plan.total_max
             self._ranking = (limit, *rank(self._snapshot, self._query, plan.page, limit, count_max))
         _, total, matches = self._ranking
-        hits = fetch_hits(self._snapshot, plan.index, self._mapping, plan.page, total, matches[offset:end])
+        hits = fetch_hits(
+            self._snapshot, plan.index, self._mapping, plan.page, total, matches[offset:end], source_bytes_max
+        )
         if offset or not plan.aggregations:
             return ShardResult(hits)
         return ShardResult(
