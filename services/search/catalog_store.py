@@ -1,12 +1,14 @@
 """Validates changes of the catalog and commits them with compare-and-swap."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
+from cluster.replica import NoLeader, ReplicaError
 from cluster.replica.state import ReplicatedState
 from runtime import Runtime
 from services.search.catalog import Catalog, ChangeCatalog, Index, ReadCatalog
@@ -124,6 +126,8 @@ class CatalogStore:
         self._runtime = runtime
         self._reject_reason = reject_reason
         self._lock = asyncio.Lock()
+        self._failures = 0
+        self._failure_reason = ""
         self._mappings: dict[int, tuple[int, Mapping]] = {}
 
     async def read(self, *, fresh: bool = True) -> Catalog:
@@ -142,9 +146,23 @@ class CatalogStore:
         if reason := self._reject_reason():
             raise SearchError("cluster_block_exception", f"blocked by: [TOO_MANY_REQUESTS/12/{reason}]", 429)
 
+    @asynccontextmanager
+    async def _exclusive_change(self) -> AsyncIterator[None]:
+        """Serializes changes. If replication fails, the queued changes also fail, because each would wait again."""
+        earlier = self._failures
+        async with self._lock:
+            if self._failures != earlier:
+                raise NoLeader(f"an earlier change of the catalog failed: {self._failure_reason}")
+            try:
+                yield
+            except ReplicaError as error:
+                self._failures += 1
+                self._failure_reason = str(error)
+                raise
+
     async def change(self, edit: Callable[[Catalog], None]) -> Catalog:
         """Calls `edit` on a copy of the catalog, and commits and returns the copy. It is retried after a conflict."""
-        async with self._lock:
+        async with self._exclusive_change():
             for attempt in range(ATTEMPTS_MAX):
                 old = await self.read()
                 new = Catalog(old.version + 1, dict(old.indexes), dict(old.templates))

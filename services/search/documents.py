@@ -35,6 +35,11 @@ INLINE_VALIDATION_BYTES_MAX = 16 << 10
 FAILURES = (SearchError, ReplicaError, IndexBusy, QueryFailed)
 """The exceptions that `to_search_error` converts."""
 CONFLICT = "version_conflict_engine_exception"
+UNAVAILABLE = "unavailable_shards_exception"
+
+
+class _ReplicationFailed(SearchError):
+    """The client's error for a `ReplicaError`."""
 
 
 def to_search_error(error: Exception, *, is_write: bool = False) -> SearchError:
@@ -44,8 +49,9 @@ def to_search_error(error: Exception, *, is_write: bool = False) -> SearchError:
     if isinstance(error, QueryFailed):
         return SearchError(QUERY_SHARD, str(error))
     if isinstance(error, ReplicaError) and not (is_write and error.definite):
-        return SearchError("unavailable_shards_exception", str(error), 503)
-    return SearchError("rejected_execution_exception", str(error), 429)
+        return _ReplicationFailed(UNAVAILABLE, str(error), 503)
+    kind = _ReplicationFailed if isinstance(error, ReplicaError) else SearchError
+    return kind("rejected_execution_exception", str(error), 429)
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,11 +208,17 @@ class DocumentStore:
         return sum(await asyncio.gather(*map(refresh_shard, keys)))
 
     async def execute(self, operations: list[Operation], caller: Caller, *, refresh: bool) -> None:
-        """Sets the outcome or the error of each operation. Operations on one document are applied in order."""
+        """Sets the outcome or the error of each operation. Operations on one document are applied in order.
+
+        After a failure of replication, the operations that have not started fail, because each would wait again.
+        """
         for first_attempt in _independent_runs([each for each in operations if each.error is None]):
             run = first_attempt
             for attempt in range(ATTEMPTS_MAX):
                 await self._execute_run(run, caller, refresh)
+                if failed := next((each.error for each in run if isinstance(each.error, _ReplicationFailed)), None):
+                    _fail(operations, IndexBusy(f"an earlier operation failed: {failed}"))
+                    return
                 run = [
                     each
                     for each in run
@@ -236,6 +248,9 @@ class DocumentStore:
                     if catalog.single(name, caller, "write") is None and name in creating:
                         catalog = await self._catalog.create(name, {}, caller, if_missing=True)
                     resolved[name] = catalog.single(name, caller, "write") or index_not_found(name)
+                except ReplicaError as error:
+                    _fail(consecutive, error)
+                    return _fail(run, IndexBusy(f"the creation of the index [{name}] failed: {error}"))
                 except FAILURES as error:
                     resolved[name] = error
             if isinstance(index := resolved[name], Exception):

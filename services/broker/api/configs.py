@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TypeAlias
 
+from services.broker.api.catalog_changes import CatalogChanges
 from services.broker.api.pacing import RequestPacer
 from services.broker.api.route import RequestContext
 from services.broker.catalog import ERROR_MESSAGES, ConfigureTopic
@@ -164,11 +165,11 @@ class ConfigsApi:
         *,
         keep: bool,
     ) -> list[AlterConfigsResponse.Response]:
-        responses = []
+        responses, catalog_changes = [], CatalogChanges()
         for resource, changes in resources:
             # A list value has an entry for every few characters.
             await pacer.count(1 + sum(1 + len(each.value or "") // 100 for each in changes[:CHANGES_MAX]))
-            outcome = await self._alter_resource(resource, changes, validate_only, keep=keep)
+            outcome = await catalog_changes.run(self._alter_resource, resource, changes, validate_only, keep=keep)
             responses.append(AlterConfigsResponse.Response(*outcome, resource.resource_type, resource.resource_name))
         return responses
 

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
 
+from services.broker.api.catalog_changes import CatalogChanges
 from services.broker.api.pacing import RequestPacer
 from services.broker.api.route import RequestContext
 from services.broker.catalog import AssignReplicas, Topic
@@ -120,7 +121,7 @@ class ReplicasApi:
         await self._node.refresh_catalog()
         is_cancelled = any(each.replicas is None for requested in request.topics for each in requested.partitions)
         copying = await self._copying() if is_cancelled else {}
-        response = AlterPartitionReassignmentsResponse()
+        response, changes = AlterPartitionReassignmentsResponse(), CatalogChanges()
         async for requested in call.pacer.each(request.topics):
             topic = self._node.catalog.topics.get(requested.name)
             wanted: dict[int, list[int]] = {}
@@ -134,7 +135,7 @@ class ReplicasApi:
                         wanted[each.partition_index] = before if each.replicas is None else each.replicas
                 results.append(PartitionOutcome(each.partition_index, *outcome))
             if topic is not None and wanted:
-                outcome = await self._node.propose_catalog_change(AssignReplicas(topic.id, wanted))
+                outcome = await changes.run(self._node.propose_catalog_change, AssignReplicas(topic.id, wanted))
                 for result in results:
                     if not result.error_code:
                         result.error_code, result.error_message = outcome

@@ -7,6 +7,7 @@ The requested replicas determine which brokers retain the records: see `topics/p
 import asyncio
 from collections import Counter
 
+from services.broker.api.catalog_changes import CatalogChanges
 from services.broker.api.pacing import RequestPacer
 from services.broker.api.route import RequestContext
 from services.broker.catalog import ERROR_MESSAGES, AddPartitions, DeleteTopic
@@ -46,7 +47,7 @@ class TopicsApi:
 
     async def create(self, request: CreateTopicsRequest, call: RequestContext) -> CreateTopicsResponse:
         await self._node.refresh_catalog()
-        response = CreateTopicsResponse()
+        response, changes = CreateTopicsResponse(), CatalogChanges()
         named: Counter[str] = Counter()
         async for topic in call.pacer.each(request.topics):
             named[topic.name] += 1
@@ -55,7 +56,7 @@ class TopicsApi:
             together = once[start : start + CREATE_BATCH_SIZE]
             response.topics += await asyncio.gather(
                 *[
-                    self._create_topic(requested, call.pacer, validate_only=request.validate_only)
+                    self._create_topic(requested, call.pacer, changes, validate_only=request.validate_only)
                     for requested in together
                 ]
             )
@@ -66,7 +67,7 @@ class TopicsApi:
         return response
 
     async def _create_topic(
-        self, requested: CreateTopicsRequest.Topic, pacer: RequestPacer, *, validate_only: bool
+        self, requested: CreateTopicsRequest.Topic, pacer: RequestPacer, changes: CatalogChanges, *, validate_only: bool
     ) -> CreateTopicsResponse.Topic:
         configs = {
             config.name: config.value async for config in pacer.each(requested.configs) if config.value is not None
@@ -78,7 +79,8 @@ class TopicsApi:
                 partitions = len(requested.assignments)
             elif partitions == -1:
                 partitions = self._config.default_partitions
-            error, reason = await create_topic(
+            error, reason = await changes.run(
+                create_topic,
                 self._node,
                 requested.name,
                 partitions,
@@ -139,9 +141,11 @@ class TopicsApi:
         self, request: CreatePartitionsRequest, call: RequestContext
     ) -> CreatePartitionsResponse:
         await self._node.refresh_catalog()
-        response = CreatePartitionsResponse()
+        response, changes = CreatePartitionsResponse(), CatalogChanges()
         async for requested in call.pacer.each(request.topics):
-            outcome = await self._add_partitions(requested, call.pacer, validate_only=request.validate_only)
+            outcome = await changes.run(
+                self._add_partitions, requested, call.pacer, validate_only=request.validate_only
+            )
             response.results.append(response.Result(requested.name, *outcome))
         return response
 
@@ -169,7 +173,7 @@ class TopicsApi:
 
     async def delete(self, request: DeleteTopicsRequest, call: RequestContext) -> DeleteTopicsResponse:
         await self._node.refresh_catalog()
-        response = DeleteTopicsResponse()
+        response, changes = DeleteTopicsResponse(), CatalogChanges()
         requested = request.topics or [
             DeleteTopicsRequest.Topic(name=name) async for name in call.pacer.each(request.topic_names)
         ]
@@ -183,6 +187,6 @@ class TopicsApi:
             answer.error_code, answer.error_message = missing, ERROR_MESSAGES[missing]
             if topic is not None:
                 answer.name, answer.topic_id = topic.name, topic.id
-                outcome = await self._node.propose_catalog_change(DeleteTopic(topic.name, topic.id))
+                outcome = await changes.run(self._node.propose_catalog_change, DeleteTopic(topic.name, topic.id))
                 answer.error_code, answer.error_message = outcome
         return response

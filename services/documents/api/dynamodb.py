@@ -269,12 +269,19 @@ class DynamoDbApi:
         return await self._streams.execute(operation, lambda name: caller.allows("read", name))
 
     async def _try_all(self, batch: StatementBatch, caller: AwsCaller) -> list[operations.Response | RequestError]:
-        """Executes a batch. Projections decode whole items, so each gets its own turn of the event loop."""
+        """Executes a batch. Projections decode whole items, so each gets its own turn of the event loop.
+
+        After a failure of replication, the statements that have not started fail, because each would wait again.
+        """
         if not any(isinstance(each, GetItem) and each.projection for each in batch.operations):
             return await asyncio.gather(*(self._try(each, caller) for each in batch.operations))
         results = []
+        failure: RequestError | None = None
         for each in batch.operations:
-            results.append(await self._try(each, caller))
+            result = await self._try(each if failure is None or isinstance(each, RequestError) else failure, caller)
+            if isinstance(result, RequestError) and result.code == "InternalServerError":
+                failure = result
+            results.append(result)
             await asyncio.sleep(0)
         return results
 

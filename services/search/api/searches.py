@@ -16,7 +16,7 @@ from services.search.api.rest import (
     parse_seconds,
 )
 from services.search.catalog import Expansion, require_open
-from services.search.documents import CONFLICT, FAILURES, DocumentStore, Operation, to_search_error
+from services.search.documents import CONFLICT, FAILURES, UNAVAILABLE, DocumentStore, Operation, to_search_error
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.execution.hits import HITS_BYTES_MAX
 from services.search.mapping.settings import SHARDS_MAX
@@ -95,6 +95,18 @@ def _keep_alive_s(text: str) -> float:
     return seconds
 
 
+def _unavailability(response: dict[str, Any]) -> SearchError | None:
+    """Returns the error for the remaining searches of a request if one could not reach a quorum."""
+    if error := response.get("error"):
+        causes = [error, *(each["reason"] for each in error.get("failed_shards", ()))]
+    else:
+        causes = [each["reason"] for each in response["_shards"].get("failures", ())]
+    for cause in causes:
+        if cause["type"] == UNAVAILABLE:
+            return SearchError(UNAVAILABLE, f"an earlier search failed: {cause['reason']}", 503)
+    return None
+
+
 class SearchApi:
     """Converts search requests to calls of the coordinator."""
 
@@ -168,15 +180,20 @@ class SearchApi:
         lines, responses, size = call.body.rstrip().split(b"\n", 2 * MSEARCH_ITEMS_MAX), [], 0
         if len(lines) % 2:
             raise SearchError(INVALID, f"_msearch requires 1 to {MSEARCH_ITEMS_MAX} pairs of header and body")
+        unavailable: SearchError | None = None
         for header, body in zip(lines[::2], lines[1::2], strict=True):
             options = Options("header", decode_object(header.strip() or b"{}"))
             names = ",".join(options.texts("index") + options.texts("indices"))
             options.finish("routing", "allow_partial_search_results", *EXPANSION_OPTIONS, *HINTS)
-            try:
-                _, page = await self._start(call, names or index, decode_object(body), options)
-                page["status"] = 200
-            except FAILURES as error:
-                page = to_search_error(error).body()
+            if unavailable is not None:
+                page = unavailable.body()
+            else:
+                try:
+                    _, page = await self._start(call, names or index, decode_object(body), options)
+                    page["status"] = 200
+                except FAILURES as error:
+                    page = to_search_error(error).body()
+                unavailable = _unavailability(page)
             responses.append(encoded := msgspec.Raw(msgspec.json.encode(page)))
             if (size := size + len(encoded)) > HITS_BYTES_MAX:
                 raise SearchError(ILLEGAL_ARGUMENT, f"the responses are larger than {HITS_BYTES_MAX} bytes")

@@ -3,11 +3,14 @@
 import asyncio
 from collections import Counter
 from itertools import product
+from unittest.mock import AsyncMock
 
 import pytest
 
+from cluster.replica import ReadTimeout
 from runtime import pacing
 from services.documents.api import dynamodb
+from services.documents.execution.store import Store
 from services.documents.expressions import evaluation
 from services.documents.expressions.program import Step, path_step, value_step
 from services.documents.model import operations, tables, writes
@@ -140,3 +143,12 @@ def test_an_index_of_all_attributes_does_not_encode_the_item_again(monkeypatch):
     store.call("PutItem", TableName="things", Item=item)
     assert store.call("Scan", TableName="things", IndexName="compound")["Items"] == [item]
     assert not any("v" in each for each in encoded)
+
+
+def test_statements_that_run_in_turn_wait_only_once_for_a_lost_quorum(monkeypatch):
+    store, read = store_with_items(), AsyncMock(side_effect=ReadTimeout("no quorum"))
+    monkeypatch.setattr(Store, "state_for", read)
+    statement = {"Statement": "SELECT v FROM things WHERE p = 'x' AND s = 1", "ConsistentRead": True}
+    responses = store.call("BatchExecuteStatement", Statements=[statement] * 25)["Responses"]
+    assert [each["Error"]["Code"] for each in responses] == ["InternalServerError"] * 25
+    assert read.call_count == 1
