@@ -1,8 +1,9 @@
 """Validates changes of the catalog and commits them with compare-and-swap."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -18,6 +19,7 @@ from services.search.mapping.settings import merge_settings
 from services.search.options import Options, as_list, glob_matches
 from services.search.permissions import Caller
 from services.search.query.request import compile_search
+from services.search.work_budget import WorkBudget
 
 SHARDS_TOTAL_MAX = 1000
 TEMPLATES_MAX = 1000
@@ -46,11 +48,12 @@ def validate_name(name: str, kind: str = "index") -> None:
     raise SearchError(f"invalid_{kind}_name_exception", f"Invalid {kind} name [{name}], {problem}")
 
 
-def alias_definition(name: str, options: Options, mapping: Mapping) -> dict[str, Any]:
-    """Returns the validated definition of an alias."""
+def alias_definition(name: str, options: Options, mapping: Mapping | None) -> dict[str, Any]:
+    """Returns the validated definition of an alias. Only a filter requires `mapping`."""
     validate_name(name, "alias")
     definition: dict[str, Any] = {}
     if query := options.object("filter"):
+        assert mapping is not None
         compile_search(name, mapping, {}, 0, query)
         definition["filter"] = query
     if options.unread.get("is_write_index") is not None:
@@ -118,6 +121,32 @@ def _validate(catalog: Catalog) -> None:
             writable.add(alias)
 
 
+class ChangeSize:
+    """Limits the size of a change, which contains each changed index or template whole."""
+
+    def __init__(self) -> None:
+        self._bytes = 0
+
+    def add(self, name: str, entry: object) -> None:
+        """Counts an entry. Raises SearchError if the entry or the change is too large."""
+        try:
+            size = len(msgspec.msgpack.encode(entry))
+        except OverflowError:
+            raise SearchError(ILLEGAL_ARGUMENT, "an integer in the definition exceeds 64 bits") from None
+        if size > ENTRY_BYTES_MAX:
+            raise SearchError(
+                ILLEGAL_ARGUMENT,
+                f"the definition of [{name}] exceeds {ENTRY_BYTES_MAX} bytes; reduce its mappings, settings or aliases",
+            )
+        self._bytes += size
+        if self._bytes > CHANGE_BYTES_MAX:
+            raise SearchError(
+                ILLEGAL_ARGUMENT,
+                f"the definitions of the changed indexes, including their mappings, exceed {CHANGE_BYTES_MAX} bytes "
+                "together; nothing was changed, so split the request into several with fewer indexes each",
+            )
+
+
 class CatalogStore:
     """Reads and changes the catalog. Its methods raise SearchError or ReplicaError."""
 
@@ -126,6 +155,7 @@ class CatalogStore:
         self._runtime = runtime
         self._reject_reason = reject_reason
         self._lock = asyncio.Lock()
+        self._thread = asyncio.Lock()
         self._failures = 0
         self._failure_reason = ""
         self._mappings: dict[int, tuple[int, Mapping]] = {}
@@ -133,12 +163,24 @@ class CatalogStore:
     async def read(self, *, fresh: bool = True) -> Catalog:
         return await self._state.query(ReadCatalog(), fresh=fresh)
 
-    def mapping(self, index: Index) -> Mapping:
+    def budget(self) -> WorkBudget:
+        """Returns the budget for a new request."""
+        return WorkBudget(self._thread)
+
+    def cached_mapping(self, index: Index) -> Mapping | None:
         version, mapping = self._mappings.get(index.id, (0, None))
-        if mapping is None or version != index.version:
-            mapping = Mapping(index.settings, index.mappings)
+        return mapping if version == index.version else None
+
+    async def mapping(self, index: Index, budget: WorkBudget | None = None) -> Mapping:
+        """Returns the mapping of an index. A request that uses several indexes must pass its budget."""
+        if (mapping := self.cached_mapping(index)) is None:
+            # Another request can build the mapping while this one waits for the thread.
+            mapping = await (budget or self.budget()).run(
+                lambda: self.cached_mapping(index) or Mapping(index.settings, index.mappings), [index]
+            )
+            self._mappings.pop(index.id, None)
             if len(self._mappings) > SHARDS_TOTAL_MAX:
-                self._mappings.clear()
+                del self._mappings[next(iter(self._mappings))]
             self._mappings[index.id] = index.version, mapping
         return mapping
 
@@ -160,21 +202,23 @@ class CatalogStore:
                 self._failure_reason = str(error)
                 raise
 
-    async def change(self, edit: Callable[[Catalog], None]) -> Catalog:
+    async def change(self, edit: Callable[[Catalog], Awaitable[None]]) -> Catalog:
         """Calls `edit` on a copy of the catalog, and commits and returns the copy. It is retried after a conflict."""
         async with self._exclusive_change():
             for attempt in range(ATTEMPTS_MAX):
                 old = await self.read()
                 new = Catalog(old.version + 1, dict(old.indexes), dict(old.templates))
-                edit(new)
+                await edit(new)
                 indexes, templates = _difference(old.indexes, new.indexes), _difference(old.templates, new.templates)
                 if not indexes and not templates:
                     return old
                 _validate(new)
+                size = ChangeSize()
                 for name, index in indexes.items():
                     if index is not None:
                         indexes[name] = new.indexes[name] = replace(index, version=new.version)
-                _check_sizes([*indexes.values(), *templates.values()])
+                for name, entry in (*indexes.items(), *templates.items()):
+                    size.add(name, entry)
                 if await self._state.propose(ChangeCatalog(old.version, indexes, templates)):
                     return new
                 await asyncio.sleep(0.01 * attempt * self._runtime.random.random())
@@ -187,10 +231,11 @@ class CatalogStore:
         for alias in Options("index", body).object("aliases"):
             caller.require("admin", alias.replace("{index}", name))
 
-        def edit(catalog: Catalog) -> None:
+        async def edit(catalog: Catalog) -> None:
             if not catalog.named(name):
+                build = partial(_build_from_templates, catalog, name, body)
                 catalog.indexes[name] = replace(
-                    _build_from_templates(catalog, name, body),
+                    await self.budget().run(build, [body, *catalog.templates.values()]),
                     id=int.from_bytes(self._runtime.random.bytes(8), "big") >> 1,
                     created_ms=int(self._runtime.clock.wall_s() * 1000),
                 )
@@ -202,14 +247,3 @@ class CatalogStore:
 
 def _difference(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
     return {name: new.get(name) for name in old | new if old.get(name) != new.get(name)}
-
-
-def _check_sizes(entries: list[Any]) -> None:
-    try:
-        sizes = [len(msgspec.msgpack.encode(each)) for each in entries]
-    except OverflowError:
-        raise SearchError(ILLEGAL_ARGUMENT, "an integer in the definition exceeds 64 bits") from None
-    if max(sizes) > ENTRY_BYTES_MAX or sum(sizes) > CHANGE_BYTES_MAX:
-        raise SearchError(
-            ILLEGAL_ARGUMENT, f"a definition exceeds {ENTRY_BYTES_MAX} bytes, or all exceed {CHANGE_BYTES_MAX}"
-        )

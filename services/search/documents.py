@@ -23,10 +23,11 @@ from services.search.catalog import Catalog, Index, choose_shard, index_not_foun
 from services.search.catalog_store import ATTEMPTS_MAX, CatalogStore
 from services.search.errors import QUERY_SHARD, SearchError
 from services.search.feeder import Feeder
-from services.search.mapping.documents import validate_document
-from services.search.mapping.mapping import Mapping
+from services.search.mapping.documents import UnmappedFields, validate_document
+from services.search.mapping.mapping import Mapping, requires_routing
 from services.search.permissions import Caller
 from services.search.records import Change, Outcome, Records, Write, WriteDocuments, group_of
+from services.search.work_budget import WorkBudget
 
 RESOLUTIONS_AT_ONCE = 200
 """The number of index names that a bulk request resolves and authorizes before it yields."""
@@ -109,11 +110,15 @@ def _batches(operations: list[Operation]) -> Iterator[list[Operation]]:
     return split_batches(operations, items_max=COMMAND_WRITES_MAX, size=lambda each: len(each.source))
 
 
-def _validate(mapping: Mapping, operations: list[Operation]) -> tuple[Mapping, list[tuple[Operation, SearchError]]]:
+_Validation = tuple[Mapping, list[tuple[Operation, SearchError]]]
+"""The mapping that some documents need, and the documents that are invalid."""
+
+
+def _validate(mapping: Mapping, operations: list[Operation], *, may_extend: bool = True) -> _Validation:
     rejected = []
     for each in operations:
         try:
-            mapping = validate_document(mapping, each.source)
+            mapping = validate_document(mapping, each.source, may_extend=may_extend)
         except SearchError as error:
             rejected.append((each, error))
     return mapping, rejected
@@ -188,7 +193,7 @@ class DocumentStore:
 
     def route(self, index: Index, document_id: str, routing: str | None) -> bytes:
         """Returns the key of a document's shard. Raises SearchError if the mapping requires a routing value."""
-        if routing is None and self._catalog.mapping(index).routing_required:
+        if routing is None and requires_routing(index.mappings):
             raise _routing_missing(index, document_id)
         return index.route(routing or document_id)
 
@@ -262,19 +267,20 @@ class DocumentStore:
                 if each.update is not None and (caller.denies("read", name) or not caller.allows("read", index.name)):
                     _restrict_to_writing(each, caller, name)
                 own.append(each)
-        await asyncio.gather(*(self._write_index(index, own, refresh) for index, own in by_index.values()))
+        budget = self._catalog.budget()
+        await asyncio.gather(*(self._write_index(index, own, refresh, budget) for index, own in by_index.values()))
         return None
 
-    async def _write_index(self, index: Index, operations: list[Operation], refresh: bool) -> None:
+    async def _write_index(self, index: Index, operations: list[Operation], refresh: bool, budget: WorkBudget) -> None:
         try:
             self._catalog.require_free_space()
         except SearchError as error:
             _fail((each for each in operations if each.action != "delete"), error)
-        keys, requires_routing = index.shard_keys, self._catalog.mapping(index).routing_required
+        keys, needs_routing = index.shard_keys, requires_routing(index.mappings)
         for each in operations:
             write = each.write
             each.key, each.source = choose_shard(keys, write.routing or write.id), write.source
-            if requires_routing and write.routing is None:
+            if needs_routing and write.routing is None:
                 _fail([each], _routing_missing(index, write.id))
         try:
             if updates := [each for each in operations if each.update and each.error is None]:
@@ -283,7 +289,7 @@ class DocumentStore:
                     self._prepare_update(each)
                     await asyncio.sleep(0)
             index = await self._map_fields(
-                index, [each for each in operations if each.source and not (each.error or each.outcome)]
+                index, [each for each in operations if each.source and not (each.error or each.outcome)], budget
             )
         except FAILURES as error:
             return _fail(operations, error)
@@ -312,13 +318,22 @@ class DocumentStore:
             if update.detect_noop and operation.source == msgspec.json.encode(old):
                 operation.outcome = ("noop", current.version, current.sequence)
 
-    async def _map_fields(self, index: Index, operations: list[Operation]) -> Index:
+    async def _validate_documents(
+        self, index: Index, mapping: Mapping, operations: list[Operation], budget: WorkBudget
+    ) -> _Validation:
+        validate, sources = partial(_validate, mapping, operations), [each.source for each in operations]
+        if sum(map(len, sources)) > INLINE_VALIDATION_BYTES_MAX:
+            return await self._indexes.run(validate)
+        try:
+            return validate(may_extend=False)
+        except UnmappedFields:  # Each document can rebuild the mapping, with the fields of all others.
+            return await budget.run(validate, [index, sources] * len(sources))
+
+    async def _map_fields(self, index: Index, operations: list[Operation], budget: WorkBudget) -> Index:
         """Validates the documents, and returns the index after their new fields are committed to the catalog."""
-        is_small = sum(len(each.source) for each in operations) <= INLINE_VALIDATION_BYTES_MAX
         for _ in range(ATTEMPTS_MAX):
-            old = self._catalog.mapping(index)
-            validate = partial(_validate, old, operations)
-            new, rejected = validate() if is_small else await self._indexes.run(validate)
+            old = await self._catalog.mapping(index, budget)
+            new, rejected = await self._validate_documents(index, old, operations, budget)
             if new is not old:
                 wanted = replace(index, mappings=new.definition)
                 latest = (await self._catalog.change(partial(_replace_unchanged, index, wanted))).indexes.get(
@@ -352,6 +367,6 @@ class DocumentStore:
         return None
 
 
-def _replace_unchanged(old: Index, new: Index, catalog: Catalog) -> None:
+async def _replace_unchanged(old: Index, new: Index, catalog: Catalog) -> None:
     if catalog.indexes.get(old.name) == old:
         catalog.indexes[old.name] = new

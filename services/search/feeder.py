@@ -270,8 +270,8 @@ class Feeder:
                 await self._close_writer(shard, index)
             return False
         changes = self.records(shard.key).changes(shard.key, shard.position, BATCH_CHANGES_MAX, BATCH_BYTES_MAX)
-        mapping = self._catalog.mapping(entry)
         shard.has_writer = shard.is_dirty = True
+        mapping = await self._catalog.mapping(entry)
         try:
             await index.write(lambda: [(each.id, _entries(mapping, each)) for each in changes])
         except RebuildRequired:

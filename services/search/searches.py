@@ -43,6 +43,8 @@ KEEP_ALIVE_S_MAX = 86_400
 INLINE_COST_MAX = 500_000
 """The most postings that a search on the event loop may read, which takes up to about 10 ms."""
 INLINE_TIMEOUT_S = 0.02
+INLINE_FIELDS_MAX = 1000
+"""The most fields of all indexes for which a search is compiled on the event loop. A pattern can select them all."""
 SHARD_PAGE_BYTES_MIN = 1 << 20
 TIMEOUT = "timeout_exception"
 
@@ -194,8 +196,10 @@ class Searches:
     async def prepare(
         self, targets: list[Target], body: Any, shards: ShardSelection, *, is_large: bool, is_strict: bool
     ) -> Scroll:
-        """Compiles a search. A large body is compiled outside the event loop."""
-        mappings = [self._catalog.mapping(target.entry) for target in targets]
+        """Compiles a search. A large body, or a search of many fields, is compiled outside the event loop."""
+        budget = self._catalog.budget()
+        mappings = [await self._catalog.mapping(target.entry, budget) for target in targets]
+        is_large = is_large or (len(mappings) > 1 and sum(len(each.fields) for each in mappings) > INLINE_FIELDS_MAX)
         arguments = (targets, mappings, body, shards, int(self._runtime.clock.wall_s() * 1000), is_strict)
         return await self._indexes.run(partial(_compile, *arguments)) if is_large else _compile(*arguments)
 
@@ -421,7 +425,7 @@ class Searches:
             index = (await self._catalog.read()).indexes.get(request.plan.index)
             if index is None or request.key not in index.shard_keys:
                 raise index_not_found(request.plan.index)
-            cursor = _Cursor(request.key, request.plan, self._catalog.mapping(index))
+            cursor = _Cursor(request.key, request.plan, await self._catalog.mapping(index))
             if (sequence := await self.required_sequence(request.key)) is not None:
                 await self._search_locally(
                     cursor, await self._feeder.wait_for(request.key, sequence, LOCAL_WAIT_S), request.timeout_s

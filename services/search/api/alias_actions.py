@@ -1,11 +1,13 @@
 """The actions of an `_aliases` request, and the selection of aliases by patterns."""
 
 from collections.abc import Collection
+from functools import partial
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
+from runtime.pacing import CooperativeYielder
 from services.search.api.rest import Call
 from services.search.catalog import Catalog, Expansion, Index
 from services.search.catalog_store import ALIASES_MAX, CatalogStore, alias_definition, validate_name
@@ -13,7 +15,7 @@ from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.options import Options, glob_matches
 
 WORK_MAX = 1_000_000
-"""The maximum work of one request, which cannot yield. Comparing a short pattern with a name is one unit."""
+"""The maximum work of one request. Comparing a short pattern with a name is one unit, or about a microsecond."""
 _NAME_WORK = 20
 """The work of one name of an action, for one index."""
 _PATTERN_CHARACTERS_PER_UNIT, _FILTER_BYTES_PER_UNIT = 16, 2
@@ -55,13 +57,14 @@ class AliasActions:
         self._caller, self._store, self._catalog = call.caller, store, catalog
         self._before = replace(catalog, indexes=dict(catalog.indexes))
         self._work = 0
+        self._budget, self._yielder = store.budget(), CooperativeYielder()
 
-    def apply(self, actions: list[Any]) -> None:
+    async def apply(self, actions: list[Any]) -> None:
         """Changes the catalog. Raises SearchError."""
-        if not sum(map(self._apply_action, actions)):
+        if not sum([await self._apply_action(each) for each in actions]):
             raise _aliases_not_found("none of the aliases to remove exists")
 
-    def _apply_action(self, action: Any) -> bool:
+    async def _apply_action(self, action: Any) -> bool:
         """Returns False if the action finds no alias to remove and has no `must_exist`."""
         kind, body = Options("actions", action).only_entry()
         options = Options(kind, body)
@@ -77,11 +80,11 @@ class AliasActions:
                 if not (_is_pattern(name) or name.startswith("-")):
                     self._caller.reject_denied_alias("admin", name)
         pattern_work = _pattern_work(names)
-        for index in self._resolve(expression):
-            self._add_work(_NAME_WORK * len(names) + pattern_work * len(index.aliases))
+        for index in await self._resolve(expression):
+            await self._add_work(_NAME_WORK * len(names) + pattern_work * len(index.aliases))
             aliases = dict(self._catalog.indexes[index.name].aliases)
             if kind == "add":
-                aliases |= self._define_aliases(index, names, Options(kind, options.unread))
+                aliases |= await self._define_aliases(index, names, Options(kind, options.unread))
             else:
                 is_effective |= _remove_aliases(
                     aliases, index.without_denied_aliases(self._caller, "admin"), names, must_exist=must_exist
@@ -89,26 +92,29 @@ class AliasActions:
             self._catalog.indexes[index.name] = replace(index, aliases=aliases)
         return is_effective
 
-    def _resolve(self, expression: str) -> list[Index]:
+    async def _resolve(self, expression: str) -> list[Index]:
         parts = expression.split(",")
-        self._add_work(_pattern_work(parts) * len(self._before.indexes))
+        await self._add_work(_pattern_work(parts) * len(self._before.indexes))
         indexes = [index for index, _ in self._before.resolve(expression, self._caller, "admin", _EXPANSION)]
-        self._add_work(_NAME_WORK * max(0, len(parts) - len(indexes)))  # Repeated names and exclusions.
+        await self._add_work(_NAME_WORK * max(0, len(parts) - len(indexes)))  # Repeated names and exclusions.
         return indexes
 
-    def _define_aliases(self, index: Index, names: list[str], options: Options) -> dict[str, Any]:
+    async def _define_aliases(self, index: Index, names: list[str], options: Options) -> dict[str, Any]:
         """Returns the definition of each name. They share a filter, which is compiled once."""
         for name in names:
             self._caller.require("admin", name)
             validate_name(name, "alias")
-        if query := options.unread.get("filter"):
-            self._add_work(len(msgspec.json.encode(query)) // _FILTER_BYTES_PER_UNIT)
-        return dict.fromkeys(names, alias_definition(names[0], options, self._store.mapping(index)))
+        if not (query := options.unread.get("filter")):
+            return dict.fromkeys(names, alias_definition(names[0], options, None))
+        await self._add_work(len(msgspec.json.encode(query)) // _FILTER_BYTES_PER_UNIT)
+        define = partial(alias_definition, names[0], options, await self._store.mapping(index, self._budget))
+        return dict.fromkeys(names, await self._budget.run(define, [index, query]))
 
-    def _add_work(self, units: int) -> None:
+    async def _add_work(self, units: int) -> None:
         self._work += units
         if self._work > WORK_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, "the actions affect too many aliases; split them into several requests")
+        await self._yielder.record_work(units)
 
 
 def _remove_aliases(aliases: dict[str, Any], index: Index, names: list[str], *, must_exist: bool) -> bool:

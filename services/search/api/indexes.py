@@ -1,6 +1,7 @@
 """The APIs for indexes, mappings, settings, aliases, templates and the state of the cluster."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -8,7 +9,7 @@ from msgspec.structs import replace
 from services.search.api.alias_actions import AliasActions, select_aliases
 from services.search.api.rest import ACKNOWLEDGED, EXPANSION_PARAMETERS, Call, RestApi
 from services.search.catalog import Catalog, Expansion, Index, index_not_found
-from services.search.catalog_store import ALIASES_MAX, CatalogStore, build_index, validate_name
+from services.search.catalog_store import ALIASES_MAX, CatalogStore, ChangeSize, build_index, validate_name
 from services.search.documents import DocumentStore
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.feeder import Feeder
@@ -29,6 +30,10 @@ def _settings(index: Index) -> Any:
         "index": index.settings
         | {"uuid": index.uuid, "provided_name": index.name, "creation_date": str(index.created_ms)}
     }
+
+
+async def _with_state(index: Index, *, is_closed: bool) -> Index:
+    return replace(index, is_closed=is_closed)
 
 
 class IndexApi:
@@ -77,13 +82,25 @@ class IndexApi:
         targets = (await self._catalog.read()).resolve(expression, call.caller, "read", call.expansion())
         return [each.entry.without_denied_aliases(call.caller, "read") for each in targets]
 
-    async def _edit(self, call: Call, expression: str, default: Expansion, edit: Callable[[Index], Index]) -> Any:
-        def edit_all(catalog: Catalog) -> None:
+    async def _edit(
+        self, call: Call, expression: str, default: Expansion, edit: Callable[[Index], Awaitable[Index]]
+    ) -> Any:
+        async def edit_all(catalog: Catalog) -> None:
+            size = ChangeSize()  # An oversized change fails before the remaining indexes are processed.
             for index, _ in catalog.resolve(expression, call.caller, "admin", call.expansion(default)):
-                catalog.indexes[index.name] = edit(index)
+                if (edited := await edit(index)) != index:
+                    size.add(index.name, edited)
+                    catalog.indexes[index.name] = edited
 
         await self._catalog.change(edit_all)
         return ACKNOWLEDGED
+
+    async def _redefine(self, call: Call, expression: str, edit: Callable[[Index, dict[str, Any]], Index]) -> Any:
+        """Applies the request's body to each index. `edit` can run in a thread."""
+        body, budget = call.json(), self._catalog.budget()
+        return await self._edit(
+            call, expression, _REDEFINE, lambda index: budget.run(partial(edit, index, body), [index, body])
+        )
 
     async def info(self, call: Call) -> Any:
         return {"cluster_name": "orrery", "version": {"distribution": "opensearch", "number": API_VERSION}}
@@ -160,7 +177,7 @@ class IndexApi:
         }
 
     async def delete_index(self, call: Call, index: str) -> Any:
-        def edit(catalog: Catalog) -> None:
+        async def edit(catalog: Catalog) -> None:
             for each, _ in catalog.resolve(index, call.caller, "admin", call.expansion(_DELETE)):
                 del catalog.indexes[each.name]
 
@@ -170,10 +187,10 @@ class IndexApi:
         return ACKNOWLEDGED
 
     async def close_index(self, call: Call, index: str) -> Any:
-        return await self._edit(call, index, _OPEN_OR_CLOSE, lambda each: replace(each, is_closed=True))
+        return await self._edit(call, index, _OPEN_OR_CLOSE, partial(_with_state, is_closed=True))
 
     async def open_index(self, call: Call, index: str) -> Any:
-        return await self._edit(call, index, _OPEN_OR_CLOSE, lambda each: replace(each, is_closed=False))
+        return await self._edit(call, index, _OPEN_OR_CLOSE, partial(_with_state, is_closed=False))
 
     async def refresh(self, call: Call, index: str = "") -> Any:
         targets = (await self._catalog.read()).resolve(index, call.caller, "write", call.expansion())
@@ -188,32 +205,29 @@ class IndexApi:
             return analyze(Mapping({}, {}), call.json())
         if (found := (await self._catalog.read()).single(index, call.caller, "read")) is None:
             raise index_not_found(index)
-        return analyze(self._catalog.mapping(found), call.json())
+        return analyze(await self._catalog.mapping(found), call.json())
 
     async def get_mapping(self, call: Call, index: str = "") -> Any:
         return {each.name: {"mappings": each.mappings} for each in await self._find(call, index)}
 
     async def put_mapping(self, call: Call, index: str) -> Any:
-        body = call.json()
+        def edit(each: Index, body: dict[str, Any]) -> Index:
+            mapping = self._catalog.cached_mapping(each) or Mapping(each.settings, each.mappings)
+            return replace(each, mappings=mapping.merged(body).definition)
 
-        def edit(each: Index) -> Index:
-            return replace(each, mappings=self._catalog.mapping(each).merged(body).definition)
-
-        return await self._edit(call, index, _REDEFINE, edit)
+        return await self._redefine(call, index, edit)
 
     async def get_settings(self, call: Call, index: str = "") -> Any:
         return {each.name: {"settings": _settings(each)} for each in await self._find(call, index)}
 
     async def put_settings(self, call: Call, index: str = "") -> Any:
-        body = call.json()
-
-        def edit(each: Index) -> Index:
+        def edit(each: Index, body: dict[str, Any]) -> Index:
             settings = merge_settings(each.settings, body.get("settings", body), static=each.is_closed)
             if settings["number_of_shards"] != each.settings["number_of_shards"]:
                 raise SearchError(ILLEGAL_ARGUMENT, "the setting [index.number_of_shards] cannot be changed")
             return replace(each, settings=Mapping(settings, each.mappings).settings)
 
-        return await self._edit(call, index, _REDEFINE, edit)
+        return await self._redefine(call, index, edit)
 
     async def get_alias(self, call: Call, index: str = "", name: str = "") -> Any:
         found, patterns = {}, (name or "*").split(",")
@@ -291,9 +305,9 @@ class _TemplateApi:
             layer = options.object("template")
             template |= {"priority": options.integer("priority", 0), "template": layer}
         options.finish("version", "_meta")
-        build_index("template", [layer])
+        await self._catalog.budget().run(partial(build_index, "template", [layer]), [layer])
 
-        def edit(catalog: Catalog) -> None:
+        async def edit(catalog: Catalog) -> None:
             if call.flag("create") and self._prefix + name in catalog.templates:
                 raise SearchError(ILLEGAL_ARGUMENT, f"index template [{name}] already exists")
             catalog.templates[self._prefix + name] = template | options.unread
@@ -302,7 +316,7 @@ class _TemplateApi:
         return ACKNOWLEDGED
 
     async def delete_template(self, call: Call, name: str) -> Any:
-        def edit(catalog: Catalog) -> None:
+        async def edit(catalog: Catalog) -> None:
             for key in self._find(catalog, name):
                 del catalog.templates[self._prefix + key]
 

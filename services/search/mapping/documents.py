@@ -207,8 +207,15 @@ def _dynamic_definition(mapping: Mapping, path: str, value: Any) -> Any:
     return {"type": field_type, **parameters}
 
 
-def validate_document(mapping: Mapping, source: bytes) -> Mapping:
-    """Checks a document and returns the mapping that it needs, which is `mapping` itself if it has no new fields."""
+class UnmappedFields(Exception):
+    """A document needs a new mapping, which takes time in proportion to the number of all fields."""
+
+
+def validate_document(mapping: Mapping, source: bytes, *, may_extend: bool = True) -> Mapping:
+    """Checks a document and returns the mapping that it needs, which is `mapping` itself if it has no new fields.
+
+    Without `may_extend`, new fields raise UnmappedFields.
+    """
     if len(source) > DOCUMENT_BYTES_MAX:
         raise SearchError(ILLEGAL_ARGUMENT, f"the document is larger than {DOCUMENT_BYTES_MAX} bytes")
     value = decode_json(source, MAPPER_PARSING)
@@ -216,6 +223,8 @@ def validate_document(mapping: Mapping, source: bytes) -> Mapping:
     for _ in range(2 * DEPTH_MAX):
         if not (new := _Parser(mapping, False).parse(value).new):
             return mapping
+        if not may_extend:
+            raise UnmappedFields
         mapping = mapping.merged({"properties": new})
     raise SearchError(MAPPER_PARSING, "the dynamic fields of the document cannot be mapped")
 

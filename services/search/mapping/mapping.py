@@ -66,7 +66,7 @@ class Mapping:
         options = Options("mappings", definition, MAPPER_PARSING)
         self.date_detection = options.flag("date_detection", True)
         self.numeric_detection = options.flag("numeric_detection")
-        self.routing_required = Options("_routing", options.object("_routing")).flag("required")
+        requires_routing({"_routing": options.object("_routing")})
         self.templates = [_template(each) for each in as_list(options.get("dynamic_templates"))]
         options.object("_meta")
         if options.object("_source") not in ({}, {"enabled": True}):
@@ -109,6 +109,11 @@ class Mapping:
                 field = build_field(name, definition, own.scope, self.analysis)
                 self.fields |= {each.name: each for each in (field, *field.multi_fields)}
         options.finish()
+
+
+def requires_routing(definition: dict[str, Any]) -> bool:
+    """Returns whether a mapping requires a routing value, without building it. Raises SearchError if it is invalid."""
+    return "_routing" in definition and Options("_routing", definition["_routing"] or {}).flag("required")
 
 
 def _template(entry: Any) -> DynamicTemplate:

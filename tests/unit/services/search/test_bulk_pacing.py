@@ -60,7 +60,7 @@ async def send_bulk(lines):
     async def read_catalog(*_arguments, **_options):
         return Catalog(1, {})
 
-    catalog = SimpleNamespace(read=read_catalog, create=read_catalog)
+    catalog = SimpleNamespace(read=read_catalog, create=read_catalog, budget=lambda: None)
     api = DocumentApi(SimpleNamespace(add=lambda *_: None), catalog, DocumentStore(catalog, None, None, None, None))
     body = "".join(f"{json.dumps(line)}\n" for line in lines).encode()
     return await api.bulk(Call(UNRESTRICTED, Options("parameters", {}), body, lambda: 0.0, 0.0))
