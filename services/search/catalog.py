@@ -2,18 +2,21 @@
 
 import zlib
 from collections.abc import Collection
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
-from msgspec import Struct
+from msgspec import Meta, Raw, Struct
+from msgspec.msgpack import Decoder
 from msgspec.structs import replace
 
-from cluster.replica import Command, Query
+from cluster.replica import Command, CommandRefused, Query, Steps
+from runtime.decode_errors import DECODE_ERRORS
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.options import glob_matches
 from services.search.permissions import Caller
 from services.search.records import shard_key
 
 EXPRESSION_PARTS_MAX = 1000
+DECODED_BYTES_PER_STEP = 256 << 10
 
 
 class Index(Struct, frozen=True):
@@ -195,6 +198,9 @@ class Catalog(Struct):
         return indexes[0] if indexes else None
 
 
+_decode_entry = Decoder(Index | None).decode
+
+
 class ChangeCatalog(Command[Catalog, bool], tag="ChangeCatalog"):
     """Replaces or deletes (None) entries if the catalog still has `version`. Returns whether it did.
 
@@ -202,14 +208,25 @@ class ChangeCatalog(Command[Catalog, bool], tag="ChangeCatalog"):
     """
 
     version: int
-    indexes: dict[str, Index | None]
+    indexes: dict[str, Annotated[Raw, Meta(extra={"encodes": Index | None})]]
+    """The encoded entries. They are decoded in steps, and then take effect together."""
     templates: dict[str, dict[str, Any] | None]
 
-    def apply(self, state: Catalog) -> bool:
+    def apply(self, state: Catalog) -> Steps[bool]:
         if state.version != self.version:
             return False
+        indexes, size = dict[str, Index | None](), 0
+        for name, encoded in self.indexes.items():
+            if size >= DECODED_BYTES_PER_STEP:
+                size = 0
+                yield
+            size += len(encoded)
+            try:
+                indexes[name] = _decode_entry(encoded)
+            except DECODE_ERRORS as error:
+                raise CommandRefused("undecodable", str(error)) from None
         state.version += 1
-        state.indexes = {name: each for name, each in (state.indexes | self.indexes).items() if each is not None}
+        state.indexes = {name: each for name, each in (state.indexes | indexes).items() if each is not None}
         state.templates = {name: each for name, each in (state.templates | self.templates).items() if each is not None}
         return True
 

@@ -127,10 +127,10 @@ class ChangeSize:
     def __init__(self) -> None:
         self._bytes = 0
 
-    def add(self, name: str, entry: object) -> None:
-        """Counts an entry. Raises SearchError if the entry or the change is too large."""
+    def add(self, name: str, entry: object) -> msgspec.Raw:
+        """Counts an entry and returns its encoding. Raises SearchError if the entry or the change is too large."""
         try:
-            size = len(msgspec.msgpack.encode(entry))
+            size = len(encoded := msgspec.msgpack.encode(entry))
         except OverflowError:
             raise SearchError(ILLEGAL_ARGUMENT, "an integer in the definition exceeds 64 bits") from None
         if size > ENTRY_BYTES_MAX:
@@ -145,6 +145,7 @@ class ChangeSize:
                 f"the definitions of the changed indexes, including their mappings, exceed {CHANGE_BYTES_MAX} bytes "
                 "together; nothing was changed, so split the request into several with fewer indexes each",
             )
+        return msgspec.Raw(encoded)
 
 
 class CatalogStore:
@@ -217,9 +218,10 @@ class CatalogStore:
                 for name, index in indexes.items():
                     if index is not None:
                         indexes[name] = new.indexes[name] = replace(index, version=new.version)
-                for name, entry in (*indexes.items(), *templates.items()):
-                    size.add(name, entry)
-                if await self._state.propose(ChangeCatalog(old.version, indexes, templates)):
+                encoded = {name: size.add(name, index) for name, index in indexes.items()}
+                for name, template in templates.items():
+                    size.add(name, template)
+                if await self._state.propose(ChangeCatalog(old.version, encoded, templates)):
                     return new
                 await asyncio.sleep(0.01 * attempt * self._runtime.random.random())
         raise SearchError("rejected_execution_exception", "too many concurrent changes of the catalog", 429)

@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock, patch
 
 from msgspec.structs import replace
 
+from cluster.replica import Steps
 from lab.sim.scenario_config import Patch
 from services.search import records
 from services.search.catalog import Catalog, ChangeCatalog
@@ -16,7 +17,7 @@ from services.search.searches import Searches
 _change_catalog, _unknown_shards, _search_shard = ChangeCatalog.apply, Feeder.unknown_shards, Searches._search_shard
 
 
-def _change_any_version(command: ChangeCatalog, state: Catalog) -> bool:
+def _change_any_version(command: ChangeCatalog, state: Catalog) -> Steps[bool]:
     return _change_catalog(replace(command, version=state.version), state)
 
 

@@ -65,6 +65,8 @@ def sample(info, depth=0):
             return next(iter(info.cls)).value
         case inspect.LiteralType():
             return info.values[0]
+        case inspect.Metadata(extra={"encodes": kind}):
+            return sample(inspect.type_info(kind), depth)
         case inspect.Metadata():
             return sample(info.type, depth)
     return SCALARS[type(info)]
