@@ -25,11 +25,13 @@ class Caller:
     denied_status: int = 403
     denies: Callable[[str, str], bool] = lambda action, alias: False
     """Whether a denial names an alias. An alias needs no allowance, because those of its indexes apply."""
+    further_actions: str = ""
+    """The text that follows the action in an error, if `authorize` requires others too."""
 
     def require(self, action: str, index: str | None) -> None:
         """Raises SearchError unless the client may perform the action."""
         if not self.authorize(action, index):
-            reason = f"no permissions for [{action}] and User [name={self.name}]"
+            reason = f"no permissions for [{action}{self.further_actions}] and User [name={self.name}]"
             raise SearchError("security_exception", reason, self.denied_status)
 
     def reject_denied_alias(self, action: str, name: str) -> None:
@@ -37,9 +39,15 @@ class Caller:
         if self.denies(action, name):
             self.require(action, name)
 
-    def with_denials_of(self, other_action: str) -> "Caller":
-        """Returns this client for a request that also performs `other_action`. Patterns then skip its denials too."""
-        return replace(self, denies=lambda action, name: self.denies(action, name) or self.denies(other_action, name))
+    def also_performing(self, other: str) -> "Caller":
+        """Returns this client for a request that also performs the action `other` on every index that it selects."""
+        return replace(
+            self,
+            allows=lambda action, index: self.allows(action, index) and self.allows(other, index),
+            authorize=lambda action, index: self.authorize(action, index) and self.authorize(other, index),
+            denies=lambda action, name: self.denies(action, name) or self.denies(other, name),
+            further_actions=f",{other}",
+        )
 
 
 UNRESTRICTED = Caller()

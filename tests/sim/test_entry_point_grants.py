@@ -119,3 +119,17 @@ def test_every_scheduler_operation_applies_a_denial_and_reveals_nothing_to_a_wri
             assert b'"a"' not in response.body
 
     simulate("scheduler", script)
+
+
+def test_a_change_by_query_checks_every_index_before_it_writes() -> None:
+    async def script(session: Session) -> None:
+        for name in ("pay-1", "pay-2"):
+            assert (await session.http("bob", "PUT", f"/{name}", '{"aliases": {"both": {}}}'))[0] == 200
+            assert (await session.http("bob", "PUT", f"/{name}/_doc/1?refresh", "{}"))[0] == 201
+        await session.grant_ann(ALL, denial("write", b"pay-2"))
+        assert (await session.http("ann", "POST", "/both/_delete_by_query", EVERYTHING))[0] == 403
+        assert (await session.http("ann", "GET", "/pay-1/_doc/1"))[0] == 200
+        status, text = await session.http("ann", "POST", "/bo*/_delete_by_query", EVERYTHING)
+        assert (status, json.loads(text)["deleted"]) == (200, 1)
+
+    simulate("search", script)

@@ -247,11 +247,8 @@ class SearchApi:
         body.finish("timeout", "max_docs")
         call.options.unread["allow_partial_search_results"] = False
         request |= {"seq_no_primary_term": True, "track_total_hits": True}
-        # The writes name the indexes of the hits, so they cannot apply the denial of an alias.
-        for name in index.split(","):
-            if "*" not in name and not name.startswith(("-", "_")):
-                call.caller.reject_denied_alias("write", name)
-        search = replace(call, caller=call.caller.with_denials_of("write"))
+        # The writes would check each index only after changing others, and cannot apply the denial of an alias.
+        search = replace(call, caller=call.caller.also_performing("write"))
         scroll, page = await self._start(
             search, index, request, call.options, _CHANGE, is_scroll=True, page_bytes_max=BATCH_BYTES
         )
