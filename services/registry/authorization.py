@@ -51,7 +51,11 @@ class _VisibleCatalogue:
         return getattr(self._catalogue, name)
 
     def services(self) -> Mapping[str, AbstractSet[str]]:
-        return {name: tags for name, tags in self._catalogue.services().items() if self._may_read(name)}
+        services = {name: tags for name, tags in self._catalogue.services().items() if self._may_read(name)}
+        if not self._hidden_nodes().ranges:
+            return services
+        visible = {name: endpoints for name in services if (endpoints := self.endpoints(name))}
+        return {name: {tag for each in endpoints for tag in each.instance.tags} for name, endpoints in visible.items()}
 
     def endpoints(self, service: str) -> Sequence[Endpoint]:
         endpoints = self._catalogue.endpoints(service) if self._may_read(service) else ()

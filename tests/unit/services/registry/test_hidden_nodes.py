@@ -62,6 +62,15 @@ async def registry():
     servicer.stop()
 
 
+async def test_list_of_services_omits_the_names_and_tags_on_the_node(registry) -> None:
+    for service in ("web", "vault"):
+        await registry.servicer.registrar.register(Instance("Secret", f"{service}-2", service, tags=("private",)), [])
+    view = visible_catalogue(registry.servicer.copy, registry.principal)
+    assert view.services() == {"web": {"private"}, "vault": {"private"}}
+    registry.users.set_user("ann", READ, DENIAL)
+    assert view.services() == {"web": set()}
+
+
 async def test_every_query_of_consul_dns_and_prometheus_omits_the_node(registry) -> None:
     view = visible_catalogue(registry.servicer.copy, registry.principal)
     assert {name for name in vars(type(view)) if not name.startswith("_")} == {*QUERIES, "services"}
