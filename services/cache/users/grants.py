@@ -13,8 +13,8 @@ from services.cache.commands.table import SUBCOMMANDS, Argv, Command, iter_all_c
 from services.cache.users.permissions import CHANNEL, COMMAND, KEY, AclSelector, MissingPermission
 
 _WRITE_FLAGS = frozenset({"insert", "update", "delete"})
-_CLAIM_COMMANDS = frozenset({"xclaim", "xautoclaim"})
-"""The commands that return stream entries, although Redis requires only write access for them."""
+_IMPLIED_ACTIONS = {"xclaim": "read", "xautoclaim": "read", "xreadgroup": "write"}
+"""The actions that commands perform although Redis does not require them. Only their denials apply."""
 _ALL_NAMES = b"", b""
 
 
@@ -124,7 +124,9 @@ class GrantSelector(AclSelector):
             return KEY, 0, b"*"  # Broadcast invalidations name the keys of other users.
         if not (self._reads_all and self._writes_all):
             for position, (key, access) in enumerate(keys_with_access_flags(command, argv)):
-                if not self.allows_key(key, access) or (name in _CLAIM_COMMANDS and denies_read(self._policy, key)):
+                if not self.allows_key(key, access) or (
+                    name in _IMPLIED_ACTIONS and self._policy.denies(_IMPLIED_ACTIONS[name], (key, key + b"\0"), "key")
+                ):
                     return KEY, position, key
         for position, channel in enumerate(channels_of(command, argv)):
             if not (

@@ -276,6 +276,15 @@ async def test_denial_of_reads_applies_to_claiming_stream_entries(cache: Cache, 
     assert await bob(command) == "NOPERM"
 
 
+async def test_denial_of_writes_applies_to_reading_in_a_group(cache: Cache) -> None:
+    ann = await cache.log_in("ann", OWN)
+    bob = await cache.log_in("bob", OWN, Grant("cache", ("write",), deny=True).for_name(b"a:s"))
+    assert await ann("XGROUP CREATE a:s g 0 MKSTREAM") == b"OK"
+    assert await bob("XREADGROUP GROUP g bob STREAMS a:s >") == "NOPERM"
+    assert await bob("XLEN a:s") == 0
+    assert await ann("XREADGROUP GROUP g ann STREAMS a:s >") != "NOPERM"
+
+
 @pytest.mark.parametrize("subscription", ["SUBSCRIBE __keyevent@0__:set", "PSUBSCRIBE __keyspace@0__:*"])
 async def test_keyspace_notifications_omit_denied_keys(cache: Cache, subscription: str) -> None:
     root = await cache.log_in("admin", Grant("cache", ("*",)))
