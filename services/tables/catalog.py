@@ -18,7 +18,11 @@ from services.tables import errors
 from services.tables.caller import Caller
 from services.tables.errors import CatalogError, require
 from services.tables.files import FileStore, decompress_file
-from services.tables.location_grants import reject_protected_locations, require_namespace_location
+from services.tables.location_grants import (
+    reject_protected_locations,
+    reject_protected_uuid,
+    require_namespace_location,
+)
 from services.tables.metadata.commits import Builder, Commit, TableCommit, apply_commit, parse_file
 from services.tables.metadata.documents import FILE_VALUES_MAX, check_limits, decode
 from services.tables.metadata.table import PATH_PROPERTIES, Snapshot, TableBuilder
@@ -259,6 +263,7 @@ class Catalog:
         await _yield_if_large(content)
         builder = parse_file(kind, content, 0)
         await _yield_if_large(content)
+        reject_protected_uuid(caller, state, builder.uuid, location)  # The table may have moved since.
         builder.validate_file()
         await _yield_if_large(content)
         await self._check_locations(caller, identifier.namespace, builder, set())

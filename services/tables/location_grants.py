@@ -5,12 +5,16 @@ another namespace, nor those of a table that the caller may not use.
 """
 
 from collections.abc import Collection, Iterator
+from typing import TYPE_CHECKING, NoReturn
 
 from services.tables.caller import Caller
 from services.tables.errors import FORBIDDEN, CatalogError
 from services.tables.names import SEPARATOR, Identifier, Levels
-from services.tables.state import CatalogState
+from services.tables.state import CatalogState, Entry
 from services.tables.warehouse import Warehouse, contains
+
+if TYPE_CHECKING:
+    from cluster.users.access import Principal
 
 _ACTIONS = ("read", "write")
 
@@ -32,18 +36,28 @@ def reject_protected_locations(
     by_path, home = {_path(each): each for each in locations}, _path(warehouse.namespace_directory(namespace))
     paths = tuple(by_path)
     # A table whose directory contains the namespace's must not prevent the creation of all others.
-    protected = {
-        path for path in map(_path, _protected_directories(caller, state, namespace)) if not home.startswith(path)
-    }
+    directories = (each for entry in _protected_entries(caller, state) for each in entry.directories)
+    protected = {path for path in map(_path, directories) if not home.startswith(path)}
     enclosing = {each for path in protected if path.startswith(paths) for each in _prefixes(path)}
     for path, location in by_path.items():
         if path in enclosing or not protected.isdisjoint(_prefixes(path)):
-            principal.audit_denial(f"use location {location!r}")
-            raise CatalogError(FORBIDDEN, f"Location {location} has files of a table that {principal.name} may not use")
+            _deny(principal, location)
 
 
-def _protected_directories(caller: Caller, state: CatalogState, own: Levels) -> Iterator[str]:
-    """Yields the directories of the tables and views that the caller may not read or may not write."""
+def reject_protected_uuid(caller: Caller, state: CatalogState, uuid: str, location: str) -> None:
+    """Raises CatalogError if the metadata file at `location` is that of a table that the caller may not use."""
+    principal = caller.principal
+    if principal is not None and any(each.uuid.lower() == uuid.lower() for each in _protected_entries(caller, state)):
+        _deny(principal, location)
+
+
+def _deny(principal: "Principal", location: str) -> NoReturn:
+    principal.audit_denial(f"use location {location!r}")
+    raise CatalogError(FORBIDDEN, f"Location {location} has files of a table that {principal.name} may not use")
+
+
+def _protected_entries(caller: Caller, state: CatalogState) -> Iterator[Entry]:
+    """Yields the tables and views that the caller may not read or may not write."""
     principal = caller.principal
     assert principal is not None
     may_use_any_location = principal.allows("admin")
@@ -51,13 +65,13 @@ def _protected_directories(caller: Caller, state: CatalogState, own: Levels) -> 
         levels = tuple(key.split(SEPARATOR))
         name = ".".join(levels)
         # A table that was renamed into another namespace still has its files in the directory of the first.
-        is_protected = levels != own and any(
+        is_protected = any(
             principal.denies(action, name) or not (may_use_any_location or principal.allows(action, name))
             for action in _ACTIONS
         )
         for table, entry in namespace.entries.items():
             if is_protected or any(caller.denies(action, Identifier(levels, table)) for action in _ACTIONS):
-                yield from entry.directories
+                yield entry
 
 
 def _path(location: str) -> str:

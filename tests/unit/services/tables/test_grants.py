@@ -105,6 +105,23 @@ async def test_the_files_of_a_protected_table_cannot_be_used(protection):
     await rest.ok("POST", TABLES, creation | {"location": f"{directory}2"})
 
 
+async def test_the_metadata_file_of_a_denied_table_that_has_moved_cannot_be_registered():
+    rest = LocalCatalog()
+    await rest.create("secret", location="s3://warehouse/db.db/first")
+    file = (await rest.ok("GET", f"{TABLES}/secret"))["metadata-location"]
+    await rest.ok("POST", f"{TABLES}/secret", commit({"action": "set-location", "location": "s3://warehouse/db.db/2"}))
+    log_in(rest, IN_DB, denial("db.secret"))
+    assert (await rest.call("POST", "namespaces/db/register", {"name": "new", "metadata-location": file}))[0] == 403
+
+
+async def test_a_user_that_may_not_read_cannot_create_a_table_in_the_directory_of_another():
+    rest, creation = LocalCatalog(), {"name": "new", "schema": SCHEMA}
+    directory = (await rest.create("secret"))["location"]
+    log_in(rest, Grant("tables", ("write",)).for_name(b"db"))
+    assert (await rest.call("POST", TABLES, creation | {"location": directory}))[0] == 403
+    await rest.ok("POST", TABLES, creation)
+
+
 async def test_a_denied_table_in_the_namespace_directory_does_not_prevent_new_tables():
     rest = LocalCatalog()
     await rest.create("secret", location="s3://warehouse/db.db")
