@@ -1,15 +1,18 @@
 """The cluster's certificate authority: issuing and renewing certificates."""
 
+import asyncio
 import ssl
 import stat
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 from orrery import certificates
+from orrery.admin_client import admin_get
 from orrery.certificates import Certificate, CertificateAuthority
 
 
@@ -71,7 +74,8 @@ def test_certificates_pass_strict_verification(tmp_path: Path) -> None:
         handshake(authority.certificate, server, client, is_strict=True)
 
 
-def test_certificates_of_an_earlier_release_are_replaced_and_stay_valid(tmp_path: Path) -> None:
+def issue_as_earlier_release(directory: Path) -> tuple[CertificateAuthority, Certificate, Certificate]:
+    """Returns a CA, a server's certificate and a user's, without the extensions that dcfef0c4 omits."""
     add_extension = x509.CertificateBuilder.add_extension
     newer = x509.KeyUsage | x509.SubjectKeyIdentifier | x509.AuthorityKeyIdentifier
     with pytest.MonkeyPatch.context() as patch:
@@ -80,8 +84,38 @@ def test_certificates_of_an_earlier_release_are_replaced_and_stay_valid(tmp_path
             "add_extension",
             lambda self, value, critical: self if isinstance(value, newer) else add_extension(self, value, critical),
         )
-        old = CertificateAuthority(tmp_path)
-        server, user = old.issue("kv-1", ["kv-1"]), old.issue_for_client("ann", tmp_path)
+        authority = CertificateAuthority(directory)
+        return authority, authority.issue("kv-1", ["kv-1", "127.0.0.1"]), authority.issue_for_client("ann", directory)
+
+
+async def test_commands_reach_a_node_of_an_earlier_release_with_strict_defaults(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    authority, server, user = issue_as_earlier_release(tmp_path)
+    context, create = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH), ssl.create_default_context
+    context.load_cert_chain(server.certificate, server.key)
+
+    def create_strict(cafile: str) -> ssl.SSLContext:
+        strict = create(cafile=cafile)
+        strict.verify_flags |= ssl.VERIFY_X509_STRICT
+        return strict
+
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
+        writer.close()
+        with suppress(OSError):
+            await writer.wait_closed()
+
+    monkeypatch.setattr(ssl, "create_default_context", create_strict)
+    files = SimpleNamespace(ca=authority.certificate, certificate=user.certificate, key=user.key)
+    async with await asyncio.start_server(respond, "127.0.0.1", 0, ssl=context) as listener:
+        port = listener.sockets[0].getsockname()[1]
+        assert (await asyncio.to_thread(admin_get, "127.0.0.1", port, "/readyz", 30, tls=files)).status == 200
+
+
+def test_certificates_of_an_earlier_release_are_replaced_and_stay_valid(tmp_path: Path) -> None:
+    old, server, user = issue_as_earlier_release(tmp_path)
     (old_ca := tmp_path / "copy.crt").write_bytes(old.certificate.read_bytes())
     with pytest.raises(ssl.SSLCertVerificationError):
         handshake(old_ca, server, user, is_strict=True)
