@@ -4,6 +4,7 @@ The catalog accesses files with its own credentials. A grant on one namespace mu
 another namespace, nor those of a table that the caller may not use.
 """
 
+from bisect import bisect_left
 from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, NoReturn
 
@@ -34,13 +35,13 @@ def reject_protected_locations(
     if principal is None or not locations or all(map(principal.allows, _ACTIONS)):
         return
     by_path, home = {_path(each): each for each in locations}, _path(warehouse.namespace_directory(namespace))
-    paths = tuple(by_path)
     # A table whose directory contains the namespace's must not prevent the creation of all others.
     directories = (each for entry in _protected_entries(caller, state) for each in entry.directories)
     protected = {path for path in map(_path, directories) if not home.startswith(path)}
-    enclosing = {each for path in protected if path.startswith(paths) for each in _prefixes(path)}
+    ordered = [*sorted(protected), ""]
     for path, location in by_path.items():
-        if path in enclosing or not protected.isdisjoint(_prefixes(path)):
+        following = ordered[bisect_left(ordered, path, hi=len(protected))]
+        if following.startswith(path) or not protected.isdisjoint(_prefixes(path)):
             _deny(principal, location)
 
 
