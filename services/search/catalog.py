@@ -1,11 +1,11 @@
 """The replicated catalog of indexes, aliases and templates, and the resolution of index names."""
 
 import zlib
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Annotated, Any, NamedTuple
 
 from msgspec import Meta, Raw, Struct
-from msgspec.msgpack import Decoder
+from msgspec.msgpack import Decoder, encode
 from msgspec.structs import replace
 
 from cluster.replica import Command, CommandRefused, Query, Steps
@@ -16,6 +16,8 @@ from services.search.permissions import Caller
 from services.search.records import shard_key
 
 EXPRESSION_PARTS_MAX = 1000
+COMPARISONS_MAX = 50_000
+"""The maximum comparisons of an expression's patterns with the names that contain their longest literal part."""
 DECODED_BYTES_PER_STEP = 256 << 10
 
 
@@ -83,6 +85,24 @@ def require_open(index: Index) -> None:
         raise SearchError("index_closed_exception", f"index [{index.name}] is closed")
 
 
+class _Comparisons:
+    """Limits the work of resolving one expression, which cannot yield."""
+
+    def __init__(self) -> None:
+        self._count = 0
+
+    def matches(self, pattern: str, name: str) -> bool:
+        """Compares a pattern with a name. A long pattern counts several times. Raises SearchError."""
+        self._count += 1 + len(pattern) // 32
+        if self._count > COMPARISONS_MAX:
+            raise SearchError(ILLEGAL_ARGUMENT, "the patterns are compared with too many names; use fewer patterns")
+        return glob_matches(pattern, name)
+
+
+def _distinct(filters: Iterable[Any]) -> list[Any]:
+    return [*{encode(each): each for each in filters}.values()]
+
+
 class Catalog(Struct):
     """The catalog. A change replaces the dicts and never modifies them, so a shallow copy is a snapshot."""
 
@@ -107,7 +127,7 @@ class Catalog(Struct):
         if expression in self.indexes:
             caller.require(action, expression)
             return [Target(self.indexes[expression])]
-        found: dict[str, list[Any]] = {}
+        found: dict[str, dict[int, Any]] = {}  # The filters of each index, by object ID.
         candidates: list[tuple[str, Index]] = []
         if len(parts := (expression or "*").split(",")) > EXPRESSION_PARTS_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"a request can name at most {EXPRESSION_PARTS_MAX} indexes")
@@ -115,12 +135,12 @@ class Catalog(Struct):
             raise SearchError("invalid_index_name_exception", "[_all] cannot be part of a list of indexes; use [*]")
         if expansion.is_strict and any(part.lstrip("-").startswith("<") for part in parts):
             raise SearchError(ILLEGAL_ARGUMENT, "date math in index names is not supported")
-        follows_pattern = False
+        follows_pattern, comparisons = False, _Comparisons()
         for at, part in enumerate("*" if each == "_all" else each for each in parts):
             if part.startswith("-") and expansion.is_strict and not follows_pattern:
                 raise index_not_found(part)
             if part.startswith("-") and at:
-                for name in self._excluded(part[1:], found, caller, action, expansion):
+                for name in self._excluded(part[1:], found, caller, action, expansion, comparisons):
                     del found[name]
                 continue
             if "*" in part:
@@ -136,7 +156,7 @@ class Catalog(Struct):
                     Target(index, index.aliases.get(name, {}).get("filter"))
                     for name, index in candidates
                     if literal in name
-                    and glob_matches(part, name)
+                    and comparisons.matches(part, name)
                     and caller.allows(action, index.name)
                     and not caller.denies(action, name)
                 ]
@@ -150,15 +170,22 @@ class Catalog(Struct):
             if not targets and not (expansion.allow_none if "*" in part else expansion.ignore_missing):
                 raise index_not_found(part)
             for target in targets:
-                if target.filter not in (filters := found.setdefault(target.entry.name, [])):
-                    filters.append(target.filter)
+                found.setdefault(target.entry.name, {})[id(target.filter)] = target.filter
         return [
-            Target(self.indexes[name], None if None in filters else {"bool": {"should": filters}})
+            Target(
+                self.indexes[name], None if id(None) in filters else {"bool": {"should": _distinct(filters.values())}}
+            )
             for name, filters in sorted(found.items())
         ]
 
     def _excluded(
-        self, pattern: str, selected: Collection[str], caller: Caller, action: str, expansion: Expansion
+        self,
+        pattern: str,
+        selected: Collection[str],
+        caller: Caller,
+        action: str,
+        expansion: Expansion,
+        comparisons: _Comparisons,
     ) -> list[str]:
         """Returns the selected indexes that `-pattern` excludes. Only a pattern with `*` also matches aliases."""
         if "*" in pattern:
@@ -166,7 +193,7 @@ class Catalog(Struct):
 
             def matches(index: Index) -> bool:
                 names = (index.name, *(index.aliases if expansion.aliases else ()))
-                return any(literal in name and glob_matches(pattern, name) for name in names)
+                return any(literal in name and comparisons.matches(pattern, name) for name in names)
 
             if expansion.is_strict and not expansion.allow_none:
                 visible = (each for each in self.indexes.values() if matches(each) and caller.allows(action, each.name))

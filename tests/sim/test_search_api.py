@@ -339,6 +339,17 @@ def test_long_patterns_repeated_indexes_and_filters_count_as_alias_work(monkeypa
     run_client(steps)
 
 
+def test_the_work_of_an_index_expression_is_limited():
+    async def steps(call):
+        await succeed(call, "PUT", "/books", {"aliases": {f"tenant-{number}": {} for number in range(900)}})
+        await succeed(call, "GET", f"/{','.join(f'{number}-*' for number in range(1000))}/_count")
+        await succeed(call, "GET", f"/{','.join(['*'] * 50)}/_count")
+        await assert_rejected(call, "use fewer patterns", "GET", f"/{','.join(['*'] * 60)}/_count")
+        await assert_rejected(call, "use fewer patterns", "GET", f"/*,{','.join(['-*t*z'] * 60)}/_count")
+
+    run_client(steps)
+
+
 def test_the_source_parameter_overrides_stored_fields():
     async def steps(call):
         await succeed(call, "PUT", "/books/_doc/1?refresh", {"tag": "a"})

@@ -56,6 +56,8 @@ class AliasActions:
     def __init__(self, call: Call, store: CatalogStore, catalog: Catalog) -> None:
         self._caller, self._store, self._catalog = call.caller, store, catalog
         self._before = replace(catalog, indexes=dict(catalog.indexes))
+        self._removable: dict[str, Index] = {}
+        """The earlier entry of an index, with only the aliases that the client may remove."""
         self._work = 0
         self._budget, self._yielder = store.budget(), CooperativeYielder()
 
@@ -86,9 +88,9 @@ class AliasActions:
             if kind == "add":
                 aliases |= await self._define_aliases(index, names, Options(kind, options.unread))
             else:
-                is_effective |= _remove_aliases(
-                    aliases, index.without_denied_aliases(self._caller, "admin"), names, must_exist=must_exist
-                )
+                if index.name not in self._removable:
+                    self._removable[index.name] = index.without_denied_aliases(self._caller, "admin")
+                is_effective |= _remove_aliases(aliases, self._removable[index.name], names, must_exist=must_exist)
             self._catalog.indexes[index.name] = replace(index, aliases=aliases)
         return is_effective
 
