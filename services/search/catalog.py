@@ -128,7 +128,7 @@ class Catalog(Struct):
             caller.require(action, expression)
             return [Target(self.indexes[expression])]
         found: dict[str, dict[int, Any]] = {}  # The filters of each index, by object ID.
-        candidates: list[tuple[str, Index]] = []
+        candidates: list[tuple[str, Index]] | None = None
         if len(parts := (expression or "*").split(",")) > EXPRESSION_PARTS_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"a request can name at most {EXPRESSION_PARTS_MAX} indexes")
         if expansion.is_strict and len(parts) > 1 and "_all" in parts:
@@ -145,20 +145,13 @@ class Catalog(Struct):
                 continue
             if "*" in part:
                 follows_pattern = True
-                candidates = candidates or [
-                    (name, index)
-                    for index in self.indexes.values()
-                    if ("closed" if index.is_closed else "open") in expansion.states
-                    for name in (index.name, *(index.aliases if expansion.aliases else ()))
-                ]
+                if candidates is None:
+                    candidates = self._visible_names(caller, action, expansion)
                 literal = max(part.split("*"), key=len)  # A substring test excludes most names much faster.
                 targets = [
                     Target(index, index.aliases.get(name, {}).get("filter"))
                     for name, index in candidates
-                    if literal in name
-                    and comparisons.matches(part, name)
-                    and caller.allows(action, index.name)
-                    and not caller.denies(action, name)
+                    if literal in name and comparisons.matches(part, name)
                 ]
             else:
                 caller.reject_denied_alias(action, part)
@@ -176,6 +169,16 @@ class Catalog(Struct):
                 self.indexes[name], None if id(None) in filters else {"bool": {"should": _distinct(filters.values())}}
             )
             for name, filters in sorted(found.items())
+        ]
+
+    def _visible_names(self, caller: Caller, action: str, expansion: Expansion) -> list[tuple[str, Index]]:
+        """Returns the names that a pattern can match. Others must not affect a result, even through a limit."""
+        return [
+            (name, index)
+            for index in self.indexes.values()
+            if ("closed" if index.is_closed else "open") in expansion.states and caller.allows(action, index.name)
+            for name in (index.name, *(index.aliases if expansion.aliases else ()))
+            if not caller.denies(action, name)
         ]
 
     def _excluded(
@@ -196,7 +199,7 @@ class Catalog(Struct):
                 return any(literal in name and comparisons.matches(pattern, name) for name in names)
 
             if expansion.is_strict and not expansion.allow_none:
-                visible = (each for each in self.indexes.values() if matches(each) and caller.allows(action, each.name))
+                visible = (each for each in self.indexes.values() if caller.allows(action, each.name) and matches(each))
                 if next(visible, None) is None:
                     raise index_not_found(pattern)
             return [name for name in selected if matches(self.indexes[name])]

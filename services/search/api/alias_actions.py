@@ -96,7 +96,10 @@ class AliasActions:
 
     async def _resolve(self, expression: str) -> list[Index]:
         parts = expression.split(",")
-        await self._add_work(_pattern_work(parts) * len(self._before.indexes))
+        if pattern_work := _pattern_work(parts):  # Hidden indexes take time, but must not affect the result.
+            visible = sum(self._caller.allows("admin", name) for name in self._before.indexes)
+            await self._yielder.record_work(_NAME_WORK * len(self._before.indexes))
+            await self._add_work(pattern_work * visible)
         indexes = [index for index, _ in self._before.resolve(expression, self._caller, "admin", _EXPANSION)]
         await self._add_work(_NAME_WORK * max(0, len(parts) - len(indexes)))  # Repeated names and exclusions.
         return indexes
