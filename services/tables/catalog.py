@@ -19,8 +19,8 @@ from services.tables.caller import Caller
 from services.tables.errors import CatalogError, require
 from services.tables.files import FileStore, decompress_file
 from services.tables.location_grants import (
+    reject_denied_uuid,
     reject_protected_locations,
-    reject_protected_uuid,
     require_namespace_location,
 )
 from services.tables.metadata.commits import Builder, Commit, TableCommit, apply_commit, parse_file
@@ -263,7 +263,7 @@ class Catalog:
         await _yield_if_large(content)
         builder = parse_file(kind, content, 0)
         await _yield_if_large(content)
-        reject_protected_uuid(caller, state, builder.uuid, location)  # The table may have moved since.
+        reject_denied_uuid(caller, state, identifier.namespace, builder.uuid, location)  # The table may have moved.
         builder.validate_file()
         await _yield_if_large(content)
         await self._check_locations(caller, identifier.namespace, builder, set())

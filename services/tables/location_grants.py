@@ -45,11 +45,15 @@ def reject_protected_locations(
             _deny(principal, location)
 
 
-def reject_protected_uuid(caller: Caller, state: CatalogState, uuid: str, location: str) -> None:
-    """Raises CatalogError if the metadata file at `location` is that of a table that the caller may not use."""
-    principal = caller.principal
-    if principal is not None and any(each.uuid.lower() == uuid.lower() for each in _protected_entries(caller, state)):
-        _deny(principal, location)
+def reject_denied_uuid(caller: Caller, state: CatalogState, namespace: Levels, uuid: str, location: str) -> None:
+    """Raises CatalogError if the metadata file at `location` is of a table that the caller is denied to read.
+
+    Only the tables of `namespace` count, because the writers of any namespace can choose the UUIDs of its tables.
+    """
+    if (principal := caller.principal) is not None:
+        for name, entry in state.namespace(namespace).entries.items():
+            if entry.uuid.lower() == uuid.lower() and caller.denies("read", Identifier(namespace, name)):
+                _deny(principal, location)
 
 
 def _deny(principal: "Principal", location: str) -> NoReturn:

@@ -114,6 +114,20 @@ async def test_the_metadata_file_of_a_denied_table_that_has_moved_cannot_be_regi
     assert (await rest.call("POST", "namespaces/db/register", {"name": "new", "metadata-location": file}))[0] == 403
 
 
+async def test_a_table_with_the_same_uuid_in_another_namespace_does_not_prevent_a_registration():
+    rest = LocalCatalog()
+    uuid = (await rest.create("own"))["table-uuid"]
+    file = (await rest.ok("GET", f"{TABLES}/own"))["metadata-location"]
+    await rest.ok("POST", "namespaces", {"namespace": ["hr"]})
+    directory = "s3://warehouse/hr.db/copy"
+    copy = f"{directory}/1.metadata.json"
+    rest.store.files[copy] = json.dumps(json.loads(rest.store.files[file]) | {"location": directory}).encode()
+    registered = await rest.ok("POST", "namespaces/hr/register", {"name": "copy", "metadata-location": copy})
+    assert registered["metadata"]["table-uuid"] == uuid
+    log_in(rest, IN_DB)
+    await rest.ok("POST", "namespaces/db/register", {"name": "own", "metadata-location": file, "overwrite": True})
+
+
 async def test_a_user_that_may_not_read_cannot_create_a_table_in_the_directory_of_another():
     rest, creation = LocalCatalog(), {"name": "new", "schema": SCHEMA}
     directory = (await rest.create("secret"))["location"]
