@@ -49,7 +49,7 @@ class CertificateAuthority:
         if not self.certificate.exists():
             write_atomically(self._key_file, _private_key_pem(ec.generate_private_key(ec.SECP256R1())))
             self._write_authority()
-        elif _lacks_key_identifier(found := _read_certificate(self.certificate)) and found.subject == _AUTHORITY_NAME:
+        elif not _key_identifier(found := _read_certificate(self.certificate)) and found.subject == _AUTHORITY_NAME:
             # The key and the name stay, so earlier certificates and copies of the earlier `ca.crt` remain valid.
             self._write_authority()
 
@@ -94,7 +94,9 @@ class CertificateAuthority:
         self, made: Certificate, name: str, usages: list[x509.ObjectIdentifier], wanted: list[x509.GeneralName]
     ) -> None:
         authority, authority_key = _read_certificate(self.certificate), _read_key(self._key_file)
-        identifier = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority_key.public_key())
+        # Verification fails unless this equals the CA's own identifier, which need not be derived from its key.
+        own = _key_identifier(authority) or x509.SubjectKeyIdentifier.from_public_key(authority_key.public_key())
+        identifier = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own)
         key = ec.generate_private_key(ec.SECP256R1())
         builder = (
             _certificate_builder(_x509_name(name), authority.subject, key.public_key(), CERTIFICATE_DAYS)
@@ -137,14 +139,15 @@ def _read_key(file: Path) -> ec.EllipticCurvePrivateKey:
     return key
 
 
-def _lacks_key_identifier(certificate: x509.Certificate) -> bool:
-    """Returns whether a certificate is from a release that omitted the extensions which Python 3.13 requires."""
-    return not any(isinstance(each.value, x509.SubjectKeyIdentifier) for each in certificate.extensions)
+def _key_identifier(certificate: x509.Certificate) -> x509.SubjectKeyIdentifier | None:
+    """Returns None for a certificate of a release that omitted the extensions which Python 3.13 requires."""
+    values = (each.value for each in certificate.extensions)
+    return next((each for each in values if isinstance(each, x509.SubjectKeyIdentifier)), None)
 
 
 def _is_certificate_reusable(certificate: Path, wanted: list[x509.GeneralName]) -> bool:
     found = _read_certificate(certificate)
-    if _lacks_key_identifier(found) or found.not_valid_after_utc < datetime.now(UTC) + timedelta(days=RENEW_DAYS):
+    if not _key_identifier(found) or found.not_valid_after_utc < datetime.now(UTC) + timedelta(days=RENEW_DAYS):
         return False
     try:
         names = list(found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)

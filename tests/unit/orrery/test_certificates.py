@@ -125,3 +125,10 @@ def test_certificates_of_an_earlier_release_are_replaced_and_stay_valid(tmp_path
     server = new.issue("kv-1", ["kv-1"])
     handshake(new.certificate, server, new.issue("client"), is_strict=True)
     handshake(old_ca, server, user, is_strict=False)
+
+
+def test_certificates_name_the_key_identifier_of_their_authority(tmp_path: Path) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(x509.SubjectKeyIdentifier, "from_public_key", lambda _: x509.SubjectKeyIdentifier(b"chosen"))
+        authority = CertificateAuthority(tmp_path)
+    handshake(authority.certificate, authority.issue("kv-1", ["kv-1"]), authority.issue("client"), is_strict=True)
