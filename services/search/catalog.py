@@ -91,11 +91,15 @@ class _Comparisons:
     def __init__(self) -> None:
         self._count = 0
 
+    def add(self, count: int) -> None:
+        """Counts comparisons, or work that takes as long. Raises SearchError."""
+        self._count += count
+        if self._count > COMPARISONS_MAX:
+            raise SearchError(ILLEGAL_ARGUMENT, "the list is compared with too many names; use fewer patterns or names")
+
     def matches(self, pattern: str, name: str) -> bool:
         """Compares a pattern with a name. A long pattern counts several times. Raises SearchError."""
-        self._count += 1 + len(pattern) // 32
-        if self._count > COMPARISONS_MAX:
-            raise SearchError(ILLEGAL_ARGUMENT, "the patterns are compared with too many names; use fewer patterns")
+        self.add(1 + len(pattern) // 32)
         return glob_matches(pattern, name)
 
 
@@ -158,6 +162,7 @@ class Catalog(Struct):
                 targets = self.named(part)
                 for name in [target.entry.name for target in targets] or [part]:
                     caller.require(action, name)
+                comparisons.add(len(targets))
                 if targets and part not in self.indexes and not expansion.aliases:
                     raise SearchError(ILLEGAL_ARGUMENT, f"[{part}] matches an alias; specify the indexes instead")
             if not targets and not (expansion.allow_none if "*" in part else expansion.ignore_missing):
@@ -193,6 +198,7 @@ class Catalog(Struct):
         """Returns the selected indexes that `-pattern` excludes. Only a pattern with `*` also matches aliases."""
         if "*" in pattern:
             literal = max(pattern.split("*"), key=len)
+            comparisons.add(len(selected) // 4)
 
             def matches(index: Index) -> bool:
                 names = (index.name, *(index.aliases if expansion.aliases else ()))

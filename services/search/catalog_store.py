@@ -29,6 +29,7 @@ CHANGE_BYTES_MAX = 8 << 20
 NAME_BYTES_MAX = 255
 ATTEMPTS_MAX = 20
 _FORBIDDEN = ' "*\\<|,>/?'
+_encode_sorted = msgspec.json.Encoder(order="deterministic").encode
 
 
 def validate_name(name: str, kind: str = "index") -> None:
@@ -247,5 +248,10 @@ class CatalogStore:
         return await self.change(edit)
 
 
+def is_changed(old: object, new: object) -> bool:
+    """Returns whether two entries differ. In JSON, unlike in Python, `1` differs from `true`."""
+    return old is not new and (old != new or _encode_sorted(old) != _encode_sorted(new))
+
+
 def _difference(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
-    return {name: new.get(name) for name in old | new if old.get(name) != new.get(name)}
+    return {name: new.get(name) for name in old | new if is_changed(old.get(name), new.get(name))}

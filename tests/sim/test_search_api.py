@@ -350,6 +350,32 @@ def test_the_work_of_an_index_expression_is_limited():
     run_client(steps)
 
 
+def test_repeated_aliases_and_exclusions_count_as_work(monkeypatch):
+    monkeypatch.setattr("services.search.catalog.COMPARISONS_MAX", 20)
+
+    async def steps(call):
+        for number in range(4):
+            await succeed(call, "PUT", f"/books-{number}", {"aliases": {"every": {}}})
+        await succeed(call, "GET", "/every,every,-z*/_count")
+        for expression in (["every"] * 6, ["every", *["-z*"] * 17]):
+            await assert_rejected(call, "too many names", "GET", f"/{','.join(expression)}/_count")
+
+    run_client(steps)
+
+
+def test_a_definition_can_change_from_one_to_true():
+    async def steps(call):
+        await succeed(call, "PUT", "/books", {"mappings": {"properties": {"tag": {"type": "keyword"}}}})
+        for value in (1, True):
+            await succeed(call, "PUT", "/books/_alias/a", {"filter": {"term": {"tag": value}}})
+            await succeed(call, "PUT", "/books/_mapping", {"_meta": {"flag": value}})
+            stored = (await succeed(call, "GET", "/books"))["books"]
+            assert stored["aliases"]["a"]["filter"]["term"]["tag"] is value
+            assert stored["mappings"]["_meta"]["flag"] is value
+
+    run_client(steps)
+
+
 def test_the_source_parameter_overrides_stored_fields():
     async def steps(call):
         await succeed(call, "PUT", "/books/_doc/1?refresh", {"tag": "a"})

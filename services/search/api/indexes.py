@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from services.search.api.alias_actions import AliasActions, select_aliases
 from services.search.api.rest import ACKNOWLEDGED, EXPANSION_PARAMETERS, Call, RestApi
 from services.search.catalog import Catalog, Expansion, Index, index_not_found
-from services.search.catalog_store import ALIASES_MAX, CatalogStore, ChangeSize, build_index, validate_name
+from services.search.catalog_store import ALIASES_MAX, CatalogStore, ChangeSize, build_index, is_changed, validate_name
 from services.search.documents import DocumentStore
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.feeder import Feeder
@@ -88,7 +88,7 @@ class IndexApi:
         async def edit_all(catalog: Catalog) -> None:
             size = ChangeSize()  # An oversized change fails before the remaining indexes are processed.
             for index, _ in catalog.resolve(expression, call.caller, "admin", call.expansion(default)):
-                if (edited := await edit(index)) != index:
+                if is_changed(index, edited := await edit(index)):
                     size.add(index.name, edited)
                     catalog.indexes[index.name] = edited
 
