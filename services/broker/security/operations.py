@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 from enum import IntEnum
+from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
 
@@ -41,9 +42,17 @@ _IMPLIED_BY_ALLOWANCE = {
 }
 
 
-def compile_operations(grants: Iterable[Grant]) -> Policy:
-    """Returns a policy whose actions are Kafka's operations, including those that other actions imply."""
-    return Policy(_expand(grants))
+_compiled: WeakKeyDictionary[Policy, Policy] = WeakKeyDictionary()
+
+
+def compile_operations(policy: Policy) -> Policy:
+    """Returns a policy whose actions are Kafka's operations, including those that other actions imply.
+
+    The result is kept as long as `policy`, which a user's connections and calls share until the users change.
+    """
+    if (operations := _compiled.get(policy)) is None:
+        operations = _compiled[policy] = Policy(_expand(policy.grants))
+    return operations
 
 
 def _expand(grants: Iterable[Grant]) -> Iterator[Grant]:

@@ -221,7 +221,7 @@ class ClientSession:
 
     def _compile(self) -> None:
         self._source = policy = self.principal.policy
-        self._operations = _NOTHING if policy is None else compile_operations(policy.grants)
+        self._operations = _NOTHING if policy is None else compile_operations(policy)
         self._decisions.clear()
 
 

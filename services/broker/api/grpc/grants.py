@@ -15,7 +15,7 @@ class Visibility:
     def __init__(self, context: CallContext) -> None:
         self._operations: Policy | None = None
         if (principal := getattr(context, "principal", None)) is not None:
-            self._operations = compile_operations(() if (policy := principal.policy) is None else policy.grants)
+            self._operations = compile_operations(principal.policy or Policy(()))
 
     def may_describe(self, kind: str, name: str) -> bool:
         return self._operations is None or self._operations.allows("describe", name, kind)

@@ -8,6 +8,7 @@ from typing import Annotated, Any, get_args, get_origin
 
 from msgspec import structs
 
+from cluster.users.policy import Policy
 from cluster.users.records import Grant
 from net.rpc.response_budget import ResponseBudget
 from services.broker.api.configs import ConfigsApi
@@ -28,7 +29,7 @@ from services.broker.groups.coordinator import GroupCoordinator
 from services.broker.groups.group import GroupSettings
 from services.broker.node import BrokerNode
 from services.broker.security.api_permissions import api_permissions
-from services.broker.security.operations import DENIAL_CODES
+from services.broker.security.operations import DENIAL_CODES, compile_operations
 from services.broker.security.routes import protect_routes
 from services.broker.security.session import LOGIN_S_MAX
 from services.broker.transactions.coordinator import TransactionCoordinator
@@ -305,3 +306,10 @@ async def test_transactional_batch_requires_a_transactional_id(broker: Broker) -
         ),
     )
     assert list(error_codes(await ann.call(request))) == [ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED]
+
+
+def test_operations_are_compiled_once_per_policy() -> None:
+    first, second = Policy([Grant("broker", ("read",))]), Policy(())
+    assert compile_operations(first) is compile_operations(first)
+    assert compile_operations(first).allows("describe", "orders", "topic")
+    assert not compile_operations(second).allows("describe", "orders", "topic")
