@@ -1,7 +1,8 @@
 """The replicated catalog of indexes, aliases and templates, and the resolution of index names."""
 
 import zlib
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
+from functools import cache
 from typing import Annotated, Any, NamedTuple
 
 from msgspec import Meta, Raw, Struct
@@ -107,6 +108,17 @@ def _distinct(filters: Iterable[Any]) -> list[Any]:
     return [*{encode(each): each for each in filters}.values()]
 
 
+def _visible_names(allowed: list[Index], caller: Caller, action: str, expansion: Expansion) -> list[tuple[str, Index]]:
+    """Returns the names that a pattern can match. Others must not affect a result, even through a limit."""
+    return [
+        (name, index)
+        for index in allowed
+        if ("closed" if index.is_closed else "open") in expansion.states
+        for name in (index.name, *(index.aliases if expansion.aliases else ()))
+        if not caller.denies(action, name)
+    ]
+
+
 class Catalog(Struct):
     """The catalog. A change replaces the dicts and never modifies them, so a shallow copy is a snapshot."""
 
@@ -133,6 +145,7 @@ class Catalog(Struct):
             return [Target(self.indexes[expression])]
         found: dict[str, dict[int, Any]] = {}  # The filters of each index, by object ID.
         candidates: list[tuple[str, Index]] | None = None
+        allowed = cache(lambda: [each for each in self.indexes.values() if caller.allows(action, each.name)])
         if len(parts := (expression or "*").split(",")) > EXPRESSION_PARTS_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"a request can name at most {EXPRESSION_PARTS_MAX} indexes")
         if expansion.is_strict and len(parts) > 1 and "_all" in parts:
@@ -144,13 +157,13 @@ class Catalog(Struct):
             if part.startswith("-") and expansion.is_strict and not follows_pattern:
                 raise index_not_found(part)
             if part.startswith("-") and at:
-                for name in self._excluded(part[1:], found, caller, action, expansion, comparisons):
+                for name in self._excluded(part[1:], found, allowed, caller, action, expansion, comparisons):
                     del found[name]
                 continue
             if "*" in part:
                 follows_pattern = True
                 if candidates is None:
-                    candidates = self._visible_names(caller, action, expansion)
+                    candidates = _visible_names(allowed(), caller, action, expansion)
                 literal = max(part.split("*"), key=len)  # A substring test excludes most names much faster.
                 targets = [
                     Target(index, index.aliases.get(name, {}).get("filter"))
@@ -176,20 +189,11 @@ class Catalog(Struct):
             for name, filters in sorted(found.items())
         ]
 
-    def _visible_names(self, caller: Caller, action: str, expansion: Expansion) -> list[tuple[str, Index]]:
-        """Returns the names that a pattern can match. Others must not affect a result, even through a limit."""
-        return [
-            (name, index)
-            for index in self.indexes.values()
-            if ("closed" if index.is_closed else "open") in expansion.states and caller.allows(action, index.name)
-            for name in (index.name, *(index.aliases if expansion.aliases else ()))
-            if not caller.denies(action, name)
-        ]
-
     def _excluded(
         self,
         pattern: str,
         selected: Collection[str],
+        allowed: Callable[[], list[Index]],
         caller: Caller,
         action: str,
         expansion: Expansion,
@@ -204,11 +208,12 @@ class Catalog(Struct):
                 names = (index.name, *(index.aliases if expansion.aliases else ()))
                 return any(literal in name and comparisons.matches(pattern, name) for name in names)
 
-            if expansion.is_strict and not expansion.allow_none:
-                visible = (each for each in self.indexes.values() if caller.allows(action, each.name) and matches(each))
-                if next(visible, None) is None:
+            excluded = [name for name in selected if matches(self.indexes[name])]
+            if not excluded and expansion.is_strict and not expansion.allow_none:
+                comparisons.add(len(allowed()) // 4)
+                if not any(map(matches, allowed())):
                     raise index_not_found(pattern)
-            return [name for name in selected if matches(self.indexes[name])]
+            return excluded
         if expansion.is_strict and pattern not in self.indexes:
             if any(pattern in self.indexes[name].aliases for name in selected):
                 raise SearchError(ILLEGAL_ARGUMENT, f"[-{pattern}] matches an alias; exclude its indexes instead")

@@ -81,6 +81,8 @@ class Operation(msgspec.Struct):
     """The source that is written, which for an update is the merged document."""
     read_sequence: int | None = None
     """The sequence number of the document that an update read, or 0 if there was none."""
+    index_id: int | None = None
+    """The ID of the index, once it is known. Another index that takes the name must not receive the write."""
 
 
 def _merged(old: Any, new: Any) -> Any:
@@ -243,7 +245,7 @@ class DocumentStore:
             catalog = await self._catalog.read()
         except ReplicaError as error:
             return _fail(run, error)
-        creating = {each.index for each in run if each.action != "delete"}
+        creating = {each.index for each in run if each.action != "delete" and each.index_id is None}
         resolved: dict[str, Index | Exception] = {}
         for name, consecutive in groupby(run, attrgetter("index")):
             if name not in resolved:
@@ -263,7 +265,10 @@ class DocumentStore:
                 continue
             own = by_index.setdefault(index.id, (index, []))[1]
             for each in consecutive:
-                each.index = index.name
+                if each.index_id not in (None, index.id):
+                    each.error = index_not_found(name)
+                    continue
+                each.index, each.index_id = index.name, index.id
                 if each.update is not None and (caller.denies("read", name) or not caller.allows("read", index.name)):
                     _restrict_to_writing(each, caller, name)
                 own.append(each)

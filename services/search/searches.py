@@ -72,6 +72,7 @@ class _PeerResponse(Struct, frozen=True):
     error: tuple[str, str, int] | None = None
     indexes: list[str] = []
     """The indexes that a scroll reads."""
+    aliases: list[str] = []
 
 
 def _timed_out() -> SearchError:
@@ -133,6 +134,10 @@ class Scroll(Struct, eq=False):
     keep_alive_s: float = 0.0
     expires_s: float = 0.0
     lock: asyncio.Lock | None = None
+    index_ids: dict[str, int] = {}
+    """The IDs of the searched indexes, by name. An index can be deleted, and its name reused, between two pages."""
+    aliases: list[str] = []
+    """The aliases that the request named."""
 
     def limit_pages(self, source_bytes_max: int) -> None:
         """Shortens pages of large documents. Every match is still returned once, but not in order across shards."""
@@ -381,24 +386,24 @@ class Searches:
             raise SearchError(*response.error)
         for index in response.indexes:  # A grant can be revoked while a scroll is open.
             caller.require("read", index)
+        for alias in response.aliases:
+            caller.reject_denied_alias("read", alias)
         return response.json
 
     async def _scroll_locally(self, request: ScrollRequest) -> _PeerResponse:
-        self.expire_scrolls()
-        own = [key for key, each in self._scrolls.items() if each.user == request.user]
+        now_s = self._now_s()
+        selected = self._scrolls.keys() if request.id == "_all" else self._scrolls.keys() & {request.id}
+        own = [key for key in selected if (each := self._scrolls[key]).user == request.user and each.expires_s > now_s]
         if request.clear:
-            return _PeerResponse(
-                json=b"%d" % len([self._scrolls.pop(key) for key in own if request.id in (key, "_all")])
-            )
+            return _PeerResponse(json=b"%d" % len([self._scrolls.pop(key) for key in own]))
         if request.id not in own:
             raise SearchError("search_context_missing_exception", f"No search context found for id [{request.id}]", 404)
-        scroll, started_s = self._scrolls[request.id], self._now_s()
+        scroll = self._scrolls[request.id]
         scroll.keep_alive_s = request.keep_alive_s or scroll.keep_alive_s
-        scroll.expires_s = started_s + scroll.keep_alive_s
+        scroll.expires_s = now_s + scroll.keep_alive_s
         page = await self.next_page(scroll)
-        page = {"_scroll_id": request.id, "took": int((self._now_s() - started_s) * 1000), **page}
-        indexes = sorted({each.plan.index for each in scroll.cursors})
-        return _PeerResponse(json=msgspec.json.encode(page), indexes=indexes)
+        page = {"_scroll_id": request.id, "took": int((self._now_s() - now_s) * 1000), **page}
+        return _PeerResponse(json=msgspec.json.encode(page), indexes=[*scroll.index_ids], aliases=scroll.aliases)
 
     # Calls between members
 

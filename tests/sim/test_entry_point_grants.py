@@ -87,6 +87,17 @@ def test_a_denial_of_one_action_on_an_alias_applies() -> None:
     simulate("search", script)
 
 
+@pytest.mark.parametrize(("name", "status"), [(b"pay-1", 403), (b"current", 403), (b"other", 200)])
+def test_a_denial_applies_to_an_open_scroll(name: bytes, status: int) -> None:
+    async def script(session: Session) -> None:
+        await create_index(session)
+        scroll_id = json.loads((await session.http("ann", "GET", "/current/_search?scroll=1m"))[1])["_scroll_id"]
+        await session.grant_ann(ALL, denial("read", name))
+        assert (await session.http("ann", "GET", f"/_search/scroll/{scroll_id}"))[0] == status
+
+    simulate("search", script)
+
+
 def test_every_scheduler_operation_applies_a_denial_and_reveals_nothing_to_a_writer() -> None:
     async def script(session: Session) -> None:
         ann, bob = (scheduler_pb2_grpc.SchedulerStub(session.channel(user)) for user in session.tokens)

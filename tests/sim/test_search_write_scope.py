@@ -3,6 +3,11 @@
 The expected effects are those of OpenSearch 3.5. Orrery rejects some of the requests that OpenSearch accepts.
 """
 
+import json
+
+import pytest
+
+from services.search.searches import Searches
 from tests.sim.test_search_api import EVERYTHING, assert_rejected, count, succeed
 from tests.sim.test_search_requests import run_client
 
@@ -237,5 +242,38 @@ def test_the_metadata_and_statistics_that_curator_reads():
         assert stats["indices"]["z1"]["primaries"]["store"]["size_in_bytes"] > 0
         assert (await succeed(call, "GET", "/_stats/docs"))["_all"]["primaries"] == {"docs": {"count": 3}}
         await assert_rejected(call, "[merge]", "GET", "/z1/_stats/merge")
+
+    run_client(steps)
+
+
+async def load(call, index, tag):
+    lines = [line for at in range(4) for line in ({"index": {"_id": at}}, {"tag": tag})]
+    assert not (await succeed(call, "POST", f"/{index}/_bulk?refresh", *lines))["errors"]
+
+
+@pytest.mark.parametrize("endpoint", ["_delete_by_query", "_update_by_query"])
+@pytest.mark.parametrize("successor", [None, "books", "books-2"])
+def test_a_change_by_query_ends_when_its_index_is_deleted(monkeypatch, endpoint, successor):
+    async def steps(call):
+        next_page = Searches.next_page
+
+        async def replace_index(searches, scroll):
+            monkeypatch.undo()
+            await succeed(call, "DELETE", "/books")
+            if successor:
+                await load(call, successor, "new")
+            if successor == "books-2":
+                await succeed(call, "PUT", "/books-2/_alias/books")
+            return await next_page(searches, scroll)
+
+        await load(call, "books", "old")
+        monkeypatch.setattr(Searches, "next_page", replace_index)
+        status, body = await call("POST", f"/books/{endpoint}?scroll_size=2&conflicts=proceed&refresh", EVERYTHING)
+        result = json.loads(body)
+        assert (status, result["deleted"] + result["updated"]) == (404, 2)
+        assert [each["cause"]["type"] for each in result["failures"]] == ["index_not_found_exception"] * 2
+        assert [*await succeed(call, "GET", "/_alias")] == ([successor] if successor else [])
+        hits = (await succeed(call, "GET", "/_search"))["hits"]["hits"]
+        assert [hit["_source"]["tag"] for hit in hits] == (["new"] * 4 if successor else [])
 
     run_client(steps)

@@ -1,5 +1,6 @@
 """The search APIs: `_search`, `_msearch`, `_count`, scrolls, and deletes and updates by query."""
 
+import asyncio
 from typing import Any
 
 import msgspec
@@ -46,6 +47,11 @@ class _Match(msgspec.Struct, rename=lambda name: f"_{name}"):
     seq_no: int
     routing: str | None = None
     source: msgspec.Raw = msgspec.Raw()
+
+    def operation(self, action: str, index_ids: dict[str, int]) -> Operation:
+        """Returns a write that requires this version of the document, in the index that was searched."""
+        write = Write(self.id, bytes(self.source), self.routing, if_sequence=self.seq_no + 1)
+        return Operation(action, self.index, write, index_id=index_ids[self.index])
 
 
 def _body(call: Call) -> dict[str, Any]:
@@ -149,6 +155,10 @@ class SearchApi:
         search = await self._searches.prepare(targets, body, shards, is_large=is_large, is_strict=expansion.is_strict)
         if is_scroll and (search.plan.page.start or not search.plan.page.size):
             raise SearchError(INVALID, "a scroll cannot have [from] or a [size] of 0")
+        if is_scroll:
+            search.index_ids = {each.entry.name: each.entry.id for each in targets}
+            aliases = {alias for each in targets for alias in each.entry.aliases}
+            search.aliases = sorted(aliases.intersection(index.split(",")))
         if page_bytes_max:
             search.limit_pages(page_bytes_max)
         timeout_s = self._searches.timeout_s
@@ -208,12 +218,10 @@ class SearchApi:
 
     async def clear_scroll(self, call: Call, name: str = "") -> Any:
         names = name.split(",") if name else Options("scroll", call.options.unread | call.json()).texts("scroll_id")
-        freed = [
-            int(await self._searches.scroll(ScrollRequest(each, call.caller.name, clear=True), call.caller))
-            for each in names[:SCROLLS_MAX]
-        ]
-        call.status = 200 if sum(freed) or "_all" in names else 404
-        return {"succeeded": True, "num_freed": sum(freed)}
+        requests = [ScrollRequest(each, call.caller.name, clear=True) for each in dict.fromkeys(names[:SCROLLS_MAX])]
+        freed = sum(map(int, await asyncio.gather(*(self._searches.scroll(each, call.caller) for each in requests))))
+        call.status = 200 if freed or "_all" in names else 404
+        return {"succeeded": True, "num_freed": freed}
 
     async def delete_by_query(self, call: Call, index: str) -> Any:
         return await self._change_matches(call, index, "delete")
@@ -260,11 +268,8 @@ class SearchApi:
             "version_conflicts": 0,
         }
         failures: list[Any] = []
-        while not failures and (hits := page["hits"]["hits"][:remaining]):
-            operations = [
-                Operation(action, hit.index, Write(hit.id, bytes(hit.source), hit.routing, if_sequence=hit.seq_no + 1))
-                for hit in (msgspec.json.decode(each, type=_Match) for each in hits)
-            ]
+        while hits := page["hits"]["hits"][:remaining]:
+            operations = [msgspec.json.decode(each, type=_Match).operation(action, scroll.index_ids) for each in hits]
             await self._documents.execute(operations, call.caller, refresh=call.flag("refresh"))
             counts["batches"] += 1
             for each in operations:
@@ -277,6 +282,7 @@ class SearchApi:
                     failures.append(
                         {"index": each.index, "id": each.write.id, "cause": each.error.cause(), "status": call.status}
                     )
-            remaining -= len(hits)
+            if failures or not (remaining := remaining - len(hits)):
+                break
             page = await self._searches.next_page(scroll)
         return {"took": call.elapsed_ms(), "timed_out": False, **counts, "noops": 0, "failures": failures}

@@ -120,6 +120,15 @@ def test_an_exclusion_does_not_reveal_the_names_of_other_users():
         assert [each.entry.name for each in targets] == ["own"]
 
 
+def test_exclusions_authorize_each_index_once():
+    indexes = {name: Index(name, 1, 0, {}, {}) for name in (*(f"other-{at}" for at in range(50)), "own-1", "own-2")}
+    checked = []
+    caller = Caller(allows=lambda action, index: checked.append(index) or index.startswith("own"))
+    expansion = Expansion(allow_none=False, is_strict=True)
+    targets = Catalog(0, indexes).resolve("*" + ",-own-2*" * 20, caller, "admin", expansion)
+    assert ([each.entry.name for each in targets], checked) == (["own-1"], [*indexes])
+
+
 def test_a_write_ignores_the_paths_within_an_unmapped_nested_path():
     inner = {"nested": {"path": "unmapped.inner", "query": {"match_all": {}}}}
     query = {"nested": {"path": "unmapped", "ignore_unmapped": True, "query": inner}}
