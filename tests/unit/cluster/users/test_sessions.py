@@ -7,6 +7,7 @@ import pytest
 
 from cluster.aws.protocols import AwsError
 from cluster.aws.sts import sts_result
+from cluster.users.directory import Directory
 from cluster.users.guard import Guard
 from cluster.users.records import Grant
 from net.http import Headers, Request
@@ -50,6 +51,22 @@ def test_session_of_root_ends_with_its_role() -> None:
     store.commit(lambda change: change.remove_role("photos"))
     store.commit(lambda change: change.add_role("photos"))
     assert access.find_access_key(session.id, session.token) is None
+
+
+def test_role_without_generation_keeps_its_sessions() -> None:
+    # The release dcfef0c4 stored this role and issued this session of root, which expires at 4600 s.
+    role = b"\x01\x83\xa4type\xa4role\xa4name\xa6photos\xa6grants\x91\x82\xa7service\xa1*\xa7actions\x91\xa4read"
+    key = "ASIA705A49911ABBB2AA45269F793D45387B", "WyJyb290IiwgIiIsIDAsIDQ2MDAsICIiLCAicGhvdG9zIl0"
+    store = Store()
+    access = store.access
+    access.clock = cast(Any, SimpleNamespace(wall_s=lambda: 1000.0))
+    store.directory = Directory({b"role/photos": role})
+    access.install(store.directory)
+    _, session = cast(Any, access.find_access_key(*key))
+    assert (session.allows("read"), session.allows("write")) == (True, False)
+    store.commit(lambda change: change.remove_role("photos"))
+    store.commit(lambda change: change.add_role("photos"))
+    assert access.find_access_key(*key) is None
 
 
 async def test_certificate_identifies_an_http_client() -> None:
