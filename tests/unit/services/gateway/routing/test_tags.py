@@ -36,7 +36,7 @@ def test_no_name_or_tag_breaks_the_other_routes():
     tags = {text(): [f"route={draw.choice(['', '/'])}{text()}" for _ in range(3)] for _ in range(300)}
     found, rejected = RouteTags(tags | {"shop": ["route=/shop"]}, protects_apis=True).resolve((), ())
     assert "/shop/*" in {route.path for route in found.routes}
-    assert len(found.upstreams) > 1
+    assert len(found.upstreams) > 30
     assert len(found.routes) + len(rejected) == 3 * len(tags) + 1
 
 
