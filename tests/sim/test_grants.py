@@ -98,6 +98,23 @@ def test_a_revoked_receive_leaves_the_message_in_the_queue(options: dict[str, bo
     simulate("broker", script)
 
 
+def test_the_long_poll_of_a_removed_user_receives_no_message() -> None:
+    async def script(session: Session) -> None:
+        ann, bob = (broker_pb2_grpc.QueuesStub(session.channel(user)) for user in session.tokens)
+        await bob.Create(broker_pb2.CreateQueueRequest(queue="a"))
+        request = broker_pb2.ReceiveRequest(queue="a", wait_ms=20_000)
+        waiting = asyncio.ensure_future(ann.Receive(request))
+        await asyncio.sleep(1)
+        assert not waiting.done()
+        await session.service.process.users.change(lambda change: change.remove_user("ann"), actor="root")
+        await bob.Send(broker_pb2.SendRequest(queue="a", messages=[{"body": b"x"}]))
+        with pytest.raises(grpc.aio.AioRpcError, match="PERMISSION_DENIED"):
+            await waiting
+        assert [(each.body, each.deliveries) for each in (await bob.Receive(request)).messages] == [(b"x", 1)]
+
+    simulate("broker", script)
+
+
 def test_a_denial_of_a_kafka_operation_applies_to_grpc() -> None:
     async def script(session: Session) -> None:
         topics = broker_pb2_grpc.TopicsStub(session.channel("ann"))
