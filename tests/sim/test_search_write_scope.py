@@ -204,6 +204,19 @@ def test_a_preference_selects_shards():
     run_client(steps)
 
 
+def test_a_deletion_by_a_missing_object_keeps_the_documents_that_have_it():
+    async def steps(call):
+        documents = {"named": {"user": {"name": "Ann"}}, "deep": {"user": {"home": {"city": "Oslo"}}}, "none": {"a": 1}}
+        for name, document in documents.items():
+            await succeed(call, "PUT", f"/books/_doc/{name}?refresh", document)
+        query = {"query": {"query_string": {"query": "NOT user:*"}}}
+        assert (await succeed(call, *by_query("books", "refresh", query)))["deleted"] == 1
+        hits = (await succeed(call, "GET", "/books/_search"))["hits"]["hits"]
+        assert {hit["_id"] for hit in hits} == {"named", "deep"}
+
+    run_client(steps)
+
+
 def test_duplicate_keys_are_rejected():
     async def steps(call):
         await succeed(call, "PUT", "/books/_doc/1?refresh", {"tag": "a"})
