@@ -1,4 +1,4 @@
-"""The reading and rewriting of files that the random tables do not have: defaults, other encodings and bad types."""
+"""The reading and rewriting of particular files: renamed nested fields, defaults, other encodings and bad types."""
 
 import json
 import math
@@ -15,7 +15,7 @@ from pyiceberg.partitioning import PartitionField, PartitionSpec
 from pyiceberg.schema import Schema
 from pyiceberg.transforms import IdentityTransform
 from pyiceberg.typedef import Record
-from pyiceberg.types import ListType, NestedField, StructType
+from pyiceberg.types import ListType, MapType, NestedField, StructType
 
 from services.tables.client.data_files import new_location, write_data_file
 from services.tables.client.projection import Projection
@@ -71,6 +71,33 @@ def test_missing_fields_have_their_initial_defaults_and_partition_values():
         {"items": None, "place": {"region": "eu"}},
         {"items": [None, {"day": date(2030, 1, 31), "x": 1}], "place": {"region": "eu"}},
     ]
+
+
+def test_renamed_nested_fields_and_null_collections_survive_a_compaction(catalog):
+    items = ListType(6, StructType(NestedField(7, "qty", types.LongType())), element_required=False)
+    ring = ListType(9, StructType(NestedField(10, "x", types.LongType())), element_required=False)
+    carts = NestedField(2, "carts", MapType(4, types.StringType(), 5, items, value_required=False))
+    rings = NestedField(3, "rings", ListType(8, ring, element_required=False))
+    table = catalog.create_table("db.t", Schema(ID, carts, rings))
+
+    def rows(quantity, longitude):
+        return [
+            (1, [("web", [{quantity: 3}])], [[{longitude: 1}]]),
+            (2, None, None),
+            (3, [], []),
+            (4, [("web", None), ("shop", [])], [None, []]),
+        ]
+
+    stored = pa.table([*map(list, zip(*rows("qty", "x"), strict=True))], schema=schema_to_pyarrow(table.schema()))
+    for _ in range(5):
+        add_file(table, stored)
+    with table.refresh().update_schema() as update:
+        update.rename_column("carts.value.element.qty", "quantity")
+        update.rename_column("rings.element.element.x", "longitude")
+    expected = [row for row in rows("quantity", "longitude") for _ in range(5)]
+    assert query(catalog, "FROM db.t ORDER BY id") == expected
+    assert compact(table, now_ms()) == (5, 1)
+    assert query(catalog, "FROM db.t ORDER BY id") == expected
 
 
 def test_int96_timestamps_and_dictionaries_are_compacted(catalog):
