@@ -144,6 +144,10 @@ def test_reading_the_broker_first_loses_deliveries(monkeypatch, service, problem
     assert_detects(check_backup(monkeypatch, service, ["broker", service]), problem)
 
 
+def test_the_restore_check_of_the_document_store_passes(monkeypatch):
+    assert_passes(check_backup(monkeypatch, "documents", ["documents"]))
+
+
 def test_a_swapped_alias_has_its_documents(monkeypatch):
     assert_passes(check_backup(monkeypatch, "search", ["search"]))
 
