@@ -1,6 +1,7 @@
 """The certificates and tokens of users, in the commands and at the gateway of a real cluster."""
 
 import json
+import socket
 import ssl
 import stat
 import subprocess
@@ -32,7 +33,14 @@ def orrery(data_dir: str, *words: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.fixture(scope="module")
-def data_dir(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+def application_port() -> Iterator[int]:
+    """A port for applications, which the registry's health checks connect to until the cluster stops."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        yield listener.getsockname()[1]
+
+
+@pytest.fixture(scope="module")
+def data_dir(tmp_path_factory: pytest.TempPathFactory, application_port: int) -> Iterator[str]:
     parent = tmp_path_factory.mktemp("credentials")
     directory, routes = str(parent / "cluster"), parent / "routes.toml"
     routes.write_text(ROUTES)
@@ -101,9 +109,13 @@ def test_issued_certificate_logs_in_until_its_user_is_removed(data_dir: str, tmp
     assert orrery(data_dir, "users", "certificates", "add", "ann", "gateway-1").returncode == 2
 
 
-def test_commands_use_the_token_of_a_user_or_warn(data_dir: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commands_use_the_token_of_a_user_or_warn(
+    data_dir: str, application_port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def add_application(name: str, route: str) -> str:
-        return orrery(data_dir, "gateway", "apps", "add", name, "1", "--route", route).stderr
+        done = orrery(data_dir, "gateway", "apps", "add", name, str(application_port), "--route", route)
+        assert bool(done.returncode) == bool(done.stderr), done
+        return done.stderr
 
     users(data_dir, "roles", "add", "blog")
     users(data_dir, "grants", "add", "blog", "registry", "read,write", "--kind", "service", "--name", "blog")
