@@ -36,7 +36,7 @@ class Shell:
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith(foreign)} | {
             "PATH": os.pathsep.join([str(ORRERY.parent), str(PYTHON.parent), os.environ["PATH"]]),
             "PWD": str(folder),
-            "ORRERY_PORT_RANGE": "10000-11999",  # For the restored cluster of `orrery chaos`. No other test uses these.
+            "ORRERY_PORT_RANGE": "10000-11999",  # For `orrery chaos`. No other conformance test uses these ports.
             "AWS_EC2_METADATA_DISABLED": "true",
             "ETCDCTL_COMMAND_TIMEOUT": "60s",
             "ETCDCTL_DIAL_TIMEOUT": "60s",
