@@ -55,7 +55,7 @@ from services.broker.metrics import GroupMetrics, RequestMetrics, TransactionMet
 from services.broker.node import BrokerNode
 from services.broker.permissions import PERMISSIONS
 from services.broker.queues.commands import Queues
-from services.broker.queues.service import QUEUE_POLICIES, RESTORE_DEAD_LETTERS, QueueService
+from services.broker.queues.service import QUEUE_POLICIES, RELOCATION_QUEUE_ID, RESTORE_DEAD_LETTERS, QueueService
 from services.broker.shard.checkpoint import DamagedCheckpoint, PersistentShardMachine, ShardDisk
 from services.broker.shard.machine import ShardSection, ShardSectionId, StructStateSection
 from services.broker.shard.repair import SegmentRepairer
@@ -75,7 +75,7 @@ CATALOG_GROUP = 1
 RETRY_S = 0.5
 BARRIER_S = 10.0
 SERVICE, METHOD = "orrery.broker.v1.Features", "List"
-FEATURES = Features(SERVICE, METHOD, (QUEUE_POLICIES, RESTORE_DEAD_LETTERS))
+FEATURES = Features(SERVICE, METHOD, (QUEUE_POLICIES, RELOCATION_QUEUE_ID, RESTORE_DEAD_LETTERS))
 
 
 class BrokerService(ReplicatedService[BrokerConfig]):

@@ -261,8 +261,12 @@ class RelocateMessageBodies(QueueCommand[None], tag="CopyBodies"):
     numbers: list[int]
     """The sequence number of the message that each record in `batch` belongs to."""
     now_ms: int
+    queue_id: bytes = b""
+    """The ID of the queue from which the bodies were read. It requires the feature `relocation-queue-id`."""
 
     def apply_to_queue(self, queue: Queue, state: Queues) -> None:
+        if self.queue_id not in (b"", queue.record.id):
+            raise CommandRefused("NOT_FOUND", self.name)
         first = state.append_bodies(queue, self.batch, self.now_ms)
         queue.update_body_offsets((number, first + position) for position, number in enumerate(self.numbers))
 

@@ -83,6 +83,8 @@ QUEUE_POLICIES = "queue-policies"
 """The name of the feature that comprises `QueuePolicy`, unlimited deliveries and the commands that SQS uses."""
 RESTORE_DEAD_LETTERS = "restore-dead-letters"
 """The name of the feature that comprises the command `RestoreDeadLetters`."""
+RELOCATION_QUEUE_ID = "relocation-queue-id"
+"""The name of the feature that checks `RelocateMessageBodies.queue_id`."""
 
 ItemT = TypeVar("ItemT")
 
@@ -102,7 +104,7 @@ class QueueService:
         self._receives = QueueBatcher(self._commit_receives)
         self._lease_updates = QueueBatcher(self._commit_lease_updates)
         self._waiting: dict[str, deque[asyncio.Event]] = {}
-        self._maintainers = [_QueueMaintainer(node, shard) for shard in node.shards]
+        self._maintainers = [_QueueMaintainer(node, shard, self._has_feature) for shard in node.shards]
         for shard in node.shards:
             shard.queues.changed = self._on_queue_changed
             for name, queue in shard.queues.queues.items():
@@ -129,8 +131,11 @@ class QueueService:
         await self._require_feature(QUEUE_POLICIES)
 
     async def _require_feature(self, feature: str) -> None:
-        if self._is_supported is not None and not await self._is_supported(feature):
+        if not await self._has_feature(feature):
             raise CommandRefused("UPGRADING")
+
+    async def _has_feature(self, feature: str) -> bool:
+        return self._is_supported is None or await self._is_supported(feature)
 
     async def define(self, name: str, definition: QueueDefinition) -> Queue:
         """Creates a queue unless one of that name exists. Returns the queue, whose definition may therefore differ."""
@@ -410,12 +415,13 @@ async def _read_records(
 class _QueueMaintainer:
     """On a shard's leader, proposes the processing of due queue timers and compacts the queue logs."""
 
-    def __init__(self, node: BrokerNode, shard: DataShard) -> None:
+    def __init__(self, node: BrokerNode, shard: DataShard, is_supported: Callable[[str], Awaitable[bool]]) -> None:
         self.changed = asyncio.Event()
         """An event that is set when a queue changes, since the queue may now have an earlier deadline."""
         self._node = node
         self._shard = shard
         self._state = shard.queues
+        self._is_supported = is_supported
 
     async def run(self) -> None:
         loop = asyncio.get_running_loop()
@@ -463,10 +469,11 @@ class _QueueMaintainer:
         return False
 
     async def _relocate_oldest_bodies(self, name: str, queue: Queue) -> None:
+        queue_id = queue.record.id if await self._is_supported(RELOCATION_QUEUE_ID) else b""
         numbers = {offset: number for number, offset in queue.record.copies.items()}
         offsets = list(islice(queue.live, COPY_BATCH_MESSAGES))
         records = await _read_records(self._state, queue, offsets, COPY_BATCH_BYTES)
         if records:
             moved = [numbers.get(offset, offset) for offset in records]
             batch = memoryview(encode_batch(list(records.values())))
-            await self._shard.propose(RelocateMessageBodies(name, batch, moved, self._node.now_ms()))
+            await self._shard.propose(RelocateMessageBodies(name, batch, moved, self._node.now_ms(), queue_id))

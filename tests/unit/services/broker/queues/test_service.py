@@ -8,13 +8,20 @@ from typing import cast
 
 import pytest
 
-from cluster.replica import CommandRefused, LocalReplica, ProposalTimeout, ReplicaError
+from cluster.replica import Command, CommandRefused, LocalReplica, ProposalTimeout, ReplicaError
 from cluster.replica.replica import COMMAND_BYTES_MAX
 from runtime.sim import SimDisk
 from runtime.tasks import TaskScope
 from services.broker.cleaning.cleaner import Cleaner
 from services.broker.queues import service as module
-from services.broker.queues.commands import AcknowledgeMessages, DeleteQueue, Queues, ReceiptHandle, ReleaseMessages
+from services.broker.queues.commands import (
+    AcknowledgeMessages,
+    DeleteQueue,
+    Queues,
+    ReceiptHandle,
+    ReleaseMessages,
+    RelocateMessageBodies,
+)
 from services.broker.queues.records import QueueSettings, SendOptions
 from services.broker.queues.service import DeliveredMessage, QueueService
 from services.broker.shard.framing import RecordBatchFraming
@@ -216,6 +223,29 @@ def test_compaction_copies_more_bytes_than_one_command_holds(monkeypatch: pytest
         received = [each for _ in bodies for each in await queues.receive("jobs", 1, wait_s=60)]
         assert bodies_of(received) == bodies
         assert all(each.delivery.offset > each.delivery.number for each in received)
+
+    with_queues(test)
+
+
+def test_compaction_copies_no_bodies_into_a_recreated_queue(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "SPARSE_BYTES_MIN", 1000)
+    propose = DataShard.propose
+
+    async def test(broker: LocalBroker, queues: QueueService) -> None:
+        async def recreate_then_propose(shard: DataShard, command: Command[Queues, object]) -> object:
+            if isinstance(command, RelocateMessageBodies):
+                monkeypatch.undo()
+                await queues.propose(DeleteQueue("jobs"))
+                await queues.create("jobs", SETTINGS)
+                await send(queues, b"new")
+            return await propose(shard, command)
+
+        monkeypatch.setattr(DataShard, "propose", recreate_then_propose)
+        await send(queues, b"old", options=SendOptions(delay_ms=500_000))
+        await send(queues, *[bytes(100)] * 100)
+        await acknowledge_all(broker, queues, await queues.receive("jobs", 100))
+        await asyncio.sleep(2 * module.SPARSE_CHECK_INTERVAL_S)
+        assert bodies_of(await queues.receive("jobs", 10)) == [b"new"]
 
     with_queues(test)
 
