@@ -158,7 +158,7 @@ class Queue:
                 if deadline_ms:
                     self._timers.set(number, deadline_ms)
                 offset = record.copies.get(number, number)
-                taken.append(Delivery(number, offset, lease, 1, deadline_ms, "", None, now_ms))
+                taken.append(Delivery(number, offset, lease, 1, deadline_ms, "", None, now_ms, record.id))
         return taken
 
     def receive(self, count: int, lease_ms: int, now_ms: int) -> list[Delivery]:
@@ -541,6 +541,7 @@ class Queue:
             message.reason,
             message.group,
             message.first_received_ms,
+            self.record.id,
         )
 
     @property

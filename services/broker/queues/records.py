@@ -208,6 +208,8 @@ class Delivery(NamedTuple):
     reason: str = ""
     group: str | None = None
     first_received_ms: int = 0
+    queue_id: bytes = b""
+    """The ID of the queue. Numbers, offsets and leases repeat in a queue that is created again under the same name."""
 
 
 class DeliveredMessage(NamedTuple):

@@ -8,7 +8,7 @@ import asyncio
 import logging
 import math
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain, islice
 from typing import TypeVar
@@ -285,8 +285,7 @@ class QueueService:
 
     async def _commit_receives(self, name: str, requests: list[tuple[int, int]]) -> list[list[DeliveredMessage]]:
         results = await self.propose(ReceiveMessages(name, requests, self._node.now_ms()))
-        offsets = [each.offset for deliveries in results for each in deliveries]
-        records = await _read_records(self._shard_queues(name), self._get_local_queue(name), offsets)
+        records = await self._read_bodies(name, chain.from_iterable(results))
         return [await self._attach_bodies(name, deliveries, records) for deliveries in results]
 
     async def update_leases(self, name: str, queue_id: bytes, updates: list[LeaseUpdate]) -> list[LeaseOutcome]:
@@ -319,10 +318,13 @@ class QueueService:
         await self.propose(RestoreDeadLetters(name, queue_id, numbers, self._node.now_ms()))
 
     async def _load_bodies(self, name: str, deliveries: Sequence[Delivery]) -> list[DeliveredMessage]:
-        records = await _read_records(
-            self._shard_queues(name), self._get_local_queue(name), [each.offset for each in deliveries]
-        )
-        return await self._attach_bodies(name, deliveries, records)
+        return await self._attach_bodies(name, deliveries, await self._read_bodies(name, deliveries))
+
+    async def _read_bodies(self, name: str, deliveries: Iterable[Delivery]) -> dict[int, KafkaRecord]:
+        """Returns the bodies by offset, or none if the queue has been deleted and created again since the delivery."""
+        queue = self._get_local_queue(name)
+        offsets = [each.offset for each in deliveries if each.queue_id == queue.record.id]
+        return await _read_records(self._shard_queues(name), queue, offsets)
 
     async def _attach_bodies(
         self, name: str, deliveries: Sequence[Delivery], records: dict[int, KafkaRecord]

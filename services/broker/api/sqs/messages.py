@@ -200,7 +200,7 @@ def to_output(queue: QueueRecord, message: DeliveredMessage, request: ReceiveMes
     identifier = identifiers.format_uuid(envelope.message_id or message_id(queue.id, delivery.number))
     output: dict[str, Any] = {
         "MessageId": identifier,
-        "ReceiptHandle": identifiers.receipt_handle(queue.id, delivery.number, delivery.lease),
+        "ReceiptHandle": identifiers.receipt_handle(delivery.queue_id, delivery.number, delivery.lease),
         "MD5OfBody": _md5(body),
         "Body": text,
     }

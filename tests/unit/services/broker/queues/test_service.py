@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import cast
 
 import pytest
@@ -17,6 +18,7 @@ from services.broker.queues import service as module
 from services.broker.queues.commands import (
     AcknowledgeMessages,
     DeleteQueue,
+    QueueCommand,
     Queues,
     ReceiptHandle,
     ReleaseMessages,
@@ -246,6 +248,26 @@ def test_compaction_copies_no_bodies_into_a_recreated_queue(monkeypatch: pytest.
         await acknowledge_all(broker, queues, await queues.receive("jobs", 100))
         await asyncio.sleep(2 * module.SPARSE_CHECK_INTERVAL_S)
         assert bodies_of(await queues.receive("jobs", 10)) == [b"new"]
+
+    with_queues(test)
+
+
+def test_receive_returns_no_bodies_of_a_recreated_queue(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test(broker: LocalBroker, queues: QueueService) -> None:
+        async def propose_then_recreate(command: QueueCommand[object]) -> object:
+            monkeypatch.undo()
+            result = await queues.propose(command)
+            await queues.propose(DeleteQueue("jobs"))
+            await queues.create("jobs", SETTINGS)
+            await send(queues, b"new")
+            return result
+
+        for receive in (partial(queues.receive, "jobs", 1), partial(queues.receive_batched, "jobs", 1, 1000, 0)):
+            await send(queues, b"old")
+            monkeypatch.setattr(queues, "propose", propose_then_recreate)
+            assert bodies_of([*await receive(), *await receive()]) == [b"new"]
+            await queues.propose(DeleteQueue("jobs"))
+            await queues.create("jobs", SETTINGS)
 
     with_queues(test)
 
