@@ -196,6 +196,11 @@ class MessageMover:
             return
         count = min(task.rate or MOVE_MESSAGES_MAX, self._read_count(name, queue), task.total - task.moved)
         messages = await self._queues.receive(name, count, lease_ms=MOVE_LEASE_MS, wait_s=RETRY_S)
+        if messages and messages[0].delivery.queue_id != queue.record.id:
+            # The task was deleted with its queue, and the messages belong to a new queue of the same name.
+            leased = [ReceiptHandle(each.delivery.number, each.delivery.lease) for each in messages]
+            await self._queues.propose(ReleaseMessages(name, leased, 0, unseen=True, now_ms=now_ms()))
+            return
         # A message that cannot be copied stays leased, which sets it aside until the lease ends.
         copies = _make_copies(name, messages, partial(_as_new_message, queue.record.id, task.destination, now_ms()))
         receipts = [ReceiptHandle(each.delivery.number, each.delivery.lease) for each in copies]

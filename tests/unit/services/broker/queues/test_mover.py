@@ -166,3 +166,24 @@ def test_move_to_deleted_queue_fails_and_keeps_the_messages():
         assert (task.status, task.moved, source.ready_count) == (MoveStatus.FAILED, 0, 3)
 
     with_queues(test)
+
+
+def test_move_task_takes_no_messages_of_a_recreated_queue():
+    async def test(broker, queues):
+        destination, receive = await queues.create("other", QueueSettings()), queues.receive
+
+        async def recreate_then_receive(*arguments, **options):
+            queues.receive = receive
+            await queues.propose(DeleteQueue("jobs"))
+            await queues.create("jobs", QueueSettings())
+            await queues.send("jobs", [SMALL], [])
+            return await receive(*arguments, **options)
+
+        queues.receive = recreate_then_receive
+        await queues.send("jobs", [SMALL], [])
+        await queues.start_move("jobs", "other", 0)
+        await asyncio.sleep(5)
+        assert len(destination.live) == 0
+        assert [each.deliveries for each, _ in await queues.receive("jobs", 10)] == [1]
+
+    with_queues(test)
