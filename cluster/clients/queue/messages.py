@@ -38,12 +38,13 @@ class Message:
         """Whether the lease has expired, so that another consumer may also be processing the message."""
         self.is_acknowledged = False
         """Whether the brokers have confirmed the acknowledgement. The message is then never redelivered."""
+        self._queue_id = message.queue_id
         self._messages = messages
 
     @property
     def receipt(self) -> pb.Receipt:
         """The receipt that identifies this delivery to the brokers."""
-        return pb.Receipt(id=self.id, lease=self.token)
+        return pb.Receipt(id=self.id, lease=self.token, queue_id=self._queue_id)
 
     async def release(self, delay_s: float = 0.0) -> None:
         """Returns the message to the queue, for redelivery after `delay_s`."""

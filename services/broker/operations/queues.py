@@ -91,7 +91,7 @@ async def receive(queues: Queues, *, as_json: bool, name: str, count: int | None
             headers = {header.name: header.value for header in message.headers}
             _print_message(message.id, message.body, headers, message.deliveries, as_json=as_json)
         sys.stdout.flush()
-        receipts = [Receipt(id=message.id, lease=message.lease) for message in messages]
+        receipts = [Receipt(id=message.id, lease=message.lease, queue_id=message.queue_id) for message in messages]
         await call_with_retries(queues.stub.Acknowledge, AcknowledgeRequest(queue=name, receipts=receipts))
         left = None if left is None else left - len(messages)
 

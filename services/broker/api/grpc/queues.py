@@ -1,6 +1,6 @@
 """The gRPC service `orrery.broker.v1.Queues`."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -162,27 +162,31 @@ class QueueServicer(QueuesServicer):
 
     @map_errors_to_status
     async def Acknowledge(self, request: pb.AcknowledgeRequest, context: CallContext) -> pb.SettleResponse:  # noqa: N802
+        receipts = await self._parse_receipts(request.queue, request.receipts)
         return await self._propose_receipt_command(
-            commands.AcknowledgeMessages(request.queue, _receipts_from_proto(request.receipts), self._node.now_ms())
+            commands.AcknowledgeMessages(request.queue, receipts, self._node.now_ms())
         )
 
     @map_errors_to_status
     async def Release(self, request: pb.ReleaseRequest, context: CallContext) -> pb.SettleResponse:  # noqa: N802
-        receipts, delay_ms = _receipts_from_proto(request.receipts), min(request.delay_ms, DURATION_MS_MAX)
+        receipts = await self._parse_receipts(request.queue, request.receipts)
+        delay_ms = min(request.delay_ms, DURATION_MS_MAX)
         return await self._propose_receipt_command(
             commands.ReleaseMessages(request.queue, receipts, delay_ms, request.unseen, self._node.now_ms())
         )
 
     @map_errors_to_status
     async def Reject(self, request: pb.RejectRequest, context: CallContext) -> pb.SettleResponse:  # noqa: N802
-        receipts, reason = _receipts_from_proto(request.receipts), request.reason[:TEXT_CHARACTERS_MAX] or "rejected"
+        receipts = await self._parse_receipts(request.queue, request.receipts)
+        reason = request.reason[:TEXT_CHARACTERS_MAX] or "rejected"
         return await self._propose_receipt_command(
             commands.RejectMessages(request.queue, receipts, reason, self._node.now_ms())
         )
 
     @map_errors_to_status
     async def Renew(self, request: pb.RenewRequest, context: CallContext) -> pb.SettleResponse:  # noqa: N802
-        receipts, lease_ms = _receipts_from_proto(request.receipts), min(request.lease_ms, DURATION_MS_MAX)
+        receipts = await self._parse_receipts(request.queue, request.receipts)
+        lease_ms = min(request.lease_ms, DURATION_MS_MAX)
         if request.reacquire:
             record = (await self._queues.get_cached_queue(request.queue)).record
             updates = [LeaseUpdate(each.number, each.lease, lease_ms or record.settings.lease_ms) for each in receipts]
@@ -225,6 +229,13 @@ class QueueServicer(QueuesServicer):
             if (await self._queues.get_queue(source)).record.policy.dead_letter_queue == target:
                 return
         raise invalid_argument(f"dead_letter_queue: the RedriveAllowPolicy of {target!r} does not allow this queue")
+
+    async def _parse_receipts(self, name: str, receipts: Sequence[pb.Receipt]) -> list[ReceiptHandle]:
+        """Converts receipts. Those of a deleted queue of the same name get the lease 0, so they are reported lost."""
+        queue_id = (await self._queues.get_cached_queue(name)).record.id
+        if any(each.queue_id not in (b"", queue_id) for each in receipts):
+            queue_id = (await self._queues.get_queue(name)).record.id  # This replica may not have the new queue yet.
+        return [ReceiptHandle(each.id, each.lease if each.queue_id in (b"", queue_id) else 0) for each in receipts]
 
     async def _propose_receipt_command(
         self,
@@ -341,10 +352,6 @@ def _parse_outgoing_messages(
     return records, options if any(each != _DEFAULT_OPTIONS for each in options) else []
 
 
-def _receipts_from_proto(receipts: Iterable[pb.Receipt]) -> list[ReceiptHandle]:
-    return [ReceiptHandle(each.id, each.lease) for each in receipts]
-
-
 def _message_to_proto(delivered: DeliveredMessage) -> pb.Message:
     delivery, record = delivered
     envelope = decode_envelope(record.key)
@@ -360,6 +367,7 @@ def _message_to_proto(delivered: DeliveredMessage) -> pb.Message:
         group=delivery.group or "",
         first_received_ms=envelope.first_received_ms or delivery.first_received_ms,
         source_queue=envelope.source_queue,
+        queue_id=delivery.queue_id,
     )
 
 

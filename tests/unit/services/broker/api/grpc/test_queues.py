@@ -173,3 +173,22 @@ async def test_dead_letter_queue_tags_and_move_task(served: QueueServer) -> None
     async with source.receive(lease_s=3600) as messages:
         assert (await anext(messages)).body == b"x"
     assert [task.total for task in await served.jobs.move_tasks()] == [1]
+
+
+@pytest.mark.parametrize("method", ["Acknowledge", "Release", "Reject", "Renew", "reacquire"])
+async def test_receipt_of_a_deleted_queue_is_lost(served: QueueServer, method: str) -> None:
+    stub = served.queues.stub
+    await served.jobs.send(b"old")
+    async with served.jobs.receive() as messages:
+        old = await anext(messages)
+        await stub.Delete(pb.QueueRequest(queue="jobs"))
+        await served.jobs.create()
+        await served.jobs.send(b"new")
+        (new,) = (await stub.Receive(pb.ReceiveRequest(queue="jobs"))).messages
+        assert (new.id, new.lease) == (old.id, old.token)
+        name, options = ("Renew", {"reacquire": True}) if method == "reacquire" else (method, {})
+        request = getattr(pb, f"{name}Request")(queue="jobs", receipts=[old.receipt], **options)
+        assert list((await getattr(stub, name)(request)).lost_ids) == [old.id]
+    assert (old.is_lost, (await served.describe()).leased) == (True, 1)
+    receipts = [pb.Receipt(id=new.id, lease=new.lease, queue_id=new.queue_id)]
+    assert not (await stub.Acknowledge(pb.AcknowledgeRequest(queue="jobs", receipts=receipts))).lost_ids
