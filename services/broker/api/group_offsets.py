@@ -82,12 +82,33 @@ class GroupOffsetsApi:
         try:
             error = self._validate_commit(command, request)
             if error is ErrorCode.NONE and command.topics:
+                await self._discard_pending_offsets_of_deleted_topics(command)
                 error = await self._node.shard_for_key(command.group).propose(command)
         except KafkaApiError as refusal:
             error = refusal.code
         except ReplicaError:
             error = ErrorCode.COORDINATOR_NOT_AVAILABLE
         return lambda topic, partition: refused.get((topic, partition), error)
+
+    async def _discard_pending_offsets_of_deleted_topics(self, commit: CommitOffsets) -> None:
+        """Removes the offsets that open transactions hold for deleted topics whose names `commit` uses.
+
+        A group stores the offsets of one topic per name, so these would replace those of `commit` when their
+        transaction commits. An empty commit with the ID of the new topic removes them.
+        """
+        shard = self._node.shard_for_key(commit.group)
+        outdated = [
+            (producer_id, transaction.producer_epoch, name, pending.id)
+            for producer_id, transaction in shard.groups.transactions.items()
+            for name, pending in transaction.groups.get(commit.group, {}).items()
+            if name in commit.topics and commit.topics[name].id != pending.id
+        ]
+        if outdated:
+            await self._node.catalog_shard.read_barrier()
+        for producer_id, epoch, name, topic_id in outdated:
+            if self._node.catalog.topic_by_id(topic_id) is None:
+                empty = {name: TopicOffsets(commit.topics[name].id, {})}
+                await shard.propose(CommitOffsets(commit.group, -1, empty, producer_id, epoch))
 
     def _validate_commit(
         self, command: CommitOffsets, request: OffsetCommitRequest | TxnOffsetCommitRequest

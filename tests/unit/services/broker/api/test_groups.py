@@ -10,13 +10,14 @@ from msgspec.structs import replace
 
 from services.broker.api.group_offsets import METADATA_BYTES_MAX
 from services.broker.api.route import RequestContext
-from services.broker.catalog import DeleteTopic
+from services.broker.catalog import CreateTopic, DeleteTopic
 from services.broker.errors import ErrorCode
 from services.broker.groups.coordinator import EXPIRY_INTERVAL_S
 from services.broker.groups.group import GroupState
 from services.broker.groups.offsets import BeginTxnOffsets, EndTxnOffsets
 from services.broker.groups.records import StoreGeneration
 from services.broker.groups.stalls import find_stalled_partitions
+from services.broker.node import BrokerNode
 from services.broker.wire.codec import KafkaRequest
 from services.broker.wire.messages.groups import (
     DeleteGroupsRequest,
@@ -139,6 +140,27 @@ def test_offsets_of_a_transaction_are_unstable_until_it_ends() -> None:
             assert await served.fetch_offset() == (1, 0)
             await served.node.shard_for_key("g").propose(EndTxnOffsets(9, 0, 1, committed=True))
             assert await served.fetch_offset(stable=True) == (2, 0)
+
+    run_simulated(main)
+
+
+async def recreate_topic(node: BrokerNode) -> None:
+    await node.catalog_shard.propose(DeleteTopic("t", node.catalog.topics["t"].id))
+    await node.catalog_shard.propose(CreateTopic(b"n" * 16, "t", 1, SHARDS, {}))
+
+
+def test_transaction_on_a_deleted_topic_keeps_the_offsets_of_the_new_topic() -> None:
+    async def main() -> None:
+        async with running_coordinator() as served:
+            shard = served.node.shard_for_key("g")
+            await shard.propose(BeginTxnOffsets(9, 0, 1, "g"))
+            topics = [ByTopic("t", [TxnOffsetCommitRequest.Partition(0, 2)])]
+            response = await served.send(TxnOffsetCommitRequest("x", "g", 9, 0, topics=topics))
+            assert response.topics[0].partitions[0].error_code == 0
+            await recreate_topic(served.node)
+            assert await served.commit(7) == 0
+            await shard.propose(EndTxnOffsets(9, 0, 1, committed=True))
+            assert await served.fetch_offset() == (7, 0)
 
     run_simulated(main)
 
