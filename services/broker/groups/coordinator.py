@@ -24,7 +24,7 @@ from services.broker.groups.group import (
     JoiningClient,
     ReplicateGeneration,
 )
-from services.broker.groups.offsets import DeleteOffsets, find_expired_offsets
+from services.broker.groups.offsets import DeleteOffsets, find_expired_offsets, last_commit_ms
 from services.broker.groups.records import ConsumerGroupsState, DeleteGroup, GroupRecord, StoreGeneration
 from services.broker.node import BrokerNode
 from services.broker.shard.shard import DataShard
@@ -388,6 +388,8 @@ class GroupCoordinator:
                             record, self._node.catalog, now_ms, self._settings.retention_ms, name in owner.live
                         )
                         if topics is not None:
-                            await owner.shard.propose(DeleteOffsets(name, record.revision, topics, now_ms - 1))
+                            # A commit that is being replicated must survive. It can be for a re-created topic.
+                            until_ms = min(now_ms - 1, last_commit_ms(record, topics))
+                            await owner.shard.propose(DeleteOffsets(name, record.revision, topics, until_ms))
             except ReplicaError as error:
                 _log.info("could not delete expired offsets", extra={"reason": str(error)})

@@ -164,3 +164,9 @@ def find_expired_offsets(
             expired[name] = partitions
     is_unused = not record.offsets and not has_members and record.empty_since_ms + retention_ms <= now_ms
     return expired if expired or is_unused else None
+
+
+def last_commit_ms(record: GroupRecord, topics: dict[str, list[int]]) -> int:
+    """Returns the latest commit time of the given partitions' offsets, or 0 if there are none."""
+    offsets = (record.offsets[name].partitions[number] for name, numbers in topics.items() for number in numbers)
+    return max((offset.committed_ms for offset in offsets), default=0)

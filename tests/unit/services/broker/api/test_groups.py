@@ -14,8 +14,8 @@ from services.broker.catalog import CreateTopic, DeleteTopic
 from services.broker.errors import ErrorCode
 from services.broker.groups.coordinator import EXPIRY_INTERVAL_S
 from services.broker.groups.group import GroupState
-from services.broker.groups.offsets import BeginTxnOffsets, EndTxnOffsets
-from services.broker.groups.records import StoreGeneration
+from services.broker.groups.offsets import BeginTxnOffsets, CommitOffsets, DeleteOffsets, EndTxnOffsets
+from services.broker.groups.records import Offset, StoreGeneration, TopicOffsets
 from services.broker.groups.stalls import find_stalled_partitions
 from services.broker.node import BrokerNode
 from services.broker.wire.codec import KafkaRequest
@@ -160,6 +160,27 @@ def test_transaction_on_a_deleted_topic_keeps_the_offsets_of_the_new_topic() -> 
             await recreate_topic(served.node)
             assert await served.commit(7) == 0
             await shard.propose(EndTxnOffsets(9, 0, 1, committed=True))
+            assert await served.fetch_offset() == (7, 0)
+
+    run_simulated(main)
+
+
+def test_cleanup_after_a_deleted_topic_keeps_the_offsets_of_the_new_topic(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with running_coordinator() as served:
+            shard = served.node.shard_for_key("g")
+
+            async def commit_then_propose(command: DeleteOffsets) -> bool:
+                """Applies a commit that was still being replicated when the cleanup read the group."""
+                monkeypatch.undo()
+                offsets = {0: Offset(7, -1, "", served.node.now_ms() - 5, 0)}
+                await shard.propose(CommitOffsets("g", -1, {"t": TopicOffsets(b"n" * 16, offsets)}))
+                return await shard.propose(command)
+
+            await served.commit(1)
+            await recreate_topic(served.node)
+            monkeypatch.setattr(shard, "propose", commit_then_propose)
+            await asyncio.sleep(EXPIRY_INTERVAL_S + 1)
             assert await served.fetch_offset() == (7, 0)
 
     run_simulated(main)
