@@ -74,6 +74,8 @@ class LifecycleExpirer:
             began_s = self._clock.monotonic_s()
             query = ListVersions(bucket=bucket.name, after=key, after_version_id=version_id, limit=PAGE_ROWS)
             page = await self._metadata.query(query, fresh=False)
+            if page.bucket.number != bucket.number:
+                return  # The bucket was deleted and created again, so the rules do not apply.
             expired = list(expiry.expired_versions(page.versions))
             if not page.next_key:
                 expired += expiry.finish()
@@ -99,6 +101,8 @@ class LifecycleExpirer:
         while True:
             query = ListUploads(bucket=bucket.name, after=key, after_upload=upload, limit=PAGE_ROWS)
             page = await self._metadata.query(query, fresh=False)
+            if page.bucket.number != bucket.number:
+                return aborted
             aborted += await self._propose_all(
                 [
                     AbortUpload(bucket=bucket.name, key=each.key, upload=each.id, aborted_ms=now_ms)

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from cluster.replica.commands import Command, ResultT
+from cluster.replica.commands import Command, Query, ResultT
 from services.objects.expirer import LifecycleExpirer
-from services.objects.metadata.buckets import CreateBucket, SetVersioning
+from services.objects.metadata.buckets import CreateBucket, DeleteBucket, SetVersioning
 from services.objects.metadata.interface import ShardState
 from services.objects.metadata.objects import DeleteObject, ListVersions, PutObject
 from services.objects.metadata.replicated import ReplicatedMetadata, local_metadata
@@ -126,3 +126,25 @@ async def test_uploads_are_aborted(metadata: ReplicatedMetadata) -> None:
         await metadata.propose(BeginUpload(bucket="ruled", upload=upload))
     await expirer(metadata, 5).scan_buckets()
     assert [each.started_ms for each in (await metadata.query(ListUploads(bucket="ruled"))).uploads] == [5 * DAY_MS]
+
+
+async def test_rules_of_a_deleted_bucket_do_not_apply_to_a_new_one(
+    metadata: ReplicatedMetadata, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rules = RULES.replace(b"<Days>1</Days>", b"<Date>1970-01-02T00:00:00Z</Date>")
+    await metadata.propose(CreateBucket(bucket="b", owner="o", created_ms=0, settings={SETTING: rules}))
+    query = metadata.query
+
+    async def recreate_then_query(request: Query[ShardState, ResultT], *, fresh: bool = True) -> ResultT:
+        if isinstance(request, ListVersions) and request.bucket == "b":
+            monkeypatch.undo()
+            await metadata.propose(DeleteBucket(bucket="b"))
+            await metadata.propose(CreateBucket(bucket="b", owner="o", created_ms=DAY_MS))
+            await metadata.propose(SetVersioning(bucket="b", state=Versioning.ENABLED))
+            await metadata.propose(PutObject(bucket="b", key="old/a", version=version(2 * DAY_MS)))
+        return await query(request, fresh=fresh)
+
+    monkeypatch.setattr(metadata, "query", recreate_then_query)
+    await expirer(metadata, 2).scan_buckets()
+    assert await keys(metadata, "b") == [("old/a", False)]
+    assert await keys(metadata) == [("new", False)], "the scan continues with the other buckets"
