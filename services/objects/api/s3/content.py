@@ -6,7 +6,7 @@ from typing import NamedTuple
 from cluster.replica.commands import ResultT
 from runtime.failpoints import failpoint, register
 from services.objects.api.s3.chunks import BodySource
-from services.objects.api.s3.operation import ObjectStore
+from services.objects.api.s3.operation import ObjectStore, S3Request
 from services.objects.api.s3.payload import Payload
 from services.objects.data.interface import ChunkReader, Fill
 from services.objects.errors import ErrorCode, S3Error
@@ -84,6 +84,16 @@ async def _store_body_of_unknown_length(store: ObjectStore, payload: Payload, re
         return size
 
     return await store.data.write(fill, None, store.redundancy, payload.received_bytes)
+
+
+async def discard_if_bucket_recreated(call: S3Request, stored: UncommittedContent) -> None:
+    """Deletes `stored` and raises S3Error unless the bucket for which the request was authorized still exists."""
+    try:
+        await call.reject_if_bucket_recreated()
+    except S3Error:
+        if isinstance(stored.content, Blob):
+            await call.store.data.delete(stored.content)
+        raise
 
 
 async def commit_content(store: ObjectStore, stored: UncommittedContent, command: Command[ResultT]) -> ResultT:

@@ -13,6 +13,7 @@ from services.objects.api.s3.content import (
     ContentSource,
     UncommittedContent,
     commit_content,
+    discard_if_bucket_recreated,
     store_payload,
 )
 from services.objects.api.s3.keepalive import with_keepalive
@@ -134,6 +135,7 @@ async def _perform_copy(call: S3Request, source: CopySource) -> S3Response:
     tags = copy.tags if _is_replace_directive(call, "x-amz-tagging-directive") else version.tags
     sealed = await resolve_data_key(call.store, copy.encryption, call.headers)
     stored = await store_copy(call, source, 0, version.size, algorithm, sealed)
+    await discard_if_bucket_recreated(call, stored)
     copy = replace(copy, modified_ms=call.store.now_ms(), headers=headers, tags=tags, **stored._asdict())
     put = PutObject(bucket=call.bucket, key=call.key, version=copy, condition=write_condition(call.headers))
     copy = await commit_content(call.store, stored, await with_origin(call, put, "Copy"))

@@ -91,6 +91,7 @@ class S3Request:
     """The context of one S3 request."""
 
     __slots__ = (
+        "_authorized_bucket_number",
         "_cached_bucket",
         "_cached_lookup",
         "bucket",
@@ -131,6 +132,8 @@ class S3Request:
         """The authenticated user, or None for an anonymous request."""
         self.signer: ChunkSignatureVerifier | None = None
         """The verifier of chunk signatures. Set only if the request is signed in the Authorization header."""
+        self._authorized_bucket_number: int | None = None
+        """The number of the request's bucket at its first authorization."""
         self._cached_bucket: Bucket | None = None
         self._cached_lookup: tuple[tuple[str, str, int | None], VersionLookup] | None = None
         """The result of the object lookup that was made during authorization."""
@@ -180,7 +183,21 @@ class S3Request:
             raise
         if document is None:
             raise S3Error(ErrorCode.ENTITY_TOO_LARGE)
+        await self.reject_if_bucket_recreated()
         return document
+
+    async def reject_if_bucket_recreated(self) -> None:
+        """Raises S3Error if the bucket was deleted after the request was authorized, as during a slow transfer.
+
+        A new bucket of the same name can have another owner and other settings. Clients retry after ServiceUnavailable,
+        and the retry is authorized for the new bucket.
+        """
+        if self._authorized_bucket_number is None:
+            return
+        current = await query_local_first(self.store.metadata, GetBucket(bucket=self.bucket))
+        if current.number > self._authorized_bucket_number:
+            message = "The bucket was deleted and created again during the request. Please try again."
+            raise S3Error(ErrorCode.SERVICE_UNAVAILABLE, message)
 
     async def authorize(
         self,
@@ -208,6 +225,8 @@ class S3Request:
             record = await self.find_bucket()
         if bucket == self.bucket:
             self.check_owner(record, "x-amz-expected-bucket-owner")
+            if self._authorized_bucket_number is None:
+                self._authorized_bucket_number = record.number
         authorize(self.access_request(action, record, key, version, version_id, context))
 
     def require_grant(self, action: str) -> None:

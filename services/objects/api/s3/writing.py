@@ -10,7 +10,7 @@ from services.objects.access.authorization import applicable_policies
 from services.objects.access.request import ConditionContext
 from services.objects.api.s3.conditions import make_condition as condition_of
 from services.objects.api.s3.conditions import write_condition
-from services.objects.api.s3.content import commit_content, store_payload
+from services.objects.api.s3.content import commit_content, discard_if_bucket_recreated, store_payload
 from services.objects.api.s3.new_version import new_version, resolve_data_key
 from services.objects.api.s3.notifications import with_origin
 from services.objects.api.s3.object_headers import format_version_id, headers_for_write_response, parse_version_id
@@ -51,6 +51,7 @@ async def put_version(call: S3Request, payload: Payload, operation: str = "") ->
     stored = await store_payload(
         call.store, payload, await resolve_data_key(call.store, version.encryption, call.headers)
     )
+    await discard_if_bucket_recreated(call, stored)
     version = replace(version, modified_ms=call.store.now_ms(), **stored._asdict())
     put = PutObject(bucket=call.bucket, key=call.key, version=version, condition=condition)
     return await commit_content(call.store, stored, await with_origin(call, put, operation))
