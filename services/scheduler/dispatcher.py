@@ -8,13 +8,14 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from cluster.delivery import DeliveryFailed, TargetSender
 from cluster.jobs import job_item
 from cluster.replica import ReplicaError, ReplicatedState
-from cluster.replica.batching import first_batch
+from cluster.replica.batching import encoded_size, first_batch
 from net.resilience.retries import Backoff
 from runtime import Randomness
 from runtime.tasks import TaskScope, wait_for_event
@@ -42,6 +43,13 @@ BACKOFF = Backoff(base_delay_s=1.0, delay_s_max=300.0)
 _log = logging.getLogger(__name__)
 
 
+class _AttemptResult(NamedTuple):
+    """The states of a run before and after an attempt."""
+
+    before: Run
+    after: Run
+
+
 class Dispatcher:
     """The scheduler's tasks during one term as leader."""
 
@@ -58,7 +66,7 @@ class Dispatcher:
         self._replicas, self._state, self._sender = replicas, state, sender
         self._now_ms, self._random, self._metrics = now_ms, random, metrics
         self._slots = WorkerSlots()
-        self._results: list[Run] = []
+        self._results: list[_AttemptResult] = []
         self._start_wakeup, self._deliver_wakeup, self._has_results = (asyncio.Event() for _ in range(3))
 
     async def run(self) -> None:
@@ -133,7 +141,7 @@ class Dispatcher:
         if found := self._load(run_id):
             result = await self._attempt(*found)
             self._metrics.attempts[result.state].inc()
-            self._results.append(result)
+            self._results.append(_AttemptResult(found[0], result))
             self._has_results.set()
         self._slots.release(target)
         self._deliver_wakeup.set()
@@ -182,9 +190,11 @@ class Dispatcher:
             await self._has_results.wait()
             if len(self._results) < BATCH_RUNS_MAX:
                 await asyncio.sleep(RECORD_PAUSE_S)
-            batch = first_batch(self._results, items_max=BATCH_RUNS_MAX)
+            batch = first_batch(self._results, items_max=BATCH_RUNS_MAX, size=lambda each: encoded_size(each.after))
+            # A schedule that was deleted and created again can have a run that equals one of the deleted schedule.
+            runs = [after for before, after in batch if self._state.pending_run(before.id) is before]
             with suppress(ReplicaError):
-                await self._replicas.propose(RecordAttempts(batch))
+                await self._replicas.propose(RecordAttempts(runs))
                 del self._results[: len(batch)]
             if not self._results:
                 self._has_results.clear()

@@ -1,10 +1,21 @@
-"""The state of a run after a failed attempt."""
+"""The recorded results of attempts, and the state of a run after a failed attempt."""
 
+import asyncio
 import random
 
+from prometheus_client import CollectorRegistry
+
 from cluster.delivery import DeliveryFailed, QueueTarget
-from services.scheduler.dispatcher import MISSING_DEAD_LETTER_ATTEMPTS_MAX, after_failure
+from cluster.replica import LocalReplica
+from cluster.replica.record_machine import in_memory_state_machine
+from cluster.replica.state import LocalReplicatedState, StateReplica
+from runtime.tasks import TaskScope
+from services.scheduler.commands import DeleteSchedule, PutSchedule
+from services.scheduler.dispatcher import MISSING_DEAD_LETTER_ATTEMPTS_MAX, Dispatcher, after_failure
+from services.scheduler.metrics import SchedulerMetrics
 from services.scheduler.schedule import Run, Schedule
+from services.scheduler.state import SchedulerState
+from tests.waiting import until
 
 
 def test_run_waits_for_a_missing_dead_letter_queue():
@@ -28,3 +39,32 @@ def test_a_dead_letter_keeps_placeholders_that_would_make_it_too_large():
 
     assert render(placeholder) == run.id
     assert len(render(placeholder * 9000)) == len(placeholder) * 9000
+
+
+class HeldSender:
+    """A sender whose deliveries end when the test completes their futures."""
+
+    def __init__(self):
+        self.deliveries = {}
+
+    async def send(self, target, *arguments, **options):
+        self.deliveries[target.name] = asyncio.get_running_loop().create_future()
+        await self.deliveries[target.name]
+
+
+async def test_attempt_of_a_deleted_schedule_does_not_finish_the_run_of_a_new_one():
+    machine, sender = in_memory_state_machine(SchedulerState), HeldSender()
+    replicas, state = LocalReplicatedState([StateReplica(LocalReplica(machine), machine)]), machine.state
+    metrics = SchedulerMetrics(CollectorRegistry())
+    async with TaskScope("test") as scope:
+        scope.spawn(Dispatcher(replicas, state, sender, lambda: 1000, random.Random(1), metrics).run(), name="run")
+        await replicas.propose(PutSchedule(Schedule("s", "every 1h", QueueTarget("old")), 1000, 0))
+        await until(lambda: "old" in sender.deliveries)
+        await replicas.propose(DeleteSchedule("s"))
+        await replicas.propose(PutSchedule(Schedule("s", "every 1h", QueueTarget("new")), 1000, 0))
+        await until(lambda: "new" in sender.deliveries)
+        sender.deliveries["old"].set_result(None)
+        sender.deliveries["new"].set_exception(DeliveryFailed("rejected", retryable=False))
+        await until(lambda: state.history("s"))
+        scope.cancel()
+    assert [(run.state, run.error) for run in state.history("s")] == [("failed", "rejected")]
