@@ -108,6 +108,22 @@ class CatalogueRegistrar:
         outcome = await self._commit(plan)
         return outcome is not None and outcome.done
 
+    async def deregister_node_if_unchanged(self, check: interface.HealthCheck) -> bool:
+        """Removes a check's node with its current instances. Raises NotFound.
+
+        Returns False, and keeps the node, if the check or an instance changes or an instance is registered meanwhile.
+        """
+        node = check.node
+        plans = [write_plans.plan_instance_removal(self.copy, node, each.id) for each in self.copy.instances_on(node)]
+        node_plan = write_plans.plan_node_removal(self.copy, node)
+
+        async def commit(plan: WritePlan) -> bool:
+            plan.guards[Key(KeyKind.CHECK, node, check.definition.id)] = check.index
+            outcome = await self._commit(plan)
+            return outcome is not None and outcome.done
+
+        return all(await _gather_limited(partial(commit, plan) for plan in plans)) and await commit(node_plan)
+
     async def register_node(self, node: RegistryNode) -> int:
         """Creates or updates a node. Raises InvalidRequest."""
         validation.validate_node(node)

@@ -463,10 +463,10 @@ class CheckRunner:
         if definition.instance_id:
             if not await self._registrar.deregister_if_unchanged(check):
                 return WriteOutcome.DONE
-        elif any(_is_orrery_replica(instance) for instance in self._catalogue.instances_on(check.node)):
-            return WriteOutcome.DONE
         else:
-            await self._registrar.deregister_node(check.node)
+            has_replica = any(map(_is_orrery_replica, self._catalogue.instances_on(check.node)))
+            if has_replica or not await self._registrar.deregister_node_if_unchanged(check):
+                return WriteOutcome.DONE
         self.counters.reaped += 1
         what = definition.instance_id or "the node itself"
         _log.info("%s on %s was critical for too long, and is deregistered", what, check.node)

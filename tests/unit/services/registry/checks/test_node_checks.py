@@ -7,6 +7,8 @@ from services.registry.checks.nodes import ALIVE_OUTPUT, is_member_check
 from services.registry.checks.options import CheckOptions
 from services.registry.checks.preservation import FailureBudget
 from services.registry.domain import NODE_CHECK_ID, CheckDefinition, CheckKind, Health, Instance, RegistryNode
+from services.registry.store import CommitOutcome
+from services.registry.write_plans import WritePlan
 from tests.unit.services.registry.checks.sim_registry import TTL_S, FakeMembers, SimRegistry, run_scenario, ttl
 
 P, C = Health.PASSING, Health.CRITICAL
@@ -122,6 +124,32 @@ def test_dead_node_is_deregistered_with_its_instances() -> None:
         assert registry.catalogue.node("n1") is not None
         await registry.until(lambda: registry.catalogue.node("n1") is None, 20)
         assert registry.catalogue.instance("n1", "i") is None
+
+    run_scenario(scenario)
+
+
+def test_node_that_returns_during_its_deregistration_keeps_its_new_instances() -> None:
+    async def scenario(registry: SimRegistry) -> None:
+        members, store, returned = FakeMembers("n1"), registry.registrar.store, asyncio.Event()
+        registry.start(members=members, options=CheckOptions(node_deregister_after_s=60.0))
+        await registry.add(node="n1")
+        await registry.until(lambda: node_health(registry, "n1") is P, 2)
+        commit = store.commit
+
+        async def commit_then_return(plan: WritePlan) -> CommitOutcome:
+            outcome = await commit(plan)
+            if registry.catalogue.instance("n1", "i") is None and not returned.is_set():
+                returned.set()
+                members.set_status("n1", Status.ALIVE)
+                await registry.add(node="n1")
+            return outcome
+
+        store.commit = commit_then_return
+        members.set_status("n1", Status.FAILED)
+        await registry.until(returned.is_set, 70)
+        await asyncio.sleep(120)
+        assert registry.catalogue.instance("n1", "i") is not None
+        assert node_health(registry, "n1") is P
 
     run_scenario(scenario)
 
