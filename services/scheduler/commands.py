@@ -18,6 +18,8 @@ TAGS_MAX = 50
 DELETE_BATCH_MAX = 200
 EXPECTED_DUE_TIME = "expected-due-time"
 """The feature of members that check `PutSchedule.expected_due_ms`."""
+EXPECTED_GROUP = "expected-group"
+"""The feature of members that check `DeleteGroup.expected_created_ms`."""
 
 
 class PutSchedule(Command[SchedulerState, int], tag="PutSchedule"):
@@ -163,9 +165,12 @@ class DeleteGroup(Command[SchedulerState, bool], tag="DeleteGroup"):
     """Deletes a batch of a group's schedules, and the group once it is empty. Returns whether the group is deleted."""
 
     name: str
+    expected_created_ms: int | None = None
+    """The creation time that the group must have, so that a deletion does not continue in a new group of its name."""
 
     def apply(self, state: SchedulerState) -> bool:
-        state.require_group(self.name)
+        if self.expected_created_ms not in (state.require_group(self.name).created_ms, None):
+            raise CommandRefused("NotFound", f"schedule group {self.name!r} was deleted and created again")
         keys = [key for key, _ in islice(state.scan_prefix(SCHEDULE + f"{self.name}/".encode()), DELETE_BATCH_MAX)]
         for key in keys:
             state.delete_schedule(key[1:].decode())

@@ -13,7 +13,7 @@ from cluster.replica.record_machine import RecordStateMachine
 from cluster.replica.state import QUERY_TIMEOUT_S, LocalReplicatedState, StateReplica
 from cluster.service.cluster_clocks import RetentionClock
 from runtime import Randomness
-from services.scheduler.commands import EXPECTED_DUE_TIME, PutSchedule, StartManualRun
+from services.scheduler.commands import EXPECTED_DUE_TIME, EXPECTED_GROUP, DeleteGroup, PutSchedule, StartManualRun
 from services.scheduler.schedule import Progress, Run, Schedule
 from services.scheduler.state import HISTORY_RUNS, SCHEDULE, Cursor, SchedulerState, decode_record
 
@@ -122,6 +122,13 @@ class ScheduleStore:
         run = Run(f"{name}@manual-{self._random.bytes(8).hex()}", await self.now_ms())
         await self.replicas.propose(StartManualRun(run))
         return run
+
+    async def delete_group(self, name: str) -> None:
+        """Deletes a schedule group with its schedules, in batches."""
+        group = (await self.read()).require_group(name)
+        command = DeleteGroup(name, group.created_ms if await self._is_supported(EXPECTED_GROUP) else None)
+        while not await self.replicas.propose(command):
+            pass
 
 
 def _progress(state: SchedulerState, name: str, now_ms: int) -> Progress | None:

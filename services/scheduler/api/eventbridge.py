@@ -15,7 +15,7 @@ from cluster.spec import AWS_REGION
 from net.http import Request, Response
 from runtime import Randomness
 from services.scheduler.api import eventbridge_shapes as shapes
-from services.scheduler.commands import CreateGroup, DeleteGroup, DeleteSchedule, TagGroup
+from services.scheduler.commands import CreateGroup, DeleteSchedule, TagGroup
 from services.scheduler.schedule import NAME, Schedule
 from services.scheduler.state import DEFAULT_GROUP, Group
 from services.scheduler.store import PAGE_SCHEDULES_MAX, ScheduleStore
@@ -200,8 +200,7 @@ class EventBridgeApi:
         if (name := call.group_name("write")) == DEFAULT_GROUP:
             raise ValueError("the default schedule group cannot be deleted")
         call.caller.reject_denial_within("write", f"{name}/")
-        while not await self._store.replicas.propose(DeleteGroup(name)):
-            pass
+        await self._store.delete_group(name)
         return {}
 
     async def _list_groups(self, call: _Call) -> Output:

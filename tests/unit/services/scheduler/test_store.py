@@ -1,0 +1,53 @@
+"""The deletion of a schedule group, which takes several commands."""
+
+import random
+
+import pytest
+
+from cluster.delivery import QueueTarget
+from cluster.replica import CommandRefused, LocalReplica
+from cluster.replica.record_machine import in_memory_state_machine
+from services.scheduler.commands import DELETE_BATCH_MAX, CreateGroup, DeleteGroup, PutSchedule
+from services.scheduler.schedule import Schedule
+from services.scheduler.state import Group, SchedulerState
+from services.scheduler.store import ScheduleStore
+
+
+def new_store(*, is_upgraded):
+    async def is_supported(_feature):
+        return is_upgraded
+
+    machine = in_memory_state_machine(SchedulerState)
+    return ScheduleStore(LocalReplica(machine), machine, None, random.Random(1), str, is_supported)
+
+
+async def create_group(store, created_ms, schedules):
+    await store.replicas.propose(CreateGroup(Group("g", created_ms)))
+    for number in range(schedules):
+        await store.replicas.propose(PutSchedule(Schedule(f"g/{number}", "every 1h", QueueTarget("q")), 1000, 0))
+
+
+async def test_deletion_does_not_continue_in_a_recreated_group(monkeypatch):
+    store = new_store(is_upgraded=True)
+    await create_group(store, 1, DELETE_BATCH_MAX + 1)
+
+    async def propose_then_recreate(command):
+        monkeypatch.undo()
+        result = await store.replicas.propose(command)
+        await store.delete_group("g")  # The client's retry, at another member.
+        await create_group(store, 2, 1)
+        return result
+
+    monkeypatch.setattr(store.replicas, "propose", propose_then_recreate)
+    with pytest.raises(CommandRefused, match="NotFound"):
+        await store.delete_group("g")
+    assert list(store.machine.state.cursors) == ["g/0"]
+
+
+async def test_deletion_has_no_condition_while_an_older_member_would_ignore_it(monkeypatch):
+    store, commands = new_store(is_upgraded=False), []
+    await create_group(store, 1, DELETE_BATCH_MAX + 1)
+    propose = store.replicas.propose
+    monkeypatch.setattr(store.replicas, "propose", lambda command: commands.append(command) or propose(command))
+    await store.delete_group("g")
+    assert (commands, store.machine.state.cursors) == ([DeleteGroup("g")] * 2, {})
