@@ -2,7 +2,7 @@
 
 import asyncio
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Protocol
 from urllib.parse import unquote_plus
 
@@ -30,8 +30,8 @@ class FileStore(Protocol):
     async def write(self, location: str, data: bytes) -> None:
         """Stores a file durably. After an error, the file may exist."""
 
-    async def delete_directory(self, location: str) -> None:
-        """Deletes all files below a location."""
+    async def delete_directory(self, location: str, may_delete: Callable[[], Awaitable[bool]]) -> None:
+        """Deletes all files below a location. Stops if `may_delete`, which is called after each listing, is false."""
 
 
 class S3FileStore:
@@ -60,7 +60,7 @@ class S3FileStore:
     async def write(self, location: str, data: bytes) -> None:
         await self._send("PUT", *split_location(location), headers={"content-type": "application/json"}, body=data)
 
-    async def delete_directory(self, location: str) -> None:
+    async def delete_directory(self, location: str, may_delete: Callable[[], Awaitable[bool]]) -> None:
         bucket, prefix = split_location(location)
         query = {"list-type": "2", "prefix": f"{prefix}/", "encoding-type": "url"}
         while reply := await self._send("GET", bucket, query=query, tolerated=("NoSuchBucket",)):
@@ -68,7 +68,8 @@ class S3FileStore:
                 contents = reply.document("ListBucketResult").find_all("Contents")
             except S3Failure as failure:
                 raise CatalogError(errors.UNAVAILABLE, f"The object store failed: {failure}") from failure
-            if not (keys := [unquote_plus(each.child_text("Key") or "") for each in contents]):
+            keys = [unquote_plus(each.child_text("Key") or "") for each in contents]
+            if not keys or not await may_delete():
                 return
             for start in range(0, len(keys), DELETES_IN_PARALLEL):
                 batch = keys[start : start + DELETES_IN_PARALLEL]

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Callable
+from functools import partial
 
 from cluster.jobs import job_item
 from runtime.timers import coalesced_delay_s
@@ -23,10 +24,14 @@ async def purge_directories(catalog: Catalog, due_locations: Callable[[], list[s
             with job_item("table purge", location):
                 try:
                     # A former leader can have a stale list, and a directory may be reused once its purge has finished.
-                    if location in (await catalog.read()).purges:
-                        await catalog.files.delete_directory(location)
+                    if await _is_pending(catalog, location):
+                        await catalog.files.delete_directory(location, partial(_is_pending, catalog, location))
                         await catalog.propose(FinishPurge(location))
                 except CatalogError as error:
                     _log.warning(
                         "a purge failed and will be retried", extra={"location": location, "error": str(error)}
                     )
+
+
+async def _is_pending(catalog: Catalog, location: str) -> bool:
+    return location in (await catalog.read()).purges

@@ -46,7 +46,7 @@ class MemoryFileStore:
         errors.require(self.is_available, "The object store failed", errors.UNAVAILABLE)
         self.files[location] = data
 
-    async def delete_directory(self, location: str) -> None:
+    async def delete_directory(self, location: str, may_delete: Any) -> None:
         self.files = {name: data for name, data in self.files.items() if not name.startswith(f"{location}/")}
 
 
