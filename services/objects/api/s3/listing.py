@@ -138,6 +138,7 @@ async def _fetch_page(call: S3Request, after: str, limit: int) -> Listing:
         limit=max(limit, 1),
     )
     listing = await call.store.metadata.query(wanted)
+    call.reject_if_newer_bucket(listing.bucket)
     return listing if limit else Listing(listing.bucket, [], [])
 
 
@@ -165,6 +166,7 @@ async def _list_versions(call: S3Request) -> S3Response:
         limit=max(limit, 1),
     )
     listing = await call.store.metadata.query(wanted)
+    call.reject_if_newer_bucket(listing.bucket)
     if not limit:
         listing = Listing(listing.bucket, [], [])
     content = [

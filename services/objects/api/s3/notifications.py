@@ -52,6 +52,7 @@ async def _put_configuration(call: S3Request) -> S3Response:
         for error in await asyncio.gather(*(_send_test_event(call, rule) for rule in distinct)):
             if error is not None:
                 raise error
+        await call.reject_if_bucket_recreated()
     await store.metadata.propose(SetBucketSetting(bucket=call.bucket, name=SETTING, document=encode_rules(rules)))
     return S3Response()
 

@@ -192,10 +192,12 @@ class S3Request:
         A new bucket of the same name can have another owner and other settings. Clients retry after ServiceUnavailable,
         and the retry is authorized for the new bucket.
         """
-        if self._authorized_bucket_number is None:
-            return
-        current = await query_local_first(self.store.metadata, GetBucket(bucket=self.bucket))
-        if current.number > self._authorized_bucket_number:
+        if self._authorized_bucket_number is not None:
+            self.reject_if_newer_bucket(await query_local_first(self.store.metadata, GetBucket(bucket=self.bucket)))
+
+    def reject_if_newer_bucket(self, bucket: Bucket) -> None:
+        """Raises S3Error (ServiceUnavailable) if the request was authorized for an earlier bucket of the same name."""
+        if self._authorized_bucket_number is not None and bucket.number > self._authorized_bucket_number:
             message = "The bucket was deleted and created again during the request. Please try again."
             raise S3Error(ErrorCode.SERVICE_UNAVAILABLE, message)
 

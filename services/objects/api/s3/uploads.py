@@ -319,6 +319,7 @@ async def _list_uploads(call: S3Request) -> S3Response:
         limit=max(limit, 1),
     )
     page = await call.store.metadata.query(wanted)
+    call.reject_if_newer_bucket(page.bucket)
     content: list[tuple[str, Content]] = [
         ("Bucket", call.bucket),
         *text.render_request_parameters(call, "KeyMarker", "UploadIdMarker", "Prefix", "Delimiter", "EncodingType"),

@@ -1,12 +1,14 @@
-"""Requests whose bucket is deleted, and created by another user, while their data is transferred."""
+"""Requests whose bucket is deleted, and created by another user, after their authorization."""
 
 import json
 
 import pytest
 
-from services.objects.api.s3 import copying
+from services.objects.api.s3 import copying, notifications
 from services.objects.api.s3.payload import Payload
+from services.objects.metadata.buckets import GetBucket
 from tests.unit.services.objects.api.s3.client import S3Client
+from tests.unit.services.objects.api.s3.test_notifications import FakeSender, document, rule
 
 STATEMENT = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::shared/*"}
 
@@ -64,3 +66,26 @@ async def test_acl_does_not_expose_the_new_bucket(ann, nobody, recreate_before):
     reply = await ann("PUT", "/shared?acl", acl)
     assert (await nobody("GET", "/shared")).status == 403
     assert reply.code == "ServiceUnavailable"
+
+
+async def test_events_of_the_new_bucket_do_not_go_to_the_old_owner(handler, ann, bob, recreate_before):
+    handler._store = handler._store._replace(sender=FakeSender())
+    recreate_before(notifications, "_send_test_event")
+    reply = await ann("PUT", "/shared?notification", document(rule()))
+    assert b"<Queue>" not in (await bob("GET", "/shared?notification")).body
+    assert reply.code == "ServiceUnavailable"
+
+
+@pytest.mark.parametrize("query", ["", "?list-type=2", "?versions", "?uploads"])
+async def test_lagging_replica_does_not_list_the_new_bucket(handler, ann, bob, monkeypatch, query):
+    metadata = handler._store.metadata
+    await ann("PUT", "/shared")
+    old, current = await metadata.query(GetBucket(bucket="shared")), metadata.query
+    await ann("DELETE", "/shared")
+    await bob("PUT", "/shared")
+
+    async def query_lagging_replica(request, *, fresh=True):
+        return old if isinstance(request, GetBucket) and not fresh else await current(request, fresh=fresh)
+
+    monkeypatch.setattr(metadata, "query", query_lagging_replica)
+    assert (await ann("GET", f"/shared{query}")).status == 503
