@@ -3,6 +3,7 @@
 import json
 import os
 import pty
+import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -48,7 +49,7 @@ def test_completion(capsys, words, expected):
 
 def test_bash_completes_the_nodes_of_the_cluster(cluster):
     assert cluster.up() == 0
-    orrery = Path(sys.executable).with_name("orrery")
+    orrery = shlex.quote(str(Path(sys.executable).with_name("orrery")))
     script = f"""eval "$({orrery} completion bash)"
 COMP_WORDS=(orrery kill --data-dir {cluster.directory.root} k); COMP_CWORD=4; _orrery {orrery}; echo "${{COMPREPLY[@]}}"
 """

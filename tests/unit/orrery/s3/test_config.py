@@ -1,6 +1,7 @@
 """Endpoints and credentials come from the same places as in the AWS CLI, except for metadata services."""
 
 import json
+import shlex
 import sys
 
 import pytest
@@ -45,9 +46,8 @@ async def test_credentials_come_from_files_processes_and_variables(monkeypatch, 
     (tmp_path / "key.py").write_text(
         f"print({json.dumps({'Version': 1, 'AccessKeyId': 'process', 'SecretAccessKey': 's'})!r})"
     )
-    (tmp_path / "aws-config").write_text(
-        f"[profile other]\nregion = eu-west-1\ncredential_process = {sys.executable} {tmp_path}/key.py\n"
-    )
+    command = shlex.join([sys.executable, f"{tmp_path}/key.py"])
+    (tmp_path / "aws-config").write_text(f"[profile other]\nregion = eu-west-1\ncredential_process = {command}\n")
     async with scripted_store(Response(200)) as store:
         monkeypatch.setenv("AWS_ENDPOINT_URL", store.url)
         await put()
