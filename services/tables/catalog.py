@@ -19,6 +19,7 @@ from services.tables.caller import Caller
 from services.tables.errors import CatalogError, require
 from services.tables.files import FileStore, decompress_file
 from services.tables.location_grants import (
+    reject_denied_locations,
     reject_denied_uuid,
     reject_protected_locations,
     require_namespace_location,
@@ -202,10 +203,12 @@ class Catalog:
         self, caller: Caller, identifier: Identifier, commit: Commit, base: Entry | None
     ) -> tuple[Entry, bytes]:
         """Returns the entry and the metadata that result from a commit. `base` is None for a new table or view."""
+        new_directory = ""
         if base is None:
             identifier.validate()
             await self.files.create_bucket(self.warehouse.buckets[0])
             builder, content, known = commit.new_builder(self._new_uuid(), self._now_ms()), b"", set[str]()
+            new_directory = self.warehouse.default_location(identifier, builder.uuid)
         else:
             content = await self.read_metadata(base)
             builder = parse_file(commit.kind, content, self._now_ms())
@@ -217,7 +220,7 @@ class Catalog:
         metadata, previous = builder.metadata, base.metadata_location if base else ""
         if base is None and not metadata.location:
             metadata.location = self.warehouse.default_location(identifier, builder.uuid)
-        await self._check_locations(caller, identifier.namespace, builder, known)
+        await self._check_locations(caller, identifier.namespace, builder, known, new_directory)
         directory = self.warehouse.metadata_directory(identifier, builder.uuid, metadata.location, metadata.properties)
         location = f"{directory}/{_next_version(previous):05}-{self._new_uuid()}.metadata.json"
         shared, content = _shared_directories(builder, base), builder.build(previous)
@@ -225,8 +228,13 @@ class Catalog:
         entry = Entry(commit.kind, builder.uuid, metadata.location, location, _digest(content), len(content), shared)
         return entry, content
 
-    async def _check_locations(self, caller: Caller, namespace: Levels, builder: Builder, known: set[str]) -> None:
-        """Checks the locations in new metadata, except the `known` ones, which an earlier commit has checked."""
+    async def _check_locations(
+        self, caller: Caller, namespace: Levels, builder: Builder, known: set[str], new_directory: str = ""
+    ) -> None:
+        """Checks the locations in new metadata, except the `known` ones, which an earlier commit has checked.
+
+        `new_directory` has a random name that the catalog chose for this request, so it holds no files.
+        """
         directories, added = _directories(builder), []
         for directory in directories:
             if directory not in known:
@@ -242,6 +250,7 @@ class Catalog:
                     added.append(file)
                     require_namespace_location(caller, self.warehouse, namespace, file)
         if added and caller.principal is not None:
+            reject_denied_locations(caller, [each for each in added if each != new_directory])
             reject_protected_locations(caller, self.warehouse, await self.read(), namespace, added)
 
     async def register(
@@ -257,6 +266,7 @@ class Catalog:
         self.warehouse.validate(location)
         require(self.warehouse.holds(location), f"The metadata file {location!r} must be in the warehouse")
         require_namespace_location(caller, self.warehouse, identifier.namespace, location)
+        reject_denied_locations(caller, [location])
         reject_protected_locations(caller, self.warehouse, state, identifier.namespace, [location])
         content = decompress_file(await self.files.read(location))
         check_limits(content, FILE_VALUES_MAX)

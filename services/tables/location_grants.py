@@ -12,7 +12,7 @@ from services.tables.caller import Caller
 from services.tables.errors import FORBIDDEN, CatalogError
 from services.tables.names import SEPARATOR, Identifier, Levels
 from services.tables.state import CatalogState, Entry
-from services.tables.warehouse import Warehouse, contains
+from services.tables.warehouse import Warehouse, assigned_table_names, contains, split_location
 
 if TYPE_CHECKING:
     from cluster.users.access import Principal
@@ -43,6 +43,28 @@ def reject_protected_locations(
         following = ordered[bisect_left(ordered, path, hi=len(protected))]
         if following.startswith(path) or not protected.isdisjoint(_prefixes(path)):
             _deny(principal, location)
+
+
+def reject_denied_locations(caller: Caller, locations: Collection[str]) -> None:
+    """Raises CatalogError if a denial applies to a location itself, which can hold the files of a dropped table.
+
+    These are the caller's denials in the object store, and those of the table after which a directory is named.
+    """
+    if (principal := caller.principal) is None:
+        return
+    is_user = bool(principal.user_id or principal.role)
+    objects = principal.access.granted_policy(principal, "objects") if is_user else None
+    for location in locations:
+        path, bucket = _path(location), split_location(location)[0]
+        below = path.encode(), path[:-1].encode() + b"0"  # The character 0 follows the slash.
+        keys = (bucket, f"{bucket}/", path[:-1], below) if bucket else ()
+        names = assigned_table_names(location)
+        for action in _ACTIONS:
+            if objects is not None and any(objects.denies(action, each) for each in keys):
+                principal.audit_denial(f"use location {location!r}")
+                raise CatalogError(FORBIDDEN, f"User {principal.name} is denied {action} on the objects in {location}")
+            if names is not None and principal.denies(action, names):
+                _deny(principal, location)
 
 
 def reject_denied_uuid(caller: Caller, state: CatalogState, namespace: Levels, uuid: str, location: str) -> None:

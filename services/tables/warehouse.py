@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterator, Sequence
-from urllib.parse import quote
+from urllib.parse import quote, unquote_to_bytes
 
 from services.tables.errors import BAD_REQUEST, CatalogError, require
 from services.tables.names import Identifier, Levels
@@ -44,6 +44,18 @@ def is_assigned_directory(location: str, uuid: str) -> bool:
 def find_assigned_directory(directory: str) -> str:
     """Returns the innermost directory at or above `directory` that a purge could delete, or an empty string."""
     return directory[: max((each.end() for each in _UUID_SUFFIX.finditer(f"{directory}/")), default=0)]
+
+
+def assigned_table_names(location: str) -> tuple[bytes, bytes] | None:
+    """Returns the range of `NAMESPACE.NAME` for which the catalog assigns the directory that holds a location."""
+    namespace, _, segment = split_location(find_assigned_directory(location))[1].partition(".db/")
+    if not segment or "/" in namespace + segment:
+        return None
+    name = _UUID_SUFFIX.sub("", f"{segment}/")[:-1]
+    if is_truncated := len(name) == NAME_CHARACTERS_IN_PATH:
+        name = re.sub(r"=.?$", "", name)
+    start = unquote_to_bytes(f"{namespace}.{name}".replace("=", "%"))
+    return start, start + (b"\xff" if is_truncated else b"\0")
 
 
 def _path_segment(name: str) -> str:

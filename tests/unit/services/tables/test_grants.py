@@ -1,6 +1,7 @@
 """No entry point reveals or changes a table that the user is denied, under its own name or through its files."""
 
 import json
+from urllib.parse import quote
 
 import pytest
 
@@ -103,6 +104,33 @@ async def test_the_files_of_a_protected_table_cannot_be_used(protection):
     assert [(await rest.call("POST", *request))[0] for request in requests] == [403] * len(requests)
     await rest.ok("POST", f"{TABLES}/own", append(own, 1))
     await rest.ok("POST", TABLES, creation | {"location": f"{directory}2"})
+
+
+@pytest.mark.parametrize("name", ["secret", "x" + "é" * 40])
+@pytest.mark.parametrize("denied", ["table", "bucket", "prefix", "data"])
+async def test_the_files_of_a_dropped_table_cannot_be_used_despite_a_denial(name, denied):
+    rest = LocalCatalog()
+    metadata = await rest.create(name)
+    directory, (file,) = metadata["location"], rest.store.files
+    await rest.ok("DELETE", f"{TABLES}/{quote(name)}")
+    objects = Grant("objects", ("write",), deny=True)
+    denials = {
+        "table": denial(f"db.{name}", "write"),
+        "bucket": objects.for_name(b"warehouse"),
+        "prefix": objects.for_prefix(b"warehouse/"),
+        "data": objects.for_prefix(f"{directory.removeprefix('s3://')}/data/".encode()),
+    }
+    registration = "namespaces/db/register", {"name": "new", "metadata-location": file}
+    log_in(rest, IN_DB, denials[denied])
+    await rest.create("own")
+    requests = [
+        registration,
+        (TABLES, {"name": "new", "schema": SCHEMA, "location": directory}),
+        (f"{TABLES}/own", commit({"action": "set-location", "location": directory})),
+    ]
+    assert [(await rest.call("POST", *request))[0] for request in requests] == [403] * len(requests)
+    log_in(rest, IN_DB, denial("db.secret2"), objects.for_prefix(b"warehouse/hr.db/"))
+    await rest.ok("POST", *registration)
 
 
 async def test_the_metadata_file_of_a_denied_table_that_has_moved_cannot_be_registered():
