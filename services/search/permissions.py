@@ -1,6 +1,6 @@
 """The permissions of the search service. Resources are the names of indexes."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 
 from cluster.service.permissions import ADMIN, PUBLIC, READ, Permission
@@ -38,6 +38,13 @@ class Caller:
         """Raises SearchError if a denial applies to the name that a request uses, which may be an alias."""
         if self.denies(action, name):
             self.require(action, name)
+
+    def require_scroll(self, indexes: Iterable[str], aliases: Iterable[str]) -> None:
+        """Raises SearchError unless the client may still read an open scroll's indexes through its aliases."""
+        for index in indexes:
+            self.require("read", index)
+        for alias in aliases:
+            self.reject_denied_alias("read", alias)
 
     def also_performing(self, other: str) -> "Caller":
         """Returns this client for a request that also performs the action `other` on every index that it selects."""

@@ -384,10 +384,12 @@ class Searches:
             raise SearchError("node_not_connected_exception", "the node that has the scroll did not respond", 503)
         if response.error is not None:
             raise SearchError(*response.error)
-        for index in response.indexes:  # A grant can be revoked while a scroll is open.
-            caller.require("read", index)
-        for alias in response.aliases:
-            caller.reject_denied_alias("read", alias)
+        try:
+            caller.require_scroll(response.indexes, response.aliases)
+        except SearchError:
+            # The scroll has advanced, so a later request would omit this page.
+            await self.scroll(ScrollRequest(request.id, request.user, clear=True), caller)
+            raise
         return response.json
 
     async def _scroll_locally(self, request: ScrollRequest) -> _PeerResponse:

@@ -13,6 +13,7 @@ from cluster.users.records import Grant
 from net.http import Headers, Request
 from services.scheduler.api.eventbridge import EventBridgeApi
 from services.search.api.rest import RestApi
+from services.search.searches import Scroll, Searches
 from tests.sim.test_grants import ALL, DENIAL, WRITE, FixedCaller, Session, simulate
 
 EVERYTHING = '{"query": {"match_all": {}}}'
@@ -94,6 +95,28 @@ def test_a_denial_applies_to_an_open_scroll(name: bytes, status: int) -> None:
         scroll_id = json.loads((await session.http("ann", "GET", "/current/_search?scroll=1m"))[1])["_scroll_id"]
         await session.grant_ann(ALL, denial("read", name))
         assert (await session.http("ann", "GET", f"/_search/scroll/{scroll_id}"))[0] == status
+        await session.grant_ann(ALL)
+        assert (await session.http("ann", "GET", f"/_search/scroll/{scroll_id}"))[0] == (404 if status == 403 else 200)
+
+    simulate("search", script)
+
+
+@pytest.mark.parametrize("name", [b"pay-1", b"current"])
+@pytest.mark.parametrize("action", ["read", "write"])
+def test_a_denial_ends_a_change_by_query(monkeypatch: pytest.MonkeyPatch, action: str, name: bytes) -> None:
+    async def script(session: Session) -> None:
+        next_page = Searches.next_page
+
+        async def deny(searches: Searches, scroll: Scroll) -> object:
+            await session.grant_ann(ALL, denial(action, name))
+            return await next_page(searches, scroll)
+
+        await create_index(session)
+        assert (await session.http("bob", "PUT", "/pay-1/_doc/2?refresh", "{}"))[0] == 201
+        monkeypatch.setattr(Searches, "next_page", deny)
+        status, text = await session.http("ann", "POST", "/current/_delete_by_query?scroll_size=1&refresh", EVERYTHING)
+        assert (status, json.loads(text)["deleted"]) == (403, 1)
+        assert json.loads((await session.http("bob", "GET", "/pay-1/_count"))[1])["count"] == 1
 
     simulate("search", script)
 

@@ -270,7 +270,13 @@ class SearchApi:
         failures: list[Any] = []
         while hits := page["hits"]["hits"][:remaining]:
             operations = [msgspec.json.decode(each, type=_Match).operation(action, scroll.index_ids) for each in hits]
-            await self._documents.execute(operations, call.caller, refresh=call.flag("refresh"))
+            try:
+                search.caller.require_scroll(scroll.index_ids, scroll.aliases)
+            except SearchError as denial:
+                for each in operations:
+                    each.error = denial
+            else:
+                await self._documents.execute(operations, call.caller, refresh=call.flag("refresh"))
             counts["batches"] += 1
             for each in operations:
                 if each.error is None:
