@@ -143,8 +143,11 @@ class MessageOperations:
         for (key, update), outcome in zip(updates.items(), outcomes, strict=True):
             handle = entries[key].receipt_handle
             if outcome is not LeaseOutcome.DONE and update.lease_ms is not None:
-                reason = "Message does not exist or is not available for visibility timeout change."
-                errors[key] = invalid_value("ReceiptHandle", handle, reason)
+                reason = "Message does not exist or is not available for visibility timeout change"
+                if isinstance(entries[key], inputs.DeleteEntry):  # AWS uses another code in a batch.
+                    errors[key] = sqs_error("ReceiptHandleIsInvalid", reason)
+                else:
+                    errors[key] = invalid_value("ReceiptHandle", handle, f"{reason}.")
             elif outcome is LeaseOutcome.EXPIRED and is_fifo(queue.attributes):
                 errors[key] = invalid_value("ReceiptHandle", handle, "The receipt handle has expired.")
         return errors

@@ -4,6 +4,7 @@ import asyncio
 import json
 import random
 from contextlib import asynccontextmanager
+from functools import partial
 from urllib.parse import urlencode
 
 from cluster.aws.protocols import AwsError
@@ -68,6 +69,21 @@ def test_a_long_poll_whose_grant_is_revoked_leaves_the_message():
             client.caller.grants = None
             _, received = await client.call("ReceiveMessage", QueueUrl="/0/jobs", AttributeNames=["All"])
             assert received["Messages"][0]["Attributes"]["ApproximateReceiveCount"] == "1"
+
+    run_simulated(main)
+
+
+def test_a_visibility_change_of_a_deleted_message_has_another_code_in_a_batch():
+    async def main():
+        async with connected() as client:
+            call = partial(client.call, QueueUrl="/0/jobs")
+            await call("SendMessage", MessageBody="a")
+            receipt = {"ReceiptHandle": (await call("ReceiveMessage"))[1]["Messages"][0]["ReceiptHandle"]}
+            await call("DeleteMessage", **receipt)
+            change = receipt | {"VisibilityTimeout": 0}
+            assert "InvalidParameterValue" in (await call("ChangeMessageVisibility", **change))[1]["__type"]
+            _, batch = await call("ChangeMessageVisibilityBatch", Entries=[change | {"Id": "0"}])
+            assert [each["Code"] for each in batch["Failed"]] == ["ReceiptHandleIsInvalid"]
 
     run_simulated(main)
 
