@@ -349,10 +349,13 @@ class Http2DownstreamConnection(Http2Protocol):
             client.end_tunnel()
         self.drain()
 
-    def drain_exchanges(self) -> list[Exchange]:
-        """Sends GOAWAY, unless the connection has never been used. Returns the exchanges in progress."""
+    def request_reconnect(self) -> None:
+        """Sends GOAWAY, unless the connection has never been used."""
         if self.http2.last_remote_id:
             self.drain()
+
+    def exchanges(self) -> list[Exchange]:
+        """Returns the exchanges in progress."""
         return [client.exchange for client in self._client_streams() if client.exchange is not None]
 
     def check_timeouts(self, now_s: float) -> None:

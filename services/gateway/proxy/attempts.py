@@ -10,7 +10,7 @@ from base64 import b64encode
 from collections import Counter
 from collections.abc import Coroutine
 
-from net.resilience import Backoff, RetryBudget
+from net.resilience import Backoff, EndpointHealth, RetryBudget
 from runtime import Net, Randomness
 from services.gateway.proxy.exchange import Exchange, GatewayResponse
 from services.gateway.proxy.fast_path import FastHeadParser
@@ -55,6 +55,8 @@ class UpstreamAttempts:
         self.failures: Counter[str] = Counter()
         """The number of failed upstream attempts by reason, since this object was created."""
         self.retry_count = 0
+        self.partitioned_servers: set[str] = set()
+        """The addresses of unhealthy servers to which a connection has timed out. The proxy consumes them."""
 
     def release_connection(self, connection: ServerConnection, *, is_usable: bool) -> None:
         raise NotImplementedError
@@ -173,6 +175,8 @@ class UpstreamAttempts:
                 reason = {"upstream": self.name, "server": server.address, "reason": str(error) or "no answer"}
                 _log.warning("a server is unreachable and receives no requests until it recovers", extra=reason)
             self._servers.record_connect_result(server, self.now_s, is_away=True)
+            if isinstance(error, TimeoutError) and server.endpoint.health is EndpointHealth.UNHEALTHY:
+                self.partitioned_servers.add(server.address)
             return 504 if isinstance(error, TimeoutError) else 502
         if server.is_unreachable:
             self._servers.record_connect_result(server, self.now_s, is_away=False)

@@ -366,14 +366,16 @@ class DownstreamConnection(asyncio.Protocol):
         if (self._current is None and not self._reader.has_pipelined_data) or self._is_tunnel:
             self._transport.close()
 
-    def drain_exchanges(self) -> list[Exchange]:
-        """Makes the current response the last one, or closes an idle connection. Returns the current exchange."""
+    def request_reconnect(self) -> None:
+        """Makes the current response the last one, or closes an idle connection."""
         if self._current is not None:
             self._current.keep_alive = False
-            return [self._current]
-        if self.proxy.now_s - self._touched_s >= STREAM_IDLE_S_MAX:
+        elif self.proxy.now_s - self._touched_s >= STREAM_IDLE_S_MAX:
             self.close_when_idle()
-        return []
+
+    def exchanges(self) -> list[Exchange]:
+        """Returns the exchange in progress, if there is one."""
+        return [] if self._current is None else [self._current]
 
     def check_timeouts(self, now_s: float) -> None:
         limits, current = self._limits, self._current

@@ -4,7 +4,7 @@ import asyncio
 import re
 import ssl
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from ipaddress import IPv4Network, IPv6Network
@@ -211,10 +211,18 @@ class Proxy:
         """Makes clients reconnect, and fails their stalled requests to the cluster's own services. Other
         upstreams may still be reachable, so their requests continue.
         """
+        for connection in tuple(self._connections):
+            connection.request_reconnect()
+        self._fail_stalled_requests(reason)
+
+    def _fail_stalled_requests(self, reason: str, servers: Collection[str] | None = None) -> None:
+        """Fails the idle requests to the cluster's own services, or only those to the addresses `servers`."""
         own = {name for name, upstream in self.routing.upstreams.items() if upstream.spec.service in CLUSTER_SERVICES}
         chains: set[object] = {chain for chain in self.routing.chains if chain.route.upstream in own}
         for connection in tuple(self._connections):
-            for exchange in connection.drain_exchanges():
+            for exchange in connection.exchanges():
+                if servers is not None and exchange.server not in servers:
+                    continue
                 is_own = exchange.upstream_target and exchange.chain in chains
                 if is_own and self.now_s - exchange.touched_s >= STREAM_IDLE_S_MAX:
                     if exchange.responder is not None:
@@ -506,6 +514,10 @@ class Proxy:
             self.routing.decisions.clear()
         for upstream in self.routing.upstreams.values():
             upstream.run_maintenance(now_s)
+            if upstream.partitioned_servers:
+                servers, upstream.partitioned_servers = upstream.partitioned_servers, set()
+                if upstream.spec.service in CLUSTER_SERVICES:
+                    self._fail_stalled_requests("the server has become unreachable", servers)
         if self._long_lived:
             wall_s = self.clock.wall_s()
             for exchange in [each for each in self._long_lived if each.credential_expiry_s <= wall_s]:

@@ -2,10 +2,11 @@
 
 import asyncio
 import contextlib
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
-from cluster.discovery import Endpoint, HostNameSource
+from cluster.discovery import Endpoint, EndpointSource, HostNameSource
 from net.http import HttpLimits
 from net.http.fetch import FetchLimits, FetchResponse, fetch, prepare_request
 from net.http.url import parse_url
@@ -83,6 +84,8 @@ class SimDeployment:
         self.world = world
         self.routes = routes
         self.servers = {name: Server(name) for name in servers}
+        self.services: defaultdict[str, EndpointSource] = defaultdict(EndpointSource)
+        """The endpoints of the upstreams that name a service of the registry."""
         self.proxy: Proxy | None = None
 
     def __getitem__(self, name: str) -> Server:
@@ -110,7 +113,9 @@ class SimDeployment:
 
         def make(name: str, spec: UpstreamSpec, files: UpstreamFiles) -> Upstream:
             source = HostNameSource([Endpoint(address, spec.weights.get(address, 1)) for address in spec.addresses])
-            return Upstream(name, spec, source, runtime.net, runtime.random)
+            return Upstream(
+                name, spec, self.services[spec.service] if spec.service else source, runtime.net, runtime.random
+            )
 
         async def read() -> str:
             return self.routes

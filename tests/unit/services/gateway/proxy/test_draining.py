@@ -1,7 +1,10 @@
-"""Tests draining servers that are removed from an upstream, in virtual time."""
+"""Tests draining servers that are removed from an upstream or partitioned, in virtual time."""
 
 import asyncio
 
+import pytest
+
+from net.resilience import Endpoint, EndpointHealth, EndpointSet
 from tests.unit.services.gateway.simulated import SimDeployment, run_scenario
 
 ROUTES = """
@@ -29,3 +32,24 @@ def test_removed_server_finishes_requests_and_gets_no_more() -> None:
         assert town["a"].open == 0
 
     run_scenario(ROUTES, "ab", scenario)
+
+
+@pytest.mark.parametrize(
+    ("service", "is_partitioned", "status"), [("kv", True, 502), ("kv", False, 200), ("application", True, 200)]
+)
+def test_request_to_a_partitioned_node_of_the_cluster_fails(service: str, is_partitioned: bool, status: int) -> None:
+    async def scenario(deployment: SimDeployment) -> None:
+        publish, net = deployment.services[service].publish, deployment.world.net
+        publish(EndpointSet.from_endpoints([Endpoint("a:80")]))
+        deployment["a"].delay_s = 10.0
+        request = asyncio.create_task(deployment.request(method="POST", body=b"x"))
+        await asyncio.sleep(0.5)
+        if is_partitioned:
+            net.isolate("a")
+        publish(EndpointSet.from_endpoints([Endpoint("a:80", health=EndpointHealth.UNHEALTHY)]))
+        await asyncio.sleep(4)
+        assert request.done() == (status == 502)
+        net.heal()
+        assert (await request).status == status
+
+    run_scenario(ROUTES.replace('addresses = ["a:80", "b:80"]', f'service = "{service}"'), "a", scenario)
