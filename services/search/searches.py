@@ -32,6 +32,7 @@ from services.search.permissions import Caller
 from services.search.plan import Plan, ShardResult
 from services.search.query.request import compile_search
 from services.search.read_rounds import ReadRound, ReadRounds
+from services.search.result_size import ResultSize, new_shard_results_size
 
 SERVICE = "orrery.search.v1.Peer"
 LOCAL_WAIT_S = 2.0
@@ -118,6 +119,8 @@ class _Cursor(Struct, eq=False):
     key: bytes
     plan: Plan
     mapping: Mapping
+    size: ResultSize
+    """The size of the current page, which all cursors of a search share."""
     opened: tuple[_TimedSnapshot, ShardSearch] | None = None
     offset: int = 0
     source_bytes_max: float = inf
@@ -160,10 +163,11 @@ def _compile(
     targets: list[Target], mappings: list[Mapping], body: Any, shards: ShardSelection, now_ms: int, is_strict: bool
 ) -> Scroll:
     cursors, merged = [], None
+    size = new_shard_results_size()
     for at, (index, alias_filter) in enumerate(targets):
         plan = compile_search(index.name, mappings[at], body, now_ms, alias_filter, is_strict=is_strict)
         for key in shards.keys(index):
-            cursors.append(_Cursor(key, plan, mappings[at]))  # noqa: PERF401 - most indexes have one shard
+            cursors.append(_Cursor(key, plan, mappings[at], size))  # noqa: PERF401 - most indexes have one shard
         merged = replace(merged, aggregations=prefer_mapped(merged.aggregations, plan.aggregations)) if merged else plan
     return Scroll(merged or compile_search("", Mapping({}, {}), {}, now_ms), cursors)
 
@@ -239,6 +243,8 @@ class Searches:
         """Returns the next page. If a shard fails, the page fails and can be requested again."""
         scroll.lock = scroll.lock or asyncio.Lock()
         async with scroll.lock:
+            for cursor in scroll.cursors[:1]:
+                cursor.size.used_bytes = 0
             for cursor in scroll.cursors:
                 if cursor.opened is not None and cursor.error is None:
                     cursor.result = await self._execute(cursor, self.timeout_s)
@@ -325,19 +331,24 @@ class Searches:
         assert cursor.opened is not None
         snapshot, search = cursor.opened
         try:
-            while not cursor.offset and (result := self._execute_inline(snapshot, search, timeout_s)) is not False:
+            while (
+                not cursor.offset
+                and (result := self._execute_inline(snapshot, search, cursor.size, timeout_s)) is not False
+            ):
                 if result is not None:
                     return result
                 await asyncio.sleep(0)
             snapshot.deadline_s = self._now_s() + timeout_s
             with self.rounds.on_thread():
-                return await self._indexes.run(partial(search.execute, cursor.offset, cursor.source_bytes_max))
+                return await self._indexes.run(
+                    partial(search.execute, cursor.offset, cursor.source_bytes_max, cursor.size)
+                )
         except QueryFailed:
             self._feeder.verify(cursor.key)
             raise
 
     def _execute_inline(
-        self, snapshot: _TimedSnapshot, search: ShardSearch, timeout_s: float
+        self, snapshot: _TimedSnapshot, search: ShardSearch, size: ResultSize, timeout_s: float
     ) -> ShardResult | Literal[False] | None:
         """Runs a short search on the event loop, which avoids thread switches.
 
@@ -345,7 +356,7 @@ class Searches:
         """
         snapshot.deadline_s = self._now_s() + min(timeout_s, INLINE_TIMEOUT_S)
         try:
-            return self._indexes.run_inline(lambda: search.cost() <= INLINE_COST_MAX and search.execute())
+            return self._indexes.run_inline(lambda: search.cost() <= INLINE_COST_MAX and search.execute(size=size))
         except SearchError as error:
             if error.error_type != TIMEOUT:
                 raise
@@ -432,7 +443,7 @@ class Searches:
             index = (await self._catalog.read()).indexes.get(request.plan.index)
             if index is None or request.key not in index.shard_keys:
                 raise index_not_found(request.plan.index)
-            cursor = _Cursor(request.key, request.plan, await self._catalog.mapping(index))
+            cursor = _Cursor(request.key, request.plan, await self._catalog.mapping(index), new_shard_results_size())
             if (sequence := await self.required_sequence(request.key)) is not None:
                 await self._search_locally(
                     cursor, await self._feeder.wait_for(request.key, sequence, LOCAL_WAIT_S), request.timeout_s

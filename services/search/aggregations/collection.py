@@ -7,7 +7,7 @@ the query restricted to that bucket.
 import math
 from array import array
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from itertools import islice, pairwise
 from operator import itemgetter
 from typing import Any
@@ -21,6 +21,7 @@ from services.search.execution.ranking import rank
 from services.search.mapping.fields import MARKS
 from services.search.mapping.mapping import Mapping
 from services.search.plan import Aggregation, Partial
+from services.search.result_size import ITEM_BYTES, ResultSize
 
 _DENSE_BUCKETS_MAX = 10_000
 _LONG_MAX = 2**63 - 1
@@ -62,16 +63,24 @@ def selects_most_frequent(aggregation: Aggregation) -> bool:
 
 
 class Collector:
-    """Collects the aggregations of one request and enforces the limit on buckets."""
+    """Collects the aggregations of one request and enforces the limits on buckets and on the size of the results."""
 
-    def __init__(self, snapshot: Snapshot, index: str, mapping: Mapping) -> None:
+    def __init__(
+        self, snapshot: Snapshot, index: str, mapping: Mapping, size: ResultSize, hits_size: ResultSize
+    ) -> None:
         self._snapshot = snapshot
         self._index = index
         self._mapping = mapping
+        self._size = size
+        self._hits_size = hits_size
         self._buckets = 0
 
     def collect(self, aggregations: list[Aggregation], query: q.Query) -> list[Partial]:
+        self._size.add(len(aggregations) * ITEM_BYTES)
         return [self._collect(each, query) for each in aggregations]
+
+    def _count_keys(self, keys: Collection[Any]) -> None:
+        self._size.add(len(keys) * ITEM_BYTES + sum([len(key) for key in keys if type(key) is str]))
 
     def _count_buckets(self, count: int) -> None:
         self._buckets += count
@@ -86,6 +95,7 @@ class Collector:
     def _keyed(
         self, aggregation: Aggregation, query: q.Query, counts: list[tuple[Any, int]]
     ) -> list[tuple[Any, Partial]]:
+        self._count_keys([*map(itemgetter(0), counts)])
         if not aggregation.children:
             self._count_buckets(len(counts))
             return [(key, Partial(count)) for key, count in counts]
@@ -102,12 +112,14 @@ class Collector:
             page = aggregation.page
             total, matches = rank(self._snapshot, query, page, page.start + page.size)
             self._count_buckets(len(matches))
-            return Partial(hits=fetch_hits(self._snapshot, self._index, self._mapping, page, total, matches))
+            hits = fetch_hits(self._snapshot, self._index, self._mapping, page, total, matches, self._hits_size)
+            return Partial(hits=hits)
         match kind:
             case "value_count":
                 return Partial(sum(self._counts(aggregation, query, None)[0].values()))
             case "cardinality" | "percentiles":
-                return Partial(values=list(self._counts(aggregation, query, None)[0].items()))
+                self._count_keys(counts := self._counts(aggregation, query, None)[0])
+                return Partial(values=list(counts.items()))
             case "terms":
                 return self._terms(aggregation, query)
             case "histogram" | "date_histogram":
@@ -213,6 +225,7 @@ class Collector:
             if resume and (order(key) > after if options["descending"] else order(key) < after):
                 continue
             self._count_buckets(len(sources) > 1)
+            self._count_keys([key])
             is_boundary, restricted = resume and order(key) == after, q.filtered(query, _selector(source, key))
             if len(sources) > 1:
                 for keys, inner, count in self._composite(sources[1:], restricted, is_boundary):

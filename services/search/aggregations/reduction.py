@@ -3,6 +3,7 @@
 from collections import Counter
 from typing import Any
 
+from msgspec.json import encode
 from msgspec.structs import replace
 
 from services.search.aggregations.compiler import STATISTICS
@@ -12,6 +13,10 @@ from services.search.execution.ranking import sort_items
 from services.search.mapping.dates import format_date, time_zone
 from services.search.mapping.fields import display_value
 from services.search.plan import Aggregation, Partial, SortKey
+from services.search.result_size import ITEM_BYTES, ResultSize
+
+AGGREGATIONS_BYTES_MAX = 100 << 20
+"""The maximum size of the reduced aggregations, without their hits and terms, which the shards have counted."""
 
 
 def _date_text(aggregation: Aggregation, ms: float) -> str:
@@ -84,16 +89,31 @@ def prefer_mapped(first: list[Aggregation], second: list[Aggregation]) -> list[A
     ]
 
 
+def _result_bytes(aggregation: Aggregation) -> int:
+    """Estimates the size of one result without its buckets. It repeats the names and options of the request."""
+    options = aggregation.options
+    texts = [aggregation.name, aggregation.meta, options.get("ranges"), [name for name, _ in aggregation.filters]]
+    if aggregation.type == "date" and aggregation.kind in STATISTICS:
+        texts += [options["format"]] * (3 if aggregation.kind == "stats" else 1)
+    return ITEM_BYTES * (1 + len(options.get("percents", ()))) + len(encode(texts))
+
+
 class Reducer:
     """Reduces the aggregations of one request. With `typed_keys`, each name has its type as a prefix."""
 
     def __init__(self, typed_keys: bool) -> None:
         self._typed_keys = typed_keys
         self._buckets = 0
+        self._size = ResultSize("aggregations", AGGREGATIONS_BYTES_MAX)
+        self._result_bytes: dict[int, int] = {}
+        """The results of `_result_bytes`, by the aggregation's object ID."""
 
     def reduce(self, aggregations: list[Aggregation], shards: list[list[Partial]]) -> dict[str, Any]:
         results = {}
         for at, aggregation in enumerate(aggregations):
+            if id(aggregation) not in self._result_bytes:
+                self._result_bytes[id(aggregation)] = _result_bytes(aggregation)
+            self._size.add(self._result_bytes[id(aggregation)])
             result = self._reduce(aggregation, [shard[at] for shard in shards if shard])
             results[self._name(aggregation)] = (
                 result if aggregation.meta is None else {"meta": aggregation.meta, **result}
@@ -217,10 +237,14 @@ class Reducer:
 
         keys, directions = list(groups), [source.options["descending"] for source in aggregation.sources]
         sort_items(keys, [SortKey("", "", descending, missing_first=not descending) for descending in directions], list)
+        keys = keys[: aggregation.options["size"]]
+        names_bytes = sum(len(source.name) for source in aggregation.sources)
+        # The shards have counted a value once, although it is repeated in each of its buckets.
+        self._size.add(len(keys) * names_bytes + sum(len(part) for key in keys for part in key if type(part) is str))
         buckets = [
             {"key": {source.name: shown(source, value) for source, value in zip(aggregation.sources, key, strict=True)}}
             | self._bucket(aggregation, groups[key])
-            for key in keys[: aggregation.options["size"]]
+            for key in keys
         ]
         return {"after_key": buckets[-1]["key"], "buckets": buckets} if buckets else {"buckets": []}
 

@@ -10,6 +10,7 @@ from services.search.mapping.mapping import Mapping
 from services.search.mapping.tokenizers import Token
 from services.search.options import as_text
 from services.search.plan import Highlight
+from services.search.result_size import ResultSize
 
 ANALYZED_LENGTH_MAX = 1_000_000
 
@@ -72,17 +73,20 @@ def _fragments(text: str, spans: list[tuple[int, int]], options: Highlight) -> I
         yield len(pieces), ("".join(pieces) + escape(text[start:end])).strip()
 
 
-def highlight(mapping: Mapping, source: Any, options: Highlight) -> list[str]:
+def highlight(mapping: Mapping, source: Any, options: Highlight, size: ResultSize) -> list[str]:
     """Returns the fragments of one field that have the most matches, in the order of the text."""
     if (field := mapping.fields.get(options.field)) is None:
         return []
     parent = field.name.rpartition(".")[0]
     texts = [as_text(value) for value in values_at(source, parent if parent in mapping.fields else field.name)]
     fragments: list[tuple[int, str]] = []
+    tag_bytes = 0
     for text in texts:
         tokens = field.analyzer.tokens(text[:ANALYZED_LENGTH_MAX]) if field.analyzer else [Token(text, 0, 0, len(text))]
         matches = _matches(options.query, tokens, None if options.any_field else field.key)
-        fragments += _fragments(text, sorted({(token.start, token.end) for token in matches}), options)
+        spans = sorted({(token.start, token.end) for token in matches})
+        size.require_room(tag_bytes := tag_bytes + len(spans) * (len(options.pre_tag) + len(options.post_tag)))
+        fragments += _fragments(text, spans, options)
     if not fragments and texts and options.no_match_size:
         return [(html.escape if options.escape_html else str)(texts[0][: options.no_match_size])]
     best = sorted(range(len(fragments)), key=lambda at: -fragments[at][0])[: options.fragments or None]

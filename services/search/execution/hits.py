@@ -1,5 +1,6 @@
 """Encodes the hits of one shard, and merges the hits of several shards."""
 
+from collections.abc import Iterable, Iterator
 from functools import cache, partial
 from math import inf
 from operator import attrgetter
@@ -8,7 +9,6 @@ from typing import Any
 import msgspec
 
 from runtime.search_index import Snapshot
-from services.search.errors import SearchError
 from services.search.execution.highlighting import highlight
 from services.search.execution.ranking import BY_SCORE, Ranked, sort_items
 from services.search.execution.source_filter import SourceFilter
@@ -17,8 +17,10 @@ from services.search.mapping.fields import display_value, source_value
 from services.search.mapping.mapping import Mapping
 from services.search.plan import Hit, Hits, Page
 from services.search.query.page import missing_sort_value
+from services.search.result_size import ResultSize
 
 HITS_BYTES_MAX = 100 << 20
+"""The maximum size of the hits of one shard, including those in aggregations."""
 
 
 class _HitJson(msgspec.Struct, omit_defaults=True, gc=False):
@@ -33,8 +35,8 @@ class _HitJson(msgspec.Struct, omit_defaults=True, gc=False):
     _seq_no: int | None = None
     _primary_term: int | None = None
     _nested: Any = None
-    fields: dict[str, list[Any]] | None = None
-    highlight: dict[str, list[str]] | None = None
+    fields: dict[str, msgspec.Raw] | None = None
+    highlight: dict[str, msgspec.Raw] | None = None
     sort: list[Any] | None = None
 
 
@@ -42,11 +44,26 @@ _encode = msgspec.json.Encoder().encode
 _address, _json = attrgetter("address"), attrgetter("json")
 
 
-def _fields(mapping: Mapping, page: Page, stored: Stored, source: Any) -> dict[str, list[Any]]:
-    """Returns the requested fields of a hit. Doc values are sorted, and all other values have the source's order."""
+def new_hits_size(parent: ResultSize) -> ResultSize:
+    """Returns the counter for the hits of one shard."""
+    return ResultSize("hits", HITS_BYTES_MAX, parent)
+
+
+def _encode_values(pairs: Iterable[tuple[str, list[Any]]], size: ResultSize) -> dict[str, msgspec.Raw] | None:
+    """Encodes the lists that are not empty. Each multi-field repeats its value, so the total is checked after each."""
+    found, total = {}, 0
+    for name, values in pairs:
+        if values:
+            found[name] = msgspec.Raw(_encode(values))
+            size.require_room(total := total + len(found[name]))
+    return found or None
+
+
+def _fields(mapping: Mapping, page: Page, stored: Stored, source: Any) -> Iterator[tuple[str, list[Any]]]:
+    """Yields the requested fields of a hit. Doc values are sorted, and all other values have the source's order."""
     scope = stored.nested[-1][0] if stored.nested else ""
     parsed = cache(partial(field_values, mapping, source, scope))
-    stored_names, docvalue_names, found = set(page.stored_fields), set(page.docvalue_fields), {}
+    stored_names, docvalue_names = set(page.stored_fields), set(page.docvalue_fields)
     for field in filter(None, map(mapping.fields.get, page.fields)):
         is_stored = field.name in stored_names
         if is_stored and field.scope != scope:
@@ -57,13 +74,18 @@ def _fields(mapping: Mapping, page: Page, stored: Stored, source: Any) -> dict[s
             values = [display_value(field.type, value, field.format) for value in stored.values.get(field.key, ())]
         else:
             values = [source_value(field, value) for value in parsed(copies=is_stored).get(field.name, ())]
-        if values:
-            found[field.name] = values
-    return found
+        yield field.name, values
 
 
 def _apply_options(
-    hit: _HitJson, mapping: Mapping, page: Page, match: Ranked, stored: Stored, selection: SourceFilter | None
+    hit: _HitJson,
+    mapping: Mapping,
+    page: Page,
+    match: Ranked,
+    stored: Stored,
+    selection: SourceFilter | None,
+    *,
+    size: ResultSize,
 ) -> None:
     """Adds the optional parts of a hit, and filters its source."""
     document = stored.document
@@ -83,10 +105,10 @@ def _apply_options(
     elif selection:
         hit._source = selection.apply(source, parent)
     if page.fields:
-        hit.fields = _fields(mapping, page, stored, source) or None
+        hit.fields = _encode_values(_fields(mapping, page, stored, source), size)
     if page.highlights:
-        found = {each.field: own for each in page.highlights if (own := highlight(mapping, source, each))}
-        hit.highlight = found or None
+        fragments = ((each.field, highlight(mapping, source, each, size)) for each in page.highlights)
+        hit.highlight = _encode_values(fragments, size)
     if page.sort:
         hit.sort = [
             missing_sort_value(key) if value is None else display_value("ip", value) if key.type == "ip" else value
@@ -101,23 +123,21 @@ def fetch_hits(
     page: Page,
     total: int,
     matches: list[Ranked],
+    size: ResultSize,
     source_bytes_max: float = inf,
 ) -> Hits:
     """Reads and encodes the documents of the matches. It stops after the one that reaches `source_bytes_max`."""
     if not matches:
         return Hits(total, None, [])
-    hits, size, has_options = [], 0, page != Page(page.start, page.size)
+    hits, has_options = [], page != Page(page.start, page.size)
     selection = SourceFilter(page.includes, page.excludes) if page.includes or page.excludes else None
     for match, stored in zip(matches, map(decode_stored, snapshot.stored(map(_address, matches))), strict=True):
         document = stored.document
         hit = _HitJson(index, document.id, match.score, document.routing, msgspec.Raw(document.source))
         if has_options or stored.nested:
-            _apply_options(hit, mapping, page, match, stored, selection)
+            _apply_options(hit, mapping, page, match, stored, selection, size=size)
         encoded = _encode(hit)
-        if (size := size + len(encoded)) > HITS_BYTES_MAX:
-            raise SearchError(
-                "circuit_breaking_exception", f"the hits exceed {HITS_BYTES_MAX} bytes; reduce [size]", 429
-            )
+        size.add(len(encoded))
         hits.append(Hit(match.values, encoded))
         if (source_bytes_max := source_bytes_max - len(document.source)) <= 0:
             break

@@ -8,10 +8,11 @@ from runtime.search_index import COUNT_NONE, Snapshot
 from services.search.aggregations.collection import Collector, selects_most_frequent
 from services.search.aggregations.compiler import STATISTICS
 from services.search.aggregations.reduction import Reducer
-from services.search.execution.hits import fetch_hits, merge_hits, merged_order
+from services.search.execution.hits import fetch_hits, merge_hits, merged_order, new_hits_size
 from services.search.execution.ranking import Ranked, rank
 from services.search.mapping.mapping import Mapping
 from services.search.plan import Aggregation, Plan, ShardResult
+from services.search.result_size import ResultSize, new_shard_results_size
 
 ESTIMATED_HITS_MAX = 100
 
@@ -45,10 +46,10 @@ class ShardSearch:
             return inf
         return self._snapshot.cost(self._query) * (1 + len(aggregations))
 
-    def execute(self, offset: int = 0, source_bytes_max: float = inf) -> ShardResult:
+    def execute(self, offset: int = 0, source_bytes_max: float = inf, size: ResultSize | None = None) -> ShardResult:
         """Returns `from + size` hits that start at `offset`, and the aggregations if `offset` is 0.
 
-        The hits end early if their sources reach `source_bytes_max`.
+        The hits end early if their sources reach `source_bytes_max`. `size` counts the results of all shards.
         """
         plan = self._plan
         end = offset + plan.page.start + plan.page.size
@@ -58,14 +59,22 @@ class ShardSearch:
             count_max = COUNT_NONE if plan.total_max is None else plan.total_max
             self._ranking = (limit, *rank(self._snapshot, self._query, plan.page, limit, count_max))
         _, total, matches = self._ranking
+        size = size or new_shard_results_size()
+        hits_size = new_hits_size(size)
         hits = fetch_hits(
-            self._snapshot, plan.index, self._mapping, plan.page, total, matches[offset:end], source_bytes_max
+            self._snapshot,
+            plan.index,
+            self._mapping,
+            plan.page,
+            total,
+            matches[offset:end],
+            hits_size,
+            source_bytes_max,
         )
         if offset or not plan.aggregations:
             return ShardResult(hits)
-        return ShardResult(
-            hits, Collector(self._snapshot, plan.index, self._mapping).collect(plan.aggregations, plan.query)
-        )
+        collector = Collector(self._snapshot, plan.index, self._mapping, size, hits_size)
+        return ShardResult(hits, collector.collect(plan.aggregations, plan.query))
 
 
 def merge_results(

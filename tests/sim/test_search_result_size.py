@@ -1,0 +1,83 @@
+"""A search that repeats a large value in its buckets, fields or shards is rejected while its results are built."""
+
+import json
+
+import pytest
+
+from services.search import result_size
+from services.search.aggregations import reduction
+from services.search.execution import hits
+from tests.sim.test_search_api import succeed
+from tests.sim.test_search_requests import run_client
+
+TAGS = {"terms": {"field": "tags", "size": 100}}
+EMPTY_BUCKETS = {"histogram": {"field": "n", "interval": 1, "extended_bounds": {"min": 0, "max": 99}}}
+MAPPINGS = {
+    "properties": {
+        "n": {"type": "long"},
+        "tags": {"type": "keyword"},
+        "long": {"type": "keyword"},
+        "text": {"type": "text", "fields": {f"copy{at}": {"type": "text"} for at in range(50)}},
+    }
+}
+DOCUMENT = {"n": 1, "tags": [*map(str, range(100))], "long": "x" * 1000, "text": "a " * 500}
+TAGGED = {"pre_tags": ["<" * 200], "fields": {"text": {}}}
+
+
+def under(parent, child, name="child"):
+    return {"size": 0, "aggs": {"parent": parent | {"aggs": {name: child}}}}
+
+
+def composite(*sources):
+    terms = [{name: {"terms": {"field": field}}} for name, field in sources]
+    return {"size": 0, "aggs": {"pages": {"composite": {"size": 100, "sources": terms}}}}
+
+
+@pytest.fixture(autouse=True)
+def small_limits(monkeypatch):
+    monkeypatch.setattr(hits, "HITS_BYTES_MAX", 20_000)
+    monkeypatch.setattr(reduction, "AGGREGATIONS_BYTES_MAX", 30_000)
+    monkeypatch.setattr(result_size, "SHARD_RESULTS_BYTES_MAX", 60_000)
+
+
+@pytest.mark.parametrize(
+    ("body", "subject"),
+    [
+        (under(TAGS, {"top_hits": {"size": 1}}), "hits"),
+        ({"fields": ["text.*"]}, "hits"),
+        ({"query": {"match": {"text": "a"}}, "highlight": TAGGED}, "hits"),
+        (under(TAGS, {"terms": {"field": "long"}}), "results of the shards"),
+        (under(TAGS, {"cardinality": {"field": "tags"}}), "results of the shards"),
+        (under(EMPTY_BUCKETS, {"max": {"field": "n"}}, name="x" * 1000), "aggregations"),
+        (under(EMPTY_BUCKETS, {"max": {"field": "n"}, "meta": {"note": "x" * 1000}}), "aggregations"),
+        (under(EMPTY_BUCKETS, {"percentiles": {"field": "n", "percents": [*range(100)]}}), "aggregations"),
+        (under(EMPTY_BUCKETS, {"filters": {"filters": {"x" * 1000: {"match_all": {}}}}}), "aggregations"),
+        (composite(("x" * 1000, "tags")), "aggregations"),
+        (composite(("first", "long"), ("second", "tags")), "aggregations"),
+    ],
+)
+def test_repeated_values_count_towards_a_limit(body, subject):
+    async def steps(call):
+        await succeed(call, "PUT", "/books", {"mappings": MAPPINGS})
+        await succeed(call, "PUT", "/books/_doc/1?refresh", DOCUMENT)
+        await succeed(call, "POST", "/books/_search", under(TAGS, {"max": {"field": "n"}}) | {"size": 1})
+        status, text = await call("POST", "/books/_search", body)
+        assert (status, f"the {subject} exceed" in text.decode()) == (429, True), text[:500]
+
+    run_client(steps)
+
+
+def test_the_shards_of_a_page_share_a_limit():
+    async def steps(call):
+        await succeed(call, "PUT", "/books", {"settings": {"number_of_shards": 8}, "mappings": {"dynamic": False}})
+        lines = [line for at in range(100) for line in ({"index": {"_id": at}}, {"text": "x" * 900})]
+        await succeed(call, "POST", "/books/_bulk?refresh", *lines)
+        status, text = await call("GET", "/books/_search?size=100&allow_partial_search_results=false")
+        assert (status, b"the results of the shards exceed" in text) == (429, True)
+        page, found = await succeed(call, "GET", "/books/_search?size=5&scroll=1m"), 0
+        while page["hits"]["hits"]:
+            found += len(page["hits"]["hits"])
+            page = json.loads((await call("GET", f"/_search/scroll/{page['_scroll_id']}"))[1])
+        assert found == 100
+
+    run_client(steps)
