@@ -154,7 +154,7 @@ def remove_owned_files(root: Path, nodes: Collection[str]) -> list[Path]:
     kept = [entry for name, own in patterns.items() for entry in _remove_entries(root / name, own)]
     for name in _ROOT_FILES:
         (root / name).unlink(missing_ok=True)
-    if _is_owned(root / _IGNORE_FILE, []) and not kept:
+    if _is_owned(root / _IGNORE_FILE, []) and not kept and not (root / _HISTORIES).exists():
         (root / _IGNORE_FILE).unlink()
     with suppress(OSError):
         root.rmdir()

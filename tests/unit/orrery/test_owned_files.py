@@ -91,6 +91,15 @@ def test_git_ignores_a_dedicated_directory(tmp_path):
     assert untracked(tmp_path) == []
 
 
+def test_git_ignores_the_chaos_histories_that_a_reset_keeps(tmp_path):
+    (root := tmp_path / ".orrery").mkdir()
+    hide_from_git(root)
+    create(root, ("chaos/run/kv.jsonl", "state.json"))
+    remove_owned_files(root, ())
+    assert (root / "chaos/run/kv.jsonl").exists()
+    assert untracked(tmp_path) == []
+
+
 def test_git_still_sees_the_files_of_an_application_that_shares_the_directory(tmp_path):
     create(tmp_path, FOREIGN)
     hide_from_git(tmp_path)
