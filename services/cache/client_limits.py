@@ -3,6 +3,7 @@
 import logging
 
 from services.cache.output import OutputBuffer
+from services.cache.reply_size import reply_bytes_max
 from services.cache.session import NodeBase, Session
 from services.cache.settings import OutputLimit, parse_output_limits
 
@@ -59,6 +60,17 @@ class ClientLimits:
             _log_client_closed(self._session, "client-output-buffer-limit", unread_bytes)
             return True
         return False
+
+    def check_unsent_messages(self, size_bytes: int) -> bool:
+        """Returns whether the connection must be closed for output that awaits replication or the end of a command.
+
+        The client cannot read such output yet, and one PUBLISH adds a copy of its message for each matching pattern.
+        """
+        if size_bytes <= reply_bytes_max(self._session):
+            return False
+        self._session.keyspace.statistics.output_limit_disconnections += 1
+        _log_client_closed(self._session, "proto-max-bulk-len", size_bytes)
+        return True
 
     def is_idle(self, now_s: float, received_bytes: int, *, is_blocked: bool) -> bool:
         """Returns whether nothing was transferred for `timeout` seconds.

@@ -266,7 +266,6 @@ class Connection(asyncio.Protocol):
                 self._run_general_command(session, argv, replies)
                 if own_messages:
                     replies += own_messages
-                    session.reply_bytes += sum(map(len, own_messages))
                     own_messages.clear()
                 if self._blocked_reply is not None or session.close_after_reply or self._is_finished:
                     break
@@ -352,13 +351,22 @@ class Connection(asyncio.Protocol):
             self._output.send(data)
 
     def _send_push_message(self, message: PushMessage) -> None:
-        data = encode_push(message, self._session.protocol)
-        if self._own_messages is not None:
-            self._own_messages.append(data)
+        if self._is_finished:
             return
-        self._send(data)
-        if self._output.is_congested:
-            self._schedule_next_step()
+        session, output = self._session, self._output
+        data = encode_push(message, session.protocol)
+        if self._own_messages is not None:
+            if self._limits.check_unsent_messages(session.reply_bytes):
+                self.abort()
+                return
+            self._own_messages.append(data)
+            session.reply_bytes += len(data)
+        elif output.is_congested and self._limits.check_unsent_messages(output.held_bytes):
+            self.abort()
+        else:
+            self._send(data)
+            if output.is_congested:
+                self._schedule_next_step()
 
     async def _send_and_drain(self, data: bytes) -> None:
         self._send(data)

@@ -122,8 +122,8 @@ def bitop(session: Session, argv: Argv) -> Reply:
     values = [database.get_string(key) or b"" for key in argv[3:]]
     size = max(map(len, values))
     if size:
-        numbers = [int.from_bytes(value) << 8 * (size - len(value)) for value in values]
-        result = numbers[0] ^ ((1 << 8 * size) - 1) if name == b"NOT" else reduce(_OPERATIONS[name], numbers)
+        numbers = (int.from_bytes(value) << 8 * (size - len(value)) for value in values)
+        result = next(numbers) ^ ((1 << 8 * size) - 1) if name == b"NOT" else reduce(_OPERATIONS[name], numbers)
         database.remove(target)
         database.put(target, result.to_bytes(size))
         database.notify_key_changed(target, "$", "set")

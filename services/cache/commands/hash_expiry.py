@@ -12,6 +12,7 @@ from services.cache.commands.hashes import put_fields
 from services.cache.commands.replication_rewrites import replicate_rewritten_only, require_field_ttl_support
 from services.cache.commands.table import Argv, command
 from services.cache.reply import CommandError, Reply
+from services.cache.reply_size import collect_reply
 from services.cache.session import Session
 from services.cache.values.hash import ExpiringHash, Hash
 
@@ -112,7 +113,7 @@ def hgetex(session: Session, argv: Argv) -> Reply:
         return [None] * len(fields)
     if deadline_ms is not None and deadline_ms <= session.keyspace.now_ms:
         return _delete_fields(session, key, value, fields)
-    values = list(map(value.get, fields))
+    values = collect_reply(session, map(value.get, fields))
     if deadline_ms is not None:
         _expire_fields(session, key, value, [field for field in fields if field in value], deadline_ms)
     elif options.expiration == b"PERSIST":

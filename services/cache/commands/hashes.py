@@ -10,6 +10,7 @@ from services.cache.commands.table import Argv, command
 from services.cache.keyspace.database import Database
 from services.cache.long_double import add_long_doubles
 from services.cache.reply import CommandError, Reply
+from services.cache.reply_size import collect_reply
 from services.cache.session import Session
 from services.cache.values.hash import ExpiringHash, Hash
 from services.cache.values.value import BULK_BUILD_ARGUMENTS_MIN
@@ -28,7 +29,7 @@ def hmget(session: Session, argv: Argv) -> Reply:
     """Returns the values of fields."""
     fields = argv[2:]
     value = get_hash_for_read(session, argv[1], fields)
-    return [None] * len(fields) if value is None else list(map(value.get, fields))
+    return [None] * len(fields) if value is None else collect_reply(session, map(value.get, fields))
 
 
 @command("HGETALL", 2, "readonly", "hash", keys=(1, 1, 1))

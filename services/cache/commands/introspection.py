@@ -14,6 +14,7 @@ from services.cache.commands.table import (
 )
 from services.cache.glob import matcher
 from services.cache.reply import SYNTAX, CommandError, Reply
+from services.cache.reply_size import collect_reply
 from services.cache.session import Session
 
 
@@ -48,11 +49,12 @@ def command_count(_: Session, __: Argv) -> Reply:
 
 
 @command("COMMAND INFO", -2, "loading stale", "server")
-def command_info(_: Session, argv: Argv) -> Reply:
+def command_info(session: Session, argv: Argv) -> Reply:
     """Describes the given commands, with null for unknown ones."""
     if len(argv) == 2:
         return [_describe_command(entry) for entry in _top_level_commands()]
-    return [None if entry is None else _describe_command(entry) for entry in map(_command_by_name, argv[2:])]
+    entries = map(_command_by_name, argv[2:])
+    return collect_reply(session, (None if entry is None else _describe_command(entry) for entry in entries))
 
 
 def _command_by_name(name: bytes) -> Command | None:

@@ -7,6 +7,7 @@ from runtime import Randomness
 from services.cache.arguments import INTEGER_MAX, INTEGER_MIN, parse_integer
 from services.cache.commands.table import Argv
 from services.cache.reply import SYNTAX, CommandError, PairsReply, Reply
+from services.cache.reply_size import collect_reply
 from services.cache.session import Session
 
 SAMPLE_SIZE_MAX = 1 << 20
@@ -81,4 +82,7 @@ def random_members_reply(session: Session, options: tuple[int | None, bool], val
     if count is None:
         return None if value is None else sample_members(value, -1, session.node.random)[0][0]
     sample: Sequence[tuple[bytes, OtherT]] = [] if value is None else sample_members(value, count, session.node.random)
-    return PairsReply(sample) if has_pairs else [member for member, _ in sample]
+    if has_pairs:
+        return PairsReply(collect_reply(session, sample) if count < 0 else sample)
+    members = [member for member, _ in sample]
+    return collect_reply(session, members) if count < 0 else members

@@ -9,6 +9,7 @@ from services.cache.commands.sampling import parse_sample_count, sample_members
 from services.cache.commands.scans import parse_cursor, scan_collection
 from services.cache.commands.table import Argv, command
 from services.cache.reply import SYNTAX, CommandError, Reply, SetReply
+from services.cache.reply_size import collect_reply
 from services.cache.session import Session
 from services.cache.values.set import LOOKUP_SIZE_RATIO, SetValue
 from services.cache.values.value import BULK_BUILD_ARGUMENTS_MIN
@@ -57,7 +58,7 @@ def srandmember(session: Session, argv: Argv) -> Reply:
     value = session.database.get_typed(argv[1], SetValue)
     sample = [] if value is None else [member for member, _ in sample_members(value, count, session.node.random)]
     if len(argv) == 3:
-        return sample
+        return collect_reply(session, sample) if count < 0 else sample
     return sample[0] if sample else None
 
 

@@ -7,6 +7,7 @@ from services.cache.arguments import parse_float, parse_integer
 from services.cache.commands.hash_lookup import get_hash_for_read
 from services.cache.commands.table import Argv, command
 from services.cache.reply import SYNTAX, CommandError, Reply, WrongType
+from services.cache.reply_size import collect_reply
 from services.cache.session import Session
 from services.cache.values.hash import ExpiringHash, Hash
 from services.cache.values.list import ListValue
@@ -87,7 +88,7 @@ def sort(session: Session, argv: Argv) -> Reply:
     found: list[bytes | None] = list(elements)
     if order.shown:
         lookups = [_pattern_resolver(session, order, pattern) for pattern in order.shown]
-        found = [lookup(element) for element in elements for lookup in lookups]
+        found = collect_reply(session, (lookup(element) for element in elements for lookup in lookups))
     if order.target is None:
         return found
     stored = [element or b"" for element in found]
@@ -116,7 +117,7 @@ def _sort_elements(session: Session, elements: list[bytes], order: _SortOptions)
     """Sorts elements by their own value or by the BY pattern's value, breaking ties by byte order."""
     weights: Sequence[bytes | None] = elements
     if order.by is not None:
-        weights = list(map(_pattern_resolver(session, order, order.by), elements))
+        weights = collect_reply(session, map(_pattern_resolver(session, order, order.by), elements))
     if order.is_text:
         # Elements without a weight sort first.
         return _sort_by_weights([b"" if weight is None else b"+" + weight for weight in weights], elements, order)

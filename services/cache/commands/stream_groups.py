@@ -9,6 +9,7 @@ from services.cache.arguments import INTEGER_MAX, is_integer, parse_integer
 from services.cache.commands.streams import format_entries, parse_id_range, parse_stream_id
 from services.cache.commands.table import Argv, command
 from services.cache.reply import NO_SUCH_KEY, NULL_ARRAY_REPLY, SYNTAX, CommandError, Reply
+from services.cache.reply_size import collect_reply
 from services.cache.session import Session
 from services.cache.values.stream import (
     ID_MAX,
@@ -277,6 +278,8 @@ def claim_entries(session: Session, argv: Argv) -> Reply:
     delivered_ms = numbers.get(b"TIME", now_ms)
     if not 0 <= delivered_ms <= (now_ms or INTEGER_MAX):
         delivered_ms = now_ms
+    if b"JUSTID" not in flags and len(set(ids)) < len(ids):
+        collect_reply(session, map(stream.entries.get, ids))
     key, name, consumer = argv[1:4]
     get_or_create_consumer(session, key, name, group, consumer)
     if last_id > group.last_id:

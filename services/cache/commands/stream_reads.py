@@ -1,5 +1,6 @@
 """XREAD and XREADGROUP."""
 
+from collections import Counter
 from dataclasses import dataclass
 from itertools import islice
 
@@ -8,6 +9,7 @@ from services.cache.commands.stream_groups import get_or_create_consumer, replic
 from services.cache.commands.streams import format_entries, parse_stream_id
 from services.cache.commands.table import Argv, BlockOnKeys, command
 from services.cache.reply import NULL_ARRAY_REPLY, SYNTAX, CommandError, Reply, WrongType
+from services.cache.reply_size import collect_reply
 from services.cache.session import Session
 from services.cache.values.stream import ID_MAX, ConsumerGroup, PendingEntry, Stream, format_stream_id
 
@@ -91,12 +93,12 @@ def xread(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
     for key, arg in zip(options.keys, options.ids, strict=True):
         stream = session.database.get_typed(key, Stream)
         chosen.append((key, stream, _parse_last_seen_id(stream, arg)))
-    found = [
+    reads = (
         (key, format_entries(islice(stream.entries.items(last_id + 1), options.count)))
         for key, stream, last_id in chosen
         if stream is not None and stream.entries.last_id > last_id
-    ]
-    if found:
+    )
+    if found := collect_reply(session, reads):
         return _format_reply(session, found)
     if options.block_s is None:
         return NULL_ARRAY_REPLY
@@ -131,6 +133,11 @@ def xreadgroup(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
     except WrongType as wrong:
         # A blocked reader must get this error instead of staying blocked.
         raise CommandError(str(wrong)) from None
+    if len(set(options.keys)) < len(options.keys):
+        # One read can make entries pending for the next, so each counts as a read of the whole stream.
+        counts = Counter(options.keys)
+        repeated = ((stream, group) for key, stream, group, _ in chosen if counts[key] > 1)
+        collect_reply(session, ([*stream.entries.items(), *group.pending.items()] for stream, group in repeated))
     found = []
     for key, stream, group, last_id in chosen:
         get_or_create_consumer(session, key, options.group, group, options.consumer)

@@ -12,6 +12,7 @@ from services.cache.keyspace.database import Database
 from services.cache.lcs import lcs_length, lcs_matches
 from services.cache.long_double import add_long_doubles
 from services.cache.reply import NOT_AN_INTEGER, SYNTAX, CommandError, Reply, WrongType
+from services.cache.reply_size import collect_reply
 from services.cache.session import Session
 
 _EXPIRY_OPTIONS = {b"EX": (1000, True), b"PX": (1, True), b"EXAT": (1000, False), b"PXAT": (1, False)}
@@ -184,9 +185,10 @@ def get_and_expire(session: Session, argv: Argv) -> Reply:
 @command("MGET", -2, "readonly fast", "string", keys=(1, -1, 1))
 def mget(session: Session, argv: Argv) -> Reply:
     """Returns the values of keys, with null for missing or non-string keys."""
-    find = session.database.lookup
-    values = [find(key) for key in argv[1:]]
-    return [value if type(value) is bytes else bytes(value) if type(value) is bytearray else None for value in values]
+    values = map(session.database.lookup, argv[1:])
+    return collect_reply(
+        session, (each if type(each) is bytes else bytes(each) if type(each) is bytearray else None for each in values)
+    )
 
 
 @command("MSET", -3, "write denyoom", "string", keys=(1, -1, 2))

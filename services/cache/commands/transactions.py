@@ -6,8 +6,12 @@ from services.cache.commands.functions import is_denied_on_oom
 from services.cache.commands.table import Argv, BlockOnKeys, command, lookup_command
 from services.cache.protocol.reader import COMMAND_BYTES_MAX, TOO_LONG
 from services.cache.reply import NULL_ARRAY_REPLY, CommandError, OutOfMemory, Reply
+from services.cache.reply_size import REPLY_DISCARDED, estimate_bytes, reply_bytes_max
 from services.cache.scripts.busy_scripts import may_run_long
 from services.cache.session import Session
+
+_SHORT_ERROR_CHARACTERS = 256
+"""The length to which errors are truncated once the replies exceed their limit. A script's error can quote a value."""
 
 
 @command("MULTI", 1, "noscript loading stale fast allow_busy", "transactions")
@@ -25,7 +29,8 @@ def multi(session: Session, _: Argv) -> Reply:
 def execute(session: Session, _: Argv) -> Reply:
     """Runs the queued commands, unless a watched key has changed.
 
-    An error in one command does not roll back the others. Memory is checked once, before the first command.
+    An error in one command does not roll back the others. Memory is checked once, before the first command. Once the
+    replies exceed their limit, the remaining commands still run, but errors replace their strings and collections.
     """
     if session.queued is None:
         raise CommandError("ERR EXEC without MULTI")
@@ -45,16 +50,25 @@ def execute(session: Session, _: Argv) -> Reply:
     if is_changed:
         return NULL_ARRAY_REPLY
     replies, guard = list[Reply](), session.node.guard
+    bytes_left = reply_bytes_max(session)
     may_wait, session.may_wait = session.may_wait, False
     try:
         for argv in queued:
             try:
                 reply = guard.execute(session, guard.validate(session, argv, "multi"), argv)
                 assert type(reply) is not BlockOnKeys
+                if type(reply) is not int and reply is not None and reply != "OK":
+                    if bytes_left < 0:
+                        reply = CommandError(REPLY_DISCARDED)
+                    bytes_left -= estimate_bytes(reply)
                 replies.append(reply)  # type: ignore[arg-type]
             except CommandError as error:
                 session.keyspace.statistics.count_error(error)
-                replies.append(error.with_traceback(None))
+                text = str(error)
+                replies.append(
+                    CommandError(text[:_SHORT_ERROR_CHARACTERS]) if bytes_left < 0 else error.with_traceback(None)
+                )
+                bytes_left -= len(text)
     finally:
         session.may_wait = may_wait
     return replies

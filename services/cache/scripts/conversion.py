@@ -9,8 +9,6 @@ from services.cache.arguments import format_float
 from services.cache.protocol.writer import encode_reply
 from services.cache.reply import CommandError, EncodedReply, NullArray, PairsReply, Reply, SetReply, VerbatimString
 
-_ITEM_BYTES = 64
-"""Estimated Lua memory of one table element, excluding the bytes of a string."""
 _SPACES = bytes.maketrans(b"\r\n", b"  ")
 
 
@@ -29,15 +27,6 @@ def to_command_argument(value: bytes | float) -> bytes:
     if isinstance(value, bytes):
         return value
     return b"%d" % value if type(value) is int and abs(value) <= 1 << 62 else format_float(float(value))
-
-
-def estimate_bytes(reply: Any) -> int:
-    """Estimates the bytes of memory that a reply occupies once it is converted to Lua values."""
-    if isinstance(reply, (bytes, str, bytearray)):
-        return _ITEM_BYTES + len(reply)
-    if isinstance(reply, (list, tuple)):
-        return _ITEM_BYTES * len(reply) + sum([len(e) if type(e) is bytes else estimate_bytes(e) for e in reply])
-    return estimate_bytes([*reply, *reply.values()]) if isinstance(reply, Mapping) else _ITEM_BYTES
 
 
 def to_lua(reply: Any, protocol: int, table: Callable[[Any], Any]) -> Any:

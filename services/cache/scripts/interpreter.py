@@ -17,11 +17,11 @@ from greenlet import getcurrent
 from lupa.lua51 import LuaError, LuaRuntime  # type: ignore[import-untyped]
 
 from services.cache.reply import CommandError, Reply
+from services.cache.reply_size import estimate_bytes
 from services.cache.scripts import bit_and_struct
 from services.cache.scripts.conversion import (
     decode_lossless_utf8,
     encode_message,
-    estimate_bytes,
     reply_from_tokens,
     to_command_argument,
     to_lua,

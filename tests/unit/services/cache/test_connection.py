@@ -284,3 +284,20 @@ async def test_wait_covers_the_writes_before_it_in_the_same_pipeline(server, com
     server.node.replica_acks = SimpleNamespace(wait=lambda *_, **__: len(effects))
     reader, _ = await server.connect(b"SET a 1\r\n%b\r\n" % command)
     assert await reader.readexactly(9) == b"+OK\r\n:1\r\n"
+
+
+@pytest.mark.parametrize("is_own", [True, False])
+async def test_messages_that_cannot_be_sent_yet_are_limited(server, is_own):
+    server.run("CONFIG", "SET", "proto-max-bulk-len", "1mb")
+    server.run("CONFIG", "SET", "client-output-buffer-limit", "pubsub 0 0 0")
+    server.port.gate = gate = SlowGate()
+    gate.holds = False
+    patterns = [b"c" + b"*" * count for count in range(1, 100)]
+    _, writer = await server.connect(b"HELLO 3\r\n" + request(b"PSUBSCRIBE", *patterns))
+    await until(lambda: len(server.node.channels.patterns.subscribers) == len(patterns))
+    if is_own:
+        writer.write(request(b"PUBLISH", b"c", bytes(100_000)))
+    else:
+        gate.holds = True
+        server.run("PUBLISH", "c", bytes(100_000))
+    await until(lambda: server.statistics.output_limit_disconnections == 1 and not server.port.connections)

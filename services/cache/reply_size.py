@@ -1,0 +1,52 @@
+"""Limits the replies that can repeat stored data, and so be far larger than both the request and the keys.
+
+The limit is `proto-max-bulk-len`. Replies that contain each stored element at most once, such as LRANGE's, have none.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, TypeVar
+
+from services.cache.reply import CommandError
+from services.cache.session import Session
+
+ElementT = TypeVar("ElementT")
+
+ELEMENT_BYTES: Final = 64
+"""The estimated memory of one element of a reply or a Lua table, excluding the bytes of a string."""
+REPLY_TOO_LARGE: Final = "ERR reply exceeds maximum allowed size (proto-max-bulk-len)"
+REPLY_DISCARDED: Final = "ERR the command was executed, but the transaction's replies exceed proto-max-bulk-len"
+_UNLIMITED: Final = 1 << 62
+
+
+def estimate_bytes(reply: Any) -> int:
+    """Estimates the bytes of memory that a reply occupies once it is encoded or converted to Lua values."""
+    if isinstance(reply, (bytes, str, bytearray)):
+        return ELEMENT_BYTES + len(reply)
+    if isinstance(reply, (list, tuple)):
+        return ELEMENT_BYTES * len(reply) + sum([len(e) if type(e) is bytes else estimate_bytes(e) for e in reply])
+    if isinstance(reply, CommandError):
+        return ELEMENT_BYTES + len(str(reply))
+    return estimate_bytes([*reply, *reply.values()]) if isinstance(reply, Mapping) else ELEMENT_BYTES
+
+
+def reply_bytes_max(session: Session) -> int:
+    """Returns a session's limit. Replicated writes (session 0) have none, because the primary has accepted them."""
+    return session.node.settings.get_int("proto-max-bulk-len") if session.id else _UNLIMITED
+
+
+def collect_reply(session: Session, elements: Iterable[ElementT]) -> list[ElementT]:
+    """Returns the elements as a list. Raises CommandError as soon as those before the last exceed the limit.
+
+    The last element is not measured, so a single value of any size can be read. A write must call this function before
+    it changes anything, because a command that fails is not replicated.
+    """
+    found: list[ElementT] = []
+    bytes_left = reply_bytes_max(session)
+    previous: object = b""
+    for element in elements:
+        bytes_left -= ELEMENT_BYTES + len(previous) if type(previous) is bytes else estimate_bytes(previous)
+        if bytes_left < 0:
+            raise CommandError(REPLY_TOO_LARGE)
+        found.append(element)
+        previous = element
+    return found

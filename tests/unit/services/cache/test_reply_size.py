@@ -1,0 +1,103 @@
+"""The limit on replies that repeat stored data."""
+
+import tracemalloc
+
+import pytest
+
+from services.cache.node import Node
+from services.cache.replication.apply import EffectApplier
+from services.cache.replication.change_history import encode_effects
+from services.cache.reply import CommandError
+from services.cache.reply_size import REPLY_DISCARDED
+from tests.unit.services.cache.client import Client, ManualClock, SeededRandomness
+
+VALUE = bytes(100_000)
+
+
+@pytest.fixture(autouse=True)
+def _data(client: Client) -> None:
+    client("CONFIG", "SET", "proto-max-bulk-len", "1mb")
+    client("SET", "string", VALUE)
+    client("HSET", "hash", "f", VALUE)
+    client("SADD", "set", VALUE)
+    client("ZADD", "zset", 1, VALUE)
+    client("RPUSH", "list", *["ing"] * 100)
+    client("XADD", "stream", "1-1", "f", VALUE)
+    client("XGROUP", "CREATE", "stream", "g", 0)
+
+
+def repeating_commands(count: int) -> list[tuple[str | int, ...]]:
+    return [
+        ("MGET", *["string"] * count),
+        ("HMGET", "hash", *["f"] * count),
+        ("HGETEX", "hash", "EX", 100, "FIELDS", count, *["f"] * count),
+        ("SRANDMEMBER", "set", -count),
+        ("HRANDFIELD", "hash", -count, "WITHVALUES"),
+        ("ZRANDMEMBER", "zset", -count),
+        ("SORT", "list", "BY", "nosort", "LIMIT", 0, count, "GET", "str*"),
+        ("SORT", "list", "BY", "nosort", "LIMIT", 0, count, "GET", "str*", "STORE", "out"),
+        ("XREAD", "STREAMS", *["stream"] * count, *[0] * count),
+        ("XREADGROUP", "GROUP", "g", "c", "STREAMS", *["stream"] * count, ">", *[0] * (count - 1)),
+        ("XCLAIM", "stream", "g", "c", 0, *["1-1"] * count, "FORCE"),
+        ("COMMAND", "INFO", *["client"] * count),
+        ("EVAL", "return #redis.call('MGET', unpack(KEYS))", count, *["string"] * count),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("small", "large"), list(zip(repeating_commands(5), repeating_commands(100), strict=True)), ids=lambda argv: argv[0]
+)
+def test_a_reply_that_repeats_a_value_is_rejected_without_effect(client: Client, small: tuple, large: tuple) -> None:
+    changes = client.node.keyspace.changes
+    with pytest.raises(CommandError, match="reply exceeds maximum allowed size"):
+        client(*large)
+    assert client.node.keyspace.changes == changes
+    assert client(*small)
+
+
+def test_the_weights_of_sort_are_limited(client: Client) -> None:
+    with pytest.raises(CommandError, match="reply exceeds maximum allowed size"):
+        client("SORT", "list", "BY", "str*", "ALPHA")
+
+
+def test_replies_that_do_not_repeat_values_are_not_limited(client: Client) -> None:
+    client("RPUSH", "large", *[VALUE] * 20)
+    client("SET", "single", VALUE * 20)
+    assert len(client("LRANGE", "large", 0, -1)) == 20
+    assert client("MGET", "single") == [VALUE * 20]
+
+
+def test_a_replica_applies_a_sort_that_exceeds_its_own_limit() -> None:
+    clock = ManualClock()
+    replica = Client(Node(clock, SeededRandomness()), clock)
+    replica("CONFIG", "SET", "proto-max-bulk-len", "1mb")
+    writes = [("SET", "string", VALUE), ("RPUSH", "list", *["ing"] * 100)]
+    writes += [("SORT", "list", "BY", "nosort", "GET", "str*", "STORE", "out")]
+    list(EffectApplier(replica.node).apply(encode_effects([(0, replica.encode_args(each)) for each in writes])))
+    assert replica("LLEN", "out") == 100
+
+
+def test_a_transaction_runs_all_commands_and_discards_excess_replies(client: Client) -> None:
+    client("MULTI")
+    for _ in range(20):
+        client("GETRANGE", "string", 1, -1)
+    client("EVAL", "return redis.error_reply(redis.call('GET', 'string'):gsub('%z', 'x') .. '')", 0)
+    client("SET", "a", 1)
+    client("INCR", "a")
+    *reads, failed, stored, incremented = client("EXEC")
+    assert reads[:11] == [VALUE[1:]] * 11
+    assert [str(each) for each in reads[11:]] == [REPLY_DISCARDED] * 9
+    assert isinstance(failed, CommandError)
+    assert len(str(failed)) <= 256
+    assert (stored, incremented) == ("OK", 2)
+
+
+def test_bitop_holds_one_operand_at_a_time(client: Client) -> None:
+    client("SET", "ones", b"\xff" * len(VALUE))
+    tracemalloc.start()
+    try:
+        client("BITOP", "OR", "out", *["ones"] * 100)
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 20 * len(VALUE)
