@@ -145,8 +145,12 @@ class KvResponse(NamedTuple):
 
 
 def measure_body_parts(body: Body, effort: WorkBudget) -> Steps[list[Part]]:
-    """Returns a response body as serialized parts of known size, and computes them if the body is lazy."""
+    """Returns a response body as serialized parts of known size, and computes them if the body is lazy.
+
+    Raises RequestRejected if the response becomes too large.
+    """
     if isinstance(body, list):
+        effort.charge_response_bytes(sum(map(len, body)))
         return body
     return (yield from body(effort))
 

@@ -7,8 +7,10 @@ Potentially long operations run in steps (see `responses`). Every member perform
 received the request (`needs_response`) builds the response.
 """
 
+from bisect import bisect_left
 from collections.abc import Iterable
 from functools import partial
+from itertools import accumulate
 from typing import Any, cast
 
 import msgspec
@@ -47,6 +49,8 @@ RANGE_DELETION_UNITS = 2
 """The cost per key of deleting a range, in `WorkBudget` units."""
 OPERATION_UNITS = 10
 """The approximate cost of one comparison or operation of a transaction, in `WorkBudget` units."""
+PAIR_OVERHEAD_BYTES = 16
+"""The approximate size of a key-value pair in a response, without its key and value."""
 SMALL_TXN_RESPONSE_BYTES_MAX = 4096
 """The approximate size up to which a transaction's response is serialized at once instead of in steps."""
 
@@ -195,10 +199,33 @@ def read_txn(view: ReadView, request: pb.TxnRequest, effort: WorkBudget) -> Step
     return (yield from _txn_response_parts(chosen.succeeds, answers, effort))
 
 
+class _PutSizes:
+    """The sizes of a transaction's puts. Its ranges can return these pairs, which the store does not have yet."""
+
+    def __init__(self, puts: list[pb.PutRequest]) -> None:
+        sizes = sorted([(each.key, len(each.value)) for each in puts])
+        self._keys = [key for key, _ in sizes]
+        self._key_bytes = [0, *accumulate(len(key) + PAIR_OVERHEAD_BYTES for key in self._keys)]
+        self._value_bytes = [0, *accumulate(size for _, size in sizes)]
+
+    def bytes_returned_by(self, request: pb.RangeRequest) -> int:
+        """Returns the size of the puts in a range, whatever its limit, filters and position in the transaction."""
+        if request.count_only:
+            return 0
+        low, high = key_range(request.key, request.range_end)
+        first = bisect_left(self._keys, low)
+        end = len(self._keys) if high is None else bisect_left(self._keys, high, first)
+        value_bytes = 0 if request.keys_only else self._value_bytes[end] - self._value_bytes[first]
+        return self._key_bytes[end] - self._key_bytes[first] + value_bytes
+
+
 def check_response_size(view: ReadView, request: pb.TxnRequest, effort: WorkBudget) -> Steps[None]:
     """Measures the response that a write transaction would have now. Raises RequestRejected if it is too large."""
-    for kind, operation in _flatten((yield from choose_branches(view, request, effort))):
+    operations = _flatten((yield from choose_branches(view, request, effort)))
+    puts = _PutSizes([operation for kind, operation in operations if kind == "request_put"])
+    for kind, operation in operations:
         if kind == "request_range":
+            effort.charge_response_bytes(puts.bytes_returned_by(operation))
             yield from measure_body_parts(read_range(view, operation).body, effort)
         elif kind == "request_delete_range":
             yield from check_delete_response_size(view, operation, effort)

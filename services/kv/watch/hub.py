@@ -123,6 +123,7 @@ class WatchHub(ChangeObserver):
             changes = [change for change in changes if change.key in by_key] if by_key else []
         for change in changes:
             event: bytes | None = None
+            event_with_previous: bytes | None = None
             is_delete = change.is_delete
             interested = list(by_key.get(change.key, ()))
             if len(by_range):
@@ -134,8 +135,10 @@ class WatchHub(ChangeObserver):
                 ):
                     continue
                 if interest.wants_previous:
-                    previous = previous_record_key(store, change.key, change.record, change.revision, is_delete)
-                    data = b"".join(encode_event(store, change.record_key, change.record, previous))
+                    if event_with_previous is None:
+                        previous = previous_record_key(store, change.key, change.record, change.revision, is_delete)
+                        event_with_previous = b"".join(encode_event(store, change.record_key, change.record, previous))
+                    data = event_with_previous
                 else:
                     if event is None:
                         event = b"".join(encode_event(store, change.record_key, change.record, None))

@@ -162,3 +162,16 @@ async def test_long_tasks_run_one_step_per_loop_iteration() -> None:
         most = max(most, len(steps) - before)
     assert most == 1
     assert [task.result() for task in running] == [0, 1, 2]
+
+
+@pytest.mark.parametrize(("key", "range_end"), [(b"large/000", b""), (b"new", b""), (b"n", b"o"), (b"n", b"\0")])
+async def test_repeated_reads_of_one_key_count_toward_the_limit(small: LocalNode, key: bytes, range_end: bytes) -> None:
+    def txn(reads: int, **options: bool) -> TxnRequest:
+        read = RequestOp(request_range=RangeRequest(key=key, range_end=range_end, **options))
+        return TxnRequest(success=[RequestOp(request_put=PutRequest(key=b"new", value=VALUE)), *[read] * reads])
+
+    revision = small.machine.store.revision
+    assert await is_refused(small.kv.Txn(txn(50)))
+    assert small.machine.store.revision == revision
+    assert not await is_refused(small.kv.Txn(txn(15)))
+    assert not await is_refused(small.kv.Txn(txn(50, keys_only=True)))

@@ -410,3 +410,13 @@ def test_fragments_preserve_all_events_in_order(sizes: list[int]) -> None:
     parts = [part for part, _ in run_to_completion(split_events(events, map(len, events), 60))]
     assert [event for part in parts for event in part] == events
     assert all(len(part) == 1 or sum(map(len, part)) < 60 for part in parts)
+
+
+def test_watchers_share_an_event_with_its_previous_value() -> None:
+    harness = WatchHarness()
+    harness.put(b"a", b"old")
+    stream = harness.stream()
+    for _ in range(3):
+        stream.handle_request(create(key=b"a", prev_kv=True))
+    harness.put(b"a", b"new")
+    assert len({id(watcher.pending[0]) for watcher in stream._watchers.values()}) == 1
