@@ -35,6 +35,10 @@ class NotTtlCheck(RegistryError):
     """The check does not accept heartbeats, because it is not a TTL check."""
 
 
+class ResponseTooLarge(RegistryError):
+    """A listing exceeds its size limit."""
+
+
 class StoreUnavailable(RegistryError):
     """kv did not respond. If `definite` is set, the write has not happened and never will."""
 

@@ -43,3 +43,8 @@ RECORD_BYTES_MAX = 256 * 1024
 CHECK_DEFINITION_BYTES_MAX = RECORD_BYTES_MAX - 512
 """Maximum size of a check's encoded definition. The rest of its record holds any state with a shortened output."""
 NAMED_PORTS_MAX = 64
+
+RESPONSE_BYTES_MAX = 256 * 1024 * 1024
+"""Maximum size of a listing. It can be far larger than the catalogue: each instance repeats the checks of its node, and
+each check repeats the tags of its instance.
+"""

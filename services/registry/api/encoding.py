@@ -5,14 +5,16 @@ of its fields (https://protobuf.dev/programming-guides/encoding), so a response 
 freshness field.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
 from typing import NamedTuple
 
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
+from services.registry import limits
 from services.registry.api.messages import endpoint_to_message, freshness_message
 from services.registry.domain import fold_case
 from services.registry.hidden_nodes import HiddenNodes
-from services.registry.interface import CatalogueStaleness, Endpoint
+from services.registry.interface import CatalogueStaleness, Endpoint, ResponseTooLarge
 from structures.lru_cache import LruCache
 
 LISTS_BYTES_MAX = 32 * 1024 * 1024
@@ -20,6 +22,8 @@ LIST_BYTES_MIN = 1024
 """Bytes charged per cached endpoint list on top of its size, so that empty lists cannot grow without limit."""
 ENDPOINTS_MAX = 100_000
 """The maximum number of endpoints whose encoding is cached. Further ones are encoded on every use."""
+ENDPOINTS_BYTES_MAX = 64 * 1024 * 1024
+"""The maximum total size of the cached encodings of endpoints."""
 WATCH_RESPONSE_BYTES_MAX = 512 * 1024
 """Maximum size of one watch response. A larger snapshot is split, so that other streams are served
 between the parts.
@@ -77,9 +81,10 @@ class ResponseEncoder:
 
     def __init__(self) -> None:
         self._endpoints: dict[tuple[str, str], tuple[Endpoint, bytes]] = {}
+        self._endpoint_bytes = 0
         self.lists = LruCache[InstanceFilter, tuple[Sequence[Endpoint], bytes]](LISTS_BYTES_MAX)
 
-    def encode_endpoint(self, endpoint: Endpoint) -> bytes:
+    def encode_endpoint(self, endpoint: Endpoint, *, caches: bool = True) -> bytes:
         """Returns an endpoint's length-prefixed protobuf encoding, without the field tag."""
         place = (endpoint.instance.node, endpoint.instance.id)
         kept = self._endpoints.get(place)
@@ -87,59 +92,76 @@ class ResponseEncoder:
             return kept[1]
         body = endpoint_to_message(endpoint).SerializeToString()
         encoded = encode_varint(len(body)) + body
-        if kept is not None or len(self._endpoints) < ENDPOINTS_MAX:
-            self._endpoints[place] = (endpoint, encoded)
+        if caches:
+            self.evict_endpoint(*place)
+            if len(self._endpoints) < ENDPOINTS_MAX and self._endpoint_bytes + len(encoded) <= ENDPOINTS_BYTES_MAX:
+                self._endpoints[place] = (endpoint, encoded)
+                self._endpoint_bytes += len(encoded)
         return encoded
 
     def evict_endpoint(self, node: str, instance_id: str) -> None:
-        self._endpoints.pop((node, instance_id), None)
+        if (kept := self._endpoints.pop((node, instance_id), None)) is not None:
+            self._endpoint_bytes -= len(kept[1])
 
     def clear(self) -> None:
         self._endpoints.clear()
+        self._endpoint_bytes = 0
         self.lists.clear()
 
     def encode_list(
         self, selection: InstanceFilter, endpoints: Sequence[Endpoint], index: int, staleness: CatalogueStaleness
     ) -> bytes:
+        """Encodes a ListInstancesResponse. Raises ResponseTooLarge."""
         kept = self.lists.get(selection)
         if kept is None or kept[0] is not endpoints:
-            kept = (
-                endpoints,
-                b"".join([_LISTED + self.encode_endpoint(one) for one in endpoints if selection.matches(one)]),
-            )
+            pieces = (_LISTED + self.encode_endpoint(one) for one in endpoints if selection.matches(one))
+            if (listed := collect_up_to(pieces, limits.RESPONSE_BYTES_MAX)) is None:
+                raise ResponseTooLarge(f"the response exceeds {limits.RESPONSE_BYTES_MAX} bytes; use Watch instead")
+            kept = (endpoints, b"".join(listed))
             self.lists.put(selection, kept, LIST_BYTES_MIN + len(kept[1]))
         freshness = freshness_message(index, staleness).SerializeToString()
         return kept[1] + _LISTED_FRESHNESS + encode_varint(len(freshness)) + freshness
 
     def encode_delta(
         self, changed: Iterable[Endpoint], removed: Iterable[tuple[str, str]], index: int, staleness: CatalogueStaleness
-    ) -> list[bytes]:
-        """Encodes changes as one or more WatchResponses. Only the last one has the index."""
-        pieces = [_CHANGED + self.encode_endpoint(one) for one in changed]
-        for node, instance_id in removed:
-            key = pb.WatchResponse.Key(node=node, id=instance_id).SerializeToString()
-            pieces.append(_REMOVED + encode_varint(len(key)) + key)
+    ) -> Iterator[bytes]:
+        """Encodes changes lazily as one or more WatchResponses. Only the last one has the index."""
+        keys = (pb.WatchResponse.Key(node=node, id=instance_id).SerializeToString() for node, instance_id in removed)
+        pieces = chain(
+            (_CHANGED + self.encode_endpoint(one) for one in changed),
+            (_REMOVED + encode_varint(len(key)) + key for key in keys),
+        )
         return _split_into_responses(pieces, b"", index, staleness)
 
-    def encode_snapshot(self, endpoints: Iterable[Endpoint], index: int, staleness: CatalogueStaleness) -> list[bytes]:
-        """Encodes all endpoints as one or more WatchResponses."""
-        return _split_into_responses(
-            [_CHANGED + self.encode_endpoint(one) for one in endpoints], _IS_SNAPSHOT, index, staleness
-        )
+    def encode_snapshot(
+        self, endpoints: Iterable[Endpoint], index: int, staleness: CatalogueStaleness, *, caches: bool = True
+    ) -> Iterator[bytes]:
+        """Encodes all endpoints lazily as one or more WatchResponses."""
+        pieces = (_CHANGED + self.encode_endpoint(one, caches=caches) for one in endpoints)
+        return _split_into_responses(pieces, _IS_SNAPSHOT, index, staleness)
+
+
+def collect_up_to(parts: Iterable[bytes], bytes_max: int) -> list[bytes] | None:
+    """Returns the parts as a list, or None as soon as they exceed `bytes_max`."""
+    found = []
+    for part in parts:
+        bytes_max -= len(part)
+        if bytes_max < 0:
+            return None
+        found.append(part)
+    return found
 
 
 def _split_into_responses(
-    pieces: Sequence[bytes], head: bytes, index: int, staleness: CatalogueStaleness
-) -> list[bytes]:
-    parts: list[bytes] = []
+    pieces: Iterable[bytes], head: bytes, index: int, staleness: CatalogueStaleness
+) -> Iterator[bytes]:
     part, size = [head], 0
     for piece in pieces:
         if size and size + len(piece) > WATCH_RESPONSE_BYTES_MAX:
-            parts.append(b"".join(part))
+            yield b"".join(part)
             part, size = [], 0
         part.append(piece)
         size += len(piece)
     freshness = freshness_message(index, staleness).SerializeToString()
     part.append(_WATCH_FRESHNESS + encode_varint(len(freshness)) + freshness)
-    parts.append(b"".join(part))
-    return parts
+    yield b"".join(part)

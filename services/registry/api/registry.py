@@ -35,6 +35,7 @@ _CODES: dict[type[interface.RegistryError], StatusCode] = {
     interface.AlreadyExists: StatusCode.ALREADY_EXISTS,
     interface.PermissionDenied: StatusCode.PERMISSION_DENIED,
     interface.NotTtlCheck: StatusCode.FAILED_PRECONDITION,
+    interface.ResponseTooLarge: StatusCode.RESOURCE_EXHAUSTED,
     interface.StoreUnavailable: StatusCode.UNAVAILABLE,
 }
 MAINTENANCE_NAME = "Maintenance mode"

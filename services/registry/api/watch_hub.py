@@ -5,10 +5,10 @@ A slow watcher exerts no backpressure. Its queue is dropped, and it receives a n
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from runtime.timers import aligned_delay_s
-from services.registry.api.encoding import InstanceFilter, ResponseEncoder
+from services.registry.api.encoding import InstanceFilter, ResponseEncoder, collect_up_to
 from services.registry.catalogue import MemoryCatalogue
 from services.registry.domain import fold_case
 from services.registry.interface import CatalogueChange, CatalogueChangeKind, Endpoint, WatchTopic, WatchTopicKind
@@ -16,6 +16,8 @@ from services.registry.metrics import RegistryCounters
 
 QUEUED_MAX = 64
 QUEUED_BYTES_MAX = 4 * 1024 * 1024
+SNAPSHOT_BYTES_MAX = 32 * 1024 * 1024
+"""Maximum size of a snapshot that is held in memory. A larger one is encoded while each watcher reads it."""
 BATCH_WINDOW_S = 0.005
 """Changes within this many seconds after a response are batched. Bursts are cheap, and an isolated change is sent
 immediately.
@@ -38,15 +40,19 @@ class CatalogueWatcher:
         self._ready.set()
         self.is_ended = False
 
-    def enqueue(self, parts: Sequence[bytes]) -> bool:
-        """Queues a change. Returns False if the queue overflowed, so that the watcher gets a new snapshot."""
+    def enqueue(self, parts: Sequence[bytes] | None) -> bool:
+        """Queues a change. Returns False if the queue overflowed, so that the watcher gets a new snapshot.
+
+        `parts` is None for a change that is larger than the queue.
+        """
         if self._needs_snapshot:
             return True
-        self._queue.extend(parts)
-        self._queued_bytes += sum(map(len, parts))
-        self._ready.set()
-        if len(self._queue) <= QUEUED_MAX and self._queued_bytes <= QUEUED_BYTES_MAX:
-            return True
+        if parts is not None:
+            self._queue.extend(parts)
+            self._queued_bytes += sum(map(len, parts))
+            self._ready.set()
+            if len(self._queue) <= QUEUED_MAX and self._queued_bytes <= QUEUED_BYTES_MAX:
+                return True
         self.reset_to_snapshot()
         return False
 
@@ -60,7 +66,7 @@ class CatalogueWatcher:
         self.is_ended = True
         self._ready.set()
 
-    async def next_responses(self) -> Sequence[bytes]:
+    async def next_responses(self) -> Iterable[bytes]:
         """Waits for the next responses. Returns an empty sequence when the stream has ended."""
         while True:
             if self.is_ended:
@@ -145,12 +151,16 @@ class WatchGroup:
     def broadcast_staleness(self) -> None:
         self._broadcast(self._encoder.encode_delta((), (), self._index, self._catalogue.staleness))
 
-    def snapshot(self) -> Sequence[bytes]:
+    def snapshot(self) -> Iterable[bytes]:
         """Returns a watcher's initial responses. They are cached until something changes."""
         staleness = self._catalogue.staleness
         if self._snapshot is not None and not staleness.is_stale:
             return self._snapshot
-        snapshot = self._encoder.encode_snapshot(self._sent_endpoints.values(), self._index, staleness)
+        endpoints = tuple(self._sent_endpoints.values())
+        snapshot = collect_up_to(self._encoder.encode_snapshot(endpoints, self._index, staleness), SNAPSHOT_BYTES_MAX)
+        if snapshot is None:
+            # An endpoint may be deregistered before it is encoded, and would then never be evicted from the cache.
+            return self._encoder.encode_snapshot(endpoints, self._index, staleness, caches=False)
         self._snapshot = None if staleness.is_stale else snapshot
         return snapshot
 
@@ -174,7 +184,8 @@ class WatchGroup:
             del self._sent_endpoints[key]
         self._broadcast(self._encoder.encode_delta(changed, removed, self._index, self._catalogue.staleness))
 
-    def _broadcast(self, parts: Sequence[bytes]) -> None:
+    def _broadcast(self, responses: Iterable[bytes]) -> None:
+        parts = collect_up_to(responses, QUEUED_BYTES_MAX)
         self._counters.deltas += 1
         self._counters.deltas_sent += len(self._watchers)
         for watcher in self._watchers:

@@ -16,6 +16,7 @@ import msgspec
 
 from net.http import HttpError, Response
 from runtime import Randomness
+from services.registry import limits
 from services.registry.api.consul.fields import Json
 from services.registry.api.consul.filters import FilterableItemType, Predicate, compile_filter
 from services.registry.api.consul.json_objects import encode
@@ -39,6 +40,8 @@ BYTES_MAX = 32 * 1024 * 1024
 """The capacity in bytes of the cache of encoded responses, which many clients request after each change."""
 ENTRY_BYTES = 8 * 1024
 """The bytes charged per response cache entry on top of its body, to bound the number of small entries."""
+INDENT_GROWTH = 8
+"""The factor by which indentation can enlarge a response, which it reaches for lists of empty tags."""
 JSON = "application/json"
 NO_LEADER = "No cluster leader"
 """Consul's error when its servers cannot accept writes. Clients match it to decide whether to retry."""
@@ -106,20 +109,31 @@ class LazyItems:
     """The field that is an item's value in the JSON object, or empty for the whole item."""
     enclosure: tuple[bytes, bytes] = (b"", b"")
     """The JSON text before and after the list or object."""
+    encoded_bytes: int = 0
 
     @staticmethod
     def filtered(shapes: Iterable[dict[str, Json]], keeps: Predicate, *, named_by: str = "") -> "LazyItems":
         return LazyItems((shape if keeps(shape) else None for shape in shapes), named_by)
 
     def encode_batch(self) -> bytes | None:
-        """Encodes the next batch of items as JSON without the enclosing brackets. Returns None if no items remain."""
-        some = list(islice(self.each, ITEMS_AT_ONCE))
-        if not some:
-            return None
-        kept = [item for item in some if item is not None]
-        if not self.named_by:
-            return encode(kept)[1:-1]
-        return encode({str(item[self.named_by]): item.get(self.value_field, item) for item in kept})[1:-1]
+        """Encodes the next batch of items as JSON without the enclosing brackets. Returns None if no items remain.
+
+        Raises HttpError (500) as soon as the response exceeds its limit.
+        """
+        parts: list[bytes] = []
+        is_exhausted, bytes_max = True, limits.RESPONSE_BYTES_MAX
+        for item in islice(self.each, ITEMS_AT_ONCE):
+            is_exhausted = False
+            if item is None:
+                continue
+            if self.named_by:
+                parts.append(encode({str(item[self.named_by]): item.get(self.value_field, item)})[1:-1])
+            else:
+                parts.append(encode(item))
+            self.encoded_bytes += len(parts[-1])
+            if self.encoded_bytes > bytes_max:
+                raise HttpError(500, f"the response exceeds {bytes_max} bytes; select fewer items with a filter")
+        return None if is_exhausted else b",".join(parts)
 
     def join(self, parts: Iterable[bytes]) -> bytes:
         return ((b"{%b}" if self.named_by else b"[%b]") % b",".join(filter(None, parts))).join(self.enclosure)
@@ -226,5 +240,7 @@ def encode_json(value: Json, *, pretty: bool) -> bytes:
 
 
 def indent_json(body: bytes) -> bytes:
-    """Indents JSON as Consul does for `?pretty`."""
+    """Indents JSON as Consul does for `?pretty`. Raises HttpError (500) if the result could exceed the size limit."""
+    if len(body) > (bytes_max := limits.RESPONSE_BYTES_MAX // INDENT_GROWTH):
+        raise HttpError(500, f"the response exceeds {bytes_max} bytes; omit the parameter pretty")
     return msgspec.json.format(body, indent=4) + b"\n"

@@ -5,6 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
+from services.registry import limits
 from services.registry.api import encoding
 from services.registry.api.encoding import InstanceFilter, ResponseEncoder, encode_varint
 from services.registry.api.messages import (
@@ -14,7 +15,7 @@ from services.registry.api.messages import (
     instance_to_message,
 )
 from services.registry.domain import CheckDefinition, CheckKind, CheckState, Health, Instance, RegistryNode, Weights
-from services.registry.interface import CatalogueStaleness, Endpoint, HealthCheck
+from services.registry.interface import CatalogueStaleness, Endpoint, HealthCheck, ResponseTooLarge
 
 FRESH, STALE = CatalogueStaleness(False, 0), CatalogueStaleness(True, 7000)
 
@@ -129,3 +130,15 @@ def test_registration_round_trips() -> None:
         check.notes = "n"
     assert instance_to_message(instance_from_message(message), checks_from_message(message.checks)) == message
     assert instance_from_message(pb.Instance(service="web")).weights == Weights(1, 1)
+
+
+def test_lists_and_cached_endpoints_are_limited_in_size(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "RESPONSE_BYTES_MAX", 10_000)
+    monkeypatch.setattr(encoding, "ENDPOINTS_BYTES_MAX", 4000)
+    encoder, selection = ResponseEncoder(), InstanceFilter.normalized("web", (), passing_only=False)
+    endpoints = [endpoint(number, tags=("x" * 1000,)) for number in range(20)]
+    with pytest.raises(ResponseTooLarge):
+        encoder.encode_list(selection, endpoints, 9, FRESH)
+    assert len(encoder._endpoints) == 3
+    listed = pb.ListInstancesResponse.FromString(encoder.encode_list(selection, endpoints[:5], 9, FRESH))
+    assert len(listed.endpoints) == 5

@@ -11,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
+from services.registry.api import encoding
 from services.registry.api import watch_hub as module
 from services.registry.api.encoding import InstanceFilter, ResponseEncoder
 from services.registry.api.messages import endpoint_to_message
@@ -248,3 +249,29 @@ async def test_case_change_replaces_old_instance_id() -> None:
     for reader in readers:
         await reader.read_all()
         assert list(reader.known) == [("orrery", "a")]
+
+
+async def test_large_changes_and_snapshots_are_encoded_as_they_are_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    for owner, name in (
+        (module, "QUEUED_BYTES_MAX"),
+        (module, "SNAPSHOT_BYTES_MAX"),
+        (encoding, "WATCH_RESPONSE_BYTES_MAX"),
+    ):
+        monkeypatch.setattr(owner, name, 2000)
+    setup = HubHarness()
+    reader = setup.reader()
+    await reader.read_all()
+    for number in range(20):
+        await setup.register(f"i{number}", "web", "x" * 1000)
+    await setup.flush()
+    await reader.read_all()
+    assert reader.known == setup.expected(reader.asked)
+    encode, encoded = ResponseEncoder.encode_endpoint, []
+    monkeypatch.setattr(ResponseEncoder, "encode_endpoint", lambda *a, **k: (encoded.append(a), encode(*a, **k))[1])
+    (group,) = setup.hub.groups.values()
+    group._sent_endpoints.clear()  # All instances change, as when a check of their node does.
+    group.mark_dirty(None)
+    await setup.flush()
+    responses = await reader.watcher.next_responses()
+    assert len(encoded) < 10
+    assert sum(len(pb.WatchResponse.FromString(each).changed) for each in responses) == 20

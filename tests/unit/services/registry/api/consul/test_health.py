@@ -166,7 +166,7 @@ async def test_response_is_cached_until_service_changes(registry: Registry, monk
     assert len(encodings) == 2
     await registry.register("web", ID="b")
     assert len((await registry.get("/v1/health/service/web")).json) == 2
-    assert len(encodings) == 3
+    assert len(encodings) == 4, "each item is encoded separately"
 
 
 async def test_catalog_reset_clears_response_cache(registry: Registry) -> None:

@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from runtime.sim import SimLoop
+from services.registry import limits
 from services.registry.api.consul import ConsulSettings, reads
 from tests.unit.services.registry.api.local_registry import HttpReply, Registry
 
@@ -186,3 +187,17 @@ async def test_response_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> Non
     assert len(kept) == 4
     await registry.get("/v1/health/service/web?tag=t19")
     assert len(kept) == 4
+
+
+async def test_a_listing_stops_at_its_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "RESPONSE_BYTES_MAX", 100_000)
+    registry = Registry()
+    for number in range(20):
+        await registry.register("web", ID=f"web-{number}", Tags=["x" * 1000], Checks=[{"TTL": "9s"}] * 8)
+    encode, encoded = reads.encode, []
+    monkeypatch.setattr(reads, "encode", lambda item: (encoded.append(item), encode(item))[1])
+    rejected = await registry.get("/v1/health/service/web")
+    assert (rejected.status, b"exceeds 100000 bytes" in rejected.body) == (500, True)
+    assert len(encoded) < 12
+    assert len((await registry.get("/v1/catalog/service/web")).json) == 20
+    assert (await registry.get("/v1/catalog/service/web?pretty")).status == 500
