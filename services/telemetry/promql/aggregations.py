@@ -7,7 +7,14 @@ import numpy as np
 import xxhash
 
 from services.telemetry.promql.errors import QueryError
-from services.telemetry.promql.execution import Floats, Integers, QueryExecution, Table, row_slices
+from services.telemetry.promql.execution import (
+    SAMPLES_PER_LABEL_SET,
+    Floats,
+    Integers,
+    QueryExecution,
+    Table,
+    row_slices,
+)
 from services.telemetry.promql.labels import check_label_name
 from services.telemetry.promql.literals import format_value
 from services.telemetry.promql.segments import STATISTICS, Segments, group_samples, warn_if_quantile_out_of_range
@@ -22,8 +29,6 @@ _REDUCTIONS: dict[str, Callable[[Segments], Floats]] = {
 }
 AGGREGATIONS = frozenset({*_REDUCTIONS, "quantile", "topk", "bottomk", "limitk", "limit_ratio", "count_values"})
 _SIGNS = {"topk": -1.0, "bottomk": 1.0, "limitk": 0.0}
-_SAMPLES_PER_LABEL_SET = 32
-"""The number of samples that each new label set counts as toward the query's sample limit."""
 
 
 async def aggregate(
@@ -103,7 +108,7 @@ async def count_values(execution: QueryExecution, table: Table, grouping: Groupi
     def result_row(group_and_value: tuple[int, float]) -> int:
         group, text = group_and_value[0], format_value(group_and_value[1])
         if (group, text) not in known:
-            execution.reserve_samples(_SAMPLES_PER_LABEL_SET)
+            execution.reserve_samples(SAMPLES_PER_LABEL_SET)
             known[group, text] = len(result_labels)
             result_labels.append(with_label(group_labels[group], name, text))
         return known[group, text]

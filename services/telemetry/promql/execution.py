@@ -27,6 +27,8 @@ ResultT = TypeVar("ResultT")
 SLICE_SAMPLES = 65_536
 SLICE_ROWS = 512
 YIELD_INTERVAL_S = 0.005
+SAMPLES_PER_LABEL_SET = 32
+"""The number of samples that each new label set counts as toward the query's sample limit."""
 ANNOTATIONS_MAX = 10
 """Maximum number of warnings, and of infos, in a result."""
 

@@ -5,7 +5,15 @@ from collections.abc import Callable
 import numpy as np
 
 from services.telemetry.promql.errors import QueryError
-from services.telemetry.promql.execution import Floats, Integers, Mask, QueryExecution, Table, row_slices
+from services.telemetry.promql.execution import (
+    SAMPLES_PER_LABEL_SET,
+    Floats,
+    Integers,
+    Mask,
+    QueryExecution,
+    Table,
+    row_slices,
+)
 from services.telemetry.promql.literals import format_labels
 from services.telemetry.promql.syntax import Binary
 from services.telemetry.promql.tables import (
@@ -139,7 +147,8 @@ async def _join_match_groups(
     partners = sizes[many_groups]
     pair_ends = partners.cumsum()
     pairs = int(partners.sum())
-    execution.reserve_samples(pairs * steps)
+    # The pairs can far outnumber the series, and each has a label set.
+    execution.reserve_samples(pairs * steps + max(0, pairs - len(many.labels)) * SAMPLES_PER_LABEL_SET)
     one_order, one_ends = one_groups.argsort(kind="stable"), sizes.cumsum()
     result = Table([], np.empty((pairs, steps)), np.empty((pairs, steps), np.bool_))
     result_groups = np.empty(pairs, np.int64)

@@ -151,7 +151,8 @@ def _find_series(point: Any, metric: Metric, *, has_sum: bool) -> PointSeries:
     reserved = (*identity, NAME_LABEL, STREAM_LABEL, *_BOUND_LABELS.get(metric.kind, ()))
     has_renamed_labels = rename_reserved(labels, reserved)
     labels = _fit_labels(labels | identity, metric.name, layout)
-    series = tuple([make_labels({**labels, **extra, NAME_LABEL: metric.name + end}.items()) for end, extra in layout])
+    names = {end: metric.name + end for end, _ in layout}  # All buckets share one copy of the name.
+    series = tuple([make_labels({**labels, **extra, NAME_LABEL: names[end]}.items()) for end, extra in layout])
     stream = metric.stream(shape)
     if metric.is_delta and metric.kind == "histogram":
         stream = stream._replace(id=stable_hash(tuple(point.explicit_bounds)))

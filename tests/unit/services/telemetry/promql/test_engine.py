@@ -125,3 +125,10 @@ async def test_a_failed_query_closes_its_read() -> None:
     with pytest.raises(QueryError, match="too many samples"):
         await Engine(source, SystemClock(), QueryLimits(samples_max=1)).instant("a", 120_000)
     assert source.readers == 0
+
+
+async def test_the_label_sets_of_a_vector_match_count_towards_the_sample_limit() -> None:
+    engine = Engine(many_series(30), SystemClock(), QueryLimits(samples_max=2000))
+    with pytest.raises(QueryError, match="too many samples"):
+        await engine.instant("a * on() group_left(i) (a > Inf)", 0)
+    assert len((await engine.instant("a * on() group_left sum(a)", 0)).value.samples) == 30

@@ -10,7 +10,7 @@ from opentelemetry.proto.metrics.v1.metrics_pb2 import NumberDataPoint
 from services.telemetry.tsdb import otlp_series
 from services.telemetry.tsdb.otlp import OtlpConverter
 from services.telemetry.tsdb.otlp_series import Metric, Origin, PointTranslator, Scope
-from tests.unit.services.telemetry.tsdb.test_otlp import ExportMetricsServiceRequest, attributes, points
+from tests.unit.services.telemetry.tsdb.test_otlp import ExportMetricsServiceRequest, attributes, export, points
 
 
 def random_request(rng: random.Random) -> bytes:
@@ -78,3 +78,10 @@ def test_estimate_covers_the_memory_of_the_cache(attribute_count: int) -> None:
         labels = attributes({f"key.{each}": f"value-{number}-{each}" for each in range(attribute_count)})
         translator.translate(NumberDataPoint(as_int=1, attributes=labels), metric, is_stale=False)
     assert translator._bytes / 2 < memory_bytes(translator._cache) <= translator._bytes
+
+
+async def test_the_buckets_of_a_point_share_their_name() -> None:
+    histogram = points(count=0, explicit_bounds=range(10), bucket_counts=[0] * 11)
+    converter = OtlpConverter(PointTranslator(), has_delta_ids=True)
+    batch = await converter.convert(export({"name": "h" * 3000, "histogram": histogram}))
+    assert len({id(dict(labels)["__name__"]) for labels in batch.labels}) == 2
