@@ -18,7 +18,7 @@ from cluster.replica.interface import ReplicaError
 from runtime.failpoints import failpoint, register
 from runtime.tasks import TaskScope
 from services.documents.execution.store import RETRY_INTERVAL_S, StaleCatalog, Store, Unavailable, gather_all
-from services.documents.model.errors import RequestError, transaction_canceled
+from services.documents.model.errors import RequestError, invalid, transaction_canceled
 from services.documents.model.keys import ROUTING_BYTES
 from services.documents.model.operations import Images, WriteItems
 from services.documents.model.writes import (
@@ -36,6 +36,10 @@ from services.documents.state.writes import Decide, Finish, NumberedWrite, Prepa
 
 ATTEMPTS_MAX = 5
 BACKUP_WAIT_S_MAX = 20.0
+INDEX_BYTES_MAX = 256 << 20
+"""The limit on the index entries that a transaction may write. A small request can copy 100 large items into 25 indexes
+each, and a replica holds all copies in memory. The coordinator enforces it, so `Prepare` is the same in all releases.
+"""
 PREPARED = register("documents.transaction_prepared")
 DECIDED = register("documents.transaction_decided")
 
@@ -67,7 +71,9 @@ class Coordinator:
             transaction = await self._begin(home)
             outcomes = await self._prepare(transaction, operation, writes)
             verdict: Verdict | None = None
-            if all(map(is_success, outcomes)):
+            is_prepared = all(map(is_success, outcomes))
+            is_too_large = is_prepared and _index_bytes(operation, outcomes) > INDEX_BYTES_MAX
+            if is_prepared and not is_too_large:
                 failpoint(PREPARED)
                 verdict = await self._commit(transaction, operation.fingerprint)
                 failpoint(DECIDED)
@@ -86,6 +92,8 @@ class Coordinator:
             if verdict is Verdict.MISMATCH:
                 message = "The client request token was already used with different parameters"
                 raise RequestError("IdempotentParameterMismatchException", message)
+            if verdict is None and is_too_large:
+                raise invalid(f"The items of the transaction, counted once per index, exceed {INDEX_BYTES_MAX} bytes")
             if verdict is None and not _revise_removals(operation, writes, outcomes):
                 await self._raise_unless_unblocked(transaction, operation, outcomes, remaining)
         raise Unavailable("the transaction was aborted repeatedly")
@@ -178,6 +186,15 @@ class Coordinator:
             self._store.metrics.recovered_transactions.inc()
 
         await gather_all([recover(*each) for each in _keys_by_holder(locks).items()])
+
+
+def _index_bytes(operation: WriteItems, outcomes: list[Outcome]) -> int:
+    """Returns an upper bound on the size of the projections that the prepared writes add to indexes."""
+    return sum(
+        len(outcome.new) * sum(index.projection != "KEYS_ONLY" for index in each.table.indexes)
+        for each, outcome in zip(operation.writes, outcomes, strict=True)
+        if outcome.new is not None and outcome.new != outcome.old
+    )
 
 
 def _revise_removals(operation: WriteItems, writes: list[Write], outcomes: list[Outcome]) -> bool:

@@ -11,6 +11,7 @@ import pytest
 
 from cluster.aws.authentication import AwsCaller
 from services.documents.api import dynamodb
+from services.documents.execution import transactions
 from services.documents.execution.streams import Iterator
 from services.documents.expressions import evaluation
 from services.documents.expressions.program import Step, join, path_step, value_step
@@ -224,3 +225,17 @@ def test_a_large_request_is_validated_in_a_thread_and_authorized(monkeypatch):
             store.call(action, TableName=name, Item=KEY)
     assert threads
     assert get_ident() not in threads
+
+
+def test_a_transaction_is_aborted_if_its_index_entries_are_too_large(monkeypatch):
+    store, keys = filled_store(), [{**KEY, "s": number(each)} for each in range(20)]
+    for key in keys:
+        store.call("PutItem", TableName="things", Item={**key, "t": {"S": "x" * 1000}})
+    change = {"UpdateExpression": "SET a = :n, b = :n, c = :n", "ExpressionAttributeValues": {":n": number(1)}}
+    updates = [{"Update": {"TableName": "things", "Key": key, **change}} for key in keys]
+    monkeypatch.setattr(transactions, "INDEX_BYTES_MAX", 10_000)
+    with pytest.raises(RequestError, match="counted once per index") as caught:
+        store.call("TransactWriteItems", TransactItems=updates)
+    assert caught.value.code == "ValidationException"
+    assert "a" not in store.call("GetItem", TableName="things", Key=keys[0], ConsistentRead=True)["Item"]
+    store.call("TransactWriteItems", TransactItems=updates[:5])
