@@ -71,6 +71,8 @@ RESPONSE_BYTES_MAX = 3 * ((1 << 20) + 1024)
 """Maximum bytes of bodies and headers per response: three of the largest messages. The first message is always
 returned. gRPC clients reject more than 4 MiB by default.
 """
+READ_AHEAD_BYTES = 32 << 20
+"""The bytes of bodies that are read for a batch of requests at once. Further ones are read if a response has room."""
 COPY_BATCH_MESSAGES = 500
 COPY_BATCH_BYTES = 2 << 20
 """The size at which a compaction step stops reading bodies, so that its command stays within the size limit."""
@@ -285,7 +287,7 @@ class QueueService:
 
     async def _commit_receives(self, name: str, requests: list[tuple[int, int]]) -> list[list[DeliveredMessage]]:
         results = await self.propose(ReceiveMessages(name, requests, self._node.now_ms()))
-        records = await self._read_bodies(name, chain.from_iterable(results))
+        records = await self._read_bodies(name, chain.from_iterable(results), READ_AHEAD_BYTES)
         return [await self._attach_bodies(name, deliveries, records) for deliveries in results]
 
     async def update_leases(self, name: str, queue_id: bytes, updates: list[LeaseUpdate]) -> list[LeaseOutcome]:
@@ -318,22 +320,34 @@ class QueueService:
         await self.propose(RestoreDeadLetters(name, queue_id, numbers, self._node.now_ms()))
 
     async def _load_bodies(self, name: str, deliveries: Sequence[Delivery]) -> list[DeliveredMessage]:
-        return await self._attach_bodies(name, deliveries, await self._read_bodies(name, deliveries))
+        return await self._attach_bodies(name, deliveries, await self._read_bodies(name, deliveries, READ_AHEAD_BYTES))
 
-    async def _read_bodies(self, name: str, deliveries: Iterable[Delivery]) -> dict[int, KafkaRecord]:
-        """Returns the bodies by offset, or none if the queue has been deleted and created again since the delivery."""
+    async def _read_bodies(
+        self, name: str, deliveries: Iterable[Delivery], enough_bytes: int
+    ) -> dict[int, KafkaRecord]:
+        """Returns about `enough_bytes` of bodies by offset, starting with the lowest. Returns none if the queue has
+        been deleted and created again since the delivery.
+        """
         queue = self._get_local_queue(name)
         offsets = [each.offset for each in deliveries if each.queue_id == queue.record.id]
-        return await _read_records(self._shard_queues(name), queue, offsets)
+        return await _read_records(self._shard_queues(name), queue, offsets, enough_bytes)
 
     async def _attach_bodies(
         self, name: str, deliveries: Sequence[Delivery], records: dict[int, KafkaRecord]
     ) -> list[DeliveredMessage]:
         """Pairs deliveries with their bodies. Skips deleted messages, and releases those beyond RESPONSE_BYTES_MAX."""
         found: list[DeliveredMessage] = []
+        more: dict[int, KafkaRecord] = {}
+        covered = range(0)
         size = 0
         for position, delivery in enumerate(deliveries):
-            record = records.get(delivery.offset)
+            record = records.get(delivery.offset) or more.get(delivery.offset)
+            # A read omits a body below its highest offset only if that body has been deleted.
+            if record is None and records and delivery.offset > max(records) and delivery.offset not in covered:
+                later = [each for each in deliveries[position:] if each.offset >= delivery.offset]
+                more = await self._read_bodies(name, later, RESPONSE_BYTES_MAX)
+                covered = range(delivery.offset, max(more or [each.offset for each in later]) + 1)
+                record = more.get(delivery.offset)
             if record is None:
                 continue
             size += len(record.value or b"") + (encoded_size(record.headers) if record.headers else 0)

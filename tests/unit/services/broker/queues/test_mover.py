@@ -6,6 +6,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from services.broker.api.sqs.attributes import with_attributes
+from services.broker.queues import service
 from services.broker.queues.commands import DeleteQueue, ReceiptHandle, RejectMessages
 from services.broker.queues.queue import Queue
 from services.broker.queues.records import MoveStatus, QueueDefinition, QueuePolicy, QueueSettings, SendOptions
@@ -185,5 +186,28 @@ def test_move_task_takes_no_messages_of_a_recreated_queue():
         await asyncio.sleep(5)
         assert len(destination.live) == 0
         assert [each.deliveries for each, _ in await queues.receive("jobs", 10)] == [1]
+
+    with_queues(test)
+
+
+def test_a_receive_reads_only_the_bodies_that_its_response_needs(monkeypatch):
+    read, counts = service._read_records, []
+
+    async def count_records(*arguments):
+        counts.append(len(found := await read(*arguments)))
+        return found
+
+    async def test(broker, queues):
+        await queues.create("source", QueueSettings())
+        for _ in range(20):
+            await queues.send("source", [LARGE], [])
+        monkeypatch.setattr(service, "READ_AHEAD_BYTES", 1)
+        monkeypatch.setattr(service, "_read_records", count_records)
+        assert len(await queues.receive("source", 1000, lease_ms=60_000)) == 3
+        assert sum(counts) < 10
+        received = 3
+        while delivered := await queues.receive("source", 1000, lease_ms=60_000):
+            received += len(delivered)
+        assert received == 20
 
     with_queues(test)
