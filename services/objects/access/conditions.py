@@ -5,7 +5,7 @@ https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_elements_con
 
 import operator
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import ip_network
@@ -62,13 +62,17 @@ class ComparisonCondition:
         found = request.condition_values(self.key)
         if found is None:
             return self.holds_without_key
-        tests = self.tests
-        if tests is None:
-            tests = tuple(self._make_predicate(substitute_variables(value, request)) for value in self.values)
         if self.key.lower() in IDENTITY_KEYS:
-            return any(_matches_or_false(test, value) for test in tests for value in found) != self.is_negated
-        matches = (any(_matches_or_false(test, value) for test in tests) != self.is_negated for value in found)
+            return any(self._matches(value, request) for value in found) != self.is_negated
+        matches = (self._matches(value, request) != self.is_negated for value in found)
         return any(matches) if self.quantifier == "ForAnyValue" else all(matches)
+
+    def _matches(self, found: str, request: AccessRequest) -> bool:
+        tests: Iterable[ValuePredicate] | None = self.tests
+        if tests is None:
+            values = (substitute_variables(value, request, found) for value in self.values)
+            tests = (self._make_predicate(value) for value in values if value is not None)
+        return any(_matches_or_false(test, found) for test in tests)
 
     def _make_predicate(self, value: str) -> ValuePredicate:
         """Returns a predicate for a policy value with its variables substituted. An invalid value matches nothing."""
@@ -104,16 +108,31 @@ def parse_condition(name: str, key: str, values: tuple[str, ...]) -> NullConditi
 
 _VARIABLE = re.compile(r"\$\{([A-Za-z0-9:/._+-]+)(?:\s*,\s*'([^']*)')?\}")
 """A policy variable such as `${aws:username}`, optionally with a default: `${aws:username, 'guest'}`."""
+_NUMBER_CHARACTERS_MAX = 1024
+"""The length by which substituted values may exceed the text that they are compared with: numbers, dates and networks
+can match a shorter text.
+"""
 
 
-def substitute_variables(pattern: str, request: AccessRequest) -> str:
-    """Substitutes request values for the pattern's variables. A variable without a value never matches."""
+def substitute_variables(pattern: str, request: AccessRequest, subject: str) -> str | None:
+    """Substitutes request values for the pattern's variables. A variable without a value never matches.
+
+    Returns None if the values are too long for the pattern to match `subject`. A pattern can repeat a long header a
+    thousand times.
+    """
+    if "${" not in pattern:
+        return pattern
+    characters_left = len(subject.casefold()) + _NUMBER_CHARACTERS_MAX
 
     def resolve_variable(variable: re.Match[str]) -> str:
-        found = request.condition_values(variable[1])
-        return escape_wildcards(found[0]) if found else "\0" if variable[2] is None else escape_wildcards(variable[2])
+        nonlocal characters_left
+        if not (found := request.condition_values(variable[1])):
+            return "\0" if variable[2] is None else escape_wildcards(variable[2])
+        characters_left -= len(found[0])
+        return escape_wildcards(found[0]) if characters_left >= 0 else ""
 
-    return _VARIABLE.sub(resolve_variable, pattern) if "${" in pattern else pattern
+    substituted = _VARIABLE.sub(resolve_variable, pattern)
+    return substituted if characters_left >= 0 else None
 
 
 def _unescape(pattern: str) -> str:

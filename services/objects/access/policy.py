@@ -105,7 +105,8 @@ class Statement:
 
     def _matches_resource(self, request: AccessRequest) -> bool:
         resource = request.resource
-        return any(compile_wildcard(substitute_variables(pattern, request))(resource) for pattern in self.resources)
+        patterns = (substitute_variables(pattern, request, resource) for pattern in self.resources)
+        return any(compile_wildcard(pattern)(resource) for pattern in patterns if pattern is not None)
 
     @property
     def is_public(self) -> bool:

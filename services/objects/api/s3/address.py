@@ -42,9 +42,15 @@ def parse_target(target: str, host: str, domains: tuple[str, ...]) -> S3Address:
         bucket, _, key = key.partition("/")
         if key and not bucket:
             raise S3Error(ErrorCode.INVALID_URI)
-    if len(key) > KEY_BYTES_MAX // 4 and len(key.encode()) > KEY_BYTES_MAX:
-        raise S3Error(ErrorCode.KEY_TOO_LONG_ERROR, Size=str(len(key.encode())), MaxSizeAllowed=str(KEY_BYTES_MAX))
+    if len(key) > KEY_BYTES_MAX // 4:
+        check_key_size(len(key.encode()))
     return S3Address(bucket, key, parse_query(query) if query else {}, canonical, resource)
+
+
+def check_key_size(size_bytes: int) -> None:
+    """Raises S3Error (KeyTooLongError) if an object key of this size is not allowed."""
+    if size_bytes > KEY_BYTES_MAX:
+        raise S3Error(ErrorCode.KEY_TOO_LONG_ERROR, Size=str(size_bytes), MaxSizeAllowed=str(KEY_BYTES_MAX))
 
 
 def percent_decode(text: str) -> str:

@@ -7,6 +7,7 @@ from cluster.aws.sigv4 import parse_credential
 from net.s3.signature import ALGORITHM, sign, signatures_equal, signing_key
 from services.objects.access.request import PROXY_HEADERS, form_signature_context
 from services.objects.api.s3 import signature_v2
+from services.objects.api.s3.address import check_key_size
 from services.objects.api.s3.authentication import SESSION_TOKEN, find_access_key
 from services.objects.api.s3.chunks import BodySource
 from services.objects.api.s3.form import MultipartForm
@@ -52,6 +53,9 @@ async def _post_object(call: S3Request) -> S3Response:
     if not fields.get("key"):
         message = "Bucket POST must contain a field named 'key', before the file."
         raise S3Error(ErrorCode.INVALID_ARGUMENT, message, ArgumentName="key", ArgumentValue="")
+    key_bytes = len(fields["key"].encode())
+    key_bytes += fields["key"].count("${filename}") * (len(form.file_name.encode()) - len("${filename}"))
+    check_key_size(key_bytes)
     fields["key"] = call.key = fields["key"].replace("${filename}", form.file_name)
     policy = None
     if "policy" in fields:

@@ -27,3 +27,8 @@ def test_pathological_pattern_matches_quickly() -> None:
     began = time.process_time()
     assert not compile_wildcard("*a" * 500 + "b")("a" * 1024)
     assert time.process_time() - began < 1
+
+
+def test_long_patterns_are_not_cached() -> None:
+    assert compile_wildcard("a*") is compile_wildcard("a*")
+    assert compile_wildcard("a" * 3000) is not compile_wildcard("a" * 3000)

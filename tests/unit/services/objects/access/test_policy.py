@@ -1,4 +1,5 @@
 import json
+import tracemalloc
 from typing import Any
 
 import pytest
@@ -247,3 +248,22 @@ def test_arbitrary_json_is_parsed_or_malformed(changes: dict[str, Any]) -> None:
 def test_arbitrary_bytes_are_rejected(broken: bytes) -> None:
     with pytest.raises(S3Error):
         parse_policy(broken, "docs")
+
+
+@pytest.mark.parametrize(
+    ("changes", "verdict"),
+    [
+        ({"Resource": "arn:aws:s3:::docs/" + "${aws:Referer}" * 100}, PolicyVerdict.SILENT),
+        ({"Condition": {"StringLike": {"aws:Referer": "${aws:Referer}" * 100}}}, PolicyVerdict.SILENT),
+        ({"Condition": {"StringNotLike": {"aws:Referer": "${aws:Referer}" * 100}}}, PolicyVerdict.ALLOWED),
+        ({"Condition": {"StringLike": {"aws:Referer": "${aws:Referer}"}}}, PolicyVerdict.ALLOWED),
+    ],
+)
+def test_variables_are_not_expanded_beyond_the_compared_text(changes: dict[str, Any], verdict: PolicyVerdict) -> None:
+    tracemalloc.start()
+    try:
+        assert evaluate(statement(**changes), headers={"referer": "a" * 3000}) is verdict
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 2 << 20

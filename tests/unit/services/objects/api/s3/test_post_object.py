@@ -79,3 +79,8 @@ async def test_form_fields_control_response_and_metadata(ann: S3Client, nobody: 
     kept = (await ann("GET", "/anns/a")).headers
     assert kept["x-amz-meta-price"] == "=?UTF-8?B?4oKs?="
     assert (kept["content-type"], kept["x-amz-meta-who"], kept["x-amz-tagging-count"]) == ("text/plain", "me", "1")
+
+
+async def test_the_key_is_limited_after_the_file_name_is_substituted(nobody: S3Client) -> None:
+    assert (await post(nobody, signed(version=4, key="up/" + "${filename}" * 146))).code == "KeyTooLongError"
+    assert (await post(nobody, signed(version=4, key="up/" + "${filename}" * 145))).status == 204
