@@ -32,6 +32,8 @@ ENTRIES_MAX = 1000
 """Maximum ACLs or filters per request."""
 COMPARISONS_MAX = 1_000_000
 """Maximum product of the filters in a DeleteAcls request and the stored ACLs."""
+MATCHED_CHARACTERS_MAX = 64 << 20
+"""Maximum length of all names in a DeleteAcls response, which lists an ACL once for each filter that matches it."""
 CLUSTER_NAME = "kafka-cluster"
 ANY, MATCH, LITERAL, PREFIXED = 1, 2, 3, 4
 """The pattern types. ANY is also the wildcard of a filter's other fields."""
@@ -158,10 +160,14 @@ class StoredAclApi:
                 raise ChangeRejected("limit", "the request has too many filters for the number of ACLs")
             removed: dict[str, set[Grant]] = {}
             entries = [result.MatchingAcl(0, None, *acl) async for acl, _, _ in call.pacer.each(stored)]
+            characters = 0
             for wanted in request.filters:
                 results.append(found := result())
                 async for (acl, role, grant), entry in call.pacer.each(zip(stored, entries, strict=True)):
                     if _matches(wanted, acl):
+                        characters += len(acl.resource_name) + len(acl.principal)
+                        if characters > MATCHED_CHARACTERS_MAX:
+                            raise ChangeRejected("limit", "the filters match too many ACLs; send fewer filters")
                         found.matching_acls.append(entry)
                         removed.setdefault(role, set()).add(grant)
             for role, grants in removed.items():

@@ -6,6 +6,7 @@ import struct
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Annotated, Any, get_args, get_origin
 
+import pytest
 from msgspec import structs
 
 from cluster.users.policy import Policy
@@ -293,6 +294,23 @@ async def test_acls_grant_and_deny_access(broker: Broker) -> None:
     deleted = await admin.call(connection.DeleteAclsRequest([structs.replace(everything, permission_type=2)]))
     assert [each.principal for each in deleted.filter_results[0].matching_acls] == ["User:*"]
     assert not list(error_codes(await ann.call(fetch())))
+
+
+def test_repeated_filters_cannot_multiply_a_delete_acls_response(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("services.broker.security.acls.MATCHED_CHARACTERS_MAX", 10_000)
+
+    @with_broker
+    async def run(broker: Broker) -> None:
+        admin = await broker.log_in("admin", Grant("broker", ("admin",)))
+        acl = connection.CreateAclsRequest.Creation(2, "t" * 1000, 3, "User:ann", "*", 3, 3)
+        await admin.call(connection.CreateAclsRequest([acl]))
+        wanted = connection.DescribeAclsRequest(1, None, 1, "User:ann", None, 1, 1)
+        rejected = await admin.call(connection.DeleteAclsRequest([wanted] * 20))
+        assert {each.error_code for each in rejected.filter_results} == {ErrorCode.INVALID_REQUEST}
+        deleted = await admin.call(connection.DeleteAclsRequest([wanted] * 2))
+        assert [len(each.matching_acls) for each in deleted.filter_results] == [1, 1]
+
+    run()
 
 
 @with_broker
