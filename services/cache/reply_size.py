@@ -1,6 +1,6 @@
 """Limits the replies that can repeat stored data, and so be far larger than both the request and the keys.
 
-The limit is `proto-max-bulk-len`. Replies that contain each stored element at most once, such as LRANGE's, have none.
+Replies that contain each stored element at most once, such as LRANGE's, have no limit.
 """
 
 from collections.abc import Iterable, Mapping
@@ -13,6 +13,8 @@ ElementT = TypeVar("ElementT")
 
 ELEMENT_BYTES: Final = 64
 """The estimated memory of one element of a reply or a Lua table, excluding the bytes of a string."""
+LIMIT_BYTES_MIN = 512 << 20
+"""A higher `proto-max-bulk-len` raises the limit. A lower one restricts only requests, as in Redis."""
 REPLY_TOO_LARGE: Final = "ERR reply exceeds maximum allowed size (proto-max-bulk-len)"
 REPLY_DISCARDED: Final = "ERR the command was executed, but the transaction's replies exceed proto-max-bulk-len"
 _UNLIMITED: Final = 1 << 62
@@ -31,7 +33,7 @@ def estimate_bytes(reply: Any) -> int:
 
 def reply_bytes_max(session: Session) -> int:
     """Returns a session's limit. Replicated writes (session 0) have none, because the primary has accepted them."""
-    return session.node.settings.get_int("proto-max-bulk-len") if session.id else _UNLIMITED
+    return max(session.node.settings.get_int("proto-max-bulk-len"), LIMIT_BYTES_MIN) if session.id else _UNLIMITED
 
 
 def collect_reply(session: Session, elements: Iterable[ElementT]) -> list[ElementT]:
@@ -44,7 +46,10 @@ def collect_reply(session: Session, elements: Iterable[ElementT]) -> list[Elemen
     bytes_left = reply_bytes_max(session)
     previous: object = b""
     for element in elements:
-        bytes_left -= ELEMENT_BYTES + len(previous) if type(previous) is bytes else estimate_bytes(previous)
+        if type(previous) is bytes:
+            bytes_left -= ELEMENT_BYTES + len(previous)
+        else:
+            bytes_left -= ELEMENT_BYTES if previous is None else estimate_bytes(previous)
         if bytes_left < 0:
             raise CommandError(REPLY_TOO_LARGE)
         found.append(element)

@@ -287,7 +287,8 @@ async def test_wait_covers_the_writes_before_it_in_the_same_pipeline(server, com
 
 
 @pytest.mark.parametrize("is_own", [True, False])
-async def test_messages_that_cannot_be_sent_yet_are_limited(server, is_own):
+async def test_messages_that_cannot_be_sent_yet_are_limited(server, monkeypatch, is_own):
+    monkeypatch.setattr("services.cache.reply_size.LIMIT_BYTES_MIN", 0)
     server.run("CONFIG", "SET", "proto-max-bulk-len", "1mb")
     server.run("CONFIG", "SET", "client-output-buffer-limit", "pubsub 0 0 0")
     server.port.gate = gate = SlowGate()

@@ -15,7 +15,8 @@ VALUE = bytes(100_000)
 
 
 @pytest.fixture(autouse=True)
-def _data(client: Client) -> None:
+def _data(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("services.cache.reply_size.LIMIT_BYTES_MIN", 0)
     client("CONFIG", "SET", "proto-max-bulk-len", "1mb")
     client("SET", "string", VALUE)
     client("HSET", "hash", "f", VALUE)
@@ -53,6 +54,11 @@ def test_a_reply_that_repeats_a_value_is_rejected_without_effect(client: Client,
         client(*large)
     assert client.node.keyspace.changes == changes
     assert client(*small)
+
+
+def test_a_low_limit_on_requests_does_not_limit_replies(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.undo()
+    assert client("MGET", *["string"] * 100) == [VALUE] * 100
 
 
 def test_the_weights_of_sort_are_limited(client: Client) -> None:
