@@ -2,6 +2,7 @@
 
 import fcntl
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -76,7 +77,10 @@ def _make_environment(release: Release) -> None:
         subprocess.run((ROOT / "tools/install", root / ".venv", root / "own.lock", "--no-deps"), check=True)
     places = (root, root / "clients" / "python", sysconfig.get_path("purelib"), sysconfig.get_path("platlib"))
     (packages / "release.pth").write_text("".join(f"{place}\n" for place in places))
-    release.orrery.write_text(f"#!{release.python}\nimport sys\nfrom orrery.main import main\nsys.exit(main())\n")
+    # A `#!` line cannot name an interpreter whose path has a space.
+    script = release.orrery.with_name("orrery-script.py")
+    script.write_text("import sys\nfrom orrery.main import main\nsys.exit(main())\n")
+    release.orrery.write_text(f'#!/bin/sh\nexec {shlex.join(map(str, (release.python, script)))} "$@"\n')
     release.orrery.chmod(0o755)
     subprocess.run((sys.executable, "tools/proto.py"), cwd=root, check=True)
 
