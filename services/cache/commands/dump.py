@@ -8,6 +8,7 @@ from services.cache.rdb.values import VERSION_7_2, decode_dump, dump_payload_ver
 from services.cache.reply import SYNTAX, CommandError, Reply
 from services.cache.session import Session
 from services.cache.values.hash import ExpiringHash
+from services.cache.values.stream import CONSUMER_NAME_BYTES_MAX, CONSUMER_NAME_TOO_LONG, Stream
 
 
 @command("DUMP", 2, "readonly", "generic", keys=(1, 1, 1))
@@ -46,6 +47,10 @@ def restore(session: Session, argv: Argv) -> Reply:
         value = decode_dump(data)
     except MalformedRdb:
         raise CommandError("ERR Bad data format") from None
+    if type(value) is Stream and session.id:
+        names = (name for group in value.groups.values() for name in group.consumers)
+        if max(map(len, names), default=0) > CONSUMER_NAME_BYTES_MAX:
+            raise CommandError(CONSUMER_NAME_TOO_LONG)
     if type(value) is ExpiringHash:
         require_field_ttl_support(session)
     if deadline_ms and b"ABSTTL" not in options:

@@ -5,7 +5,13 @@ from dataclasses import dataclass
 from itertools import islice
 
 from services.cache.arguments import parse_integer
-from services.cache.commands.stream_groups import get_or_create_consumer, replicate_claim, replicate_group_position
+from services.cache.commands.stream_groups import (
+    check_claim_count,
+    check_consumer_name,
+    get_or_create_consumer,
+    replicate_claim,
+    replicate_group_position,
+)
 from services.cache.commands.streams import format_entries, parse_stream_id
 from services.cache.commands.table import Argv, BlockOnKeys, command
 from services.cache.reply import NULL_ARRAY_REPLY, SYNTAX, CommandError, Reply, WrongType
@@ -138,6 +144,11 @@ def xreadgroup(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
         counts = Counter(options.keys)
         repeated = ((stream, group) for key, stream, group, _ in chosen if counts[key] > 1)
         collect_reply(session, ([*stream.entries.items(), *group.pending.items()] for stream, group in repeated))
+    for key, _, group, last_id in chosen:
+        check_consumer_name(session, group, options.consumer)
+        if last_id is not None:
+            count = len(group.pending) if options.count is None else min(options.count, len(group.pending))
+            check_claim_count(session, key, options.group, count)
     found = []
     for key, stream, group, last_id in chosen:
         get_or_create_consumer(session, key, options.group, group, options.consumer)

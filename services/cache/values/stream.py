@@ -16,6 +16,9 @@ import msgspec
 from services.cache.settings import Settings
 from services.cache.values.value import ELEMENT_BYTES, OBJECT_BYTES, CollectionValue
 
+CONSUMER_NAME_BYTES_MAX = 1024
+"""The limit on a new consumer's name, which snapshots, digests and replies repeat for each of its pending entries."""
+CONSUMER_NAME_TOO_LONG = f"ERR a consumer name can have at most {CONSUMER_NAME_BYTES_MAX} bytes"
 ID_MAX = (1 << 128) - 1
 SEQUENCE_BITS = 64
 SEQUENCE_MAX = (1 << SEQUENCE_BITS) - 1

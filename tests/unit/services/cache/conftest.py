@@ -38,7 +38,7 @@ def client() -> Iterator[Client]:
     clock.now_s += 0.5
     copy = Node(clock, SeededRandomness(seed=2))
     copy.is_replicated = True
-    session = Session(copy, 1)
+    session = Session(copy, 0)
     copy.keyspace.now_ms = 0  # As on a real replica, nothing expires while effects are applied.
     for number, argv in effects:
         assert all(unit.words for unit in split_into_changes(argv))

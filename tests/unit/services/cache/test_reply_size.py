@@ -107,3 +107,37 @@ def test_bitop_holds_one_operand_at_a_time(client: Client) -> None:
     finally:
         tracemalloc.stop()
     assert peak_bytes < 20 * len(VALUE)
+
+
+def test_the_name_of_a_new_consumer_is_limited(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    old, new = b"o" * 1025, b"n" * 1025
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr("services.cache.commands.stream_groups.CONSUMER_NAME_BYTES_MAX", 2000)
+        client("XGROUP", "CREATECONSUMER", "stream", "g", old)
+    changes = client.node.keyspace.changes
+    for argv in (
+        ("XGROUP", "CREATECONSUMER", "stream", "g", new),
+        ("XREADGROUP", "GROUP", "g", new, "STREAMS", "stream", ">"),
+        ("XCLAIM", "stream", "g", new, 0, "1-1", "FORCE"),
+        ("XAUTOCLAIM", "stream", "g", new, 0, 0),
+        ("RESTORE", "copy", 0, client("DUMP", "stream")),
+    ):
+        with pytest.raises(CommandError, match="at most 1024 bytes"):
+            client(*argv)
+    assert client.node.keyspace.changes == changes
+    assert client("XREADGROUP", "GROUP", "g", old, "STREAMS", "stream", ">")
+    assert client("XGROUP", "CREATECONSUMER", "stream", "g", new[1:]) == 1
+
+
+def test_the_replication_of_claims_with_a_long_key_is_limited(client: Client) -> None:
+    ids = [client("XADD", VALUE, f"1-{number}", "f", "v") for number in range(1, 21)]
+    client("XGROUP", "CREATE", VALUE, "g", 0)
+    client("XREADGROUP", "GROUP", "g", "c", "STREAMS", VALUE, ">")
+    for argv in (
+        ("XREADGROUP", "GROUP", "g", "c", "STREAMS", VALUE, 0),
+        ("XCLAIM", VALUE, "g", "c", 0, *ids),
+        ("XAUTOCLAIM", VALUE, "g", "c", 0, 0),
+    ):
+        with pytest.raises(CommandError, match="too many entries"):
+            client(*argv)
+    assert len(client("XAUTOCLAIM", VALUE, "g", "c", 0, 0, "COUNT", 5)[1]) == 5
