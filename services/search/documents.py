@@ -27,11 +27,16 @@ from services.search.mapping.documents import UnmappedFields, validate_document
 from services.search.mapping.mapping import Mapping, requires_routing
 from services.search.permissions import Caller
 from services.search.records import Change, Outcome, Records, Write, WriteDocuments, group_of
+from services.search.result_size import ResultSize
 from services.search.work_budget import WorkBudget
 
 RESOLUTIONS_AT_ONCE = 200
 """The number of index names that a bulk request resolves and authorizes before it yields."""
 COMMAND_WRITES_MAX = 1000
+MERGED_BYTES_MAX = 16 << 20
+"""The size of the updated documents of one index after which they are written, before further ones are read."""
+RETURNED_BYTES_MAX = 100 << 20
+"""The maximum size of the updated documents that one request keeps for the option `_source`."""
 INLINE_VALIDATION_BYTES_MAX = 16 << 10
 FAILURES = (SearchError, ReplicaError, IndexBusy, QueryFailed)
 """The exceptions that `to_search_error` converts."""
@@ -78,7 +83,7 @@ class Operation(msgspec.Struct):
     error: SearchError | None = None
     key: bytes = b""
     source: bytes = b""
-    """The source that is written, which for an update is the merged document."""
+    """The source that is written, which for an update is the merged document. It is kept only if it is returned."""
     read_sequence: int | None = None
     """The sequence number of the document that an update read, or 0 if there was none."""
     index_id: int | None = None
@@ -219,10 +224,11 @@ class DocumentStore:
 
         After a failure of replication, the operations that have not started fail, because each would wait again.
         """
+        returned = ResultSize("documents that the updates return", RETURNED_BYTES_MAX)
         for first_attempt in _independent_runs([each for each in operations if each.error is None]):
             run = first_attempt
             for attempt in range(ATTEMPTS_MAX):
-                await self._execute_run(run, caller, refresh)
+                await self._execute_run(run, caller, refresh, returned)
                 if failed := next((each.error for each in run if isinstance(each.error, _ReplicationFailed)), None):
                     _fail(operations, IndexBusy(f"an earlier operation failed: {failed}"))
                     return
@@ -239,7 +245,7 @@ class DocumentStore:
                 for each in run:
                     each.error = None
 
-    async def _execute_run(self, run: list[Operation], caller: Caller, refresh: bool) -> None:
+    async def _execute_run(self, run: list[Operation], caller: Caller, refresh: bool, returned: ResultSize) -> None:
         by_index: dict[int, tuple[Index, list[Operation]]] = {}
         try:
             catalog = await self._catalog.read()
@@ -273,10 +279,12 @@ class DocumentStore:
                     _restrict_to_writing(each, caller, name)
                 own.append(each)
         budget = self._catalog.budget()
-        await asyncio.gather(*(self._write_index(index, own, refresh, budget) for index, own in by_index.values()))
+        await asyncio.gather(*(self._write_index(*each, refresh, budget, returned) for each in by_index.values()))
         return None
 
-    async def _write_index(self, index: Index, operations: list[Operation], refresh: bool, budget: WorkBudget) -> None:
+    async def _write_index(
+        self, index: Index, operations: list[Operation], refresh: bool, budget: WorkBudget, returned: ResultSize
+    ) -> None:
         try:
             self._catalog.require_free_space()
         except SearchError as error:
@@ -287,23 +295,58 @@ class DocumentStore:
             each.key, each.source = choose_shard(keys, write.routing or write.id), write.source
             if needs_routing and write.routing is None:
                 _fail([each], _routing_missing(index, write.id))
+        if not any(each.update for each in operations):
+            await self._write_prepared(index, operations, refresh, budget)
+            return
         try:
-            if updates := [each for each in operations if each.update and each.error is None]:
-                await self.read_barrier(each.key for each in updates)
-                for each in updates:
-                    self._prepare_update(each)
-                    await asyncio.sleep(0)
+            await self.read_barrier(each.key for each in operations if each.update and each.error is None)
+        except FAILURES as error:
+            _fail(operations, error)
+            return
+        start = merged_bytes = 0
+        for end, each in enumerate(operations, 1):
+            if each.update and each.error is None:
+                merged_bytes += self._prepare_and_count(each, returned)
+                await asyncio.sleep(0)
+            if merged_bytes < MERGED_BYTES_MAX and end < len(operations):
+                continue
+            part, start, merged_bytes = operations[start:end], end, 0
+            index = await self._write_prepared(index, part, refresh, budget)
+            for written in part:
+                if written.update and written.update.returned is False:
+                    written.source = b""
+            if failed := next((own.error for own in part if isinstance(own.error, _ReplicationFailed)), None):
+                _fail(operations, IndexBusy(f"an earlier operation failed: {failed}"))
+                return
+
+    async def _write_prepared(
+        self, index: Index, operations: list[Operation], refresh: bool, budget: WorkBudget
+    ) -> Index:
+        """Validates and writes operations whose sources are known. Returns the index with their new fields."""
+        try:
             index = await self._map_fields(
                 index, [each for each in operations if each.source and not (each.error or each.outcome)], budget
             )
         except FAILURES as error:
-            return _fail(operations, error)
+            _fail(operations, error)
+            return index
         by_shard: dict[bytes, list[Operation]] = {}
         for each in operations:
             if each.error is None and each.outcome is None:
                 by_shard.setdefault(each.key, []).append(each)
         await asyncio.gather(*(self._write_shard(index, key, own, refresh) for key, own in by_shard.items()))
-        return None
+        return index
+
+    def _prepare_and_count(self, operation: Operation, returned: ResultSize) -> int:
+        """Prepares an update, and returns the size of its document. It fails if the response cannot hold that."""
+        assert operation.update is not None
+        self._prepare_update(operation)
+        if operation.update.returned is not False:
+            try:
+                returned.add(len(operation.source))
+            except SearchError as error:
+                operation.error, operation.outcome, operation.source = error.with_traceback(None), None, b""
+        return len(operation.source)
 
     def _prepare_update(self, operation: Operation) -> None:
         update, write = operation.update, operation.write

@@ -22,7 +22,7 @@ class ResultSize:
     def require_room(self, size: int) -> None:
         """Raises SearchError unless `size` more bytes are within this limit."""
         if self.used_bytes + size > self._bytes_max:
-            reason = f"the {self._subject} exceed {self._bytes_max} bytes; reduce [size]"
+            reason = f"the {self._subject} exceed {self._bytes_max} bytes; request less at once"
             raise SearchError("circuit_breaking_exception", reason, 429)
 
     def add(self, size: int) -> None:

@@ -1,13 +1,14 @@
-"""A search that repeats a large value in its buckets, fields or shards is rejected while its results are built."""
+"""A request that repeats a large value in its buckets, fields, shards or updates uses limited memory."""
 
 import json
 
 import pytest
 
-from services.search import result_size
+from services.search import documents, result_size
 from services.search.aggregations import reduction
+from services.search.documents import DocumentStore
 from services.search.execution import hits
-from tests.sim.test_search_api import succeed
+from tests.sim.test_search_api import assert_rejected, succeed
 from tests.sim.test_search_requests import run_client
 
 TAGS = {"terms": {"field": "tags", "size": 100}}
@@ -80,4 +81,66 @@ def test_the_shards_of_a_page_share_a_limit():
             page = json.loads((await call("GET", f"/_search/scroll/{page['_scroll_id']}"))[1])
         assert found == 100
 
+    run_client(steps)
+
+
+def updates(ids, **options):
+    return [line for each in ids for line in ({"update": {"_id": each}}, {"doc": {"n": 2}, **options})]
+
+
+def test_a_bulk_request_holds_few_updated_documents(monkeypatch):
+    held, execute, write = [], DocumentStore.execute, DocumentStore._write_shard
+    operations = []
+
+    async def record_operations(store, own, *arguments, **options):
+        operations[:] = own
+        await execute(store, own, *arguments, **options)
+
+    async def record_size(*arguments):
+        held.append(sum(len(each.source) for each in operations if each.update))
+        await write(*arguments)
+
+    async def steps(call):
+        await succeed(call, "PUT", "/books", {"mappings": {"dynamic": False}})
+        lines = [line for at in range(20) for line in ({"index": {"_id": at}}, {"text": "x" * 1000})]
+        await succeed(call, "POST", "/books/_bulk", *lines)
+        items = (await succeed(call, "POST", "/books/_bulk", *updates([*range(20), *[0] * 20], detect_noop=False)))[
+            "items"
+        ]
+        assert [each["update"]["_version"] for each in items] == [2] * 20 + [*range(3, 23)]
+        assert 3000 < max(held) < 4000
+        items = (await succeed(call, "POST", "/books/_bulk", *updates([1] * 8, detect_noop=False, _source=True)))[
+            "items"
+        ]
+        assert [each["update"]["status"] for each in items] == [200] * 4 + [429] * 4
+        assert items[3]["update"]["get"]["_source"] == {"text": "x" * 1000, "n": 2}
+        assert (await succeed(call, "GET", "/books/_doc/1"))["_version"] == 6
+
+    monkeypatch.setattr(documents, "MERGED_BYTES_MAX", 3000)
+    monkeypatch.setattr(documents, "RETURNED_BYTES_MAX", 5000)
+    monkeypatch.setattr(DocumentStore, "execute", record_operations)
+    monkeypatch.setattr(DocumentStore, "_write_shard", record_size)
+    run_client(steps)
+
+
+@pytest.mark.parametrize("kind", ["fields", "copy_to"])
+def test_the_values_of_a_document_count_for_each_field(kind):
+    async def steps(call):
+        copies = {f"copy{at}": {"type": "text"} for at in range(300)}
+        text = {"type": "text", kind: copies if kind == "fields" else [*copies]}
+        await succeed(call, "PUT", "/books", {"mappings": {"properties": {"text": text, **copies}}})
+        await succeed(call, "PUT", "/books/_doc/1", {"text": "a " * 100})
+        await assert_rejected(call, "counted for each field", "PUT", "/books/_doc/2", {"text": "a " * 1000})
+
+    run_client(steps)
+
+
+def test_the_terms_of_all_values_of_a_document_are_limited(monkeypatch):
+    async def steps(call):
+        mappings = {"properties": {"text": {"type": "text", "analyzer": "whitespace"}}}
+        await succeed(call, "PUT", "/books", {"mappings": mappings})
+        await succeed(call, "PUT", "/books/_doc/1", {"text": ["a " * 1000] * 20})
+        await assert_rejected(call, "terms of the document", "PUT", "/books/_doc/2", {"text": ["a " * 1000] * 40})
+
+    monkeypatch.setattr("services.search.mapping.documents.ANALYZED_SIZE_MAX", 100_000)
     run_client(steps)

@@ -7,7 +7,7 @@ import msgspec
 
 from runtime.search_index import Entry
 from services.search.errors import ILLEGAL_ARGUMENT, MAPPER_PARSING, SearchError
-from services.search.mapping.analysis import POSITION_GAP
+from services.search.mapping.analysis import POSITION_GAP, Analyzer
 from services.search.mapping.dates import parse_date
 from services.search.mapping.fields import (
     MARKS,
@@ -26,6 +26,16 @@ from services.search.options import as_list, decode_json
 
 DOCUMENT_BYTES_MAX = 8 << 20
 NESTED_DOCUMENTS_MAX = 10_000
+INDEXED_SIZE_MAX, INDEXED_SIZE_MIN, INDEXED_RATIO_MAX = 128 << 20, 64 << 10, 100
+"""The limit on a document's values, counted for each multi-field and `copy_to` target, is a multiple of its size
+between these bounds. A batch of small documents is thus limited too.
+"""
+VALUE_SIZE = 8
+"""The size that is counted for a value or a term, in addition to its characters."""
+ANALYZED_SIZE_MAX = 32_000_000
+"""The limit on all terms that other analyzers than `standard` produce for a document."""
+REBUILD_FACTOR = 2
+"""The factor by which a stored document may exceed its limit under a later mapping before values are skipped."""
 _NODE_BITS = 14
 _SLASHED_DATE = "yyyy/MM/dd HH:mm:ss||yyyy/MM/dd||epoch_millis"
 _DYNAMIC_TYPES = {"string": "text", "double": "float"}
@@ -73,7 +83,11 @@ class _Parser(msgspec.Struct, gc=False):
 
     _mapping: Mapping
     _lenient: bool
+    _size_max: int
     _copies: bool = True
+    _size: int = 0
+    _analyzed_characters: int = 0
+    _analyzed_size: int = 0
     nodes: list[_Node] = []
     new: dict[str, Any] = {}
 
@@ -139,15 +153,19 @@ class _Parser(msgspec.Struct, gc=False):
                 continue
             if type(own) is str and len(own) > each.ignore_above:
                 continue
+            self._size += VALUE_SIZE + len(own) if type(own) is str else VALUE_SIZE
+            if self._size > self._size_max:
+                reason = f"the values of the document, counted for each field, exceed {self._size_max} characters"
+                self._reject(reason, ILLEGAL_ARGUMENT)
+                return
             try:
                 converted = own if each.type == "text" and type(own) is str else each.convert(own)
             except ValueError as error:
                 if not each.ignore_malformed:
                     self._reject(f"failed to parse field [{each.name}] of type [{each.type}]: {error}")
                 continue
-            is_long = type(own) is str and len(own) > UNCHECKED_TEXT_LENGTH_MAX
-            if is_long and not self._lenient and each.analyzer is not None and not each.analyzer.is_standard:
-                each.analyzer.terms(own)
+            if type(own) is str and not self._lenient and each.analyzer is not None and not each.analyzer.is_standard:
+                self._check_terms(each.analyzer, own)
             if each.type == "keyword" and len(str(converted).encode()) > TERM_BYTES_MAX:
                 self._reject(f"field [{each.name}] has a term longer than {TERM_BYTES_MAX} bytes", ILLEGAL_ARGUMENT)
             else:
@@ -157,6 +175,14 @@ class _Parser(msgspec.Struct, gc=False):
         if self._copies and not is_copy and value is not None:
             for name in field.copy_to:
                 self._copy(name, value, node)
+
+    def _check_terms(self, analyzer: Analyzer, text: str) -> None:
+        """Raises SearchError if a text produces too many terms. A document's first short texts are not analyzed."""
+        self._analyzed_characters += len(text)
+        if self._analyzed_characters > UNCHECKED_TEXT_LENGTH_MAX:
+            self._analyzed_size += sum([VALUE_SIZE + len(term) for term, _ in analyzer.terms(text)])
+            if self._analyzed_size > ANALYZED_SIZE_MAX:
+                self._reject(f"the terms of the document exceed {ANALYZED_SIZE_MAX} characters", ILLEGAL_ARGUMENT)
 
     def _copy(self, name: str, value: Any, node: _Node) -> None:
         target = self._mapping.fields.get(name)
@@ -207,6 +233,10 @@ def _dynamic_definition(mapping: Mapping, path: str, value: Any) -> Any:
     return {"type": field_type, **parameters}
 
 
+def _indexed_size_max(source: bytes) -> int:
+    return min(INDEXED_SIZE_MIN + INDEXED_RATIO_MAX * len(source), INDEXED_SIZE_MAX)
+
+
 class UnmappedFields(Exception):
     """A document needs a new mapping, which takes time in proportion to the number of all fields."""
 
@@ -221,7 +251,7 @@ def validate_document(mapping: Mapping, source: bytes, *, may_extend: bool = Tru
     value = decode_json(source, MAPPER_PARSING)
     # Each pass maps one more level of objects, or the targets of `copy_to`.
     for _ in range(2 * DEPTH_MAX):
-        if not (new := _Parser(mapping, False).parse(value).new):
+        if not (new := _Parser(mapping, False, _indexed_size_max(source)).parse(value).new):
             return mapping
         if not may_extend:
             raise UnmappedFields
@@ -231,7 +261,8 @@ def validate_document(mapping: Mapping, source: bytes, *, may_extend: bool = Tru
 
 def index_entries(mapping: Mapping, document: Document) -> list[Entry]:
     """Converts a validated document. Values that a later mapping rejects are skipped, so a rebuild never fails."""
-    nodes = _Parser(mapping, True).parse(_decode_source(document.source)).nodes
+    size_max = REBUILD_FACTOR * _indexed_size_max(document.source)
+    nodes = _Parser(mapping, True, size_max).parse(_decode_source(document.source)).nodes
     root = document.seq_no << _NODE_BITS
     entries = []
     for node in nodes:
@@ -274,7 +305,7 @@ def field_values(mapping: Mapping, source: Any, scope: str, *, copies: bool) -> 
     for key in reversed(scope.split(".")) if scope else ():
         source = {key: source}
     found: dict[str, list[Any]] = {}
-    for node in _Parser(mapping, True, copies).parse(source).nodes:
+    for node in _Parser(mapping, True, REBUILD_FACTOR * INDEXED_SIZE_MAX, copies).parse(source).nodes:
         for name, values in node.values.items():
             found.setdefault(name, []).extend(values)
     return found
