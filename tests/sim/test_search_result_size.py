@@ -144,3 +144,14 @@ def test_the_terms_of_all_values_of_a_document_are_limited(monkeypatch):
 
     monkeypatch.setattr("services.search.mapping.documents.ANALYZED_SIZE_MAX", 100_000)
     run_client(steps)
+
+
+@pytest.mark.parametrize("value", [[{}] * 500, {f"f{at}": 1 for at in range(500)}])
+def test_a_long_path_counts_for_each_nested_document_and_new_field(value):
+    async def steps(call):
+        name = "n" * 10_000
+        await succeed(call, "PUT", "/books", {"mappings": {"properties": {name: {"type": "nested"}}}})
+        await succeed(call, "PUT", "/books/_doc/1", {name: [{"a": 1}] * 10})
+        await assert_rejected(call, "counted for each field", "PUT", "/books/_doc/2", {name: value})
+
+    run_client(steps)

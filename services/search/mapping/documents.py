@@ -32,6 +32,8 @@ between these bounds. A batch of small documents is thus limited too.
 """
 VALUE_SIZE = 8
 """The size that is counted for a value or a term, in addition to its characters."""
+FREE_PATH_LENGTH = 256
+"""The characters of a field's path that are not counted. Entries and new definitions repeat the whole path."""
 ANALYZED_SIZE_MAX = 32_000_000
 """The limit on all terms that other analyzers than `standard` produce for a document."""
 REBUILD_FACTOR = 2
@@ -128,6 +130,8 @@ class _Parser(msgspec.Struct, gc=False):
             if own.is_nested:
                 if len(self.nodes) > NESTED_DOCUMENTS_MAX:
                     return self._reject(f"the document has more than {NESTED_DOCUMENTS_MAX} nested documents")
+                if not self._count_path(path, len(node.location) + 2):
+                    return None
                 node.children[path] = offset = node.children.get(path, -1) + 1
                 self.nodes.append(node := _Node(value, path, node, len(self.nodes), [*node.location, (path, offset)]))
             for name, each in value.items():
@@ -142,6 +146,17 @@ class _Parser(msgspec.Struct, gc=False):
         if not self._lenient:
             raise SearchError(error_type, reason)
 
+    def _reject_size(self) -> None:
+        reason = f"the values of the document, counted for each field, exceed {self._size_max} characters"
+        self._reject(reason, ILLEGAL_ARGUMENT)
+
+    def _count_path(self, path: str, copies: int) -> bool:
+        """Counts the copies of a long path. Returns whether the document is still within its limit."""
+        self._size += copies * max(0, len(path) - FREE_PATH_LENGTH)
+        if self._size > self._size_max:
+            self._reject_size()
+        return self._size <= self._size_max
+
     def _add(self, field: Field, value: Any, node: _Node, is_copy: bool) -> None:
         if isinstance(value, list):
             for each in value:
@@ -154,9 +169,10 @@ class _Parser(msgspec.Struct, gc=False):
             if type(own) is str and len(own) > each.ignore_above:
                 continue
             self._size += VALUE_SIZE + len(own) if type(own) is str else VALUE_SIZE
+            if len(each.name) > FREE_PATH_LENGTH and each.name not in node.values:
+                self._size += len(each.name) - FREE_PATH_LENGTH
             if self._size > self._size_max:
-                reason = f"the values of the document, counted for each field, exceed {self._size_max} characters"
-                self._reject(reason, ILLEGAL_ARGUMENT)
+                self._reject_size()
                 return
             try:
                 converted = own if each.type == "text" and type(own) is str else each.convert(own)
@@ -203,6 +219,7 @@ class _Parser(msgspec.Struct, gc=False):
         elif dynamic == "true" and value is not None and path not in self.new and not self._lenient:
             if len(self.new) > 10 * FIELDS_MAX:
                 self._reject("Limit of total fields has been exceeded", ILLEGAL_ARGUMENT)
+            self._count_path(path, 1)
             self.new[path] = _dynamic_definition(self._mapping, path, value)
 
 
