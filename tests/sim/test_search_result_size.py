@@ -155,3 +155,11 @@ def test_a_long_path_counts_for_each_nested_document_and_new_field(value):
         await assert_rejected(call, "counted for each field", "PUT", "/books/_doc/2", {name: value})
 
     run_client(steps)
+
+
+def test_the_path_of_a_new_field_is_limited():
+    async def steps(call):
+        await succeed(call, "PUT", "/books/_doc/1", {"n" * 16_382: {"a": 1}})
+        await assert_rejected(call, "path of a field", "PUT", "/books/_doc/2", {"n" * 16_382: {"ab": 1}})
+
+    run_client(steps)

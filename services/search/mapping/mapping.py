@@ -11,6 +11,8 @@ from services.search.options import Options, as_list, glob_matches
 
 FIELDS_MAX = 1000
 DEPTH_MAX = 20
+PATH_LENGTH_MAX = 16_384
+"""The limit on the path of a new field. A mapping holds the whole path of each field."""
 METADATA_FIELDS = ("_id", "_index", "_source", "_routing", "_version", "_seq_no", "_node", "_root", "_parent", "_marks")
 _UNSEARCHABLE = ("_index", "_routing", "_version", "_seq_no", "_source", "_ignored", "_field_names", "_nested_path")
 _UPDATABLE = (
@@ -129,6 +131,8 @@ def _merge(path: str, current: dict[str, Any], update: Any, depth: int) -> dict[
     """Merges two definitions of one field. A name with dots is expanded into objects."""
     if depth > DEPTH_MAX:
         raise SearchError(ILLEGAL_ARGUMENT, f"Limit of mapping depth [{DEPTH_MAX}] has been exceeded by [{path}]")
+    if len(path) > PATH_LENGTH_MAX and not current:
+        raise SearchError(ILLEGAL_ARGUMENT, f"the path of a field has more than {PATH_LENGTH_MAX} characters")
     options = Options(path or "mappings", update, MAPPER_PARSING)
     old, new = current.get("type", "object"), options.unread.get("type", "object")
     if current and old != new and (old != "nested" or "type" in options.unread):
