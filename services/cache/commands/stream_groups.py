@@ -9,9 +9,10 @@ from services.cache.arguments import INTEGER_MAX, is_integer, parse_integer
 from services.cache.commands.streams import format_entries, parse_id_range, parse_stream_id
 from services.cache.commands.table import Argv, command
 from services.cache.reply import NO_SUCH_KEY, NULL_ARRAY_REPLY, SYNTAX, CommandError, Reply
-from services.cache.reply_size import collect_reply, reply_bytes_max
+from services.cache.reply_size import collect_reply
 from services.cache.session import Session
 from services.cache.values.stream import (
+    CLAIM_NAMES_BYTES_MAX,
     CONSUMER_NAME_BYTES_MAX,
     CONSUMER_NAME_TOO_LONG,
     ID_MAX,
@@ -50,10 +51,10 @@ def check_consumer_name(session: Session, group: ConsumerGroup, consumer: bytes)
         raise CommandError(CONSUMER_NAME_TOO_LONG)
 
 
-def check_claim_count(session: Session, key: bytes, name: bytes, count: int) -> None:
-    """Raises CommandError if `count` replicated claims, each with the key and the group's name, are too large."""
-    if count * (len(key) + len(name)) > reply_bytes_max(session):
-        raise CommandError("ERR too many entries for a key and a group name of this length; use a lower COUNT")
+def check_claim_names(session: Session, key: bytes, name: bytes) -> None:
+    """Raises CommandError if a key and a group's name are too long to be repeated in each replicated claim."""
+    if len(key) + len(name) > CLAIM_NAMES_BYTES_MAX and session.id:
+        raise CommandError(f"ERR a stream's key and a group name can have at most {CLAIM_NAMES_BYTES_MAX} bytes")
 
 
 def get_or_create_consumer(
@@ -296,7 +297,7 @@ def claim_entries(session: Session, argv: Argv) -> Reply:
     if b"JUSTID" not in flags and len(set(ids)) < len(ids):
         collect_reply(session, map(stream.entries.get, ids))
     key, name, consumer = argv[1:4]
-    check_claim_count(session, key, name, len(ids))
+    check_claim_names(session, key, name)
     get_or_create_consumer(session, key, name, group, consumer)
     if last_id > group.last_id:
         group.last_id = last_id
@@ -342,7 +343,7 @@ def xautoclaim(session: Session, argv: Argv) -> Reply:
         else:
             raise CommandError(SYNTAX)
     stream, group = _require_stream_and_group(session, argv)
-    check_claim_count(session, argv[1], argv[2], min(count, len(group.pending)))
+    check_claim_names(session, argv[1], argv[2])
     get_or_create_consumer(session, argv[1], argv[2], group, argv[3])
     now_ms, claimed, deleted = session.keyspace.now_ms, list[int](), list[int]()
     # Scan as many entries as Redis does. The entry after them is the next cursor.

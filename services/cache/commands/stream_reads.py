@@ -6,7 +6,7 @@ from itertools import islice
 
 from services.cache.arguments import parse_integer
 from services.cache.commands.stream_groups import (
-    check_claim_count,
+    check_claim_names,
     check_consumer_name,
     get_or_create_consumer,
     replicate_claim,
@@ -144,11 +144,9 @@ def xreadgroup(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
         counts = Counter(options.keys)
         repeated = ((stream, group) for key, stream, group, _ in chosen if counts[key] > 1)
         collect_reply(session, ([*stream.entries.items(), *group.pending.items()] for stream, group in repeated))
-    for key, _, group, last_id in chosen:
+    for key, _, group, _ in chosen:
         check_consumer_name(session, group, options.consumer)
-        if last_id is not None:
-            count = len(group.pending) if options.count is None else min(options.count, len(group.pending))
-            check_claim_count(session, key, options.group, count)
+        check_claim_names(session, key, options.group)
     found = []
     for key, stream, group, last_id in chosen:
         get_or_create_consumer(session, key, options.group, group, options.consumer)

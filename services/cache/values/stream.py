@@ -16,6 +16,8 @@ import msgspec
 from services.cache.settings import Settings
 from services.cache.values.value import ELEMENT_BYTES, OBJECT_BYTES, CollectionValue
 
+CLAIM_NAMES_BYTES_MAX = 2048
+"""The limit on a key and a group's name together, for the commands that deliver or claim entries."""
 CONSUMER_NAME_BYTES_MAX = 1024
 """The limit on a new consumer's name, which snapshots, digests and replies repeat for each of its pending entries."""
 CONSUMER_NAME_TOO_LONG = f"ERR a consumer name can have at most {CONSUMER_NAME_BYTES_MAX} bytes"

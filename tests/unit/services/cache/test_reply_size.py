@@ -129,15 +129,17 @@ def test_the_name_of_a_new_consumer_is_limited(client: Client, monkeypatch: pyte
     assert client("XGROUP", "CREATECONSUMER", "stream", "g", new[1:]) == 1
 
 
-def test_the_replication_of_claims_with_a_long_key_is_limited(client: Client) -> None:
-    ids = [client("XADD", VALUE, f"1-{number}", "f", "v") for number in range(1, 21)]
-    client("XGROUP", "CREATE", VALUE, "g", 0)
-    client("XREADGROUP", "GROUP", "g", "c", "STREAMS", VALUE, ">")
+@pytest.mark.parametrize(("key", "group"), [(b"k" * 2048, b"g"), (b"k", b"g" * 2048)], ids=["key", "group"])
+def test_the_names_that_replicated_claims_repeat_are_limited(client: Client, key: bytes, group: bytes) -> None:
+    client("XADD", key, "1-1", "f", "v")
+    client("XGROUP", "CREATE", key, group, 0)
     for argv in (
-        ("XREADGROUP", "GROUP", "g", "c", "STREAMS", VALUE, 0),
-        ("XCLAIM", VALUE, "g", "c", 0, *ids),
-        ("XAUTOCLAIM", VALUE, "g", "c", 0, 0),
+        ("XREADGROUP", "GROUP", group, "c", "STREAMS", key, ">"),
+        ("XCLAIM", key, group, "c", 0, "1-1", "FORCE"),
+        ("XAUTOCLAIM", key, group, "c", 0, 0),
     ):
-        with pytest.raises(CommandError, match="too many entries"):
+        with pytest.raises(CommandError, match="at most 2048 bytes"):
             client(*argv)
-    assert len(client("XAUTOCLAIM", VALUE, "g", "c", 0, 0, "COUNT", 5)[1]) == 5
+    assert client("XINFO", "CONSUMERS", key, group) == []
+    client("XGROUP", "CREATE", "stream", b"g" * 2042, 0)
+    assert client("XREADGROUP", "GROUP", b"g" * 2042, "c", "STREAMS", "stream", ">")
