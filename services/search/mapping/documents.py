@@ -26,7 +26,7 @@ from services.search.options import as_list, decode_json
 
 DOCUMENT_BYTES_MAX = 8 << 20
 NESTED_DOCUMENTS_MAX = 10_000
-INDEXED_SIZE_MAX, INDEXED_SIZE_MIN, INDEXED_RATIO_MAX = 128 << 20, 64 << 10, 100
+INDEXED_SIZE_MAX, INDEXED_SIZE_MIN, INDEXED_RATIO_MAX = 64 << 20, 64 << 10, 100
 """The limit on a document's values, counted for each multi-field and `copy_to` target, is a multiple of its size
 between these bounds. A batch of small documents is thus limited too.
 """
