@@ -24,6 +24,8 @@ STALL_S_MAX = 5.0
 POLL_RECORDS, POLL_S = 128, 0.05
 STEP_RECORDS, STEP_BYTES = 5000, 16 << 20
 """The size at which `read` yields. The limits of the client library apply to compressed bytes."""
+FETCH_BYTES_MAX = 64 << 10
+"""The compressed size of a fetch. The client library decompresses it at once, and the ratio can exceed 10,000."""
 _CONSUMER_SETTINGS = {
     "group.id": "orrery-tables-mirror",  # The client library requires one.
     "enable.auto.commit": False,
@@ -32,7 +34,9 @@ _CONSUMER_SETTINGS = {
     "auto.offset.reset": "error",
     "isolation.level": "read_committed",
     "queued.max.messages.kbytes": 8192,
-    "fetch.max.bytes": 8 << 20,
+    "fetch.max.bytes": FETCH_BYTES_MAX,
+    "max.partition.fetch.bytes": FETCH_BYTES_MAX,
+    "message.max.bytes": FETCH_BYTES_MAX,  # The client library rejects a higher value. A larger batch is still fetched.
     "fetch.queue.backoff.ms": 10,
 }
 
