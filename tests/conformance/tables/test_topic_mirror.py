@@ -2,9 +2,13 @@
 
 import asyncio
 import json
+import random
+import subprocess
+import sys
 from types import SimpleNamespace
 
 import pytest
+from confluent_kafka import Producer
 
 from orrery.console.views import ViewQuery
 from orrery.state import ClusterDirectory
@@ -15,6 +19,24 @@ from services.tables.operations.views import TableContentsView
 from tests.conformance.tables import mirrors
 
 pytestmark = pytest.mark.timeout(900)
+READ_TOPIC = """
+import sys
+from runtime.real import SystemClock
+from services.tables.mirror.topics import TopicReader, lag
+from services.tables.operations.table_commands import local_connection
+
+def peak_kib():
+    return int(open('/proc/self/status').read().partition('VmHWM:')[2].split()[0])
+
+reader = TopicReader(local_connection(sys.argv[1]), SystemClock())
+reader.set_brokers(sys.argv[2].split(","))
+state = reader.describe("compressed")
+offsets, records, before = dict(state.earliest), 0, peak_kib()
+while lag(offsets, state.latest):
+    records += sum(map(len, reader.read("compressed", state, offsets)))
+print(records, peak_kib() - before)
+reader.close_consumer()
+"""
 
 
 def test_committed_records_reach_a_query_and_the_console(tables_cluster, tables_dir):
@@ -49,3 +71,16 @@ def test_committed_records_reach_a_query_and_the_console(tables_cluster, tables_
         TableContentsView().read(api, ViewQuery(folder="topics.order_events", opened="Column statistics"))
     )
     assert page.details.rows[0][:4] == ["id", "1", "1", "2"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads the peak memory from /proc")
+def test_compressed_records_are_read_in_small_steps(tables_cluster, tables_dir):
+    settings = mirrors.kafka_settings(tables_cluster)
+    mirrors.create_topic(settings, "compressed", 1)
+    producer, draw = Producer(settings | {"compression.type": "zstd", "enable.idempotence": True}), random.Random(1)
+    for _ in range(800):  # 400 MB, which fit in 1 MiB when compressed.
+        producer.produce("compressed", draw.randbytes(1000) + bytes(500_000))
+    assert producer.flush(mirrors.WAIT_S) == 0
+    command = [sys.executable, "-c", READ_TOPIC, tables_dir, settings["bootstrap.servers"]]
+    records, growth_kib = map(int, subprocess.check_output(command).split())
+    assert (records, growth_kib < 250_000) == (800, True), growth_kib
