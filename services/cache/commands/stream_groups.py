@@ -1,6 +1,6 @@
 """Stream consumer groups: each entry is delivered to one consumer, which acknowledges it."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import Any
@@ -77,6 +77,16 @@ def replicate_claim(session: Session, key: bytes, name: bytes, ids: Sequence[int
     times = (b"TIME", b"%d" % pending.delivered_ms, b"RETRYCOUNT", b"%d" % pending.deliveries)
     argv = (b"XCLAIM", key, name, pending.consumer, b"0", *map(format_stream_id, ids), *times, b"FORCE", b"JUSTID")
     session.keyspace.rewrites.append(argv)
+
+
+def replicate_claims(session: Session, key: bytes, name: bytes, claims: Mapping[int, PendingEntry]) -> None:
+    """Replicates the last state of each entry. Entries with equal states share one XCLAIM."""
+    by_state: dict[tuple[bytes, int, int], list[int]] = {}
+    for entry_id, each in claims.items():
+        by_state.setdefault((each.consumer, each.delivered_ms, each.deliveries), []).append(entry_id)
+    for ids in by_state.values():
+        replicate_claim(session, key, name, ids, claims[ids[0]])
+    session.keyspace.changes += len(claims) - len(by_state)
 
 
 def replicate_group_position(session: Session, key: bytes, name: bytes, group: ConsumerGroup) -> None:
@@ -248,22 +258,25 @@ def list_pending_entries(session: Session, argv: Argv) -> Reply:
 
 def _claim(
     session: Session,
-    argv: Argv,
+    claims: dict[int, PendingEntry],
     stream: Stream,
     group: ConsumerGroup,
     entry_id: int,
     before: PendingEntry | None,
     now: PendingEntry,
 ) -> bool:
-    """Reassigns a pending entry. If it was deleted from the stream, drops it and returns False."""
+    """Reassigns a pending entry. If it was deleted from the stream, drops it and returns False.
+
+    The caller must replicate `claims`, to which the change is added.
+    """
     if stream.entries.get(entry_id) is None:
         if before is not None:
             group.acknowledge(entry_id)
-            replicate_claim(session, argv[1], argv[2], [entry_id], before)
+            claims[entry_id] = before
         return False
     group.assign(entry_id, now)
     group.consumers[now.consumer].active_ms = session.keyspace.now_ms or now.delivered_ms
-    replicate_claim(session, argv[1], argv[2], [entry_id], now)
+    claims[entry_id] = now
     return True
 
 
@@ -303,6 +316,7 @@ def claim_entries(session: Session, argv: Argv) -> Reply:
         group.last_id = last_id
         replicate_group_position(session, key, name, group)
     claimed = []
+    claims: dict[int, PendingEntry] = {}
     for entry_id in ids:
         before = group.pending.get(entry_id)
         if before is None and b"FORCE" not in flags:
@@ -312,8 +326,9 @@ def claim_entries(session: Session, argv: Argv) -> Reply:
         deliveries = (1 if before is None else before.deliveries) + (b"JUSTID" not in flags)
         if numbers.get(b"RETRYCOUNT", -1) >= 0:
             deliveries = numbers[b"RETRYCOUNT"]
-        if _claim(session, argv, stream, group, entry_id, before, PendingEntry(consumer, delivered_ms, deliveries)):
+        if _claim(session, claims, stream, group, entry_id, before, PendingEntry(consumer, delivered_ms, deliveries)):
             claimed.append(entry_id)
+    replicate_claims(session, key, name, claims)
     return _format_claimed_entries(stream, claimed, only_ids=b"JUSTID" in flags)
 
 
@@ -349,6 +364,7 @@ def xautoclaim(session: Session, argv: Argv) -> Reply:
     # Scan as many entries as Redis does. The entry after them is the next cursor.
     scanned = list(islice(group.pending.items(low), min(10 * count, len(group.pending)) + 1))
     next_id = scanned[10 * count][0] if len(scanned) > 10 * count else 0
+    claims: dict[int, PendingEntry] = {}
     for entry_id, before in scanned[: 10 * count]:
         if len(claimed) + len(deleted) == count:
             next_id = entry_id
@@ -357,7 +373,8 @@ def xautoclaim(session: Session, argv: Argv) -> Reply:
         if exists and idle_ms and now_ms - before.delivered_ms < idle_ms:
             continue
         now = PendingEntry(argv[3], now_ms, before.deliveries + (not only_ids))
-        (claimed if _claim(session, argv, stream, group, entry_id, before, now) else deleted).append(entry_id)
+        (claimed if _claim(session, claims, stream, group, entry_id, before, now) else deleted).append(entry_id)
+    replicate_claims(session, argv[1], argv[2], claims)
     return [
         format_stream_id(next_id),
         _format_claimed_entries(stream, claimed, only_ids=only_ids),

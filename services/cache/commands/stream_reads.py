@@ -10,6 +10,7 @@ from services.cache.commands.stream_groups import (
     check_consumer_name,
     get_or_create_consumer,
     replicate_claim,
+    replicate_claims,
     replicate_group_position,
 )
 from services.cache.commands.streams import format_entries, parse_stream_id
@@ -203,9 +204,9 @@ def _redeliver_pending(
 ) -> list[Reply]:
     pending = group.consumers[options.consumer].pending.items(last_id + 1)
     entries = [(entry_id, each, stream.entries.get(entry_id)) for entry_id, each in islice(pending, options.count)]
-    for entry_id, each, fields in entries:
-        if fields is not None:
-            each.delivered_ms = session.keyspace.now_ms
-            each.deliveries += 1
-            replicate_claim(session, key, options.group, [entry_id], each)
+    claims = {entry_id: each for entry_id, each, fields in entries if fields is not None}
+    for each in claims.values():
+        each.delivered_ms = session.keyspace.now_ms
+        each.deliveries += 1
+    replicate_claims(session, key, options.group, claims)
     return format_entries((entry_id, fields) for entry_id, _, fields in entries)

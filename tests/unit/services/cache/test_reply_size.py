@@ -143,3 +143,22 @@ def test_the_names_that_replicated_claims_repeat_are_limited(client: Client, key
     assert client("XINFO", "CONSUMERS", key, group) == []
     client("XGROUP", "CREATE", "stream", b"g" * 2042, 0)
     assert client("XREADGROUP", "GROUP", b"g" * 2042, "c", "STREAMS", "stream", ">")
+
+
+def test_claims_are_replicated_together_and_once_per_entry() -> None:
+    clock, effects = ManualClock(), []
+    client = Client(Node(clock, SeededRandomness()), clock)
+    client.node.set_journal(effects.extend)
+    ids = [client("XADD", "s", f"1-{number}", "f", "v") for number in range(1, 21)]
+    client("XGROUP", "CREATE", "s", "g", 0)
+    client("XREADGROUP", "GROUP", "g", "c", "STREAMS", "s", ">")
+    for argv in (
+        ("XREADGROUP", "GROUP", "g", "c", "STREAMS", "s", 0),
+        ("XAUTOCLAIM", "s", "g", "c", 0, 0),
+        ("XCLAIM", "s", "g", "c", 0, *ids * 50),
+    ):
+        effects.clear()
+        client(*argv)
+        ((_, effect),) = effects
+        assert (effect[0], [*effect[5:25]]) == (b"XCLAIM", ids)
+    assert effect[-4:-2] == (b"RETRYCOUNT", b"53")
