@@ -12,6 +12,7 @@ from services.cache.reply import NO_SUCH_KEY, NULL_ARRAY_REPLY, SYNTAX, CommandE
 from services.cache.session import Session
 from services.cache.values.stream import (
     BLOCK_ENTRIES_MAX,
+    CLAIM_NAMES_BYTES_MAX,
     ID_MAX,
     SEQUENCE_BITS,
     SEQUENCE_MAX,
@@ -114,6 +115,12 @@ class _TrimOptions:
         return len(removed)
 
 
+def _check_policy(key: bytes, policy: bytes) -> None:
+    """Raises CommandError if the key is too long for DELREF, whose replication repeats it for each group."""
+    if policy == b"DELREF" and len(key) > CLAIM_NAMES_BYTES_MAX:
+        raise CommandError(f"ERR with DELREF, a stream's key can have at most {CLAIM_NAMES_BYTES_MAX} bytes")
+
+
 def _acknowledge_in_all_groups(key: bytes, stream: Stream, ids: Sequence[int]) -> list[Argv]:
     """Removes IDs from the pending entries of all groups, and returns the commands for replicas."""
     acknowledged = {name: list(filter(group.acknowledge, ids)) for name, group in stream.groups.items()}
@@ -160,6 +167,7 @@ def _parse_add_or_trim_options(session: Session, argv: Argv, *, adds: bool) -> t
     if trim is not None and trim.is_rough:
         trim.limit = min(100 * _block_entries_max(session), _LIMIT_MAX) if limit is None else limit
     if trim is not None and policy:
+        _check_policy(argv[1], policy)
         trim.policy = policy
     return position, trim, makes_stream
 
@@ -283,6 +291,7 @@ def _parse_delete_arguments(argv: Argv, position: int) -> tuple[bytes, Sequence[
         position += 1
     if not texts:
         raise CommandError("ERR IDS option is required")
+    _check_policy(argv[1], policy)
     return policy, texts
 
 

@@ -162,3 +162,17 @@ def test_claims_are_replicated_together_and_once_per_entry() -> None:
         ((_, effect),) = effects
         assert (effect[0], [*effect[5:25]]) == (b"XCLAIM", ids)
     assert effect[-4:-2] == (b"RETRYCOUNT", b"53")
+
+
+def test_the_key_that_delref_repeats_for_each_group_is_limited(client: Client) -> None:
+    key = b"k" * 2049
+    client("XADD", key, "1-1", "f", "v")
+    for argv in (
+        ("XDELEX", key, "DELREF", "IDS", 1, "1-1"),
+        ("XACKDEL", key, "g", "DELREF", "IDS", 1, "1-1"),
+        ("XTRIM", key, "MAXLEN", 0, "DELREF"),
+        ("XADD", key, "DELREF", "MAXLEN", 0, "*", "f", "v"),
+    ):
+        with pytest.raises(CommandError, match="at most 2048 bytes"):
+            client(*argv)
+    assert client("XDELEX", key, "IDS", 1, "1-1") == [1]
