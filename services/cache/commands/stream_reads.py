@@ -144,7 +144,16 @@ def xreadgroup(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
         # One read can make entries pending for the next, so each counts as a read of the whole stream.
         counts = Counter(options.keys)
         repeated = ((stream, group) for key, stream, group, _ in chosen if counts[key] > 1)
-        collect_reply(session, ([*stream.entries.items(), *group.pending.items()] for stream, group in repeated))
+        names = [
+            options.group + options.consumer + max(options.keys, key=len)
+        ]  # Each entry can be one replicated claim.
+        collect_reply(
+            session,
+            (
+                [*stream.entries.items(), *group.pending.items(), *names * (len(stream) + len(group.pending))]
+                for stream, group in repeated
+            ),
+        )
     for key, _, group, _ in chosen:
         check_consumer_name(session, group, options.consumer)
         check_claim_names(session, key, options.group)

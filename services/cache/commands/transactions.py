@@ -10,6 +10,7 @@ from services.cache.reply_size import REPLY_DISCARDED, estimate_bytes, reply_byt
 from services.cache.scripts.busy_scripts import may_run_long
 from services.cache.session import Session
 
+WRITES_TOO_LARGE = "ERR the command was not executed, because the transaction's writes exceed proto-max-bulk-len"
 _SHORT_ERROR_CHARACTERS = 256
 """The length to which errors are truncated once the replies exceed their limit. A script's error can quote a value."""
 
@@ -30,7 +31,8 @@ def execute(session: Session, _: Argv) -> Reply:
     """Runs the queued commands, unless a watched key has changed.
 
     An error in one command does not roll back the others. Memory is checked once, before the first command. Once the
-    replies exceed their limit, the remaining commands still run, but errors replace their strings and collections.
+    replies exceed their limit, the remaining commands still run, but errors replace their strings and collections. Once
+    the replicated writes exceed the same limit, further writes fail.
     """
     if session.queued is None:
         raise CommandError("ERR EXEC without MULTI")
@@ -50,12 +52,20 @@ def execute(session: Session, _: Argv) -> Reply:
     if is_changed:
         return NULL_ARRAY_REPLY
     replies, guard = list[Reply](), session.node.guard
-    bytes_left = reply_bytes_max(session)
+    bytes_left = effect_bytes_left = reply_bytes_max(session)
+    effects = session.keyspace.effects
+    counted = len(effects or ())
     may_wait, session.may_wait = session.may_wait, False
     try:
         for argv in queued:
             try:
-                reply = guard.execute(session, guard.validate(session, argv, "multi"), argv)
+                if effects and len(effects) > counted:
+                    effect_bytes_left -= sum([sum(map(len, effect)) for _, effect in effects[counted:]])
+                    counted = len(effects)
+                entry = guard.validate(session, argv, "multi")
+                if effect_bytes_left < 0 and entry.has_effects:
+                    raise CommandError(WRITES_TOO_LARGE)
+                reply = guard.execute(session, entry, argv)
                 assert type(reply) is not BlockOnKeys
                 if type(reply) is not int and reply is not None and reply != "OK":
                     if bytes_left < 0:

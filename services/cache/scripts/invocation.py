@@ -82,7 +82,10 @@ class Invocation:
             self._undo = self._undo or UndoLog(session)
             self._undo.save_keys(command, argv)
         self._caller.commands += 1
-        return guard.execute(session, command, argv)  # type: ignore[return-value]  # The session never blocks.
+        reply = guard.execute(session, command, argv)
+        if command.has_effects and (rewrites := session.keyspace.rewrites):
+            self._written_bytes += max(0, sum([sum(map(len, each)) for each in rewrites]) - sum(map(len, argv)))
+        return reply  # type: ignore[return-value]  # The session never blocks.
 
     def _check_allowed(self, command: Command, argv: Argv) -> None:
         flags = command.flags

@@ -4,6 +4,7 @@ import tracemalloc
 
 import pytest
 
+from services.cache.commands.transactions import WRITES_TOO_LARGE
 from services.cache.node import Node
 from services.cache.replication.apply import EffectApplier
 from services.cache.replication.change_history import encode_effects
@@ -176,3 +177,34 @@ def test_the_key_that_delref_repeats_for_each_group_is_limited(client: Client) -
         with pytest.raises(CommandError, match="at most 2048 bytes"):
             client(*argv)
     assert client("XDELEX", key, "IDS", 1, "1-1") == [1]
+
+
+@pytest.fixture
+def long_claim(client: Client) -> tuple:
+    """Returns an XREADGROUP that replicates about 200 kB, because all its entries have different states."""
+    group = b"g" * 2000
+    client("XGROUP", "CREATE", "s", group, 0, "MKSTREAM")
+    for number in range(1, 101):
+        client("XCLAIM", "s", group, "c", 0, client("XADD", "s", "*", "f", "v"), "FORCE", "RETRYCOUNT", number)
+    return ("XREADGROUP", "GROUP", group, "c", "STREAMS", "s", 0)
+
+
+def test_a_read_that_repeats_a_stream_counts_its_claims(client: Client, long_claim: tuple) -> None:
+    with pytest.raises(CommandError, match="reply exceeds"):
+        client(*long_claim[:5], *["s"] * 6, *[0] * 6)
+
+
+def test_a_transaction_stops_writing_at_the_limit(client: Client, long_claim: tuple) -> None:
+    client("MULTI")
+    for _ in range(8):
+        client(*long_claim)
+    client("XLEN", "s")
+    replies = client("EXEC")
+    assert [str(each) for each in replies[6:]] == [WRITES_TOO_LARGE] * 2 + ["100"]
+    assert client("XPENDING", "s", long_claim[2], "-", "+", 1)[0][3] == 7
+
+
+def test_a_script_counts_its_replicated_writes(client: Client, long_claim: tuple, monkeypatch) -> None:
+    monkeypatch.setattr("services.cache.scripts.invocation.COMMAND_BYTES_MAX", 1 << 20)
+    with pytest.raises(CommandError, match="Script ended"):
+        client("EVAL", "for _ = 1, 8 do redis.call(unpack(ARGV)) end", 0, *long_claim)
