@@ -11,9 +11,10 @@ ITEM_BYTES = 100
 class ResultSize:
     """Counts the bytes of a result while it is built. `parent` counts them too, and has its own limit."""
 
-    __slots__ = ("_bytes_max", "_parent", "_subject", "used_bytes")
+    __slots__ = ("_bytes_max", "_parent", "_status", "_subject", "used_bytes")
 
-    def __init__(self, subject: str, bytes_max: int, parent: "ResultSize | None" = None) -> None:
+    def __init__(self, subject: str, bytes_max: int, parent: "ResultSize | None" = None, *, status: int = 429) -> None:
+        self._status = status
         self._subject = subject
         self._bytes_max = bytes_max
         self._parent = parent
@@ -23,7 +24,7 @@ class ResultSize:
         """Raises SearchError unless `size` more bytes are within this limit."""
         if self.used_bytes + size > self._bytes_max:
             reason = f"the {self._subject} exceed {self._bytes_max} bytes; request less at once"
-            raise SearchError("circuit_breaking_exception", reason, 429)
+            raise SearchError("circuit_breaking_exception", reason, self._status)
 
     def add(self, size: int) -> None:
         """Counts `size` bytes. Raises SearchError if they exceed a limit."""

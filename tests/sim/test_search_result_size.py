@@ -163,3 +163,13 @@ def test_the_path_of_a_new_field_is_limited():
         await assert_rejected(call, "path of a field", "PUT", "/books/_doc/2", {"n" * 16_382: {"ab": 1}})
 
     run_client(steps)
+
+
+def test_the_expansion_of_a_dynamic_template_is_limited():
+    async def steps(call):
+        template = {"match": "*", "mapping": {"type": "keyword", "null_value": "{name}" * 5000}}
+        await succeed(call, "PUT", "/books", {"mappings": {"dynamic_templates": [{"all": template}]}})
+        await succeed(call, "PUT", "/books/_doc/1", {"n": "a"})
+        await assert_rejected(call, "the new fields exceed", "PUT", "/books/_doc/2", {"n" * 5000: "a"})
+
+    run_client(steps)

@@ -23,6 +23,7 @@ from services.search.mapping.fields import (
 )
 from services.search.mapping.mapping import DEPTH_MAX, FIELDS_MAX, Mapping
 from services.search.options import as_list, decode_json
+from services.search.result_size import ResultSize
 
 DOCUMENT_BYTES_MAX = 8 << 20
 NESTED_DOCUMENTS_MAX = 10_000
@@ -36,6 +37,8 @@ FREE_PATH_LENGTH = 256
 """The characters of a field's path that are not counted. Entries and new definitions repeat the whole path."""
 ANALYZED_SIZE_MAX = 32_000_000
 """The limit on all terms that other analyzers than `standard` produce for a document."""
+DEFINITIONS_BYTES_MAX = 16 << 20
+"""The limit on the definitions that dynamic templates produce for a document. A whole mapping may have far less."""
 REBUILD_FACTOR = 2
 """The factor by which a stored document may exceed its limit under a later mapping before values are skipped."""
 _NODE_BITS = 14
@@ -90,6 +93,7 @@ class _Parser(msgspec.Struct, gc=False):
     _size: int = 0
     _analyzed_characters: int = 0
     _analyzed_size: int = 0
+    _definitions_size: ResultSize | None = None
     nodes: list[_Node] = []
     new: dict[str, Any] = {}
 
@@ -220,7 +224,10 @@ class _Parser(msgspec.Struct, gc=False):
             if len(self.new) > 10 * FIELDS_MAX:
                 self._reject("Limit of total fields has been exceeded", ILLEGAL_ARGUMENT)
             self._count_path(path, 1)
-            self.new[path] = _dynamic_definition(self._mapping, path, value)
+            self._definitions_size = self._definitions_size or ResultSize(
+                "new fields", DEFINITIONS_BYTES_MAX, status=400
+            )
+            self.new[path] = _dynamic_definition(self._mapping, path, value, self._definitions_size)
 
 
 def _detect_type(mapping: Mapping, value: Any) -> tuple[str, dict[str, Any]]:
@@ -237,13 +244,14 @@ def _detect_type(mapping: Mapping, value: Any) -> tuple[str, dict[str, Any]]:
     return "string", {}
 
 
-def _dynamic_definition(mapping: Mapping, path: str, value: Any) -> Any:
+def _dynamic_definition(mapping: Mapping, path: str, value: Any, size: ResultSize) -> Any:
     json_type, parameters = _detect_type(mapping, value)
     field_type = _DYNAMIC_TYPES.get(json_type, json_type)
     for template in mapping.templates:
         if template.applies(path, json_type):
             text = msgspec.json.encode({"type": field_type} | template.definition)
             name = msgspec.json.encode(path.rpartition(".")[2])[1:-1]
+            size.add(len(text) + text.count(b"{name}") * len(name))
             return decode_json(text.replace(b"{dynamic_type}", field_type.encode()).replace(b"{name}", name))
     if field_type == "text":
         parameters = {"fields": {"keyword": {"type": "keyword", "ignore_above": 256}}}
