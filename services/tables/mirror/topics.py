@@ -1,5 +1,6 @@
 """Reads committed records with librdkafka. It joins no consumer group, because the table stores the offsets."""
 
+import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -20,7 +21,7 @@ from services.tables.client.connection import Connection
 
 REQUEST_TIMEOUT_S = 5.0
 STALL_S_MAX = 5.0
-"""The time without a record after which a read ends, so that an unavailable partition does not block the others."""
+"""The time without progress after which a read ends, so that an unavailable partition does not block the others."""
 POLL_RECORDS, POLL_S = 128, 0.05
 STEP_RECORDS, STEP_BYTES = 5000, 16 << 20
 """The size at which `read` yields. The limits of the client library apply to compressed bytes."""
@@ -37,6 +38,7 @@ _CONSUMER_SETTINGS = {
     "fetch.max.bytes": FETCH_BYTES_MAX,
     "max.partition.fetch.bytes": FETCH_BYTES_MAX,
     "message.max.bytes": FETCH_BYTES_MAX,  # The client library rejects a higher value. A larger batch is still fetched.
+    "receive.message.max.bytes": 256 << 20,  # It also limits a decompressed batch, for which brokers allow 128 MiB.
     "fetch.queue.backoff.ms": 10,
 }
 
@@ -73,6 +75,10 @@ class TopicReader:
         self._consumer: Consumer | None = None
         self._position: object = None
         """The topic ID and the offsets at which the consumer continues."""
+        self._stalled_topics: set[str] = set()
+        """The IDs of the topics whose last read ended for lack of progress."""
+        self._progress_s = 0.0
+        self._fetch_offsets: dict[str, int] = {}
 
     def set_brokers(self, brokers: Sequence[str]) -> None:
         """Sets the addresses with which new connections start."""
@@ -109,13 +115,34 @@ class TopicReader:
 
         Before each yield, `offsets` is advanced past the records, and past transaction markers and aborted records.
         """
-        consumer = self._consumer
-        if consumer is None or self._position != (state.id, offsets):
+        # The client library skips aborted records silently, and only its statistics show that progress. They would
+        # accumulate in an idle consumer, so they are enabled only after a stall, and for one read.
+        has_stalled = state.id in self._stalled_topics
+        self._stalled_topics.discard(state.id)
+        if has_stalled or self._consumer is None or self._position != (state.id, offsets):
             self.close_consumer()
-            consumer = self._consumer = Consumer(self._settings | _CONSUMER_SETTINGS)
-            consumer.assign([TopicPartition(topic, *position) for position in offsets.items()])
-        progress_s = self._clock.monotonic_s()
-        while lag(offsets, state.latest) and self._clock.monotonic_s() - progress_s < STALL_S_MAX:
+            statistics = {"statistics.interval.ms": 500, "stats_cb": self._on_statistics} if has_stalled else {}
+            self._consumer = Consumer(self._settings | _CONSUMER_SETTINGS | statistics)
+            self._consumer.assign([TopicPartition(topic, *position) for position in offsets.items()])
+        try:
+            yield from self._read_steps(self._consumer, state, offsets)
+        finally:
+            if has_stalled:
+                self.close_consumer()
+
+    def _on_statistics(self, text: str) -> None:
+        for topic in json.loads(text)["topics"].values():
+            offsets = {name: partition["next_offset"] for name, partition in topic["partitions"].items()}
+            if offsets != self._fetch_offsets:
+                self._fetch_offsets = offsets
+                self._progress_s = self._clock.monotonic_s()
+
+    def _read_steps(self, consumer: Consumer, state: TopicState, offsets: dict[int, int]) -> Iterator[list[Message]]:
+        self._progress_s = self._clock.monotonic_s()
+        while lag(offsets, state.latest):
+            if self._clock.monotonic_s() - self._progress_s >= STALL_S_MAX:
+                self._stalled_topics.add(state.id)
+                return
             self._position, records = None, []
             for message in _consume_step(consumer):
                 partition: Any = message.partition()
@@ -131,7 +158,7 @@ class TopicReader:
             self._position = (state.id, dict(offsets))
             if records:
                 yield records
-                progress_s = self._clock.monotonic_s()
+                self._progress_s = self._clock.monotonic_s()
 
     def close_consumer(self) -> None:
         if self._consumer is not None:

@@ -12,10 +12,13 @@ from confluent_kafka import Producer
 
 from orrery.console.views import ViewQuery
 from orrery.state import ClusterDirectory
+from runtime.real import SystemClock
 from services.tables.client.catalog import CatalogClient
 from services.tables.maintenance.run import maintain
+from services.tables.mirror import topics
 from services.tables.operations.table_commands import local_connection
 from services.tables.operations.views import TableContentsView
+from tests.conformance.clusters import wait_for
 from tests.conformance.tables import mirrors
 
 pytestmark = pytest.mark.timeout(900)
@@ -84,3 +87,26 @@ def test_compressed_records_are_read_in_small_steps(tables_cluster, tables_dir):
     command = [sys.executable, "-c", READ_TOPIC, tables_dir, settings["bootstrap.servers"]]
     records, growth_kib = map(int, subprocess.check_output(command).split())
     assert (records, growth_kib < 250_000) == (800, True), growth_kib
+
+
+def test_a_reader_passes_an_aborted_transaction_that_outlasts_its_patience(tables_cluster, tables_dir, monkeypatch):
+    settings = mirrors.kafka_settings(tables_cluster)
+    mirrors.create_topic(settings, "aborted", 1)
+    producer = mirrors.transactional_producer(settings | {"batch.num.messages": 1}, "aborted")
+    mirrors.run_transaction(producer, "aborted", [(0, bytes(2000))] * 300, commit=False)
+    mirrors.run_transaction(producer, "aborted", [(0, b"kept")], commit=True)
+    # Each fetch returns one batch, and waits 20 ms for more, so the aborted records take at least 6 s.
+    slow = dict.fromkeys(("fetch.max.bytes", "max.partition.fetch.bytes", "message.max.bytes"), 1000)
+    slow |= {"fetch.min.bytes": 1 << 20, "fetch.wait.max.ms": 20}
+    monkeypatch.setattr(topics, "_CONSUMER_SETTINGS", topics._CONSUMER_SETTINGS | slow)
+    monkeypatch.setattr(topics, "STALL_S_MAX", 2.0)
+    reader = topics.TopicReader(local_connection(str(tables_dir)), SystemClock())
+    reader.set_brokers(settings["bootstrap.servers"].split(","))
+
+    def read_values():
+        state = reader.describe("aborted")
+        values = [each.value() for step in reader.read("aborted", state, dict(state.earliest)) for each in step]
+        reader.close_consumer()  # As another mirror's turn does.
+        return values == [b"kept"]
+
+    wait_for("the committed record is read", read_values, 120)
