@@ -12,6 +12,7 @@ from pyiceberg import types
 from pyiceberg.schema import Schema
 
 from services.tables.mirror.definition import ERROR_CHARACTERS_MAX
+from services.tables.mirror.topics import INVALID_HEADERS, read_headers
 
 TIMESTAMP_COLUMN = "_timestamp"
 TIMESTAMP_MS_MAX = 253_402_300_799_999
@@ -87,9 +88,9 @@ class RowDecoder:
         for index, record in enumerate(records):
             if (time_ms := record.timestamp()[1]) > TIMESTAMP_MS_MAX or time_ms < NO_TIMESTAMP:
                 errors[index] = f"the timestamp {time_ms} is outside the years 1970 to 9999"
-            try:
-                headers.append(record.headers())
-            except (UnicodeError, SystemError):  # The client library raises either, depending on the Python version.
+            if (found := read_headers(record)) is not INVALID_HEADERS:
+                headers.append(found)
+            else:
                 headers.append(None)
                 errors[index] = "a header name is not valid UTF-8"
         if self._names:

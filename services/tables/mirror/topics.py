@@ -27,6 +27,8 @@ STEP_RECORDS, STEP_BYTES = 5000, 16 << 20
 """The size at which `read` yields. The limits of the client library apply to compressed bytes."""
 FETCH_BYTES_MAX = 64 << 10
 """The compressed size of a fetch. The client library decompresses it at once, and the ratio can exceed 10,000."""
+INVALID_HEADERS: list[Any] = []
+"""A sentinel for headers that cannot be read."""
 _CONSUMER_SETTINGS = {
     "group.id": "orrery-tables-mirror",  # The client library requires one.
     "enable.auto.commit": False,
@@ -39,7 +41,8 @@ _CONSUMER_SETTINGS = {
     "max.partition.fetch.bytes": FETCH_BYTES_MAX,
     "message.max.bytes": FETCH_BYTES_MAX,  # The client library rejects a higher value. A larger batch is still fetched.
     "receive.message.max.bytes": 256 << 20,  # It also limits a decompressed batch, for which brokers allow 128 MiB.
-    "fetch.queue.backoff.ms": 10,
+    "queued.min.messages": 1000,  # The limit in bytes does not count headers.
+    "fetch.queue.backoff.ms": 1,
 }
 
 
@@ -174,8 +177,19 @@ def _consume_step(consumer: Consumer) -> list[Message]:
         if not (polled := consumer.consume(POLL_RECORDS, 0 if messages else POLL_S)):
             break
         messages += polled
-        size_bytes += sum(map(len, polled))
+        size_bytes += sum(map(len, polled)) + sum(map(len, filter(None, map(Message.key, polled))))
+        for headers in filter(None, map(read_headers, polled)):
+            size_bytes += sum([len(name) + len(value or b"") for name, value in headers])
     return messages
+
+
+def read_headers(message: Message) -> Any:
+    """Returns a message's headers, None if it has none, or INVALID_HEADERS if a name is not valid UTF-8."""
+    try:
+        return message.headers()
+    except (UnicodeError, SystemError):  # The client library raises either, depending on the Python version.
+        message.set_headers(INVALID_HEADERS)  # It has cached an incomplete list, which a second call would return.
+        return INVALID_HEADERS
 
 
 def lag(offsets: Mapping[int, int], latest: Mapping[int, int]) -> int:
