@@ -318,6 +318,19 @@ class DocumentStore:
             if failed := next((own.error for own in part if isinstance(own.error, _ReplicationFailed)), None):
                 _fail(operations, IndexBusy(f"an earlier operation failed: {failed}"))
                 return
+            if end < len(operations) and not await self._still_exists(index, operations):
+                return
+
+    async def _still_exists(self, index: Index, operations: list[Operation]) -> bool:
+        """Returns whether an index has not been deleted. Otherwise the operations that have not started fail."""
+        try:
+            latest = (await self._catalog.read()).indexes.get(index.name)
+            if latest is None or latest.id != index.id:
+                raise index_not_found(index.name)
+        except FAILURES as error:
+            _fail(operations, error)
+            return False
+        return True
 
     async def _write_prepared(
         self, index: Index, operations: list[Operation], refresh: bool, budget: WorkBudget

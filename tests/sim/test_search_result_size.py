@@ -173,3 +173,23 @@ def test_the_expansion_of_a_dynamic_template_is_limited():
         await assert_rejected(call, "the new fields exceed", "PUT", "/books/_doc/2", {"n" * 5000: "a"})
 
     run_client(steps)
+
+
+def test_the_later_parts_of_a_bulk_update_fail_if_its_index_is_deleted(monkeypatch):
+    async def steps(call):
+        write = DocumentStore._write_prepared
+
+        async def write_then_recreate(*arguments):
+            monkeypatch.setattr(DocumentStore, "_write_prepared", write)
+            index = await write(*arguments)
+            await succeed(call, "DELETE", "/books")
+            await succeed(call, "PUT", "/books")
+            return index
+
+        await succeed(call, "PUT", "/books")
+        monkeypatch.setattr(DocumentStore, "_write_prepared", write_then_recreate)
+        items = (await succeed(call, "POST", "/books/_bulk", *updates(range(3), doc_as_upsert=True)))["items"]
+        assert [each["update"]["status"] for each in items] == [201, 404, 404]
+
+    monkeypatch.setattr(documents, "MERGED_BYTES_MAX", 1)
+    run_client(steps)
