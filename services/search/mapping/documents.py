@@ -1,6 +1,7 @@
 """Validation of documents, dynamic mapping, and conversion of documents to index entries."""
 
 from contextlib import suppress
+from operator import itemgetter
 from typing import Any
 
 import msgspec
@@ -42,6 +43,7 @@ DEFINITIONS_BYTES_MAX = 16 << 20
 REBUILD_FACTOR = 2
 """The factor by which a stored document may exceed its limit under a later mapping before values are skipped."""
 _NODE_BITS = 14
+_TERM = itemgetter(0)
 _SLASHED_DATE = "yyyy/MM/dd HH:mm:ss||yyyy/MM/dd||epoch_millis"
 _DYNAMIC_TYPES = {"string": "text", "double": "float"}
 
@@ -200,7 +202,7 @@ class _Parser(msgspec.Struct, gc=False):
         """Raises SearchError if a text produces too many terms. A document's first short texts are not analyzed."""
         self._analyzed_characters += len(text)
         if self._analyzed_characters > UNCHECKED_TEXT_LENGTH_MAX:
-            self._analyzed_size += sum([VALUE_SIZE + len(term) for term, _ in analyzer.terms(text)])
+            self._analyzed_size += _terms_size(analyzer.terms(text))
             if self._analyzed_size > ANALYZED_SIZE_MAX:
                 self._reject(f"the terms of the document exceed {ANALYZED_SIZE_MAX} characters", ILLEGAL_ARGUMENT)
 
@@ -228,6 +230,10 @@ class _Parser(msgspec.Struct, gc=False):
                 "new fields", DEFINITIONS_BYTES_MAX, status=400
             )
             self.new[path] = _dynamic_definition(self._mapping, path, value, self._definitions_size)
+
+
+def _terms_size(terms: list[tuple[str, int]]) -> int:
+    return VALUE_SIZE * len(terms) + sum(map(len, map(_TERM, terms)))
 
 
 def _detect_type(mapping: Mapping, value: Any) -> tuple[str, dict[str, Any]]:
@@ -290,6 +296,7 @@ def index_entries(mapping: Mapping, document: Document) -> list[Entry]:
     nodes = _Parser(mapping, True, size_max).parse(_decode_source(document.source)).nodes
     root = document.seq_no << _NODE_BITS
     entries = []
+    analyzed_size_left = REBUILD_FACTOR * ANALYZED_SIZE_MAX
     for node in nodes:
         fields: dict[str, list[Any]] = {NODE: [root + node.number]}
         marks, sortable = [NESTED_MARK, f"path:{node.scope}"] if node.parent else [], {}
@@ -306,9 +313,16 @@ def index_entries(mapping: Mapping, document: Document) -> list[Entry]:
             if field.analyzer is None or field.analyzer.is_standard:
                 fields[field.key] = values
             else:
+                analyzed: list[list[tuple[str, int]]] = []
                 with suppress(SearchError):
-                    first, *rest = map(field.analyzer.terms, values)
-                    fields[field.key] = [first, *[[(term, at + POSITION_GAP) for term, at in each] for each in rest]]
+                    for value in values:
+                        if analyzed_size_left < 0:
+                            break
+                        terms = field.analyzer.terms(value)
+                        analyzed_size_left -= _terms_size(terms)
+                        analyzed.append([(term, at + POSITION_GAP) for term, at in terms] if analyzed else terms)
+                    if analyzed:
+                        fields[field.key] = analyzed
         for name, count in node.negative_zeros.items():
             marks.append(f"negative_zero:{name}")
             if count == node.values[name].count(0.0):

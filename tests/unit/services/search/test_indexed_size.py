@@ -1,0 +1,27 @@
+"""A stored document that a later mapping makes too large is indexed in part, so that a rebuild can finish."""
+
+import json
+
+import pytest
+
+from services.search.mapping import documents
+from services.search.mapping.documents import Document, index_entries
+from services.search.mapping.mapping import Mapping
+
+
+@pytest.mark.parametrize(
+    ("analyzer", "limit", "value", "indexed"),
+    [("standard", "INDEXED_SIZE_MAX", 1040, 10), ("whitespace", "ANALYZED_SIZE_MAX", 4000, 9)],
+)
+def test_values_beyond_twice_the_limit_are_skipped(monkeypatch, analyzer, limit, value, indexed):
+    copies = {f"copy{at}": {"type": "text", "analyzer": analyzer} for at in range(50)}
+    mapping = Mapping({}, {"properties": {"text": {"type": "text", "analyzer": analyzer, "fields": copies}}})
+    document = Document("1", json.dumps({"text": "a " * 100}).encode(), 1)
+
+    def count_fields():
+        (entry,) = index_entries(mapping, document)
+        return sum(field.key in entry.fields for field in mapping.fields.values())
+
+    assert count_fields() == 51
+    monkeypatch.setattr(documents, limit, value)
+    assert count_fields() == indexed
