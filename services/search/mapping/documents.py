@@ -290,6 +290,14 @@ def validate_document(mapping: Mapping, source: bytes, *, may_extend: bool = Tru
     raise SearchError(MAPPER_PARSING, "the dynamic fields of the document cannot be mapped")
 
 
+def _is_valid(mapping: Mapping, source: bytes) -> bool:
+    try:
+        _Parser(mapping, False, _indexed_size_max(source)).parse(_decode_source(source))
+    except SearchError:
+        return False
+    return True
+
+
 def index_entries(mapping: Mapping, document: Document) -> list[Entry]:
     """Converts a validated document. Values that a later mapping rejects are skipped, so a rebuild never fails."""
     size_max = REBUILD_FACTOR * _indexed_size_max(document.source)
@@ -297,6 +305,14 @@ def index_entries(mapping: Mapping, document: Document) -> list[Entry]:
     root = document.seq_no << _NODE_BITS
     entries = []
     analyzed_size_left = REBUILD_FACTOR * ANALYZED_SIZE_MAX
+    validity: list[bool] = []
+
+    def is_valid() -> bool:
+        # Validation does not count the terms of short texts, and a document that it accepts must be indexed whole.
+        if not validity:
+            validity.append(_is_valid(mapping, document.source))
+        return validity[0]
+
     for node in nodes:
         fields: dict[str, list[Any]] = {NODE: [root + node.number]}
         marks, sortable = [NESTED_MARK, f"path:{node.scope}"] if node.parent else [], {}
@@ -316,7 +332,7 @@ def index_entries(mapping: Mapping, document: Document) -> list[Entry]:
                 analyzed: list[list[tuple[str, int]]] = []
                 with suppress(SearchError):
                     for value in values:
-                        if analyzed_size_left < 0:
+                        if analyzed_size_left < 0 and not is_valid():
                             break
                         terms = field.analyzer.terms(value)
                         analyzed_size_left -= _terms_size(terms)

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from services.search.mapping import documents
-from services.search.mapping.documents import Document, index_entries
+from services.search.mapping.documents import Document, index_entries, validate_document
 from services.search.mapping.mapping import Mapping
 
 
@@ -24,4 +24,14 @@ def test_values_beyond_twice_the_limit_are_skipped(monkeypatch, analyzer, limit,
 
     assert count_fields() == 51
     monkeypatch.setattr(documents, limit, value)
+    monkeypatch.setattr(documents, "UNCHECKED_TEXT_LENGTH_MAX", 0)
     assert count_fields() == indexed
+
+
+def test_a_valid_document_is_indexed_whole(monkeypatch):
+    monkeypatch.setattr(documents, "ANALYZED_SIZE_MAX", 100)
+    mapping = Mapping({}, {"properties": {"text": {"type": "text", "analyzer": "whitespace"}}})
+    source = json.dumps({"text": ["a " * 100] * 10}).encode()
+    validate_document(mapping, source)
+    (entry,) = index_entries(mapping, Document("1", source, 1))
+    assert len(entry.fields[mapping.fields["text"].key]) == 10
