@@ -63,7 +63,7 @@ def execute(session: Session, _: Argv) -> Reply:
                     effect_bytes_left -= sum([sum(map(len, effect)) for _, effect in effects[counted:]])
                     counted = len(effects)
                 entry = guard.validate(session, argv, "multi")
-                if effect_bytes_left < 0 and entry.has_effects:
+                if effect_bytes_left < 0 and "readonly" not in entry.flags:  # A script can write too.
                     raise CommandError(WRITES_TOO_LARGE)
                 reply = guard.execute(session, entry, argv)
                 assert type(reply) is not BlockOnKeys

@@ -198,9 +198,10 @@ def test_a_transaction_stops_writing_at_the_limit(client: Client, long_claim: tu
     client("MULTI")
     for _ in range(8):
         client(*long_claim)
+    client("EVAL", "return redis.call(unpack(ARGV))", 0, *long_claim)
     client("XLEN", "s")
     replies = client("EXEC")
-    assert [str(each) for each in replies[6:]] == [WRITES_TOO_LARGE] * 2 + ["100"]
+    assert [str(each) for each in replies[6:]] == [WRITES_TOO_LARGE] * 3 + ["100"]
     assert client("XPENDING", "s", long_claim[2], "-", "+", 1)[0][3] == 7
 
 
