@@ -25,6 +25,8 @@ STALL_S_MAX = 5.0
 POLL_RECORDS, POLL_S = 128, 0.05
 STEP_RECORDS, STEP_BYTES = 5000, 16 << 20
 """The size at which `read` yields. The limits of the client library apply to compressed bytes."""
+HEADER_BYTES = 200
+"""The approximate memory of a header, without its name and value."""
 FETCH_BYTES_MAX = 64 << 10
 """The compressed size of a fetch. The client library decompresses it at once, and the ratio can exceed 10,000."""
 INVALID_HEADERS: list[Any] = []
@@ -179,7 +181,7 @@ def _consume_step(consumer: Consumer) -> list[Message]:
         messages += polled
         size_bytes += sum(map(len, polled)) + sum(map(len, filter(None, map(Message.key, polled))))
         for headers in filter(None, map(read_headers, polled)):
-            size_bytes += sum([len(name) + len(value or b"") for name, value in headers])
+            size_bytes += sum([HEADER_BYTES + len(name) + len(value or b"") for name, value in headers])
     return messages
 
 
