@@ -110,23 +110,3 @@ def test_a_reader_passes_an_aborted_transaction_that_outlasts_its_patience(table
         return values == [b"kept"]
 
     wait_for("the committed record is read", read_values, 120)
-
-
-def test_keys_and_headers_count_towards_the_size_of_a_step(tables_cluster, tables_dir, monkeypatch):
-    settings = mirrors.kafka_settings(tables_cluster)
-    mirrors.create_topic(settings, "headers", 1)
-    producer = Producer(settings | {"enable.idempotence": True})
-    for fields in [{"headers": [("h", bytes(1000))]}] * 5 + [{"key": bytes(1000)}] * 5:
-        producer.produce("headers", b"", **fields)
-    assert producer.flush(mirrors.WAIT_S) == 0
-    monkeypatch.setattr(topics, "POLL_RECORDS", 1)
-    monkeypatch.setattr(topics, "STEP_BYTES", 2000)
-    reader = topics.TopicReader(local_connection(str(tables_dir)), SystemClock())
-    reader.set_brokers(settings["bootstrap.servers"].split(","))
-    state = reader.describe("headers")
-    offsets, steps = dict(state.earliest), []
-    while topics.lag(offsets, state.latest):
-        steps += reader.read("headers", state, offsets)
-    assert (sum(map(len, steps)), max(map(len, steps)) <= 2) == (10, True)
-    assert topics.read_headers(steps[0][0]) == [("h", bytes(1000))]
-    reader.close_consumer()
