@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from pathlib import Path
 
 import msgspec
 
@@ -325,7 +326,8 @@ def secret_env_variables(directory: ClusterDirectory, state: ClusterState) -> di
 def client_variables_with_secrets(directory: ClusterDirectory, state: ClusterState) -> dict[str, str]:
     """Returns all environment variables that clients read, including secrets."""
     variables = client_environment(directory, state) | secret_env_variables(directory, state)
-    if certificate := client_certificate(state.certificates):
+    # A restored cluster has no certificates until it starts.
+    if (certificate := client_certificate(state.certificates)) and Path(certificate.ca).exists():
         for service in services_with_module("operations.environment"):
             if service in state.services:
                 variables |= import_service_module(service, "operations.environment").secure_variables(certificate)

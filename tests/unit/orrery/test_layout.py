@@ -18,7 +18,7 @@ from orrery.layout import (
 )
 from orrery.members import unused_node_names
 from orrery.state import ClusterDirectory, ClusterState, NodeState
-from orrery.status import client_environment, secret_env_variables
+from orrery.status import client_environment, client_variables_with_secrets, secret_env_variables
 from orrery.value_files import resolve_value_files
 from runtime.config import load
 from services.deployment.catalogue import SERVICES
@@ -114,6 +114,13 @@ def test_secure_cluster_without_broker_exports_client_certificate(tmp_path: Path
     assert variables["ORRERY_CA_FILE"] == variables["ETCDCTL_CACERT"]
     assert variables["ORRERY_CERTIFICATE_FILE"] == variables["ETCDCTL_CERT"]
     assert variables["ORRERY_KEY_FILE"] == variables["ETCDCTL_KEY"]
+
+
+def test_variables_of_a_secure_cluster_that_has_not_started(tmp_path: Path) -> None:
+    state = ClusterState("127.0.0.1", 20000, "standard", "token", {"tables-1": NodeState("tables")})
+    state.certificates = str(tmp_path / "certificates")
+    variables = client_variables_with_secrets(ClusterDirectory(str(tmp_path)), state)
+    assert variables["ORRERY_CA_FILE"].startswith(state.certificates)
 
 
 def test_secrets_are_exported_and_passed_by_file(tmp_path: Path) -> None:
