@@ -1,8 +1,8 @@
 """Validation of produced batches. A batch that consumers cannot decode would block them permanently, so it is rejected
 before it is acknowledged.
 
-Every batch's checksum and record count are verified. Only the first record is fully decoded, because a faulty encoder
-fails from the start. All records are decoded if the topic has rules for keys or timestamps.
+Every batch's checksum, record count and header counts are verified. Only the first record is fully decoded, because a
+faulty encoder fails from the start. All records are decoded if the topic has rules for keys or timestamps.
 """
 
 import asyncio
@@ -22,9 +22,10 @@ from services.broker.wire.batch import (
 )
 from services.broker.wire.codec import Buffer, MalformedMessage
 from services.broker.wire.compression import BatchDecompressor, Compression, DecompressedTooLarge
-from services.broker.wire.records import RECORDS_MAX, decode_headers, iter_record_spans, skip_records
+from services.broker.wire.records import HEADERS_MAX, RECORDS_MAX, decode_headers, iter_record_spans, skip_records
 
-DECODED_RECORDS_PER_YIELD = 2000
+DECODED_ITEMS_PER_YIELD = 2000
+"""Number of records and headers to decode between yields to the event loop."""
 COUNTED_RECORDS_PER_YIELD = 20_000
 """Number of records to count, without decoding, between yields to the event loop. Most batches have fewer."""
 NO_TIMESTAMP = -1
@@ -88,23 +89,25 @@ def check_record(settings: TopicSettings, key: bytes | None, timestamp_ms: int, 
 
 async def _check_records(payload: bytes, header: BatchHeader, settings: TopicSettings, now_ms: int) -> int:
     """Validates the records and returns their maximum timestamp. Raises KafkaApiError and MalformedMessage."""
-    # With inconsistent header timestamps, records would expire too early or be missed by time lookups.
-    if settings.compacts or settings.validates_timestamps or header.max_timestamp < header.base_timestamp:
-        greatest_ms = NO_TIMESTAMP
-        for number, span in enumerate(iter_record_spans(payload, header), 1):
-            decode_headers(payload, span)
-            timestamp_ms = header.base_timestamp + span.timestamp_delta
-            check_record(settings, span.key, timestamp_ms, now_ms)
-            greatest_ms = max(greatest_ms, timestamp_ms)
-            if not number % DECODED_RECORDS_PER_YIELD:
-                await asyncio.sleep(0)
-        return greatest_ms
-    decode_headers(payload, next(iter_record_spans(payload, header)))
     position = 0
     for first in range(0, header.record_count, COUNTED_RECORDS_PER_YIELD):
         if first:
             await asyncio.sleep(0)
-        position = skip_records(payload, position, min(COUNTED_RECORDS_PER_YIELD, header.record_count - first))
+        count = min(COUNTED_RECORDS_PER_YIELD, header.record_count - first)
+        position = skip_records(payload, position, count, HEADERS_MAX)
     if position != len(payload):
         raise MalformedMessage(f"{len(payload) - position} trailing bytes after {header.record_count} records")
+    # With inconsistent header timestamps, records would expire too early or be missed by time lookups.
+    if settings.compacts or settings.validates_timestamps or header.max_timestamp < header.base_timestamp:
+        greatest_ms, items = NO_TIMESTAMP, 0
+        for span in iter_record_spans(payload, header):
+            items += 1 + len(decode_headers(payload, span))
+            timestamp_ms = header.base_timestamp + span.timestamp_delta
+            check_record(settings, span.key, timestamp_ms, now_ms)
+            greatest_ms = max(greatest_ms, timestamp_ms)
+            if items >= DECODED_ITEMS_PER_YIELD:
+                items = 0
+                await asyncio.sleep(0)
+        return greatest_ms
+    decode_headers(payload, next(iter_record_spans(payload, header)))
     return header.max_timestamp

@@ -37,6 +37,8 @@ ZIGZAG_LENGTH_MIN = 2 * (RECORD_BYTES_MIN - 1)
 """The zigzag encoding of the smallest valid record length, which does not count the length field itself."""
 RECORDS_MAX = 1_000_000
 """Maximum records per batch. Each uses several hundred bytes of memory, but may compress to almost nothing."""
+HEADERS_MAX = 100_000
+"""Maximum headers per produced record. librdkafka returns a record that has more without any headers."""
 _VARINT_BITS_MAX = 70
 
 
@@ -225,8 +227,10 @@ def _encode_record(record: KafkaRecord, timestamp_delta: int, offset_delta: int)
     return _encode_varint(len(body)) + body
 
 
-def skip_records(payload: bytes, position: int, count: int) -> int:
-    """Returns the position after `count` records, reading only their lengths. Raises MalformedMessage."""
+def skip_records(payload: bytes, position: int, count: int, headers_max: int | None = None) -> int:
+    """Returns the position after `count` records. It reads only their lengths, and the header count of a record that is
+    long enough to exceed `headers_max`, which must be at least 4096. Raises MalformedMessage.
+    """
     lengths = 0
     try:
         for _ in repeat(None, count):
@@ -240,6 +244,8 @@ def skip_records(payload: bytes, position: int, count: int) -> int:
             else:
                 length, position = _decode_varint(payload, position)
                 twice = 2 * length
+                if headers_max and length > 2 * headers_max and (n := _count_headers(payload, position)) > headers_max:
+                    raise MalformedMessage(f"{n} headers in a record; the maximum is {headers_max}")
             if twice < ZIGZAG_LENGTH_MIN:
                 break
             lengths |= twice
@@ -250,6 +256,16 @@ def skip_records(payload: bytes, position: int, count: int) -> int:
     except IndexError as error:
         raise MalformedMessage(f"{len(payload)} bytes end before the last of the records") from error
     raise MalformedMessage("a record of an impossible length")
+
+
+def _count_headers(payload: bytes, position: int) -> int:
+    """Returns the header count of the record whose attributes are at `position`. Raises IndexError."""
+    _, position = _decode_varint(payload, position + 1)
+    _, position = _decode_varint(payload, position)
+    for _field in ("key", "value"):
+        length, position = _decode_varint(payload, position)
+        position += max(0, length)
+    return _decode_varint(payload, position)[0]
 
 
 def decode_headers(payload: bytes, span: RecordSpan) -> list[tuple[str, bytes | None]]:

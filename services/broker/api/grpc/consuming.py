@@ -20,8 +20,8 @@ from services.broker.wire.compression import BatchDecompressor
 from services.broker.wire.records import KafkaRecord, decode_records
 
 READ_BYTES = 256 << 10
-RECORDS_PER_YIELD = 100
-"""Records to decode before yielding to the event loop. A batch may contain a million."""
+ITEMS_PER_YIELD = 100
+"""Records and headers to decode before yielding to the event loop. A batch may contain a million."""
 TOPIC_CHECK_INTERVAL_S = 5.0
 
 
@@ -132,9 +132,11 @@ async def _decode_records(
 ) -> AsyncIterator[KafkaRecord]:
     try:
         payload = await unpacker.decompress(header.compression, verified_record_bytes(batch, header))
-        for number, record in enumerate(decode_records(payload, header), 1):
+        items = 0
+        for record in decode_records(payload, header):
             yield record
-            if not number % RECORDS_PER_YIELD:
+            if (items := items + 1 + len(record.headers)) >= ITEMS_PER_YIELD:
+                items = 0
                 await asyncio.sleep(0)
     except ChecksumMismatch as error:
         # The log verifies only the first batches of a read. Reading from this one records the damage for repair.

@@ -28,7 +28,7 @@ from services.broker.topics.batch_validation import check_record
 from services.broker.topics.creation import create_topic
 from services.broker.topics.settings import TopicSettings
 from services.broker.wire.compression import BatchDecompressor
-from services.broker.wire.records import KafkaRecord, encode_batch
+from services.broker.wire.records import HEADERS_MAX, KafkaRecord, encode_batch
 from storage.log import LogCorrupted
 
 UNACKED_RECORDS_MAX = 1000
@@ -142,6 +142,8 @@ class TopicServicer(TopicsServicer):
             check_record(settings, key, timestamp_ms, now_ms)
         except KafkaApiError as refused:
             raise invalid_argument(f"{topic.name}: {refused}") from refused
+        if len(request.headers) > HEADERS_MAX:
+            raise invalid_argument(f"the record has {len(request.headers)} headers; at most {HEADERS_MAX}")
         headers = [(header.name, header.value) for header in request.headers]
         batch = encode_batch([KafkaRecord(key, value, timestamp_ms, headers)])
         if len(batch) > settings.max_message_bytes:

@@ -16,7 +16,7 @@ from services.broker.topics.settings import TopicSettings
 from services.broker.wire.batch import parse_header_at
 from services.broker.wire.codec import MalformedMessage
 from services.broker.wire.compression import DECOMPRESSED_BYTES_MAX, Compression
-from services.broker.wire.records import KafkaRecord, build_batch, decode_batch, encode_batch
+from services.broker.wire.records import HEADERS_MAX, KafkaRecord, build_batch, decode_batch, encode_batch
 
 NOW_MS = 1_700_000_000_000
 HOUR_MS = 3_600_000
@@ -146,3 +146,26 @@ def relabel(data: bytes, attributes: int) -> bytes:
     changed[22] = attributes
     changed[17:21] = google_crc32c.value(bytes(changed[21:])).to_bytes(4, "big")
     return bytes(changed)
+
+
+@pytest.mark.parametrize("policy", ["delete", "compact"])
+@pytest.mark.parametrize(("key", "value"), [(b"k", None), (bytes(300), bytes(9000))], ids=["short", "long"])
+async def test_every_record_has_at_most_the_headers_that_librdkafka_reads(policy, key, value) -> None:
+    def with_headers(count):
+        return batch(KafkaRecord(b"k", b"v", NOW_MS), KafkaRecord(key, value, NOW_MS, [("", None)] * count))
+
+    rules, largest = settings(cleanup_policy=policy), with_headers(HEADERS_MAX)
+    assert await admit(largest, rules) == largest
+    with pytest.raises(KafkaApiError, match="100001 headers in a record") as rejected:
+        await admit(with_headers(HEADERS_MAX + 1), rules)
+    assert rejected.value.code == ErrorCode.INVALID_RECORD
+
+
+async def test_decoding_yields_between_records_with_many_headers() -> None:
+    data = batch(*[KafkaRecord(b"k", b"v", NOW_MS, [("", None)] * 2000)] * 10)
+    validation, turns = asyncio.ensure_future(admit(data, settings(cleanup_policy="compact"))), 0
+    while not validation.done():
+        turns += 1
+        await asyncio.sleep(0)
+    assert validation.result() == data
+    assert turns >= 10

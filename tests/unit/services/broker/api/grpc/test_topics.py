@@ -204,3 +204,10 @@ async def test_describe_group_reports_lag(
     group = await groups.Describe(pb.GroupRequest(group="g"))
     assert [(each.topic, each.partition, each.offset, each.lag) for each in group.offsets] == [("t", 0, 2, 3)]
     assert group.state == "Empty"
+
+
+async def test_produce_rejects_too_many_headers(topics: "TopicsAsyncStub") -> None:
+    with pytest.raises(grpc.aio.AioRpcError) as rejected:
+        await produce(topics, pb.ProduceRequest(topic="t", headers=[{}] * 100_001))
+    assert rejected.value.code() is StatusCode.INVALID_ARGUMENT
+    assert "100001 headers" in rejected.value.details()
