@@ -38,12 +38,11 @@ _CONSUMER_SETTINGS = {
     "enable.partition.eof": True,
     "auto.offset.reset": "error",
     "isolation.level": "read_committed",
-    "queued.max.messages.kbytes": 8192,
     "fetch.max.bytes": FETCH_BYTES_MAX,
     "max.partition.fetch.bytes": FETCH_BYTES_MAX,
     "message.max.bytes": FETCH_BYTES_MAX,  # The client library rejects a higher value. A larger batch is still fetched.
     "receive.message.max.bytes": 256 << 20,  # It also limits a decompressed batch, for which brokers allow 128 MiB.
-    "queued.min.messages": 1000,  # The limit in bytes does not count headers.
+    "queued.min.messages": 1,  # Only an empty queue is refilled, because the limit in bytes does not count headers.
     "fetch.queue.backoff.ms": 1,
 }
 

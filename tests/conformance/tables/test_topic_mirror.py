@@ -23,7 +23,7 @@ from tests.conformance.tables import mirrors
 
 pytestmark = pytest.mark.timeout(900)
 READ_TOPIC = """
-import sys
+import sys, time
 from runtime.real import SystemClock
 from services.tables.mirror.topics import TopicReader, lag
 from services.tables.operations.table_commands import local_connection
@@ -33,10 +33,12 @@ def peak_kib():
 
 reader = TopicReader(local_connection(sys.argv[1]), SystemClock())
 reader.set_brokers(sys.argv[2].split(","))
-state = reader.describe("compressed")
+state = reader.describe(sys.argv[3])
 offsets, records, before = dict(state.earliest), 0, peak_kib()
 while lag(offsets, state.latest):
-    records += sum(map(len, reader.read("compressed", state, offsets)))
+    for step in reader.read(sys.argv[3], state, offsets):
+        records += len(step)
+        time.sleep(0.1)  # The client library prefetches while the mirror writes a step.
 print(records, peak_kib() - before)
 reader.close_consumer()
 """
@@ -77,14 +79,16 @@ def test_committed_records_reach_a_query_and_the_console(tables_cluster, tables_
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads the peak memory from /proc")
-def test_compressed_records_are_read_in_small_steps(tables_cluster, tables_dir):
-    settings = mirrors.kafka_settings(tables_cluster)
-    mirrors.create_topic(settings, "compressed", 1)
+@pytest.mark.parametrize("part", ["value", "header"])
+def test_compressed_records_are_read_in_small_steps(tables_cluster, tables_dir, part):
+    settings, topic = mirrors.kafka_settings(tables_cluster), f"compressed-{part}"
+    mirrors.create_topic(settings, topic, 1)
     producer, draw = Producer(settings | {"compression.type": "zstd", "enable.idempotence": True}), random.Random(1)
     for _ in range(800):  # 400 MB, which fit in 1 MiB when compressed.
-        producer.produce("compressed", draw.randbytes(1000) + bytes(500_000))
+        data = draw.randbytes(1000) + bytes(500_000)
+        producer.produce(topic, **({"value": data} if part == "value" else {"headers": [("h", data)]}))
     assert producer.flush(mirrors.WAIT_S) == 0
-    command = [sys.executable, "-c", READ_TOPIC, tables_dir, settings["bootstrap.servers"]]
+    command = [sys.executable, "-c", READ_TOPIC, tables_dir, settings["bootstrap.servers"], topic]
     records, growth_kib = map(int, subprocess.check_output(command).split())
     assert (records, growth_kib < 250_000) == (800, True), growth_kib
 
