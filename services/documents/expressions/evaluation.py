@@ -3,7 +3,7 @@
 import operator
 from collections.abc import Callable, Iterable
 from functools import partial
-from itertools import pairwise
+from itertools import chain, pairwise
 from typing import Any
 
 import msgspec
@@ -30,6 +30,7 @@ UPDATE_TOO_LARGE = "Item size to update has exceeded the maximum allowed size"
 SHORT_CONDITION_STEPS_MAX = 32
 """The length up to which a condition compares lists, maps and sets directly, without a `_ComparisonCache`."""
 _encode = msgspec.json.Encoder(order="deterministic").encode
+_EMPTY_LIST_BYTES = value_size({"L": []})
 _WRONG_TYPE = "An operand in the update expression has an incorrect data type"
 _MISSING = "The provided expression refers to an attribute that does not exist in the item"
 _INVALID_PATH = "The document path provided in the update expression is invalid for update"
@@ -86,8 +87,22 @@ def _content(value: Value | None, kind: str) -> Any:
     return value[kind]
 
 
+class _Concatenation:
+    """The elements of a `list_append` result. `_SizeBudget.admit` copies them into a list if they fit in an item."""
+
+    def __init__(self, *operands: "list[Value] | _Concatenation") -> None:
+        self.lists: list[list[Value]] = []
+        """The concatenated lists. Each belongs to the item or to the expression."""
+        for operand in operands:
+            self.lists += operand.lists if isinstance(operand, _Concatenation) else [operand]
+        self._length = sum(map(len, operands))
+
+    def __len__(self) -> int:
+        return self._length
+
+
 def _list_append(left: Value | None, right: Value | None) -> Value:
-    elements = _content(left, "L") + _content(right, "L")
+    elements = _Concatenation(_content(left, "L"), _content(right, "L"))
     if len(elements) > ITEM_BYTES_MAX:
         raise invalid(UPDATE_TOO_LARGE)
     return {"L": elements}
@@ -130,7 +145,8 @@ class _ComparisonCache:
     """Equality, `contains` and `size` for one evaluation of a long condition. They traverse each container only once.
 
     A condition can otherwise search a list of 100,000 elements hundreds of times. The keys are object IDs, which are
-    stable because every container belongs to the item or to the condition.
+    stable because every cached value belongs to the item or to the condition. Numbers are not cached, because `size`
+    creates temporary ones.
     """
 
     def __init__(self) -> None:
@@ -155,16 +171,20 @@ class _ComparisonCache:
     def _comparable(self, value: Value | None) -> object:
         if value is None or type(value[type_of(value)]) not in (list, dict):
             return value
-        if id(value) not in self._encoded:
-            self._encoded[id(value)] = _encode(value)
-        return self._encoded[id(value)]
+        return self._encode_once(value)
+
+    def _encode_once(self, data: Value | str) -> bytes:
+        if id(data) not in self._encoded:
+            self._encoded[id(data)] = _encode(data)
+        return self._encoded[id(data)]
 
     def _contains(self, whole: Value | None, part: Value | None) -> bool:
         if whole is None or part is None or (kind := type_of(whole)) not in ("L", type_of(part) + "S"):
             return _contains(whole, part)
         if id(whole) not in self._members:
             self._members[id(whole)] = set(map(_encode, whole[kind]))
-        return _encode(part if kind == "L" else part[kind[0]]) in self._members[id(whole)]
+        encode = _encode if "N" in part else self._encode_once
+        return encode(part if kind == "L" else part[kind[0]]) in self._members[id(whole)]
 
 
 def _run(program: Program, item: Item, operators: dict[str, Callable[..., Any]] = _OPERATORS) -> Any:
@@ -228,6 +248,37 @@ def _new_value(action: Action, item: Item) -> Value | None:
     return make_set(kind, members) if members else None
 
 
+class _SizeBudget:
+    """The size limit of the values that one update assigns.
+
+    A concatenation can repeat a large list hundreds of times. Each list is therefore measured once, and the limit is
+    checked after each list.
+    """
+
+    def __init__(self) -> None:
+        self._remaining_bytes = ITEM_BYTES_MAX
+        self._element_bytes: dict[int, int] = {}
+        """The size of each list without its overhead, by object ID."""
+
+    def admit(self, value: Value) -> Value:
+        """Counts a value, and returns it in canonical form. Raises RequestError if it exceeds the limit."""
+        if "L" not in value:
+            self._count(value_size(value))
+            return value
+        lists = _Concatenation(value["L"]).lists
+        self._count(_EMPTY_LIST_BYTES)
+        for elements in lists:
+            if id(elements) not in self._element_bytes:
+                self._element_bytes[id(elements)] = value_size({"L": elements}) - _EMPTY_LIST_BYTES
+            self._count(self._element_bytes[id(elements)])
+        return value if len(lists) == 1 else {"L": [*chain.from_iterable(lists)]}
+
+    def _count(self, size_bytes: int) -> None:
+        self._remaining_bytes -= size_bytes
+        if self._remaining_bytes < 0:
+            raise invalid(UPDATE_TOO_LARGE)
+
+
 def _parent(root: Value, path: Path, copied: set[Path]) -> Any:
     """Returns the container of the path's last element, and copies each container on the path at its first use."""
     container = root["M"]
@@ -244,16 +295,14 @@ def apply_update(actions: tuple[Action, ...], item: Item) -> Item:
     """Returns the updated item. All operands and list indexes refer to the item before the update."""
     assignments: list[tuple[Path, Value]] = []
     removals: list[Path] = []
-    assigned_bytes = 0
+    budget = _SizeBudget()
     for action in actions:
         path = action.path
         if ("M" if isinstance(path[-1], str) else "L") not in (resolve(item, path[:-1]) or ()):
             raise invalid(_INVALID_PATH)
         value = _new_value(action, item)
         if value is not None:
-            assigned_bytes += value_size(value)
-            if assigned_bytes > ITEM_BYTES_MAX:
-                raise invalid(UPDATE_TOO_LARGE)
+            value = budget.admit(value)
             if len(path) > 1 and len(path) - 1 + value_depth(value) > DEPTH_MAX:
                 raise invalid(TOO_DEEP)
             assignments.append((path, value))
