@@ -4,6 +4,7 @@ An exporter repeats the same points at every interval, so the series are cached.
 """
 
 from array import array
+from bisect import bisect_left
 from collections.abc import Hashable, Sequence
 from hashlib import blake2b
 from itertools import accumulate
@@ -151,13 +152,22 @@ def _find_series(point: Any, metric: Metric, *, has_sum: bool) -> PointSeries:
     reserved = (*identity, NAME_LABEL, STREAM_LABEL, *_BOUND_LABELS.get(metric.kind, ()))
     has_renamed_labels = rename_reserved(labels, reserved)
     labels = _fit_labels(labels | identity, metric.name, layout)
-    names = {end: metric.name + end for end, _ in layout}  # All buckets share one copy of the name.
-    series = tuple([make_labels({**labels, **extra, NAME_LABEL: names[end]}.items()) for end, extra in layout])
+    # All buckets share one sorted copy of the labels and the name.
+    shared = {end: make_labels({**labels, NAME_LABEL: metric.name + end}.items()) for end in dict(layout)}
+    series = tuple([_insert_labels(shared[end], extra) for end, extra in layout])
     stream = metric.stream(shape)
     if metric.is_delta and metric.kind == "histogram":
         stream = stream._replace(id=stable_hash(tuple(point.explicit_bounds)))
     owned = tuple([each for each, (_, extra) in zip(series, layout, strict=True) if not extra])
     return PointSeries(series, owned, stream, has_renamed_labels)
+
+
+def _insert_labels(labels: Labels, extra: dict[str, str]) -> Labels:
+    """Returns `labels` with additional ones, whose names it must not contain."""
+    for pair in make_labels(extra.items()):
+        position = bisect_left(labels, pair)
+        labels = (*labels[:position], pair, *labels[position:])
+    return labels
 
 
 def _fit_labels(labels: dict[str, str], name: str, layout: _Layout) -> dict[str, str]:

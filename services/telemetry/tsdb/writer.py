@@ -27,6 +27,8 @@ AHEAD_MS_MAX = 600_000
 PART_SAMPLES_MAX = 16_384
 PART_LABEL_BYTES = 256 << 10
 """The total label size of new series, in bytes, at which a write is split into another part."""
+LOOKUPS_PER_STEP = 128
+"""The number of series IDs that are looked up at once while a part is filled."""
 DESCRIPTION_CHARACTERS_MAX = 1024
 WRITE_DESCRIPTIONS_MAX = 1000
 """The maximum new metric metadata entries stored per write. Senders resend the rest in later writes."""
@@ -147,24 +149,24 @@ class SampleWriter:
         """Validates samples from index `start`. Returns a chunk of the valid ones, its size and the next index."""
         samples_max = PART_SAMPLES_MAX if batch.increment_ids is None else PART_INCREMENTS_MAX
         state, labels = self._machine.state, batch.labels[start : start + samples_max]
-        ids = look_up_series_ids(state, labels)
+        ids = np.zeros(len(labels), np.int64)
         is_valid, size = np.ones(len(labels), bool), 0
         errors: dict[Labels, tuple[str, str]] = {}
         # After a rejection the local state is current, so further new series need not go through the Raft log.
         is_limited = "series_limit" in result.rejected
-        for position in np.nonzero(ids == 0)[0].tolist():
+        for position in _find_new_series(state, labels, ids):
             series = labels[position]
-            if series not in errors:
+            if (error := errors.get(series)) is None:
                 if size >= PART_LABEL_BYTES:
                     labels, ids, is_valid = labels[:position], ids[:position], is_valid[:position]
                     break
                 reason = self.limits.error(state, metric_name(series)) if is_limited else ""
-                errors[series] = (
+                error = errors[series] = (
                     ("series_limit", reason) if reason else ("invalid_labels", label_validation_error(series))
                 )
-                size += _SAMPLE_BYTES if errors[series][1] else labels_size_bytes(series)
-            if errors[series][1]:
-                result.reject(*errors[series])
+                size += _SAMPLE_BYTES if error[1] else labels_size_bytes(series)
+            if error[1]:
+                result.reject(*error)
                 is_valid[position] = False
         span = slice(start, start + len(labels))
         times_ms = batch.times_ms[span]
@@ -250,6 +252,17 @@ def look_up_series_ids(state: TsdbState, labels: Sequence[Labels]) -> Column:
     """Returns the ID of each series, or 0 if it has none."""
     get = state.series.ids.get
     return np.array([get(series, 0) for series in labels], np.int64)
+
+
+def _find_new_series(state: TsdbState, labels: Sequence[Labels], ids: Column) -> Iterator[int]:
+    """Yields the positions of the series without an ID, and fills `ids` at least up to each of them.
+
+    The lookups proceed in steps, because a chunk of new series with large labels ends after less than 100 samples.
+    """
+    for start in range(0, len(labels), LOOKUPS_PER_STEP):
+        step = slice(start, start + LOOKUPS_PER_STEP)
+        ids[step] = found = look_up_series_ids(state, labels[step])
+        yield from (np.nonzero(found == 0)[0] + start).tolist()
 
 
 def _new_family_metadata(

@@ -10,6 +10,7 @@ from opentelemetry.proto.metrics.v1.metrics_pb2 import NumberDataPoint
 from services.telemetry.tsdb import otlp_series
 from services.telemetry.tsdb.otlp import OtlpConverter
 from services.telemetry.tsdb.otlp_series import Metric, Origin, PointTranslator, Scope
+from tests.unit.services.telemetry.tsdb.fakes import series
 from tests.unit.services.telemetry.tsdb.test_otlp import ExportMetricsServiceRequest, attributes, export, points
 
 
@@ -85,3 +86,19 @@ async def test_the_buckets_of_a_point_share_their_name() -> None:
     converter = OtlpConverter(PointTranslator(), has_delta_ids=True)
     batch = await converter.convert(export({"name": "h" * 3000, "histogram": histogram}))
     assert len({id(dict(labels)["__name__"]) for labels in batch.labels}) == 2
+
+
+async def test_the_labels_of_a_point_are_not_sorted_for_each_bucket(monkeypatch) -> None:
+    sizes, make_labels = list[int](), otlp_series.make_labels
+
+    def counting_make_labels(pairs: Any) -> Any:
+        sizes.append(len(pairs))
+        return make_labels(pairs)
+
+    monkeypatch.setattr(otlp_series, "make_labels", counting_make_labels)
+    labels = {f"{prefix}{each}": "v" for prefix in "Aaz" for each in range(10)}
+    histogram = points(count=0, attributes=attributes(labels), explicit_bounds=range(99), bucket_counts=[0] * 100)
+    converter = OtlpConverter(PointTranslator(), has_delta_ids=True)
+    batch = await converter.convert(export({"name": "h", "histogram": histogram}))
+    assert batch.labels[1:] == [series("h_bucket", le=str(bound), **labels) for bound in (*range(99), "+Inf")]
+    assert sum(sizes) < 2 * len(batch.labels)
