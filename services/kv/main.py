@@ -14,10 +14,10 @@ from cluster.service.replicated import TRANSFER_TIMEOUT_S, ReplicatedService
 from cluster.telemetry import Check
 from net.rpc.factories import RpcOptions
 from net.rpc.grpc.server.metrics import CallMetrics
-from net.rpc.in_process import InProcessServer
 from runtime.tasks import TaskScope
 from runtime.timers import aligned_delay_s
 from services.kv.api.http import APIS, HttpHandler, http_limits
+from services.kv.api.json_parts import GatewayServer
 from services.kv.api.peer import GrpcLessorClient
 from services.kv.backend.engines import DIRECTORY, DurableKvState, open_engine, open_state
 from services.kv.backend.relocation import StateRelocation
@@ -237,7 +237,7 @@ class KvService(ReplicatedService[KvConfig]):
         """Adds the client port: gRPC, and HTTP/1.1 for the JSON gateway and etcd's HTTP endpoints."""
         kv, process = self.config.kv, self.process
         request_bytes_max = kv.request_bytes_max + GRPC_OVERHEAD_BYTES
-        rpcs = InProcessServer(CallMetrics(process.grpc_metrics, process.runtime.clock))
+        rpcs = GatewayServer(CallMetrics(process.grpc_metrics, process.runtime.clock))
         if process.users is not None:
             from services.kv.auth.wiring import enforce_permissions  # Imported lazily: most clusters have no users.
 

@@ -18,8 +18,8 @@ from cluster.pb.etcd.v3electionpb import v3election_pb2
 from cluster.pb.etcd.v3lockpb import v3lock_pb2
 from cluster.telemetry.metrics_page import MetricsPage
 from net.http import HttpError, HttpLimits, Request, Response
-from net.rpc.in_process import InProcessServer
 from net.rpc.transcoding import Transcoder
+from services.kv.api.json_parts import GatewayServer, LargeResponse, stream_json
 from services.kv.api.request_context import RequestContext
 from services.kv.errors import RequestRejected
 
@@ -50,7 +50,7 @@ class HttpHandler:
     """Serves etcd's JSON gateway and its health, version and metrics endpoints."""
 
     def __init__(
-        self, calls: RequestContext, rpcs: InProcessServer, registry: CollectorRegistry, etcd_version: str
+        self, calls: RequestContext, rpcs: GatewayServer, registry: CollectorRegistry, etcd_version: str
     ) -> None:
         """Creates the handler. `rpcs` holds the member's servicers; methods without one return UNIMPLEMENTED."""
         self._calls = calls
@@ -83,6 +83,8 @@ class HttpHandler:
         if request.target.startswith("/v3/"):
             try:
                 return await self._gateway(request)
+            except LargeResponse as large:
+                return Response(200, stream_json(large.kind, large.serialized, self._calls.budget), JSON)
             except HttpError as error:
                 return Response(error.status, f"{error.message}\n".encode(), headers=(*error.headers, *_NO_SNIFF))
         page = self._pages.get(request.path)

@@ -37,6 +37,9 @@ EVENT_IS_DELETE = b"\x08\x01"
 EVENT_KV = b"\x12"
 EVENT_PREV_KV = b"\x1a"
 
+LENGTH_DELIMITED = 2
+"""The wire type of bytes and embedded messages, in the low three bits of a tag."""
+
 _VARINTS = [bytes([number]) for number in range(0x80)] + [
     bytes([number & 0x7F | 0x80, number >> 7]) for number in range(0x80, 0x4000)
 ]
@@ -49,6 +52,16 @@ def varint(number: int) -> bytes:
     if number < 0x4000:
         return _VARINTS[number]
     return _VARINT_STARTS[number & 0x3FFF] + varint(number >> 14)
+
+
+def read_varint(data: memoryview, start: int) -> tuple[int, int]:
+    """Returns the varint at `start` and the position after it."""
+    number = shift = 0
+    while (byte := data[start]) >= 0x80:
+        number |= (byte & 0x7F) << shift
+        shift += 7
+        start += 1
+    return number | byte << shift, start + 1
 
 
 def encode_field(tag: bytes, payload: bytes) -> bytes:

@@ -1,6 +1,7 @@
 """Tests the HTTP handler, called without a connection, on a member without consensus or disk."""
 
 import asyncio
+import base64
 import json
 from collections.abc import AsyncIterator
 from typing import Any
@@ -13,10 +14,12 @@ from prometheus_client import CollectorRegistry, Counter
 
 from cluster.pb.etcd.etcdserverpb import rpc_pb2
 from net.http import Headers, HttpError, Request, Response
-from net.rpc.in_process import InProcessServer
+from net.http.outbound import close_body
 from net.rpc.transcoding.encoding import descriptor_of
 from runtime.real import SystemClock, SystemRandomness
+from services.kv.api import json_parts
 from services.kv.api.http import HttpHandler, http_limits
+from services.kv.api.json_parts import GatewayServer
 from services.kv.config import KvSection
 from tests.local_kv import LocalNode
 
@@ -38,7 +41,7 @@ def http(node: LocalNode) -> HttpHandler:
 def handler(node: LocalNode) -> HttpHandler:
     registry = CollectorRegistry()
     Counter("asked", "A metric.", registry=registry).inc()
-    rpcs = InProcessServer()
+    rpcs = GatewayServer()
     node.node.add_client_servicers(rpcs)
     return HttpHandler(node.node.calls, rpcs, registry, "3.6.0")
 
@@ -214,3 +217,58 @@ def test_arbitrary_body_causes_no_internal_error() -> None:
             play()
         finally:
             runner.run(member.__aexit__(None, None, None))
+
+
+def in_base64(**fields: bytes) -> dict[str, object]:
+    return {name: base64.b64encode(value).decode() for name, value in fields.items()}
+
+
+async def read_chunks(response: Response) -> list[bytes]:
+    assert (response.status, response.content_type) == (200, "application/json")
+    assert not isinstance(response.body, bytes)
+    return [bytes(chunk) async for chunk in response.body]
+
+
+@pytest.mark.parametrize("part_bytes", [1, 40, 300, 10_000])
+async def test_a_response_in_parts_has_the_same_text(monkeypatch: pytest.MonkeyPatch, part_bytes: int) -> None:
+    keys, missing = in_base64(key=b"k", range_end=b"l"), in_base64(key=b"missing")
+    put = in_base64(key=b"k3", value=b"new") | {"prev_kv": True}
+    reads = [{"request_range": each} for each in (keys, missing, keys | {"limit": 2}, keys | {"keys_only": True})]
+    writes = [{"request_put": put}, {"request_delete_range": missing}, {"request_txn": {}}]
+    requests = [
+        *[("put", in_base64(key=b"k%d" % at, value=bytes(at * at))) for at in range(20)],
+        *[("range", each["request_range"]) for each in reads],
+        ("put", put),
+        ("txn", {"success": [*reads, {"request_txn": {"success": reads}}, *writes]}),
+        ("txn", {"compare": [missing | {"target": "VERSION", "version": 1}], "failure": reads}),
+        ("deleterange", keys | {"prev_kv": True}),
+        ("deleterange", keys),
+    ]
+
+    async def send_all() -> AsyncIterator[Response]:
+        async with LocalNode.start(clock=SystemClock(), random=SystemRandomness()) as node:
+            for method, body in requests:
+                yield await send_request(handler(node), "POST", f"/v3/kv/{method}", body)
+
+    whole = [response.body async for response in send_all()]
+    monkeypatch.setattr(json_parts, "WHOLE_RESPONSE_BYTES_MAX", 0)
+    monkeypatch.setattr(json_parts, "PART_BYTES", part_bytes)
+    assert [b"".join(await read_chunks(response)) async for response in send_all()] == whole
+
+
+async def test_a_large_response_is_sent_in_parts_within_the_budget(http: HttpHandler, node: LocalNode) -> None:
+    for key in range(20):
+        await node.kv.Put(rpc_pb2.PutRequest(key=b"k%d" % key, value=bytes(30_000)))
+    txn = {"success": [{"request_range": in_base64(key=b"k", range_end=b"l")}] * 5}
+    budget = node.node.calls.budget
+    chunks = await read_chunks(await send_request(http, "POST", "/v3/kv/txn", txn))
+    assert max(map(len, chunks)) < 3 * json_parts.PART_BYTES
+    assert [len(each["response_range"]["kvs"]) for each in json.loads(b"".join(chunks))["responses"]] == [20] * 5
+    assert budget.held == 0
+
+    abandoned = (await send_request(http, "POST", "/v3/kv/txn", txn)).body
+    assert not isinstance(abandoned, bytes)
+    await anext(abandoned)
+    assert budget.held > 5 * 20 * 30_000
+    await close_body(abandoned)
+    assert budget.held == 0

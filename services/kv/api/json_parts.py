@@ -1,0 +1,104 @@
+"""Sends large KV responses of the JSON gateway in parts.
+
+Converting a whole response would hold the parsed message, a document and the JSON text besides the serialized message,
+all outside the memory budget. The parts add up to the same text, because the servicer serializes each field in one
+piece and in the order of its declaration.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from typing import Any, cast
+
+from google.protobuf.descriptor import Descriptor, FieldDescriptor
+from google.protobuf.message_factory import GetMessageClass
+
+from cluster.pb.etcd.etcdserverpb import rpc_pb2
+from net.rpc.in_process import InProcessServer
+from net.rpc.in_process.context import InProcessContext
+from net.rpc.response_budget import ResponseBudget
+from net.rpc.transcoding.encoding import JsonEncoder, encode_json_line
+from services.kv.mvcc.wire import LENGTH_DELIMITED, read_varint
+
+WHOLE_RESPONSE_BYTES_MAX = 1024 * 1024
+"""The serialized size up to which a response is converted at once and has a Content-Length."""
+PART_BYTES = 64 * 1024
+"""The serialized bytes that are converted in one step, unless a single key or value is larger."""
+
+_KV = rpc_pb2.DESCRIPTOR.services_by_name["KV"]
+_RESPONSE_TYPES = {f"/{_KV.full_name}/{method.name}": method.output_type for method in _KV.methods}
+_encoder = JsonEncoder()
+
+
+class LargeResponse(Exception):
+    """A call succeeded, and its serialized response must be sent with `stream_json`."""
+
+    def __init__(self, kind: Descriptor, serialized: bytes) -> None:
+        self.kind = kind
+        self.serialized = serialized
+
+
+class GatewayServer(InProcessServer):
+    """The servicers of the JSON gateway. Raises LargeResponse, so that the transcoder does not convert the response."""
+
+    async def call_unary(self, path: str, request: object, **options: Any) -> tuple[object, InProcessContext]:
+        response, context = await super().call_unary(path, request, **options)
+        if isinstance(response, bytes) and len(response) > WHOLE_RESPONSE_BYTES_MAX and path in _RESPONSE_TYPES:
+            raise LargeResponse(_RESPONSE_TYPES[path], response)
+        return response, context
+
+
+async def stream_json(kind: Descriptor, serialized: bytes, budget: ResponseBudget) -> AsyncIterator[bytes]:
+    """Yields the JSON text of a message in chunks, and charges the message to the budget meanwhile."""
+    budget.charge(len(serialized))
+    try:
+        chunk = b""
+        for part in _encode_message(kind, memoryview(serialized)):
+            chunk += part
+            if len(chunk) >= PART_BYTES:
+                yield chunk
+                chunk = b""
+                await asyncio.sleep(0)  # Writing to a fast client never waits.
+        yield chunk
+    finally:
+        budget.release(len(serialized))
+
+
+def _encode_message(kind: Descriptor, serialized: memoryview) -> Iterator[bytes]:
+    yield b"{"
+    previous: FieldDescriptor | None = None
+    closing = b""
+    for number, run in _split_fields(serialized):
+        field = kind.fields_by_number[number]
+        if len(run) > PART_BYTES and field.message_type is not None:
+            _, start = read_varint(run, read_varint(run, 0)[1])
+            parts = _encode_message(field.message_type, run[start:])
+        else:
+            document = cast(dict[str, object], _encoder.to_document(GetMessageClass(kind).FromString(bytes(run))))
+            if not document:  # The field has its default value.
+                continue
+            text = encode_json_line(document[field.name])
+            parts = iter([text[1:-1] if field.is_repeated else text])
+        if previous is not None:
+            yield b"," if field is previous else closing + b","
+        if field is not previous:
+            opening, closing = (b"[", b"]") if field.is_repeated else (b"", b"")
+            yield b'"%b":%b' % (field.name.encode(), opening)
+        previous = field
+        yield from parts
+    yield closing + b"}"
+
+
+def _split_fields(serialized: memoryview) -> Iterator[tuple[int, memoryview]]:
+    """Yields each field's number and its serialized elements, in runs of at most `PART_BYTES` or of one element."""
+    run_tag = run_start = start = 0
+    while start < len(serialized):
+        tag, end = read_varint(serialized, start)
+        value, end = read_varint(serialized, end)  # KV responses have no fixed-width fields.
+        if tag & 7 == LENGTH_DELIMITED:
+            end += value
+        if start and (tag != run_tag or end - run_start > PART_BYTES):
+            yield run_tag >> 3, serialized[run_start:start]
+            run_start = start
+        run_tag, start = tag, end
+    if start:
+        yield run_tag >> 3, serialized[run_start:]
