@@ -1,14 +1,15 @@
 """Derives this replica's full-text indexes from the records.
 
-An index is committed only when it has reached the end of its shard's changes. At any earlier point it could lack a
-document whose only remaining change is later. A missing or damaged index opens with the watermark 0 and is rebuilt.
+An index advances its watermark only when it has reached the end of its shard's changes. At any earlier point it could
+lack a document whose only remaining change is later. A missing or damaged index opens with the watermark 0 and is
+rebuilt.
 
 The feeder's pass over all shards, once a second, also suspends unused indexes and detects that the node is idle.
 """
 
 import asyncio
 import logging
-from collections.abc import Iterator
+from collections import Counter
 from contextlib import suppress
 
 from cluster.jobs import job_item
@@ -17,13 +18,12 @@ from cluster.replica.shards import FixedShards, Shard
 from cluster.service.free_space import FreeSpaceMonitor
 from runtime import Runtime
 from runtime.failpoints import failpoint, register
-from runtime.search_index import Entry, RebuildRequired, SearchIndex, SearchIndexes, Snapshot
+from runtime.search_index import RebuildRequired, SearchIndex, SearchIndexes, Snapshot
 from runtime.tasks import wait_for_event
+from services.search.batch import Batch
 from services.search.catalog import Index
 from services.search.catalog_store import CatalogStore
 from services.search.local_shard import DIRECTORY, LocalShard
-from services.search.mapping.documents import Document, index_entries
-from services.search.mapping.mapping import Mapping
 from services.search.metrics import SearchMetrics
 from services.search.records import Change, DropShard, Header, PurgeTombstones, Records, group_of
 
@@ -54,18 +54,13 @@ COLLECT_INTERVAL_S = 5.0
 TOMBSTONE_RETENTION_S = 600.0
 BATCH_CHANGES_MAX = 2000
 BATCH_BYTES_MAX = 2 << 20
+COST_MAX = 8 << 20
+"""The excess cost (see `Batch`) at which a shard is flushed, and at which an index's turn in a pass ends."""
 THROTTLE_LAG = 50_000
 THROTTLE_S = 0.5
 
 BEFORE_COMMIT = register("search.before_commit")
 _log = logging.getLogger(__name__)
-
-
-def _entries(mapping: Mapping, change: Change) -> Iterator[Entry]:
-    """Converts a change when the index asks for it. Converting a whole batch first would overflow the CPU's cache."""
-    if change.source:
-        document = Document(change.id, change.source, change.sequence - 1, change.version, change.routing)
-        yield from index_entries(mapping, document)
 
 
 class Feeder:
@@ -90,6 +85,8 @@ class Feeder:
         self._free_space = free_space
         self._wake = asyncio.Event()
         self._idle = asyncio.Event()
+        self._pass_costs: Counter[int] = Counter()
+        """The excess cost of each index's batches in the current pass, by index ID."""
         self._activity: list[tuple[int, int]] = []
         self._active_s = self._released_s = self._now_s()
 
@@ -159,7 +156,9 @@ class Feeder:
             headers, is_busy = self.headers(), False
             self._metrics.indexes.set(len(catalog.indexes))
             self._metrics.documents.set(sum(header.documents for key, header in headers.items() if key in owners))
-            for shard in [*map(self.local, dict.fromkeys([*self.shards, *headers]))]:
+            self._pass_costs.clear()
+            shards = map(self.local, dict.fromkeys([*self.shards, *headers]))
+            for shard in sorted(shards, key=lambda each: each.costly_batch_s):  # Costly shards take turns, last.
                 with job_item("feeder", shard.directory):
                     try:
                         if shard.key in owners and shard.key in headers:
@@ -229,7 +228,7 @@ class Feeder:
             await self._indexes.remove(shard.directory)
         if shard.index is None:
             shard.index = await self._indexes.open(shard.directory)
-            shard.position = shard.deletions_applied = shard.index.snapshot.watermark
+            shard.position = shard.deletions_applied = shard.stored_watermark = shard.index.snapshot.watermark
             if shard.position:
                 shard.publish(shard.index.snapshot)
             elif not shard.must_rebuild:
@@ -241,6 +240,8 @@ class Feeder:
         """Writes one batch and commits if it was the last one. Returns whether more changes are waiting."""
         if self._now_s() - shard.failed_s < RETRY_PAUSE_S:
             return False
+        if self._pass_costs[entry.id] >= COST_MAX:
+            return True
         index = await self._open(shard)
         if shard.lacks_space:
             await index.update_estimate()
@@ -250,7 +251,7 @@ class Feeder:
             return False
         if shard.is_suspended:
             await shard.resume()
-            return True
+            return await self._feed(shard, entry)
         if not self.has_mapping(entry, header):
             return False
         if not shard.position:
@@ -259,9 +260,9 @@ class Feeder:
             shard.must_rebuild = True
             return True
         is_long = header.sequence - shard.position > BATCH_CHANGES_MAX
+        if is_long and not shard.is_buffering and self._count_buffering() >= WRITERS_MAX:
+            return False
         if not shard.is_dirty:
-            if is_long and sum(each.is_dirty for each in self.shards.values()) >= WRITERS_MAX:
-                return False
             if self._now_s() - shard.committed_s < COMMIT_INTERVAL_S and not shard.waiters and not is_long:
                 return False
             shard.dirtied_s = self._now_s()
@@ -270,21 +271,38 @@ class Feeder:
                 await self._close_writer(shard, index)
             return False
         changes = self.records(shard.key).changes(shard.key, shard.position, BATCH_CHANGES_MAX, BATCH_BYTES_MAX)
-        shard.has_writer = shard.is_dirty = True
-        mapping = await self._catalog.mapping(entry)
-        try:
-            await index.write(lambda: [(each.id, _entries(mapping, each)) for each in changes])
-        except RebuildRequired:
-            shard.position = 0
+        if not await self._write(shard, index, entry, changes):
             return True
-        self._metrics.indexed.inc(len(changes))
-        shard.position = changes[-1].sequence
         if not self.is_complete(shard, header):
+            if shard.buffered_cost >= COST_MAX:
+                await self._flush(shard, index)
             return True
         shard.is_deferred = self._may_defer_commit(shard, header)
         if not shard.is_deferred:
             await self._commit(shard, index)
         return False
+
+    async def _write(self, shard: LocalShard, index: SearchIndex, entry: Index, changes: list[Change]) -> bool:
+        """Writes the first changes, up to `COST_MAX`. Returns False if the index has discarded its contents instead."""
+        shard.has_writer = shard.is_dirty = True
+        shard.is_flushed = False
+        batch = Batch(await self._catalog.mapping(entry), changes, COST_MAX - shard.buffered_cost)
+        try:
+            await index.write(batch.convert)
+        except RebuildRequired:
+            shard.position = shard.stored_watermark = shard.buffered_cost = 0
+            return False
+        finally:
+            if batch.cost:
+                self._pass_costs[entry.id] += batch.cost
+                shard.costly_batch_s = self._now_s()
+        self._metrics.indexed.inc(batch.count)
+        shard.position = changes[batch.count - 1].sequence
+        shard.buffered_cost += batch.cost
+        return True
+
+    def _count_buffering(self) -> int:
+        return sum(each.is_buffering for each in self.shards.values())
 
     def _may_defer_commit(self, shard: LocalShard, header: Header) -> bool:
         """Returns whether a bulk load is running that nobody searches. Each commit adds a segment to merge later."""
@@ -292,10 +310,11 @@ class Feeder:
         return (
             shard.position - shard.watermark > BATCH_CHANGES_MAX
             and shard.watermark >= header.refreshed
+            and shard.buffered_cost < COST_MAX
             and not shard.waiters
             and now_s - shard.searched_s > SEARCH_IDLE_S
             and now_s - shard.dirtied_s < DEFERRED_COMMIT_S
-            and sum(each.is_dirty for each in self.shards.values()) < WRITERS_MAX
+            and self._count_buffering() < WRITERS_MAX
         )
 
     async def _commit(self, shard: LocalShard, index: SearchIndex) -> None:
@@ -304,8 +323,22 @@ class Feeder:
         failpoint(BEFORE_COMMIT)
         await index.commit(shard.position)
         shard.is_dirty = shard.is_deferred = False
-        shard.committed_s, shard.deletions_applied = self._now_s(), shard.position
+        shard.deletions_applied = shard.stored_watermark = shard.position
         shard.publish(index.snapshot)
+        await self._finish_commit(shard, index)
+
+    async def _flush(self, shard: LocalShard, index: SearchIndex) -> None:
+        """Commits with the previous watermark, and publishes nothing. After a restart, the changes are written again.
+
+        A write only queues documents for the writer's thread, and a commit is the only way to wait for that thread.
+        """
+        if self._has_space(shard):
+            await index.commit(shard.stored_watermark)
+            shard.is_flushed = True
+            await self._finish_commit(shard, index)
+
+    async def _finish_commit(self, shard: LocalShard, index: SearchIndex) -> None:
+        shard.committed_s, shard.buffered_cost = self._now_s(), 0
         if sum(each.has_writer for each in self.shards.values()) > WRITERS_MAX:
             await self._close_writer(shard, index)
 

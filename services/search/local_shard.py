@@ -22,8 +22,14 @@ class LocalShard:
     """The sequence number of the last change that was written, possibly without a commit."""
     deletions_applied: int = 0
     """The index contains no document that was deleted at or below this sequence number."""
+    stored_watermark: int = 0
+    """The watermark on disk. During a rebuild it is 0, and the snapshot has an earlier index's watermark."""
+    buffered_cost: int = 0
+    """The excess cost of the documents that were written since the last commit or flush."""
     has_writer: bool = False
     is_dirty: bool = False
+    is_flushed: bool = False
+    """Whether all changes of a dirty index are on disk, although they are not published."""
     is_deferred: bool = False
     """Whether a commit was postponed because a bulk load is running and nobody searches the shard."""
     is_suspended: bool = False
@@ -33,6 +39,8 @@ class LocalShard:
     waiters: int = 0
     dirtied_s: float = -inf
     committed_s: float = -inf
+    costly_batch_s: float = -inf
+    """The time of the last batch that had an excess cost."""
     searched_s: float = -inf
     verified_s: float = -inf
     failed_s: float = -inf
@@ -47,6 +55,11 @@ class LocalShard:
     def watermark(self) -> int:
         """The sequence number of the last searchable change."""
         return self.position if self.is_suspended else self.snapshot.watermark if self.snapshot else 0
+
+    @property
+    def is_buffering(self) -> bool:
+        """Whether the writer holds changes in memory."""
+        return self.is_dirty and not self.is_flushed
 
     def covers(self, sequence: int) -> bool:
         return self.snapshot is not None and self.snapshot.watermark >= sequence
@@ -80,7 +93,8 @@ class LocalShard:
         """Closes the index and discards its uncommitted changes. The published snapshot keeps serving."""
         async with self._resuming:
             index, self.index = self.index, None
-            self.has_writer = self.is_dirty = self.is_deferred = self.is_suspended = False
+            self.has_writer = self.is_dirty = self.is_deferred = self.is_suspended = self.is_flushed = False
+            self.buffered_cost = 0
         if index is not None:
             with suppress(OSError):
                 await index.close()

@@ -14,7 +14,7 @@ from net.http import parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime.sim import SwarmOptions, run
 from runtime.sim.search_index import SimulatedIndex, SimulatedIndexes
-from services.search import feeder
+from services.search import batch, feeder
 from services.search.records import group_of
 
 
@@ -275,7 +275,7 @@ def test_an_idle_node_releases_its_log_once_unless_a_member_needs_it():
         run_books(steps, nodes=3)
 
 
-@pytest.mark.parametrize(("owner", "name"), [(feeder, "index_entries"), (feeder.Feeder, "_detect_idleness")])
+@pytest.mark.parametrize(("owner", "name"), [(batch, "index_entries"), (feeder.Feeder, "_detect_idleness")])
 def test_feeder_reports_an_unexpected_error_and_loses_no_document(owner, name):
     async def steps(books):
         jobs = books.cluster.services["search-1"].process.jobs

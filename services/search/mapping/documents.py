@@ -1,5 +1,6 @@
 """Validation of documents, dynamic mapping, and conversion of documents to index entries."""
 
+from collections.abc import Callable
 from contextlib import suppress
 from operator import itemgetter
 from typing import Any
@@ -42,6 +43,8 @@ DEFINITIONS_BYTES_MAX = 16 << 20
 """The limit on the definitions that dynamic templates produce for a document. A whole mapping may have far less."""
 REBUILD_FACTOR = 2
 """The factor by which a stored document may exceed its limit under a later mapping before values are skipped."""
+ENTRY_COST, ANALYZED_COST_FACTOR = 128, 2
+"""The indexing cost of an entry and of a character of analyzed terms. A character of a value costs 1."""
 _NODE_BITS = 14
 _TERM = itemgetter(0)
 _SLASHED_DATE = "yyyy/MM/dd HH:mm:ss||yyyy/MM/dd||epoch_millis"
@@ -92,7 +95,7 @@ class _Parser(msgspec.Struct, gc=False):
     _lenient: bool
     _size_max: int
     _copies: bool = True
-    _size: int = 0
+    size: int = 0
     _analyzed_characters: int = 0
     _analyzed_size: int = 0
     _definitions_size: ResultSize | None = None
@@ -158,10 +161,10 @@ class _Parser(msgspec.Struct, gc=False):
 
     def _count_path(self, path: str, copies: int) -> bool:
         """Counts the copies of a long path. Returns whether the document is still within its limit."""
-        self._size += copies * max(0, len(path) - FREE_PATH_LENGTH)
-        if self._size > self._size_max:
+        self.size += copies * max(0, len(path) - FREE_PATH_LENGTH)
+        if self.size > self._size_max:
             self._reject_size()
-        return self._size <= self._size_max
+        return self.size <= self._size_max
 
     def _add(self, field: Field, value: Any, node: _Node, is_copy: bool) -> None:
         if isinstance(value, list):
@@ -174,10 +177,10 @@ class _Parser(msgspec.Struct, gc=False):
                 continue
             if type(own) is str and len(own) > each.ignore_above:
                 continue
-            self._size += VALUE_SIZE + len(own) if type(own) is str else VALUE_SIZE
+            self.size += VALUE_SIZE + len(own) if type(own) is str else VALUE_SIZE
             if len(each.name) > FREE_PATH_LENGTH and each.name not in node.values:
-                self._size += len(each.name) - FREE_PATH_LENGTH
-            if self._size > self._size_max:
+                self.size += len(each.name) - FREE_PATH_LENGTH
+            if self.size > self._size_max:
                 self._reject_size()
                 return
             try:
@@ -298,10 +301,24 @@ def _is_valid(mapping: Mapping, source: bytes) -> bool:
     return True
 
 
-def index_entries(mapping: Mapping, document: Document) -> list[Entry]:
-    """Converts a validated document. Values that a later mapping rejects are skipped, so a rebuild never fails."""
+def may_expand(mapping: Mapping) -> bool:
+    """Returns whether the cost of indexing a document can be many times its size."""
+    return mapping.has_nested or any(
+        len(field.multi_fields) > 1
+        or field.copy_to
+        or field.null_value is not None
+        or (field.analyzer is not None and not field.analyzer.is_standard)
+        for field in mapping.fields.values()
+    )
+
+
+def index_entries(mapping: Mapping, document: Document, add_cost: Callable[[int], None] | None = None) -> list[Entry]:
+    """Converts a validated document. Values that a later mapping rejects are skipped, so a rebuild never fails.
+
+    `add_cost` receives an estimate of the work of indexing the entries, in characters.
+    """
     size_max = REBUILD_FACTOR * _indexed_size_max(document.source)
-    nodes = _Parser(mapping, True, size_max).parse(_decode_source(document.source)).nodes
+    parser = _Parser(mapping, True, size_max).parse(_decode_source(document.source))
     root = document.seq_no << _NODE_BITS
     entries = []
     analyzed_size_left = REBUILD_FACTOR * ANALYZED_SIZE_MAX
@@ -313,7 +330,7 @@ def index_entries(mapping: Mapping, document: Document) -> list[Entry]:
             validity.append(_is_valid(mapping, document.source))
         return validity[0]
 
-    for node in nodes:
+    for node in parser.nodes:
         fields: dict[str, list[Any]] = {NODE: [root + node.number]}
         marks, sortable = [NESTED_MARK, f"path:{node.scope}"] if node.parent else [], {}
         for name, values in node.values.items():
@@ -349,6 +366,10 @@ def index_entries(mapping: Mapping, document: Document) -> list[Entry]:
             fields[ROOT], fields[PARENT] = [root], [root + node.parent.number]
             own_document = msgspec.structs.replace(document, source=msgspec.json.encode(node.source))
         entries.append(Entry(fields, _encode_stored(Stored(own_document, sortable, node.location))))
+    if add_cost is not None:
+        analyzed_size = REBUILD_FACTOR * ANALYZED_SIZE_MAX - analyzed_size_left
+        values_size = max(len(document.source), parser.size)
+        add_cost(values_size + ANALYZED_COST_FACTOR * analyzed_size + ENTRY_COST * len(entries))
     return entries
 
 

@@ -1,0 +1,44 @@
+"""Converts a shard's changes to index entries, and ends the batch early if its documents are costly to index."""
+
+from collections.abc import Iterable, Iterator
+
+from runtime.search_index import Entry
+from services.search.mapping.documents import Document, index_entries, may_expand
+from services.search.mapping.mapping import Mapping
+from services.search.records import Change
+
+ORDINARY_COST_MAX = 8 << 10
+"""The cost per document that is not counted, because batches and the writer's queue limit the number of documents."""
+
+
+class Batch:
+    """The changes for one `SearchIndex.write`. It includes at least the first change."""
+
+    def __init__(self, mapping: Mapping, changes: list[Change], cost_max: int) -> None:
+        self.count = 0
+        """The number of changes that the index has received."""
+        self.cost = 0
+        """The excess cost of those changes: the sum of each document's cost above `ORDINARY_COST_MAX`."""
+        self._mapping = mapping
+        self._changes = changes
+        self._cost_max = cost_max
+
+    def convert(self) -> Iterator[tuple[str, Iterable[Entry]]]:
+        """Yields each document's ID and entries."""
+        # The index deletes all IDs before it reads any entries, so only a batch that is converted first can end early.
+        # Other batches are converted on demand, because their entries would overflow the CPU's cache.
+        is_eager = may_expand(self._mapping)
+        for change in self._changes:
+            self.count += 1
+            yield change.id, list(self._entries(change)) if is_eager else self._entries(change)
+            if self.cost >= self._cost_max:
+                return
+
+    def _entries(self, change: Change) -> Iterator[Entry]:
+        if change.source:
+            document = Document(change.id, change.source, change.sequence - 1, change.version, change.routing)
+            yield from index_entries(self._mapping, document, self._add_cost)
+
+    def _add_cost(self, cost: int) -> None:
+        if cost > ORDINARY_COST_MAX:
+            self.cost += cost - ORDINARY_COST_MAX

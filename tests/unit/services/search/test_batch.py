@@ -1,0 +1,35 @@
+"""A batch ends early if its mapping makes small documents costly to index."""
+
+import json
+
+import pytest
+
+from services.search.batch import Batch
+from services.search.mapping.mapping import Mapping
+from services.search.records import FORMAT, Change
+
+NGRAMS = {"analysis": {"analyzer": {"ngrams": {"tokenizer": "ngram"}}}}
+COPIES = {f"copy{at}": {"type": "text"} for at in range(50)}
+
+
+@pytest.mark.parametrize(
+    ("definition", "value", "count"),
+    [
+        ({"type": "text"}, "word " * 400, 10),
+        ({"type": "text", "analyzer": "ngrams"}, "word " * 400, 1),
+        ({"type": "text", "fields": COPIES}, "word " * 400, 1),
+        ({"type": "text", "copy_to": [*COPIES]}, "word " * 400, 1),
+        ({"type": "keyword", "null_value": "x" * 200}, [None] * 400, 1),
+        ({"type": "nested"}, [{}] * 500, 1),
+    ],
+    ids=["plain", "analyzer", "fields", "copy_to", "null_value", "nested"],
+)
+def test_a_batch_ends_after_the_document_that_reaches_its_cost(definition, value, count):
+    mapping = Mapping(NGRAMS, {"properties": {"a": definition}})
+    if "copy_to" in definition:
+        mapping = mapping.merged({"properties": COPIES})
+    changes = [Change(FORMAT, str(at), 1, at + 1, None, json.dumps({"a": value}).encode()) for at in range(10)]
+    batch = Batch(mapping, changes, 30_000)
+    written = dict(batch.convert())  # As the index does, before it reads any entries.
+    assert all(list(entries) for entries in written.values())
+    assert len(written) == batch.count == count
