@@ -212,6 +212,10 @@ class Feeder:
         return all(each.leadership.leader and each.status.applied_index == each.status.last_index for each in replicas)
 
     async def _discard(self, shard: LocalShard) -> None:
+        if shard.index is not None and not shard.is_buffering:  # Buffered changes can look like a merge.
+            await self._close_writer(shard, shard.index)
+            if shard.has_writer:
+                return
         await shard.close()
         shard.snapshot = None
         await self._indexes.remove(shard.directory)

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -129,6 +130,21 @@ def test_a_deleted_index_is_not_fed(node, shards):
         assert not node.cluster.services["search-1"].feeder.shards
 
     node.run(steps, shards)
+
+
+def test_a_deleted_index_is_closed_only_after_its_merge(node, monkeypatch):
+    async def steps():
+        await node.load()
+        await node.call("DELETE", "/heavy")
+        await asyncio.sleep(3 * DOCUMENT_S)
+        close.assert_not_awaited()  # It would keep the feeder waiting for the merge.
+        is_merging.return_value = False
+        await asyncio.sleep(2)
+        assert not node.cluster.services["search-1"].feeder.shards
+
+    monkeypatch.setattr(SimulatedIndex, "is_merging", is_merging := AsyncMock(return_value=True))
+    monkeypatch.setattr(SimulatedIndex, "close", close := AsyncMock())
+    node.run(steps)
 
 
 def test_a_flush_publishes_nothing_and_a_crash_after_it_loses_no_document(node):
