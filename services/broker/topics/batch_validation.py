@@ -1,8 +1,8 @@
 """Validation of produced batches. A batch that consumers cannot decode would block them permanently, so it is rejected
 before it is acknowledged.
 
-Every batch's checksum, record count and header counts are verified. Only the first record is fully decoded, because a
-faulty encoder fails from the start. All records are decoded if the topic has rules for keys or timestamps.
+Every batch's checksum, record count, offset deltas and header counts are verified. Only the first record is fully
+decoded, because a faulty encoder fails from the start. All are decoded if the topic has rules for keys or timestamps.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from services.broker.wire.batch import (
 )
 from services.broker.wire.codec import Buffer, MalformedMessage
 from services.broker.wire.compression import BatchDecompressor, Compression, DecompressedTooLarge
-from services.broker.wire.records import HEADERS_MAX, RECORDS_MAX, decode_headers, iter_record_spans, skip_records
+from services.broker.wire.records import RECORDS_MAX, decode_headers, iter_record_spans, verify_produced_records
 
 DECODED_ITEMS_PER_YIELD = 2000
 """Number of records and headers to decode between yields to the event loop."""
@@ -94,7 +94,7 @@ async def _check_records(payload: bytes, header: BatchHeader, settings: TopicSet
         if first:
             await asyncio.sleep(0)
         count = min(COUNTED_RECORDS_PER_YIELD, header.record_count - first)
-        position = skip_records(payload, position, count, HEADERS_MAX)
+        position = verify_produced_records(payload, position, first, count)
     if position != len(payload):
         raise MalformedMessage(f"{len(payload) - position} trailing bytes after {header.record_count} records")
     # With inconsistent header timestamps, records would expire too early or be missed by time lookups.

@@ -227,10 +227,8 @@ def _encode_record(record: KafkaRecord, timestamp_delta: int, offset_delta: int)
     return _encode_varint(len(body)) + body
 
 
-def skip_records(payload: bytes, position: int, count: int, headers_max: int | None = None) -> int:
-    """Returns the position after `count` records. It reads only their lengths, and the header count of a record that is
-    long enough to exceed `headers_max`, which must be at least 4096. Raises MalformedMessage.
-    """
+def skip_records(payload: bytes, position: int, count: int) -> int:
+    """Returns the position after `count` records, reading only their lengths. Raises MalformedMessage."""
     lengths = 0
     try:
         for _ in repeat(None, count):
@@ -244,8 +242,6 @@ def skip_records(payload: bytes, position: int, count: int, headers_max: int | N
             else:
                 length, position = _decode_varint(payload, position)
                 twice = 2 * length
-                if headers_max and length > 2 * headers_max and (n := _count_headers(payload, position)) > headers_max:
-                    raise MalformedMessage(f"{n} headers in a record; the maximum is {headers_max}")
             if twice < ZIGZAG_LENGTH_MIN:
                 break
             lengths |= twice
@@ -256,6 +252,42 @@ def skip_records(payload: bytes, position: int, count: int, headers_max: int | N
     except IndexError as error:
         raise MalformedMessage(f"{len(payload)} bytes end before the last of the records") from error
     raise MalformedMessage("a record of an impossible length")
+
+
+def verify_produced_records(payload: bytes, position: int, first: int, count: int) -> int:
+    """Returns the position after `count` records, whose offset deltas must be consecutive from `first`.
+
+    It also verifies their lengths and header counts, but does not decode them. Raises MalformedMessage.
+    """
+    try:
+        for expected in range(2 * first, 2 * (first + count), 2):
+            # The length and both deltas usually take one or two bytes, so decode them inline.
+            twice = payload[position]
+            if twice < 0x80:
+                position += 1
+            elif (byte := payload[position + 1]) < 0x80:
+                twice += (byte << 7) - 0x80
+                position += 2
+            else:
+                length, position = _decode_varint(payload, position)
+                twice = 2 * length
+                if length > 2 * HEADERS_MAX and (headers := _count_headers(payload, position)) > HEADERS_MAX:
+                    raise MalformedMessage(f"{headers} headers in a record; the maximum is {HEADERS_MAX}")
+            if twice < ZIGZAG_LENGTH_MIN or twice & 1:
+                raise MalformedMessage("a record of an impossible length")
+            if payload[position + 1] < 0x80:
+                at = position + 2
+            else:
+                at = position + 3 if payload[position + 2] < 0x80 else _decode_varint(payload, position + 1)[1]
+            if (delta := payload[at]) >= 0x80:
+                byte = payload[at + 1]
+                delta = delta + (byte << 7) - 0x80 if byte < 0x80 else 2 * _decode_varint(payload, at)[0]
+            if delta != expected:
+                raise MalformedMessage(f"record {expected >> 1} has the offset delta {_decode_varint(payload, at)[0]}")
+            position += twice >> 1
+    except IndexError as error:
+        raise MalformedMessage(f"{len(payload)} bytes end before the last of the records") from error
+    return position
 
 
 def _count_headers(payload: bytes, position: int) -> int:

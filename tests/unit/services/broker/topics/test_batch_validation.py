@@ -16,7 +16,14 @@ from services.broker.topics.settings import TopicSettings
 from services.broker.wire.batch import parse_header_at
 from services.broker.wire.codec import MalformedMessage
 from services.broker.wire.compression import DECOMPRESSED_BYTES_MAX, Compression
-from services.broker.wire.records import HEADERS_MAX, KafkaRecord, build_batch, decode_batch, encode_batch
+from services.broker.wire.records import (
+    HEADERS_MAX,
+    KafkaRecord,
+    _encode_record,
+    build_batch,
+    decode_batch,
+    encode_batch,
+)
 
 NOW_MS = 1_700_000_000_000
 HOUR_MS = 3_600_000
@@ -169,3 +176,21 @@ async def test_decoding_yields_between_records_with_many_headers() -> None:
         await asyncio.sleep(0)
     assert validation.result() == data
     assert turns >= 10
+
+
+@pytest.mark.parametrize("timestamp_delta", [0, 64, -5, 1 << 40])
+@pytest.mark.parametrize(
+    ("number", "delta"), [(0, 1), (1, 0), (1, -2), (2, 50), (70, 6), (70, 134), (70, -71), (8200, 8), (8200, 16_392)]
+)
+async def test_offset_deltas_must_be_consecutive(timestamp_delta, number, delta) -> None:
+    record, deltas = KafkaRecord(None, b"v", NOW_MS), list(range(number + 2))
+    header = parse_header_at(batch(*[record] * len(deltas)))
+
+    def encode():
+        return build_batch(header, b"".join(_encode_record(record, timestamp_delta, each) for each in deltas))
+
+    assert await admit(encode()) == encode()
+    deltas[number] = delta
+    with pytest.raises(KafkaApiError, match=f"record {number} has the offset delta {delta}$") as rejected:
+        await admit(encode())
+    assert rejected.value.code == ErrorCode.INVALID_RECORD
