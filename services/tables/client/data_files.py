@@ -19,7 +19,7 @@ from pyiceberg.io.pyarrow import (
 from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
 from pyiceberg.table import Table
 from pyiceberg.typedef import Record
-from pyiceberg.types import DecimalType, StringType
+from pyiceberg.types import DecimalType, PrimitiveType, StringType
 from pyiceberg.utils.decimal import unscaled_to_decimal
 
 from runtime.real import SystemRandomness
@@ -44,9 +44,10 @@ def write_data_file(table: Table, spec_id: int, partition: Record, batches: Iter
     """Writes rows of one partition, which have the table's current schema. It holds one row group in memory."""
     location, schema = new_location(table, "data", ".parquet"), schema_to_pyarrow(table.schema())
     nan_counts: Counter[int] = Counter()
+    options = {"compression": "zstd", "store_decimal_as_integer": True, "write_statistics": _ordered_columns(schema)}
     try:
         with table.io.new_output(location).create(overwrite=True) as stream:
-            with pq.ParquetWriter(stream, schema, compression="zstd", store_decimal_as_integer=True) as writer:
+            with pq.ParquetWriter(stream, schema, **options) as writer:
                 for group in _row_groups(batches):
                     writer.write_table(pa.Table.from_batches(group), ROW_GROUP_ROWS)
                     for batch in group:
@@ -71,6 +72,17 @@ def discard_file(table: Table, location: str) -> None:
     """Deletes a file that this process wrote and never tried to commit. After a failure, it remains as an orphan."""
     with suppress(OSError):
         table.io.delete(location)
+
+
+def _ordered_columns(schema: pa.Schema) -> list[str]:
+    """Returns the paths of the Parquet columns whose values all readers order alike, and which can have statistics.
+
+    Iceberg's Java reader compares UUIDs as signed numbers, so the specification's bounds make it skip matching rows.
+    """
+    sink = pa.BufferOutputStream()
+    pq.write_metadata(schema, sink)
+    columns = pq.read_metadata(pa.BufferReader(sink.getvalue())).schema
+    return [column.path for column in columns if column.logical_type.type != "UUID"]
 
 
 def _row_groups(batches: Iterable[pa.RecordBatch]) -> Iterator[list[pa.RecordBatch]]:
@@ -132,14 +144,18 @@ def _bounds(column: StatisticsCollector, groups: list[pq.Statistics]) -> tuple[b
         return None
     kind = column.iceberg_type
     aggregate = StatsAggregator(kind, groups[0].physical_type, column.mode.length)
-    for raw in (each for group in groups for each in (group.min_raw, group.max_raw)):
-        value = raw.decode() if isinstance(kind, StringType) else raw
-        if isinstance(kind, DecimalType):
-            value = unscaled_to_decimal(raw if isinstance(raw, int) else int.from_bytes(raw, signed=True), kind.scale)
-        aggregate.update_min(value)
-        aggregate.update_max(value)
+    for group in groups:
+        # Parquet writes a minimum of zero as -0.0 and a maximum as 0.0. Python considers them equal, but Java does not.
+        aggregate.update_min(_decode_bound(kind, group.min_raw))
+        aggregate.update_max(_decode_bound(kind, group.max_raw))
     try:
         lower, upper = aggregate.min_as_bytes(), aggregate.max_as_bytes()
     except ValueError:  # Rounding up a truncated string can produce a surrogate, which has no UTF-8 encoding.
         return None
     return None if lower is None or upper is None else (lower, upper)
+
+
+def _decode_bound(kind: PrimitiveType, raw: Any) -> Any:
+    if isinstance(kind, DecimalType):
+        return unscaled_to_decimal(raw if isinstance(raw, int) else int.from_bytes(raw, signed=True), kind.scale)
+    return raw.decode() if isinstance(kind, StringType) else raw

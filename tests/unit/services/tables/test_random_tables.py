@@ -47,7 +47,8 @@ def check_statistics(model):
     ids = {number for batch in scan.read(task, ["id"]) for number in batch["id"].to_pylist()}
     for field in (each for each in fields if each.field_type.is_primitive):
         values = [row[field.name] for row in model.expected_rows() if row["id"] in ids]
-        assert task.file.null_value_counts[field.field_id] == values.count(None)
+        nulls = None if str(field.field_type) == "uuid" else values.count(None)  # UUID columns have no statistics.
+        assert task.file.null_value_counts.get(field.field_id) == nulls
         if field.field_id in task.file.lower_bounds:
             bounds = task.file.lower_bounds, task.file.upper_bounds
             lower, upper = (from_bytes(field.field_type, each[field.field_id]) for each in bounds)
