@@ -237,6 +237,8 @@ class SegmentReader:
                 if not at:
                     raise self.corruption_error(log, segment, position, "the last batch is cut short")
             position += at
+            if position < segment.size_bytes:
+                await asyncio.sleep(0)  # Reads from the page cache do not yield.
         if (position, checksum) != (segment.size_bytes, segment.sum):
             raise self.corruption_error(log, segment, 0, "these are not the batches that were appended")
         return index

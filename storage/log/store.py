@@ -111,6 +111,15 @@ class LogStore:
             except LogCorrupted as damage:
                 self._reader.corruptions[damage.path] = damage
 
+    async def verify_segment(self, name: str, segment: Segment) -> None:
+        """Verifies a segment that this or another replica has captured. Raises LogCorrupted and OSError."""
+        try:
+            await self._reader.scan(name, segment, check=True)
+        except LogCorrupted:
+            if name in self.logs:
+                await self.verify_log(name)
+            raise
+
     def create(self, name: str, options: LogOptions = LogOptions(), *, start: int = 0) -> Log:  # noqa: B008  # frozen
         """Creates an empty log. A name must never be reused, even after `drop`. Raises ValueError."""
         first = Segment(start, start)

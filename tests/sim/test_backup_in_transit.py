@@ -22,6 +22,7 @@ from services.deployment.catalogue import import_service_module
 from services.objects.simulation.client import KEY
 from services.search.operations.backup import CATALOG_GROUP, SearchBackup
 from services.search.operations.restore_check import SearchRestoreCheck
+from storage.log import LogStore
 from tests.sim.test_backup import back_up_wipe_and_restore, boot_idle_runtime
 
 READ_DELAY_S = 0.5
@@ -104,6 +105,21 @@ def test_the_hold_survives_the_restart_of_a_broker(monkeypatch):
 
     assert_passes(check_backup(monkeypatch, "broker", ["broker"], restart_a_broker))
     assert not victims
+
+
+def test_a_damaged_segment_is_backed_up_from_another_broker(monkeypatch):
+    read_segment, damaged = LogStore.read_segment, set()
+
+    async def damage_the_first_copy(store, log, segment, *span):
+        if log not in damaged:
+            await read_segment(store, log, segment, *span)  # It writes the buffered batches.
+            await store._files.write(store._reader.path(log, segment), [b"\xff"], segment.size_bytes - 1, 1)
+            damaged.add(log)
+        return await read_segment(store, log, segment, *span)
+
+    monkeypatch.setattr(LogStore, "read_segment", damage_the_first_copy)
+    assert_passes(check_backup(monkeypatch, "broker", ["broker"]))
+    assert damaged
 
 
 def test_a_backup_fails_if_brokers_ignore_the_hold(monkeypatch, brokers_ignore_the_hold):

@@ -122,6 +122,9 @@ async def _read_batches(disk: Disk, log: str, segment: Segment) -> AsyncGenerato
             end = 0
             for header, start in iter_batches(data):
                 end = start + header.size
+                # A rewritten batch gets a new checksum, which would hide the damage.
+                if google_crc32c.value(bytes(data[start + CRC_START : end])) != header.crc:
+                    raise DamagedSegment(f"{path}: the batch at {position + start} fails its checksum")
                 checksum = google_crc32c.extend(checksum, bytes(data[start : start + HEADER_BYTES]))
                 yield header, data[start:end]
             if not end:

@@ -86,7 +86,8 @@ class BrokerBackup(ServiceBackup):
             return
 
         async def read(member: PeerReplicaHost) -> None:
-            request = pb.ReadSegmentRequest(group=group, log=log, segment=msgspec.msgpack.encode(segment))
+            encoded = msgspec.msgpack.encode(segment)
+            request = pb.ReadSegmentRequest(group=group, log=log, segment=encoded, verify=True)
             call = SegmentsStub(member.channel).Read(request)
             try:
                 await backup.add_file(name, _stream_chunks(call))

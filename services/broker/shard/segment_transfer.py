@@ -97,6 +97,10 @@ class SegmentServer(SegmentsServicer):
                     raise FileNotFoundError(f"{request.log} ends at {position}")
                 yield pb.SegmentPiece(data=chunk)
                 position += len(chunk)
+            if request.verify:
+                await disk.store.verify_segment(request.log, segment)
+        except LogCorrupted as error:
+            await context.abort(grpc.StatusCode.DATA_LOSS, str(error))
         except FileNotFoundError as error:
             await context.abort(grpc.StatusCode.NOT_FOUND, str(error))
         except SegmentNotLocal as error:

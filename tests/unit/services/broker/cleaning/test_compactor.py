@@ -282,12 +282,13 @@ async def test_compaction_on_real_disk_produces_same_files(tmp_path: Path) -> No
     await store.close()
 
 
-def test_corrupt_offset_is_detected_before_compaction() -> None:
+@pytest.mark.parametrize("position", [2, 68], ids=["offset", "record"])
+def test_damage_is_detected_before_compaction(position) -> None:
     async def main() -> None:
         replica = await filled_replica()
         before = replica.partition.log.capture_state()
         path = next(path for path in replica.disk.paths() if path.endswith(".data"))
-        replica.disk.flip_bit(path, 8 * 2)
+        replica.disk.flip_bit(path, 8 * position)
         compacting = asyncio.create_task(replica.compactor.run())
         await asyncio.sleep(1)
         assert replica.partition.log.capture_state() == before
