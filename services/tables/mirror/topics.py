@@ -38,6 +38,7 @@ _CONSUMER_SETTINGS = {
     "enable.partition.eof": True,
     "auto.offset.reset": "error",
     "isolation.level": "read_committed",
+    "check.crcs": True,  # Brokers verify only the first batches of a fetch.
     "fetch.max.bytes": FETCH_BYTES_MAX,
     "max.partition.fetch.bytes": FETCH_BYTES_MAX,
     "message.max.bytes": FETCH_BYTES_MAX,  # The client library rejects a higher value. A larger batch is still fetched.
@@ -143,11 +144,12 @@ class TopicReader:
 
     def _read_steps(self, consumer: Consumer, state: TopicState, offsets: dict[int, int]) -> Iterator[list[Message]]:
         self._progress_s = self._clock.monotonic_s()
+        first = dict(offsets)
         while lag(offsets, state.latest):
             if self._clock.monotonic_s() - self._progress_s >= STALL_S_MAX:
                 self._stalled_topics.add(state.id)
                 return
-            self._position, records = None, []
+            self._position, records, is_damaged = None, [], False
             for message in _consume_step(consumer):
                 partition: Any = message.partition()
                 offset: Any = message.offset()
@@ -157,12 +159,16 @@ class TopicReader:
                         records.append(message)
                 elif error.code() == KafkaError._PARTITION_EOF:
                     offsets[partition] = max(offsets[partition], offset)
+                elif is_damaged := (error.code() == KafkaError._BAD_MSG and offsets != first):
+                    break  # The next read starts at the damaged batch, so the broker verifies and repairs it.
                 else:
                     raise KafkaException(error)
-            self._position = (state.id, dict(offsets))
+            self._position = None if is_damaged else (state.id, dict(offsets))
             if records:
                 yield records
                 self._progress_s = self._clock.monotonic_s()
+            if is_damaged:
+                return
 
     def close_consumer(self) -> None:
         if self._consumer is not None:
