@@ -16,6 +16,7 @@ from pyiceberg.io import FileIO
 from pyiceberg.io.pyarrow import expression_to_pyarrow
 from pyiceberg.manifest import DataFile, FileFormat
 from pyiceberg.schema import Schema
+from pyiceberg.schema import index_by_id as index_fields
 from pyiceberg.table.deletion_vector import deletion_vectors_from_puffin_file
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.table.puffin import PuffinFile
@@ -24,11 +25,15 @@ from pyiceberg.types import NestedField
 
 from services.tables.client.errors import UnsupportedTableError
 from services.tables.client.projection import Projection, index_by_id
+from services.tables.client.value_sizes import repeated_bytes_max
 
 ALL_ROWS = AlwaysTrue()
 BATCH_ROWS = 65_536
 BATCH_BYTES = 16 << 20
 """The uncompressed size of a batch of large rows, according to the mean size in their row group."""
+REPEATED_BYTES_MAX = 128 << 20
+"""The decoded size of a batch if each row has the longest of the values that the file or the table stores only once."""
+ORC_BATCH_ROWS = 1024
 
 
 class ReadCounts(Struct, kw_only=True):
@@ -58,11 +63,15 @@ class FileReader:
             if isinstance(field.transform, IdentityTransform)
         }
         projection = Projection(schema, self._mapping, partition_values)
+        constants = [*partition_values.values(), *(each.initial_default for each in index_fields(schema).values())]
+        constant_bytes = sum(len(each) for each in constants if isinstance(each, str | bytes))
+        rows_max = max(1, min(BATCH_ROWS, REPEATED_BYTES_MAX // max(1, constant_bytes)))
         with self._open(file) as stream:
             if file.file_format == FileFormat.PARQUET:
-                batches = self._read_parquet(stream, schema, row_filter, counts or ReadCounts())
+                batches = self._read_parquet(stream, schema, row_filter, counts or ReadCounts(), rows_max)
             else:
-                batches = _number(ds.OrcFileFormat().make_fragment(stream).to_batches(), 0)
+                fragment = ds.OrcFileFormat().make_fragment(stream)
+                batches = _number(fragment.to_batches(batch_size=min(rows_max, ORC_BATCH_ROWS)), 0)
             for position, batch in batches:
                 yield position, projection.apply(batch)
 
@@ -99,7 +108,7 @@ class FileReader:
             raise UnsupportedTableError(f"cannot read {file.file_path}: {error}") from error
 
     def _read_parquet(
-        self, stream: Any, schema: Schema, row_filter: BooleanExpression, counts: ReadCounts
+        self, stream: Any, schema: Schema, row_filter: BooleanExpression, counts: ReadCounts, rows_max: int
     ) -> Iterator[tuple[int, pa.RecordBatch]]:
         # Arrow's default unit for INT96 timestamps is the nanosecond, which overflows outside the years 1677 to 2262.
         file = pq.ParquetFile(stream, pre_buffer=True, coerce_int96_timestamp_unit="us")
@@ -123,7 +132,9 @@ class FileReader:
         first_rows = [0, *accumulate(group.num_rows for group in groups)]
         for index in selected:
             size = sum(groups[index].column(leaf).total_uncompressed_size for leaf in leaves)
-            rows = max(1, min(BATCH_ROWS, BATCH_BYTES * groups[index].num_rows // max(1, size)))
+            repeated = sum(repeated_bytes_max(stream, file.metadata, index, leaf) for leaf in leaves)
+            share = min(BATCH_BYTES / max(1, size), REPEATED_BYTES_MAX / max(1, repeated))
+            rows = max(1, min(rows_max, int(share * groups[index].num_rows)))
             batches = file.reader.iter_batches(rows, [index], column_indices=leaves, use_threads=False)
             yield from _number(batches, first_rows[index])
 
