@@ -165,3 +165,21 @@ def test_a_flush_publishes_nothing_and_a_crash_after_it_loses_no_document(node):
         assert (await node.count("heavy", "?q=text:old"), await node.count("heavy")) == (0, DOCUMENTS)
 
     node.run(steps)
+
+
+def test_a_crash_after_a_flush_does_not_end_a_rebuild(node):
+    async def steps():
+        await node.load()
+        await asyncio.sleep(2 * DOCUMENTS * DOCUMENT_S)
+        (shard,) = node.cluster.services["search-1"].feeder.shards.values()
+        shard.must_rebuild = True
+        await asyncio.sleep(3 * DOCUMENT_S)
+        assert DOCUMENTS < sum(node.commits) < 2 * DOCUMENTS
+        for directory in ("", DIRECTORY):
+            await node.cluster.members[0].disk.sync_directory(directory)
+        node.cluster.members[0].crash()
+        node.cluster.boot(node.cluster.members[0])
+        await asyncio.sleep(2 * DOCUMENTS * DOCUMENT_S)
+        assert await node.count("heavy") == DOCUMENTS
+
+    node.run(steps)
