@@ -6,10 +6,11 @@ import struct
 from pyiceberg.avro.decoder import BinaryDecoder
 from pyiceberg.avro.reader import DoubleReader
 from pyiceberg.io import FileIO
-from pyiceberg.manifest import DataFile, ManifestEntry, ManifestFile
+from pyiceberg.manifest import DataFile, ManifestEntry, ManifestFile, read_manifest_list
 from pyiceberg.partitioning import PartitionSpec
 from pyiceberg.schema import Schema
 from pyiceberg.table.metadata import TableMetadata
+from pyiceberg.table.snapshots import Snapshot
 from pyiceberg.transforms import UnknownTransform, VoidTransform
 from pyiceberg.typedef import Record
 from pyiceberg.types import IntegerType, NestedField, StructType
@@ -23,6 +24,14 @@ def _read_double(_: DoubleReader, decoder: BinaryDecoder) -> float:
 
 # pyiceberg's compiled decoder rounds a double to 32 bits, which changes partition values. It cannot be configured.
 DoubleReader.read = _read_double  # type: ignore[method-assign, assignment]
+
+
+def read_manifests(snapshot: Snapshot | None, io: FileIO) -> list[ManifestFile]:
+    """Returns the entries of a snapshot's manifest list.
+
+    `Snapshot.manifests` caches entries by path for the whole process, so one table's list could change another's.
+    """
+    return list(read_manifest_list(io.new_input(snapshot.manifest_list))) if snapshot else []
 
 
 def read_entries(manifest: ManifestFile, io: FileIO) -> list[ManifestEntry]:

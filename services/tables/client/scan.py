@@ -19,7 +19,7 @@ from pyiceberg.transforms import VoidTransform
 
 from services.tables.client.errors import UnsupportedTableError
 from services.tables.client.file_reader import ALL_ROWS, FileReader, ReadCounts
-from services.tables.client.manifests import read_entries, unify_nans
+from services.tables.client.manifests import read_entries, read_manifests, unify_nans
 
 
 class Scan:
@@ -34,7 +34,7 @@ class Scan:
         self.position_deletes: list[DataFile] = []
         """All position delete files of the snapshot, including those that apply to none of the tasks."""
         snapshot, specs = metadata.current_snapshot(), metadata.specs()
-        manifests = snapshot.manifests(io) if snapshot else []
+        manifests = read_manifests(snapshot, io)
         # These are not pruned with the filter, because only the key columns of an equality delete are meaningful.
         for manifest in manifests:
             for entry in read_entries(manifest, io) if manifest.content == ManifestContent.DELETES else ():

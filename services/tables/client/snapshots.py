@@ -23,7 +23,7 @@ from pyiceberg.table.update import AddSnapshotUpdate, AssertRefSnapshotId, Asser
 from pyiceberg.typedef import EMPTY_DICT
 
 from services.tables.client.data_files import is_own_file, new_location
-from services.tables.client.manifests import read_entries, resolve_spec
+from services.tables.client.manifests import read_entries, read_manifests, resolve_spec
 
 COMMIT_ATTEMPTS_MAX = 5
 SMALL_MANIFEST_BYTES = 256 << 10
@@ -84,7 +84,7 @@ def _write_manifests(
 ) -> list[ManifestFile]:
     """Returns the manifests of the new snapshot: one new manifest per partition spec, and the unchanged ones."""
     parent = table.current_snapshot()
-    previous = parent.manifests(table.io) if parent else []
+    previous = read_manifests(parent, table.io)
     small = {each for each in previous if each.manifest_length < SMALL_MANIFEST_BYTES}
     small = {each for each in small if is_own_file(table, each.manifest_path)}  # As in compaction.
     merged = small if replaced or len(small) >= SMALL_MANIFESTS_MAX else set()

@@ -11,7 +11,7 @@ from pyiceberg.table import Table
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.transforms import IdentityTransform
 
-from services.tables.client.manifests import resolve_spec
+from services.tables.client.manifests import read_manifests, resolve_spec
 
 BOUND_CHARACTERS_MAX = 40
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -20,7 +20,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 def describe_table(table: Table, metadata: TableMetadata) -> dict[str, Any]:
     """Returns a JSON object that describes the current snapshot of `metadata`. Snapshots are listed newest first."""
     schema, snapshot = metadata.schema(), metadata.current_snapshot()
-    manifests = snapshot.manifests(table.io) if snapshot else []
+    manifests = read_manifests(snapshot, table.io)
     files = [entry.data_file for manifest in manifests for entry in manifest.fetch_manifest_entry(table.io)]
     data_files = [file for file in files if file.content == DataFileContent.DATA]
     specs = {spec_id: resolve_spec(metadata, spec_id) for spec_id in {file.spec_id for file in files}}

@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 from pyiceberg.exceptions import CommitFailedException
+from pyiceberg.manifest import read_manifest_list, write_manifest_list
 from pyiceberg.types import StringType
 
 from services.tables.client.errors import UnsupportedTableError
@@ -200,3 +201,21 @@ def test_nothing_is_deleted_while_another_table_is_unreadable_or_gc_is_off(catal
     table.transaction().set_properties({"gc.enabled": "false"}).commit_transaction()
     maintain(table, catalog.io, catalog.metadata_locations, later_ms + DELETE_DELAY_MS)
     assert orphan.exists()
+
+
+def test_another_table_cannot_change_the_entry_of_a_manifest(catalog, table):
+    def entries(of):
+        return list(read_manifest_list(of.io.new_input(of.current_snapshot().manifest_list)))
+
+    other = catalog.create_table("db.other")
+    append(table, 1), append(other, 2)
+    (entry,), snapshot = entries(table), other.current_snapshot()
+    entry[10] = 99
+    assert entry.added_rows_count == 99
+    with write_manifest_list(
+        2, other.io.new_output(snapshot.manifest_list), snapshot.snapshot_id, None, 1, "null"
+    ) as out:
+        out.add_manifests([entry])
+    Scan(other.metadata, other.io)
+    append(other, 3), append(table, 4)
+    assert [each.added_rows_count for each in entries(table)] == [1, 1]
