@@ -22,7 +22,8 @@ from services.tables.client.connection import Connection
 REQUEST_TIMEOUT_S = 5.0
 STALL_S_MAX = 5.0
 """The time without progress after which a read ends, so that an unavailable partition does not block the others."""
-POLL_RECORDS, POLL_S = 128, 0.05
+POLL_RECORDS, POLL_S = 16, 0.05
+"""A poll is decoded before its size is known, and a record with the most headers takes 25 MB."""
 STEP_RECORDS, STEP_BYTES = 5000, 16 << 20
 """The size at which `read` yields. The limits of the client library apply to compressed bytes."""
 HEADER_BYTES = 200

@@ -14,16 +14,21 @@ from services.tables.mirror.topics import POLL_RECORDS, STEP_RECORDS, _consume_s
     ("fields", "count_min"),
     [
         ({"value": b"x"}, STEP_RECORDS),
-        ({"value": bytes(1 << 20)}, 1),
-        ({"key": bytes(1 << 20)}, 1),
-        ({"headers": [("h", bytes(1 << 20))]}, 1),
-        ({"headers": [("", b"")] * 1000}, 1),
+        ({"value": bytes(1 << 20)}, 16),
+        ({"key": bytes(1 << 20)}, 16),
+        ({"headers": [("h", bytes(1 << 20))]}, 16),
+        ({"headers": [("", b"")] * 1000}, 84),
     ],
 )
 def test_step_ends_at_a_count_or_a_size(fields, count_min):
     message = Message(**fields)
     consumer = SimpleNamespace(consume=lambda count, timeout_s: [message] * count)
     assert count_min <= len(_consume_step(consumer)) < count_min + POLL_RECORDS
+
+
+def test_a_step_has_few_records_with_the_most_headers():
+    message = Message(headers=[("", b"")] * 100_000)
+    assert len(_consume_step(SimpleNamespace(consume=lambda count, timeout_s: [message] * count))) <= 16
 
 
 def test_a_read_ends_before_a_damaged_batch(monkeypatch):
