@@ -64,11 +64,6 @@ class SparseIndex:
         """Returns the offset from which to scan for the first batch with a timestamp at or after `timestamp_ms`."""
         return self.offsets[max(0, bisect_left(self.timestamps, timestamp_ms) - 1)]
 
-    def last_batch_boundary(self, position_max: int, offset_max: int) -> int:
-        """Returns the file position of the last indexed batch at or before `position_max` and `offset_max`."""
-        found = min(bisect_right(self.positions, position_max), bisect_right(self.offsets, offset_max))
-        return self.positions[max(0, found - 1)]
-
     def encode(self, extent: SegmentExtent) -> bytes:
         """Encodes the index file, omitting entries at or beyond `extent.size_bytes` in the segment."""
         count = bisect_left(self.positions, extent.size_bytes)

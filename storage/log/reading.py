@@ -4,6 +4,7 @@ import asyncio
 import errno
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
+from itertools import count
 
 import google_crc32c
 
@@ -16,10 +17,8 @@ from storage.log.segment import EMPTY_EXTENT, Segment, SegmentExtent
 from storage.open_files import FilePool
 
 SCAN_BYTES = 512 << 10
-BATCHES_CHECKED_MAX = 64
-"""Maximum batches per read whose checksums are verified, which covers all unless they are small. Later batches are
-returned unverified.
-"""
+BATCHES_PER_YIELD = 512
+"""Batches to verify between yields to the event loop."""
 
 BEFORE_INDEX = register("log.before_index")
 
@@ -81,6 +80,8 @@ class SegmentReader:
             # leaves gaps.
             if head is None or head.first_offset < expected or (head.first_offset > expected and not segment.revision):
                 raise self.corruption_error(log, segment, position + at, f"there is no batch with offset {expected}")
+            if segment.revision and head.last_offset >= segment.end:
+                raise self.corruption_error(log, segment, position + at, "a batch is beyond the segment's end")
             return head
 
         while True:
@@ -105,7 +106,7 @@ class SegmentReader:
                 raise self.corruption_error(log, segment, position, "a batch is cut short")
         start = at
         stop = min(len(data), start + max(bytes_max, head.size_bytes))
-        for _ in range(BATCHES_CHECKED_MAX):
+        for number in count(1):
             if head.last_offset >= before or at + head.size_bytes > stop:
                 break
             if not self.framing.is_intact(data, at, head.size_bytes):
@@ -117,9 +118,16 @@ class SegmentReader:
             if at + self.framing.header_bytes > stop:
                 break
             head = parse_current_header()
-        else:
-            at = max(at, index.last_batch_boundary(position + stop, before) - position)
-        return memoryview(data)[start:at]
+            if not number % BATCHES_PER_YIELD:
+                await asyncio.sleep(0)
+        found = memoryview(data)[start:at]
+        if segment.revision and position + at < written:
+            # After a gap, only the next batch shows whether the last one's first offset is too high.
+            if at + self.framing.header_bytes > len(data):
+                position, at = position + at, 0
+                data = await self._read_bytes(log, segment, position, self.framing.header_bytes)
+            parse_current_header()
+        return found
 
     async def get_index(self, log: str, segment: Segment) -> SparseIndex:
         """Returns the index of a fully written segment. Raises LogCorrupted and OSError."""

@@ -56,7 +56,7 @@ from services.broker.queues.records import (
     SendOptions,
 )
 from services.broker.shard.shard import DataShard
-from services.broker.wire.batch import ChecksumMismatch, iter_batches
+from services.broker.wire.batch import iter_batches
 from services.broker.wire.records import KafkaRecord, decode_selected_records, encode_batch
 from storage.log import LogCorrupted, OffsetOutOfRange
 
@@ -416,13 +416,7 @@ async def _read_records(
             continue
         for header, start in iter_batches(data):
             if not wanted.isdisjoint(range(header.base_offset, header.base_offset + header.last_offset_delta + 1)):
-                try:
-                    batch = memoryview(data)[start : start + header.size]
-                    records = list(decode_selected_records(batch, wanted, first, last))
-                except ChecksumMismatch:
-                    # The log verifies only the first batches of a read. This read records the damage and raises.
-                    await log.read(header.base_offset, 1, log.end)
-                    raise
+                records = decode_selected_records(memoryview(data)[start : start + header.size], wanted, first, last)
                 found.update((record.offset, record) for record in records)
                 enough_bytes -= header.size
     return found

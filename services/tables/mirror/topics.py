@@ -39,7 +39,7 @@ _CONSUMER_SETTINGS = {
     "enable.partition.eof": True,
     "auto.offset.reset": "error",
     "isolation.level": "read_committed",
-    "check.crcs": True,  # Brokers verify only the first batches of a fetch.
+    "check.crcs": True,  # Brokers of earlier releases verify only the first batches of a fetch.
     "fetch.max.bytes": FETCH_BYTES_MAX,
     "max.partition.fetch.bytes": FETCH_BYTES_MAX,
     "message.max.bytes": FETCH_BYTES_MAX,  # The client library rejects a higher value. A larger batch is still fetched.

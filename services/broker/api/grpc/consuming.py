@@ -139,8 +139,6 @@ async def _decode_records(
                 items = 0
                 await asyncio.sleep(0)
     except ChecksumMismatch as error:
-        # The log verifies only the first batches of a read. Reading from this one records the damage for repair.
-        await partition.log.read(header.base_offset, 1, partition.log.end)
         raise GrpcStatusError(StatusCode.UNAVAILABLE, f"offset {header.base_offset}: {error}") from error
     except MalformedMessage as error:
         last = header.base_offset + header.last_offset_delta

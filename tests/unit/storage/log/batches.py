@@ -72,7 +72,7 @@ def small_limits() -> AbstractContextManager[object]:
         (index, "INTERVAL_BYTES", 400),
         (reading, "INTERVAL_BYTES", 400),
         (reading, "SCAN_BYTES", 700),
-        (reading, "BATCHES_CHECKED_MAX", 3),
+        (reading, "BATCHES_PER_YIELD", 3),
         (writer, "WRITE_BYTES_MAX", 600),
         (writer, "YIELD_BYTES", 300),
         (open_files, "WRITE_NOW_BYTES_MAX", 250),

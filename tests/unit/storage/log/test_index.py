@@ -49,9 +49,6 @@ def test_lookup_returns_nearby_entry_at_or_before_target(
     wanted = next((first for first, _, each_ms in every if each_ms >= timestamp_ms), None)
     if wanted is not None:
         assert index.scan_start_for_timestamp(timestamp_ms) <= wanted
-    edge = index.last_batch_boundary(found[1] + 500, offset)
-    assert (edge == 0) or edge in [position for first, position, _ in every if first <= offset]
-    assert edge <= found[1] + 500
 
 
 @given(st.lists(st.tuples(st.integers(60, 900), st.integers(1, 5), st.integers(0, 50)), min_size=1), st.data())

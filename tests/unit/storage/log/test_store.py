@@ -11,6 +11,7 @@ import google_crc32c
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from runtime import SyncFailed
 from runtime.failpoints import arm, disarm_all, registered_names
@@ -486,3 +487,29 @@ async def test_append_does_not_copy_a_batch_whose_header_spans_two_parts() -> No
     tracemalloc.stop()
     assert peak_bytes < len(data) // 4
     assert split.capture_state() == whole.capture_state()
+
+
+@pytest.mark.parametrize("byte", [6, 7, 100], ids=["offset beyond the end", "offset", "record"])
+@pytest.mark.parametrize("is_compacted", [False, True])
+async def test_a_read_returns_no_damaged_batch(is_compacted: bool, byte: int) -> None:
+    disk = SimDisk(random.Random(1))
+    store = await open_store(disk, {})
+    written = append(store.create("a", LogOptions(segment_bytes=161 * 100)), 101)
+    state = store.capture_checkpoint().states["a"]
+    await store.persist()
+    segment = state.segments[0]
+    if is_compacted:  # Its batches may have gaps between them.
+        content = await disk.read(f"{DIRECTORY}/{segment.data_name('a')}")
+        segment = replace(segment, revision=1)
+        await store.install_segment("a", segment, single_chunk(content))
+        state = replace(state, segments=(segment, *state.segments[1:]))
+    log = (await open_store(disk, {"a": state})).logs["a"]
+    assert batches(b"".join(await log.read(0, 1 << 20, log.end))) == written[:100]
+    disk.flip_bit(f"{DIRECTORY}/{segment.data_name('a')}", 8 * (161 * 80 + byte) + 3)
+    for offset, bytes_max in ((0, 1 << 20), (0, 161 * 81), (160, 1)):
+        with pytest.raises(LogCorrupted):
+            await log.read(offset, bytes_max, log.end)
+
+
+async def single_chunk(content: bytes) -> AsyncIterator[bytes]:
+    yield content

@@ -28,7 +28,7 @@ from services.broker.groups.offsets import CommitOffsets
 from services.broker.groups.records import Offset, TopicOffsets
 from services.broker.shard.partitions import EndTransaction, OpenTransaction
 from services.broker.transactions.records import ProducerEpoch
-from storage.log import Log, LogCorrupted, Segment
+from storage.log import Log
 from tests.unit.free_ports import free_port
 from tests.unit.services.broker.local_broker import LocalBroker
 
@@ -162,10 +162,8 @@ async def test_corrupt_records_are_never_returned(
     log, looked_at = broker.partition(0).log, []
 
     async def read(self: Log, offset: int, bytes_max: int, before: int) -> list[bytes]:
-        """Simulates a bit flip on disk. The log itself verifies only the first batch of a read."""
+        """Simulates a bit flip in memory, where the log does not verify batches."""
         looked_at.append(offset)
-        if offset == 1:
-            raise LogCorrupted("t", Segment(0, 3), "file", 0, "a batch fails its checksum")
         batches = [b"".join(await whole(log, each, 1, each + 1)) for each in range(offset, before)]
         return [batch if number != 1 else batch.replace(b"good", b"gooD") for number, batch in enumerate(batches)]
 
@@ -175,7 +173,7 @@ async def test_corrupt_records_are_never_returned(
     assert (await anext(responses)).value == b"good"
     with pytest.raises(grpc.aio.AioRpcError) as refused:
         await anext(responses)
-    assert (refused.value.code(), looked_at) == (StatusCode.UNAVAILABLE, [0, 1])
+    assert (refused.value.code(), looked_at) == (StatusCode.UNAVAILABLE, [0])
 
 
 async def test_compacted_topic_rejects_record_without_key(broker: LocalBroker, topics: "TopicsAsyncStub") -> None:
