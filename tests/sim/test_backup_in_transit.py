@@ -17,6 +17,7 @@ from orrery.chaos.traffic import ClusterAccess, client_addresses
 from orrery.errors import OperatorError
 from runtime.sim import SwarmOptions, World, run
 from services.broker.backup_hold import BackupHold
+from services.broker.operations.backup import BrokerBackup
 from services.broker.shard.segment_transfer import SegmentServer
 from services.deployment.catalogue import import_service_module
 from services.objects.simulation.client import KEY
@@ -208,3 +209,23 @@ def test_reading_the_search_catalog_only_last_loses_documents(monkeypatch):
 
     monkeypatch.setattr(SearchBackup, "back_up", read_catalog_last)
     assert_detects(check_backup(monkeypatch, "search", ["search"]), "the alias has 0")
+
+
+@pytest.mark.parametrize("verifies", [True, False], ids=["today's brokers", "earlier brokers"])
+def test_only_a_verified_segment_is_reused(monkeypatch, verifies):
+    read, back_up_segment, reads = SegmentServer.Read, BrokerBackup._back_up_segment, []
+
+    async def count_reads(server, request, context):
+        reads.append(request.log)
+        request.verify &= verifies
+        async for piece in read(server, request, context):
+            yield piece
+
+    async def back_up_twice(*arguments):
+        await back_up_segment(*arguments)
+        await back_up_segment(*arguments)
+
+    monkeypatch.setattr(SegmentServer, "Read", count_reads)
+    monkeypatch.setattr(BrokerBackup, "_back_up_segment", back_up_twice)
+    assert_passes(check_backup(monkeypatch, "broker", ["broker"]))
+    assert len(reads) == len(set(reads)) * (1 if verifies else 2) > 0

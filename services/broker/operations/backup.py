@@ -82,15 +82,28 @@ class BrokerBackup(ServiceBackup):
     ) -> None:
         """Adds a segment to the backup. Raises FileNotFoundError if it has been deleted."""
         name = _segment_file_name(group, log, segment)
-        if await backup.try_reuse_file(name):
+        # Earlier releases did not verify a segment, so a copy without this empty file is read again.
+        marker = f"{name}.verified"
+        if await backup.try_reuse_file(marker) and await backup.try_reuse_file(name):
             return
 
         async def read(member: PeerReplicaHost) -> None:
             encoded = msgspec.msgpack.encode(segment)
             request = pb.ReadSegmentRequest(group=group, log=log, segment=encoded, verify=True)
             call = SegmentsStub(member.channel).Read(request)
+            is_verified = False
+
+            async def chunks() -> AsyncIterator[bytes]:
+                nonlocal is_verified
+                async for piece in call:
+                    is_verified = piece.is_verified
+                    if piece.data:
+                        yield piece.data
+
             try:
-                await backup.add_file(name, _stream_chunks(call))
+                await backup.add_file(name, chunks())
+                if is_verified:
+                    await backup.add_file(marker, _no_chunks())
             except grpc.aio.AioRpcError as error:
                 if error.code() is grpc.StatusCode.NOT_FOUND:
                     raise FileNotFoundError(error.details()) from error
@@ -157,11 +170,8 @@ def _segment_file_name(group: int, log: str, segment: Segment) -> str:
     return f"broker/{group}/{segment.data_name(log)}-{segment.size_bytes}-{segment.sum:08x}"
 
 
-async def _stream_chunks(
-    pieces: "grpc.aio.UnaryStreamCall[pb.ReadSegmentRequest, pb.SegmentPiece]",
-) -> AsyncIterator[bytes]:
-    async for chunk in pieces:
-        yield chunk.data
+async def _no_chunks() -> AsyncIterator[bytes]:
+    yield b""
 
 
 async def _read_segment_chunks(disk: ShardDisk, log: str, segment: Segment) -> AsyncIterator[bytes]:

@@ -99,6 +99,7 @@ class SegmentServer(SegmentsServicer):
                 position += len(chunk)
             if request.verify:
                 await disk.store.verify_segment(request.log, segment)
+                yield pb.SegmentPiece(is_verified=True)
         except LogCorrupted as error:
             await context.abort(grpc.StatusCode.DATA_LOSS, str(error))
         except FileNotFoundError as error:
