@@ -25,14 +25,14 @@ from pyiceberg.types import NestedField
 
 from services.tables.client.errors import UnsupportedTableError
 from services.tables.client.projection import Projection, index_by_id
-from services.tables.client.value_sizes import repeated_bytes_max
+from services.tables.client.value_sizes import densest_row_bytes
 
 ALL_ROWS = AlwaysTrue()
 BATCH_ROWS = 65_536
 BATCH_BYTES = 16 << 20
 """The uncompressed size of a batch of large rows, according to the mean size in their row group."""
-REPEATED_BYTES_MAX = 128 << 20
-"""The decoded size of a batch if each row has the longest of the values that the file or the table stores only once."""
+DECODED_BYTES_MAX = 128 << 20
+"""The decoded size of a batch of the largest rows, with the values that the file or the table stores only once."""
 ORC_BATCH_ROWS = 1024
 
 
@@ -65,7 +65,7 @@ class FileReader:
         projection = Projection(schema, self._mapping, partition_values)
         constants = [*partition_values.values(), *(each.initial_default for each in index_fields(schema).values())]
         constant_bytes = sum(len(each) for each in constants if isinstance(each, str | bytes))
-        rows_max = max(1, min(BATCH_ROWS, REPEATED_BYTES_MAX // max(1, constant_bytes)))
+        rows_max = max(1, min(BATCH_ROWS, DECODED_BYTES_MAX // max(1, constant_bytes)))
         with self._open(file) as stream:
             if file.file_format == FileFormat.PARQUET:
                 batches = self._read_parquet(stream, schema, row_filter, counts or ReadCounts(), rows_max)
@@ -132,9 +132,9 @@ class FileReader:
         first_rows = [0, *accumulate(group.num_rows for group in groups)]
         for index in selected:
             size = sum(groups[index].column(leaf).total_uncompressed_size for leaf in leaves)
-            repeated = sum(repeated_bytes_max(stream, file.metadata, index, leaf) for leaf in leaves)
-            share = min(BATCH_BYTES / max(1, size), REPEATED_BYTES_MAX / max(1, repeated))
-            rows = max(1, min(rows_max, int(share * groups[index].num_rows)))
+            row_bytes = sum(densest_row_bytes(stream, file.metadata, index, leaf) for leaf in leaves)
+            rows = min(rows_max, BATCH_BYTES * groups[index].num_rows // max(1, size))
+            rows = max(1, min(rows, int(DECODED_BYTES_MAX / max(1, row_bytes))))
             batches = file.reader.iter_batches(rows, [index], column_indices=leaves, use_threads=False)
             yield from _number(batches, first_rows[index])
 

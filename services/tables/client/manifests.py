@@ -6,16 +6,18 @@ import struct
 from pyiceberg.avro.decoder import BinaryDecoder
 from pyiceberg.avro.reader import DoubleReader
 from pyiceberg.io import FileIO
-from pyiceberg.manifest import DataFile, ManifestEntry, ManifestFile, read_manifest_list
+from pyiceberg.manifest import MANIFEST_LIST_FILE_SCHEMAS, DataFile, ManifestEntry, ManifestFile, read_manifest_list
 from pyiceberg.partitioning import PartitionSpec
 from pyiceberg.schema import Schema
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.table.snapshots import Snapshot
 from pyiceberg.transforms import UnknownTransform, VoidTransform
 from pyiceberg.typedef import Record
-from pyiceberg.types import IntegerType, NestedField, StructType
+from pyiceberg.types import DoubleType, FloatType, IntegerType, NestedField, StructType, UUIDType
 
 from services.tables.client.errors import UnsupportedTableError
+
+_SUMMARIES_POSITION = [field.name for field in MANIFEST_LIST_FILE_SCHEMAS[2].fields].index("partitions")
 
 
 def _read_double(_: DoubleReader, decoder: BinaryDecoder) -> float:
@@ -40,6 +42,16 @@ def read_entries(manifest: ManifestFile, io: FileIO) -> list[ManifestEntry]:
     if len(entries) < (expected := (manifest.added_files_count or 0) + (manifest.existing_files_count or 0)):
         raise UnsupportedTableError(f"{manifest.manifest_path} has only {len(entries)} of its {expected} entries")
     return entries
+
+
+def without_disputed_bounds(manifest: ManifestFile, partition_type: StructType) -> ManifestFile:
+    """Removes the partition summaries if Java orders a field's values differently: UUIDs, and the two zeros.
+
+    A single field's bounds cannot be omitted, because that means that all its values are null.
+    """
+    if any(isinstance(field.field_type, UUIDType | FloatType | DoubleType) for field in partition_type.fields):
+        manifest[_SUMMARIES_POSITION] = None
+    return manifest
 
 
 def unify_nans(file: DataFile) -> None:

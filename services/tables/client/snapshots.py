@@ -23,7 +23,7 @@ from pyiceberg.table.update import AddSnapshotUpdate, AssertRefSnapshotId, Asser
 from pyiceberg.typedef import EMPTY_DICT
 
 from services.tables.client.data_files import is_own_file, new_location
-from services.tables.client.manifests import read_entries, read_manifests, resolve_spec
+from services.tables.client.manifests import read_entries, read_manifests, resolve_spec, without_disputed_bounds
 
 COMMIT_ATTEMPTS_MAX = 5
 SMALL_MANIFEST_BYTES = 256 << 10
@@ -105,5 +105,5 @@ def _write_manifests(
                     writer.add(ManifestEntry.from_args(status=ManifestEntryStatus.ADDED, data_file=file))
             for entry in carried[spec_id]:
                 (writer.delete if entry.data_file.file_path in replaced else writer.existing)(entry)
-        manifests.insert(0, writer.to_manifest_file())
+        manifests.insert(0, without_disputed_bounds(writer.to_manifest_file(), spec.partition_type(table.schema())))
     return manifests

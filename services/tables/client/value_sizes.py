@@ -1,5 +1,6 @@
 """Estimates the decoded size of Parquet columns. The footer has only their size after encoding."""
 
+from collections.abc import Iterator
 from typing import Any
 
 import pyarrow as pa
@@ -8,30 +9,43 @@ import pyarrow.parquet as pq
 
 VALUE_BYTES = 8
 """The size of a number, or of a string's offset."""
-SAMPLE_ROWS = 64
-SMALL_CHUNK_BYTES = 32 << 20
-"""The worst-case size up to which a column chunk is not sampled."""
+SAMPLE_ROWS = 32
+SMALL_BYTES = 32 << 20
+"""The worst-case size up to which a column chunk is not examined."""
+UNEVEN_BYTES_MAX = 128 << 20
+"""The size up to which it does not matter whether a few adjacent rows hold most of a column chunk."""
 
 
-def repeated_bytes_max(stream: Any, footer: pq.FileMetaData, group: int, leaf: int) -> int:
-    """Returns the size of a column chunk if each value is the longest one that its encoding can repeat."""
+def densest_row_bytes(stream: Any, footer: pq.FileMetaData, group: int, leaf: int) -> float:
+    """Returns the decoded size per row that a column chunk can have in any one batch."""
+    rows: int = max(1, footer.row_group(group).num_rows)
     chunk = footer.row_group(group).column(leaf)
-    if chunk.physical_type != "BYTE_ARRAY":
-        return int(chunk.num_values * max(VALUE_BYTES, footer.schema.column(leaf).length))
-    shares_prefixes = "DELTA_BYTE_ARRAY" in chunk.encodings
-    if not shares_prefixes and not any("DICTIONARY" in each for each in chunk.encodings):
-        return int(chunk.num_values * VALUE_BYTES)
-    if (worst_bytes := int(chunk.num_values * chunk.total_uncompressed_size)) <= SMALL_CHUNK_BYTES:
-        return worst_bytes
-    # The first value comes with the whole dictionary. With shared prefixes, the first values are only a sample.
-    reader = pq.ParquetReader()
-    reader.open(stream, metadata=footer, read_dictionary=[] if shares_prefixes else [leaf], buffer_size=1 << 20)
-    length = None
-    if not (chunk.is_stats_set and chunk.statistics.has_null_count and not chunk.statistics.num_values):
+    column, encoded_bytes = footer.schema.column(leaf), chunk.total_uncompressed_size
+
+    def read_samples(*read_dictionary: int) -> Iterator[pa.Array]:
+        reader = pq.ParquetReader()
+        reader.open(stream, metadata=footer, read_dictionary=read_dictionary, buffer_size=1 << 20)
         for batch in reader.iter_batches(SAMPLE_ROWS, [group], column_indices=[leaf], use_threads=False):
-            if (length := _longest_value(batch.column(0))) is not None:
-                break
-    return int(chunk.num_values * (VALUE_BYTES + (length or 0)))
+            yield batch.column(0)
+
+    def chunk_bytes(value_bytes: int) -> float:
+        return float(chunk.num_values * (VALUE_BYTES + value_bytes) + encoded_bytes)
+
+    is_text = chunk.physical_type == "BYTE_ARRAY"
+    shares_prefixes = is_text and "DELTA_BYTE_ARRAY" in chunk.encodings
+    has_dictionary = is_text and any("DICTIONARY" in each for each in chunk.encodings)
+    has_values = not (chunk.is_stats_set and chunk.statistics.has_null_count and not chunk.statistics.num_values)
+    size = chunk_bytes(encoded_bytes if (shares_prefixes or has_dictionary) and has_values else max(0, column.length))
+    if size <= SMALL_BYTES:
+        return size / rows
+    if has_dictionary and has_values and not shares_prefixes:
+        # The first value comes with the whole dictionary.
+        lengths = map(_longest_value, read_samples(leaf))
+        size = chunk_bytes(next((length for length in lengths if length is not None), 0))
+    if not shares_prefixes and (size if column.max_repetition_level else encoded_bytes) <= UNEVEN_BYTES_MAX:
+        return size / rows
+    largest = max((sample.nbytes for sample in read_samples()), default=0)
+    return float(largest / SAMPLE_ROWS if largest <= UNEVEN_BYTES_MAX else largest)
 
 
 def _longest_value(array: pa.Array) -> int | None:

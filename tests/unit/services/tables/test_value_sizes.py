@@ -10,7 +10,7 @@ from pyiceberg.schema import Schema, assign_fresh_schema_ids
 from pyiceberg.typedef import Record
 from pyiceberg.types import NestedField, StringType
 
-from services.tables.client import file_reader
+from services.tables.client import file_reader, value_sizes
 from tests.unit.services.tables.client_fakes import LocalCatalog
 
 ROWS, TEXT, BYTES_MAX = 4000, "x" * 10_000, 1 << 20
@@ -19,6 +19,9 @@ COLUMNS = {
     "text": (pa.array([TEXT] * ROWS), {}),
     "prefixes": (pa.array([TEXT] * ROWS), PREFIXES),
     "after nulls": (pa.array([None] * 500 + ["a"] * 500 + [TEXT] * ROWS), {}),
+    "late prefixes": (pa.array(["a"] * 500 + [TEXT] * 500), PREFIXES),
+    "uneven lists": (pa.array([[]] * 50_000 + [[TEXT] * 3] * 200), {}),
+    "uneven values": (pa.array(["a"] * 50_000 + [TEXT] * 500), {"use_dictionary": False}),
     "only nulls": (pa.array([None] * ROWS, pa.string()), {}),
     "fixed": (pa.array([TEXT.encode()] * ROWS, pa.binary(len(TEXT))), {}),
     "list": (pa.array([[]] * 500 + [[TEXT]] * ROWS), {}),
@@ -29,7 +32,9 @@ COLUMNS = {
 
 
 def read(tmp_path, monkeypatch, column, options, *added_fields):
-    monkeypatch.setattr(file_reader, "REPEATED_BYTES_MAX", BYTES_MAX)
+    monkeypatch.setattr(file_reader, "DECODED_BYTES_MAX", BYTES_MAX)
+    monkeypatch.setattr(value_sizes, "SMALL_BYTES", BYTES_MAX // 4)
+    monkeypatch.setattr(value_sizes, "UNEVEN_BYTES_MAX", BYTES_MAX)
     catalog, rows = LocalCatalog(tmp_path), pa.table({"v": column})
     schema = assign_fresh_schema_ids(catalog._convert_schema_if_needed(rows.schema))
     table = catalog.create_table("db.t", schema)
