@@ -107,12 +107,14 @@ class SegmentReader:
         start = at
         stop = min(len(data), start + max(bytes_max, head.size_bytes))
         for number in count(1):
-            if head.last_offset >= before or at + head.size_bytes > stop:
+            if at + head.size_bytes > stop:
                 break
             if not self.framing.is_intact(data, at, head.size_bytes):
                 raise self.corruption_error(
                     log, segment, position + at, f"the batch at offset {expected} fails its checksum"
                 )
+            if head.last_offset >= before:  # The checksum covers the last offset, so it is verified first.
+                break
             at += head.size_bytes
             expected = head.last_offset + 1
             if at + self.framing.header_bytes > stop:

@@ -489,7 +489,7 @@ async def test_append_does_not_copy_a_batch_whose_header_spans_two_parts() -> No
     assert split.capture_state() == whole.capture_state()
 
 
-@pytest.mark.parametrize("byte", [6, 7, 100], ids=["offset beyond the end", "offset", "record"])
+@pytest.mark.parametrize("byte", [6, 7, 24, 100], ids=["offset beyond the end", "offset", "last offset", "record"])
 @pytest.mark.parametrize("is_compacted", [False, True])
 async def test_a_read_returns_no_damaged_batch(is_compacted: bool, byte: int) -> None:
     disk = SimDisk(random.Random(1))
