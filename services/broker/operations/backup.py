@@ -84,7 +84,7 @@ class BrokerBackup(ServiceBackup):
         name = _segment_file_name(group, log, segment)
         # Earlier releases did not verify a segment, so a copy without this empty file is read again.
         marker = f"{name}.verified"
-        if await backup.try_reuse_file(marker) and await backup.try_reuse_file(name):
+        if await backup.try_reuse_file(name) and await backup.try_reuse_file(marker):
             return
 
         async def read(member: PeerReplicaHost) -> None:
