@@ -46,7 +46,7 @@ def describe_table(table: Table, metadata: TableMetadata) -> dict[str, Any]:
         "files": [
             {
                 "path": file.file_path.removeprefix(f"{metadata.location}/"),
-                "content": file.content.name.lower(),
+                "content": DataFileContent(file.content).name.lower(),
                 "partition": specs[file.spec_id].partition_to_path(file.partition, table.schema()),
                 "rows": file.record_count,
                 "bytes": file.file_size_in_bytes,

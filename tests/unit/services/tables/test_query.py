@@ -205,3 +205,9 @@ def test_the_description_combines_the_statistics_of_all_files(filled):
         (12, ["main"]),
     ]
     assert [each["rows"] for each in description["files"]] == [4, 4, 4]
+
+
+def test_a_table_of_format_1_is_described(catalog):
+    table = catalog.create_table("db.old", properties={"format-version": "1"})
+    append(table, 1)
+    assert [each["content"] for each in describe_table(table, table.metadata)["files"]] == ["data"]
