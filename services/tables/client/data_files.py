@@ -23,11 +23,14 @@ from pyiceberg.types import DecimalType, PrimitiveType, StringType
 from pyiceberg.utils.decimal import unscaled_to_decimal
 
 from runtime.real import SystemRandomness
+from services.tables.client.errors import UnsupportedTableError
 from services.tables.warehouse import contains
 
 ROW_GROUP_ROWS = 100_000
 ROW_GROUP_BYTES = 16 << 20
 """The uncompressed size at which a row group ends early."""
+COLUMN_CHUNKS_MAX = 250_000
+"""The limit on a file's row groups times its columns. The writer holds about 3 KB for each until the file is closed."""
 
 
 def new_location(table: Table, folder: str, suffix: str) -> str:
@@ -41,14 +44,20 @@ def is_own_file(table: Table, location: str) -> bool:
 
 
 def write_data_file(table: Table, spec_id: int, partition: Record, batches: Iterable[pa.RecordBatch]) -> DataFile:
-    """Writes rows of one partition, which have the table's current schema. It holds one row group in memory."""
+    """Writes rows of one partition, which have the table's current schema. It holds one row group in memory.
+
+    Raises UnsupportedTableError if the file's footer would be too large.
+    """
     location, schema = new_location(table, "data", ".parquet"), schema_to_pyarrow(table.schema())
+    field_count = len(table.schema().field_ids)
     nan_counts: Counter[int] = Counter()
     options = {"compression": "zstd", "store_decimal_as_integer": True, "write_statistics": _ordered_columns(schema)}
     try:
         with table.io.new_output(location).create(overwrite=True) as stream:
             with pq.ParquetWriter(stream, schema, **options) as writer:
-                for group in _row_groups(batches):
+                for number, group in enumerate(_row_groups(batches), 1):
+                    if number * field_count > COLUMN_CHUNKS_MAX:
+                        raise UnsupportedTableError(f"the rows have too many columns ({field_count}) for one file")
                     writer.write_table(pa.Table.from_batches(group), ROW_GROUP_ROWS)
                     for batch in group:
                         _count_nans(schema, batch.columns, nan_counts)

@@ -1,6 +1,6 @@
 """Reads the rows of one data file or delete file. Compaction and queries read all rows through this module."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import accumulate
 from typing import Any
@@ -16,7 +16,6 @@ from pyiceberg.io import FileIO
 from pyiceberg.io.pyarrow import expression_to_pyarrow
 from pyiceberg.manifest import DataFile, FileFormat
 from pyiceberg.schema import Schema
-from pyiceberg.schema import index_by_id as index_fields
 from pyiceberg.table.deletion_vector import deletion_vectors_from_puffin_file
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.table.puffin import PuffinFile
@@ -25,7 +24,7 @@ from pyiceberg.types import NestedField
 
 from services.tables.client.errors import UnsupportedTableError
 from services.tables.client.projection import Projection, index_by_id
-from services.tables.client.value_sizes import densest_row_bytes
+from services.tables.client.value_sizes import densest_row_bytes, filled_row_bytes
 
 ALL_ROWS = AlwaysTrue()
 BATCH_ROWS = 65_536
@@ -34,6 +33,7 @@ BATCH_BYTES = 16 << 20
 DECODED_BYTES_MAX = 128 << 20
 """The decoded size of a batch of the largest rows, with the values that the file or the table stores only once."""
 ORC_BATCH_ROWS = 1024
+DELETE_BATCH_ROWS = 65_536
 
 
 class ReadCounts(Struct, kw_only=True):
@@ -63,9 +63,7 @@ class FileReader:
             if isinstance(field.transform, IdentityTransform)
         }
         projection = Projection(schema, self._mapping, partition_values)
-        constants = [*partition_values.values(), *(each.initial_default for each in index_fields(schema).values())]
-        constant_bytes = sum(len(each) for each in constants if isinstance(each, str | bytes))
-        rows_max = max(1, min(BATCH_ROWS, DECODED_BYTES_MAX // max(1, constant_bytes)))
+        rows_max = max(1, min(BATCH_ROWS, DECODED_BYTES_MAX // max(1, filled_row_bytes(schema, partition_values))))
         with self._open(file) as stream:
             if file.file_format == FileFormat.PARQUET:
                 batches = self._read_parquet(stream, schema, row_filter, counts or ReadCounts(), rows_max)
@@ -81,18 +79,31 @@ class FileReader:
             with self._io.new_input(deletes.file_path).open() as stream:
                 vectors = deletion_vectors_from_puffin_file(PuffinFile(stream.read()))
             columns = [each.to_vector() for each in vectors if each.referenced_data_file == data_file.file_path]
+            chunks: Iterable[pa.Array] = [chunk for column in columns for chunk in column.chunks]
         else:
-            columns = [self._read_deletes(deletes, "pos", pc.field("file_path") == data_file.file_path)]
-        return [chunk.cast(pa.int64()) for column in columns for chunk in column.chunks]
+            chunks = self._read_deletes(deletes, "pos", pc.field("file_path") == data_file.file_path)
+        return [chunk.cast(pa.int64()) for chunk in chunks]
 
     def referenced_paths(self, deletes: DataFile) -> list[str]:
         """Returns the locations of the data files from which a position delete file removes rows."""
-        return list(self._read_deletes(deletes, "file_path", None).unique().to_pylist())
+        chunks = self._read_deletes(deletes, "file_path", None)
+        return list(dict.fromkeys(path for chunk in chunks for path in chunk.unique().to_pylist()))
 
-    def _read_deletes(self, deletes: DataFile, column: str, condition: pc.Expression | None) -> pa.ChunkedArray:
+    def _read_deletes(self, deletes: DataFile, column: str, condition: pc.Expression | None) -> Iterator[pa.Array]:
+        """Yields a column in batches, because each row repeats the location of a data file."""
         with self._open(deletes) as stream:
-            kind = ds.ParquetFileFormat() if deletes.file_format == FileFormat.PARQUET else ds.OrcFileFormat()
-            return kind.make_fragment(stream).to_table(columns=[column], filter=condition)[column]
+            if deletes.file_format == FileFormat.PARQUET:
+                file, groups = pq.ParquetFile(stream), None
+                if condition is not None:
+                    fragment = ds.ParquetFileFormat().make_fragment(stream)
+                    groups = [each.id for each in fragment.subset(condition).row_groups]
+                # A dataset's scan would read ahead without a limit.
+                batches = file.iter_batches(DELETE_BATCH_ROWS, groups, ["file_path", "pos"], use_threads=False)
+            else:
+                batches = ds.OrcFileFormat().make_fragment(stream).to_batches(columns=["file_path", "pos"])
+            for batch in batches:
+                rows = pa.table(batch)
+                yield from (rows if condition is None else rows.filter(condition))[column].chunks
 
     @contextmanager
     def _open(self, file: DataFile) -> Iterator[Any]:

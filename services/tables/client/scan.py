@@ -4,6 +4,7 @@ pyiceberg assigns position deletes and deletion vectors to data files. It reject
 for upserts, so this module assigns them.
 """
 
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterator
 
@@ -77,11 +78,15 @@ class Scan:
         names = {*columns, *(field.name for _, key in deletes for field in key.fields)}
         schema = Schema(*(field for field in self._schema.fields if field.name in names))
         chunks = [chunk for file in task.delete_files for chunk in self._reader.deleted_positions(file, task.file)]
-        positions = pa.chunked_array(chunks, pa.int64())
+        positions = pa.chunked_array(chunks, pa.int64()).drop_null().combine_chunks()
+        del chunks
+        positions = positions.sort()
         for start, batch in self._reader.read(task.file, schema, self._filter, counts):
             live = batch
-            if len(positions):
-                live = live.filter(pc.invert(pc.is_in(pa.arange(start, start + len(batch)), positions)))
+            end = start + len(batch)
+            first, last = (bisect_left(positions, each, key=pa.Int64Scalar.as_py) for each in (start, end))
+            if first < last:
+                live = live.filter(pc.invert(pc.is_in(pa.arange(start, end), positions[first:last])))
             for file, key in deletes:
                 deleted = self._read_keys(file, key)
                 live = live.filter(pa.array([row not in deleted for row in _keys(live, key)], pa.bool_()))

@@ -1,11 +1,13 @@
 """Estimates the decoded size of Parquet columns. The footer has only their size after encoding."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
+from pyiceberg.schema import Schema, index_by_id
+from pyiceberg.types import FixedType
 
 VALUE_BYTES = 8
 """The size of a number, or of a string's offset."""
@@ -14,6 +16,14 @@ SMALL_BYTES = 32 << 20
 """The worst-case size up to which a column chunk is not examined."""
 UNEVEN_BYTES_MAX = 128 << 20
 """The size up to which it does not matter whether a few adjacent rows hold most of a column chunk."""
+
+
+def filled_row_bytes(schema: Schema, partition_values: Mapping[int, object]) -> int:
+    """Returns the size of a row if the file lacks all columns, which are then nulls, defaults or partition values."""
+    fields = index_by_id(schema).values()
+    constants = [*partition_values.values(), *(field.initial_default for field in fields)]
+    size = sum(len(each.field_type) if isinstance(each.field_type, FixedType) else VALUE_BYTES for each in fields)
+    return size + sum(len(each) for each in constants if isinstance(each, str | bytes))
 
 
 def densest_row_bytes(stream: Any, footer: pq.FileMetaData, group: int, leaf: int) -> float:

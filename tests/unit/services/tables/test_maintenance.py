@@ -219,3 +219,15 @@ def test_another_table_cannot_change_the_entry_of_a_manifest(catalog, table):
     Scan(other.metadata, other.io)
     append(other, 3), append(table, 4)
     assert [each.added_rows_count for each in entries(table)] == [1, 1]
+
+
+def test_a_file_with_too_many_column_chunks_is_not_written(catalog, table, monkeypatch):
+    fill(table)
+    files = set(catalog.root.rglob("*"))
+    monkeypatch.setattr("services.tables.client.data_files.ROW_GROUP_ROWS", 2)
+    monkeypatch.setattr("services.tables.client.data_files.COLUMN_CHUNKS_MAX", 9)
+    with pytest.raises(UnsupportedTableError, match="too many columns"):
+        compact(table, now_ms())
+    assert set(catalog.root.rglob("*")) == files
+    monkeypatch.setattr("services.tables.client.data_files.COLUMN_CHUNKS_MAX", 10)
+    assert compact(table, now_ms()) == (5, 1)

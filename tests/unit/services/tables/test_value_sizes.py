@@ -11,7 +11,8 @@ from pyiceberg.typedef import Record
 from pyiceberg.types import NestedField, StringType
 
 from services.tables.client import file_reader, value_sizes
-from tests.unit.services.tables.client_fakes import LocalCatalog
+from services.tables.client.scan import Scan
+from tests.unit.services.tables.client_fakes import LocalCatalog, append, delete_rows
 
 ROWS, TEXT, BYTES_MAX = 4000, "x" * 10_000, 1 << 20
 PREFIXES = {"use_dictionary": False, "column_encoding": "DELTA_BYTE_ARRAY"}
@@ -60,3 +61,34 @@ def test_repeated_values_are_read_in_small_batches(tmp_path, monkeypatch, name):
 def test_a_long_default_is_read_in_small_batches(tmp_path, monkeypatch):
     added = NestedField(2, "added", StringType(), initial_default=TEXT)
     assert BYTES_MAX / 2 < read(tmp_path, monkeypatch, pa.array(range(ROWS)), {}, added) < 1.1 * BYTES_MAX
+
+
+def test_missing_columns_are_filled_in_small_batches(tmp_path, monkeypatch):
+    added = [NestedField(at, f"c{at}", StringType()) for at in range(2, 200)]
+    assert read(tmp_path, monkeypatch, pa.array(range(ROWS)), {}, *added) < 1.1 * BYTES_MAX
+
+
+def test_the_paths_of_position_deletes_are_not_held_in_memory(tmp_path, monkeypatch):
+    table = LocalCatalog(tmp_path).create_table("db.t")
+    monkeypatch.setattr(file_reader, "BATCH_ROWS", 30)
+    monkeypatch.setattr(file_reader, "DELETE_BATCH_ROWS", 50)
+    delete_rows(table, monkeypatch, file=append(table, *range(200)), positions=[*range(199, 0, -1), 7, 1 << 40])
+    scan, sizes = Scan(table.metadata, table.io), []
+    (task,), iter_batches = scan.tasks, pq.ParquetFile.iter_batches
+
+    def measure(*arguments, **options):
+        for batch in iter_batches(*arguments, **options):
+            sizes.append(len(batch))
+            yield batch
+
+    monkeypatch.setattr(pq.ParquetFile, "iter_batches", measure)
+    assert [each for batch in scan.read(task, ["id"]) for each in batch["id"].to_pylist()] == [0]
+    assert max(sizes) == file_reader.DELETE_BATCH_ROWS
+
+
+def test_position_deletes_of_other_files_remove_nothing(tmp_path, monkeypatch):
+    table = LocalCatalog(tmp_path).create_table("db.t")
+    kept = append(table, 1, 2)
+    delete_rows(table, monkeypatch, file=append(table, 3, 4), positions=[0])
+    (deletes,) = Scan(table.metadata, table.io).position_deletes
+    assert file_reader.FileReader(table.metadata, table.io).deleted_positions(deletes, kept) == []
