@@ -84,6 +84,14 @@ class SegmentReader:
                 raise self.corruption_error(log, segment, position + at, "a batch is beyond the segment's end")
             return head
 
+        async def verify_skipped() -> None:
+            """Verifies the batch before a gap or the segment's end. No later offset confirms its last offset."""
+            if skipped is not None:
+                content = await self._read_bytes(log, segment, *skipped)
+                if len(content) < skipped[1] or not self.framing.is_intact(content, 0, skipped[1]):
+                    raise self.corruption_error(log, segment, skipped[0], "a batch fails its checksum")
+
+        skipped: tuple[int, int] | None = None
         while True:
             if at + self.framing.header_bytes > len(data):
                 position += at
@@ -94,10 +102,14 @@ class SegmentReader:
             head = parse_current_header()
             if head.last_offset >= offset:
                 break
+            skipped = position + at, min(head.size_bytes, written - position - at)
             at += head.size_bytes
             expected = head.last_offset + 1
             if position + at >= written:
+                await verify_skipped()
                 return None
+        if head.first_offset > offset:
+            await verify_skipped()
         if at + head.size_bytes > len(data):
             position += at
             at = 0

@@ -489,9 +489,8 @@ async def test_append_does_not_copy_a_batch_whose_header_spans_two_parts() -> No
     assert split.capture_state() == whole.capture_state()
 
 
-@pytest.mark.parametrize("byte", [6, 7, 24, 100], ids=["offset beyond the end", "offset", "last offset", "record"])
-@pytest.mark.parametrize("is_compacted", [False, True])
-async def test_a_read_returns_no_damaged_batch(is_compacted: bool, byte: int) -> None:
+async def log_with_a_flipped_bit(is_compacted: bool, bit: int) -> Log:
+    """Returns a log whose first segment has 100 batches of 161 bytes, and was read before the damage."""
     disk = SimDisk(random.Random(1))
     store = await open_store(disk, {})
     written = append(store.create("a", LogOptions(segment_bytes=161 * 100)), 101)
@@ -505,10 +504,25 @@ async def test_a_read_returns_no_damaged_batch(is_compacted: bool, byte: int) ->
         state = replace(state, segments=(segment, *state.segments[1:]))
     log = (await open_store(disk, {"a": state})).logs["a"]
     assert batches(b"".join(await log.read(0, 1 << 20, log.end))) == written[:100]
-    disk.flip_bit(f"{DIRECTORY}/{segment.data_name('a')}", 8 * (161 * 80 + byte) + 3)
+    disk.flip_bit(f"{DIRECTORY}/{segment.data_name('a')}", bit)
+    return log
+
+
+@pytest.mark.parametrize("byte", [6, 7, 24, 100], ids=["offset beyond the end", "offset", "last offset", "record"])
+@pytest.mark.parametrize("is_compacted", [False, True])
+async def test_a_read_returns_no_damaged_batch(is_compacted: bool, byte: int) -> None:
+    log = await log_with_a_flipped_bit(is_compacted, 8 * (161 * 80 + byte) + 3)
     for offset, bytes_max in ((0, 1 << 20), (0, 161 * 81), (160, 1)):
         with pytest.raises(LogCorrupted):
             await log.read(offset, bytes_max, log.end)
+
+
+@pytest.mark.parametrize("number", [80, 99])
+@pytest.mark.parametrize("is_compacted", [False, True])
+async def test_a_read_does_not_skip_a_batch_whose_last_offset_was_lowered(is_compacted: bool, number: int) -> None:
+    log = await log_with_a_flipped_bit(is_compacted, 8 * (161 * number + 26))
+    with pytest.raises(LogCorrupted):
+        await log.read(2 * number + 1, 1000, log.end)
 
 
 async def single_chunk(content: bytes) -> AsyncIterator[bytes]:
