@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from itertools import chain, islice
 from typing import Any
 
 import pyarrow as pa
@@ -23,7 +24,6 @@ from pyiceberg.types import DecimalType, PrimitiveType, StringType
 from pyiceberg.utils.decimal import unscaled_to_decimal
 
 from runtime.real import SystemRandomness
-from services.tables.client.errors import UnsupportedTableError
 from services.tables.warehouse import contains
 
 ROW_GROUP_ROWS = 100_000
@@ -44,20 +44,14 @@ def is_own_file(table: Table, location: str) -> bool:
 
 
 def write_data_file(table: Table, spec_id: int, partition: Record, batches: Iterable[pa.RecordBatch]) -> DataFile:
-    """Writes rows of one partition, which have the table's current schema. It holds one row group in memory.
-
-    Raises UnsupportedTableError if the file's footer would be too large.
-    """
+    """Writes rows of one partition, which have the table's current schema. It holds one row group in memory."""
     location, schema = new_location(table, "data", ".parquet"), schema_to_pyarrow(table.schema())
-    field_count = len(table.schema().field_ids)
     nan_counts: Counter[int] = Counter()
     options = {"compression": "zstd", "store_decimal_as_integer": True, "write_statistics": _ordered_columns(schema)}
     try:
         with table.io.new_output(location).create(overwrite=True) as stream:
             with pq.ParquetWriter(stream, schema, **options) as writer:
-                for number, group in enumerate(_row_groups(batches), 1):
-                    if number * field_count > COLUMN_CHUNKS_MAX:
-                        raise UnsupportedTableError(f"the rows have too many columns ({field_count}) for one file")
+                for group in _row_groups(batches):
                     writer.write_table(pa.Table.from_batches(group), ROW_GROUP_ROWS)
                     for batch in group:
                         _count_nans(schema, batch.columns, nan_counts)
@@ -75,6 +69,14 @@ def write_data_file(table: Table, spec_id: int, partition: Record, batches: Iter
     )
     file.spec_id = spec_id
     return file
+
+
+def split_into_files(table: Table, batches: Iterable[pa.RecordBatch]) -> Iterator[Iterator[pa.RecordBatch]]:
+    """Yields the batches of each file, within `COLUMN_CHUNKS_MAX`. Each must be consumed before the next."""
+    groups_max = max(1, COLUMN_CHUNKS_MAX // max(1, len(table.schema().field_ids)))
+    groups = _row_groups(batches)
+    for first in groups:
+        yield chain(first, chain.from_iterable(islice(groups, groups_max - 1)))
 
 
 def discard_file(table: Table, location: str) -> None:

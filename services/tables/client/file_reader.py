@@ -94,6 +94,8 @@ class FileReader:
         with self._open(deletes) as stream:
             if deletes.file_format == FileFormat.PARQUET:
                 file, groups = pq.ParquetFile(stream), None
+                if not {"file_path", "pos"} <= set(file.schema_arrow.names):
+                    raise UnsupportedTableError("a position delete file must have the columns file_path and pos")
                 if condition is not None:
                     fragment = ds.ParquetFileFormat().make_fragment(stream)
                     groups = [each.id for each in fragment.subset(condition).row_groups]

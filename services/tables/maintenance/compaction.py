@@ -8,7 +8,7 @@ from pyiceberg.exceptions import CommitFailedException
 from pyiceberg.manifest import DataFile, FileFormat
 from pyiceberg.table import FileScanTask, Table
 
-from services.tables.client.data_files import discard_file, is_own_file, write_data_file
+from services.tables.client.data_files import discard_file, is_own_file, split_into_files, write_data_file
 from services.tables.client.errors import UnsupportedTableError
 from services.tables.client.scan import Scan
 from services.tables.client.snapshots import COMMIT_ATTEMPTS_MAX, commit_snapshot
@@ -119,13 +119,16 @@ def _reject_misplaced_deletes(table: Table, scan: Scan, inputs: list[FileScanTas
 
 
 def _rewrite(table: Table, scan: Scan, groups: list[list[FileScanTask]]) -> list[DataFile]:
-    """Writes one file per group, and returns those that have rows. After a failure, it deletes them."""
+    """Writes the files of each group, and returns those that have rows. After a failure, it deletes them."""
     columns = [field.name for field in table.schema().fields]
     written: list[DataFile] = []
     try:
         for group in groups:
             batches = (batch for task in group for batch in scan.read(task, columns))
-            written.append(write_data_file(table, group[0].file.spec_id, group[0].file.partition, batches))
+            for number, part in enumerate(split_into_files(table, batches), 1):
+                if number == len(group) > 1:  # Every later run would rewrite the new files again.
+                    raise UnsupportedTableError(f"the rows have too many columns to fit in fewer than {number} files")
+                written.append(write_data_file(table, group[0].file.spec_id, group[0].file.partition, part))
     except Exception as error:
         for file in written:
             discard_file(table, file.file_path)

@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace
 
+import pyarrow.parquet as pq
 import pytest
 from pyiceberg.exceptions import CommitFailedException
 from pyiceberg.manifest import read_manifest_list, write_manifest_list
@@ -221,13 +222,23 @@ def test_another_table_cannot_change_the_entry_of_a_manifest(catalog, table):
     assert [each.added_rows_count for each in entries(table)] == [1, 1]
 
 
-def test_a_file_with_too_many_column_chunks_is_not_written(catalog, table, monkeypatch):
+def test_a_file_has_a_limited_number_of_column_chunks(catalog, table, monkeypatch):
     fill(table)
     files = set(catalog.root.rglob("*"))
     monkeypatch.setattr("services.tables.client.data_files.ROW_GROUP_ROWS", 2)
-    monkeypatch.setattr("services.tables.client.data_files.COLUMN_CHUNKS_MAX", 9)
+    monkeypatch.setattr("services.tables.client.data_files.COLUMN_CHUNKS_MAX", 2)
     with pytest.raises(UnsupportedTableError, match="too many columns"):
         compact(table, now_ms())
     assert set(catalog.root.rglob("*")) == files
-    monkeypatch.setattr("services.tables.client.data_files.COLUMN_CHUNKS_MAX", 10)
-    assert compact(table, now_ms()) == (5, 1)
+    monkeypatch.setattr("services.tables.client.data_files.COLUMN_CHUNKS_MAX", 4)
+    assert compact(table, now_ms()) == (5, 3)
+    assert read_ids(table) == [*range(5), *range(10, 15)]
+
+
+def test_a_position_delete_file_without_positions_is_reported(catalog, table, monkeypatch):
+    delete_rows(table, monkeypatch, file=fill(table)[0], positions=[1])
+    (deletes,) = Scan(table.metadata, table.io).position_deletes
+    path = catalog.path(deletes.file_path)
+    pq.write_table(pq.read_table(path, columns=["file_path"]), path)
+    with pytest.raises(UnsupportedTableError, match="must have the columns file_path and pos"):
+        compact(table, now_ms())
