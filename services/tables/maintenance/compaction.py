@@ -21,7 +21,7 @@ RUN_FILES_MAX, RUN_BYTES_MAX = 2000, 512 << 20
 
 
 def plan_groups(tasks: Sequence[FileScanTask]) -> Iterator[list[FileScanTask]]:
-    """Yields groups of small files of one partition, each of which becomes one file. The order of files is kept."""
+    """Yields groups of small files of one partition, to be rewritten together. The order of files is kept."""
     partitions = defaultdict[object, list[FileScanTask]](list)
     for task in tasks:
         if _size(task) < SMALL_FILE_BYTES:
@@ -119,7 +119,7 @@ def _reject_misplaced_deletes(table: Table, scan: Scan, inputs: list[FileScanTas
 
 
 def _rewrite(table: Table, scan: Scan, groups: list[list[FileScanTask]]) -> list[DataFile]:
-    """Writes the files of each group, and returns those that have rows. After a failure, it deletes them."""
+    """Writes and returns the files of each group. After a failure, it deletes them."""
     columns = [field.name for field in table.schema().fields]
     written: list[DataFile] = []
     try:
@@ -135,7 +135,7 @@ def _rewrite(table: Table, scan: Scan, groups: list[list[FileScanTask]]) -> list
         if isinstance(error, pa.ArrowInvalid | pa.ArrowNotImplementedError):
             raise UnsupportedTableError(f"cannot write the rows as Parquet: {error}") from error
         raise
-    return [file for file in written if file.record_count]
+    return written
 
 
 def _size(task: FileScanTask) -> int:
