@@ -11,7 +11,7 @@ ORDINARY_COST_MAX = 8 << 10
 """The cost per document that is not counted, because batches and the writer's queue limit the number of documents."""
 
 
-class Batch:
+class ChangeBatch:
     """The changes for one `SearchIndex.write`. It includes at least the first change."""
 
     def __init__(self, mapping: Mapping, changes: list[Change], cost_max: int) -> None:

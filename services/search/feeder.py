@@ -20,7 +20,7 @@ from runtime import Runtime
 from runtime.failpoints import failpoint, register
 from runtime.search_index import RebuildRequired, SearchIndex, SearchIndexes, Snapshot
 from runtime.tasks import wait_for_event
-from services.search.batch import Batch
+from services.search.batch import ChangeBatch
 from services.search.catalog import Index
 from services.search.catalog_store import CatalogStore
 from services.search.local_shard import DIRECTORY, LocalShard
@@ -55,7 +55,7 @@ TOMBSTONE_RETENTION_S = 600.0
 BATCH_CHANGES_MAX = 2000
 BATCH_BYTES_MAX = 2 << 20
 COST_MAX = 8 << 20
-"""The excess cost (see `Batch`) at which a shard is flushed, and at which an index's turn in a pass ends."""
+"""The excess cost (see `ChangeBatch`) at which a shard is flushed, and at which an index's turn in a pass ends."""
 THROTTLE_LAG = 50_000
 THROTTLE_S = 0.5
 
@@ -290,7 +290,7 @@ class Feeder:
         """Writes the first changes, up to `COST_MAX`. Returns False if the index has discarded its contents instead."""
         shard.has_writer = shard.is_dirty = True
         shard.is_flushed = False
-        batch = Batch(await self._catalog.mapping(entry), changes, COST_MAX - shard.buffered_cost)
+        batch = ChangeBatch(await self._catalog.mapping(entry), changes, COST_MAX - shard.buffered_cost)
         try:
             await index.write(batch.convert)
         except RebuildRequired:

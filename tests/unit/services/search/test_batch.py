@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from services.search.batch import Batch
+from services.search.batch import ChangeBatch
 from services.search.mapping.mapping import Mapping
 from services.search.records import FORMAT, Change
 
@@ -29,7 +29,7 @@ def test_a_batch_ends_after_the_document_that_reaches_its_cost(definition, value
     if "copy_to" in definition:
         mapping = mapping.merged({"properties": COPIES})
     changes = [Change(FORMAT, str(at), 1, at + 1, None, json.dumps({"a": value}).encode()) for at in range(10)]
-    batch = Batch(mapping, changes, 30_000)
+    batch = ChangeBatch(mapping, changes, 30_000)
     written = dict(batch.convert())  # As the index does, before it reads any entries.
     assert all(list(entries) for entries in written.values())
     assert len(written) == batch.count == count
