@@ -5,16 +5,17 @@ its own comparisons. kv evaluates all comparisons before it writes, so two plans
 key that the other writes or compares. Otherwise both could succeed although the second would fail in serial order.
 
 A plan is sent immediately if fewer than IN_FLIGHT_MAX transactions are in flight, and otherwise joins the next batch.
+When kv does not respond to a transaction, the queued plans fail with it, so that none waits for two timeouts.
 """
 
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import grpc
 
-from cluster.clients.kv import KvClient, KvError, KvRefused, prefix_end
+from cluster.clients.kv import KvClient, KvError, KvRefused, KvUnavailable, prefix_end
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from net.rpc.trace_context import CURRENT_TRACE
 from net.tracing import Span
@@ -128,6 +129,10 @@ class TransactionBatcher:
                 await asyncio.gather(*(self._send_batch([waiting]) for waiting in batch))
                 return
             _fail_batch(batch, refused)
+        except KvUnavailable as error:
+            _fail_batch(batch, error)
+            _fail_batch(self._waiting, KvUnavailable(error.code, error.message, definite=True))
+            self._waiting.clear()
         except BaseException as error:
             _fail_batch(batch, error)
             if not isinstance(error, Exception):
@@ -139,7 +144,7 @@ class TransactionBatcher:
                     waiting.answer.set_result(CommitOutcome(done, revision, answered.is_repeated))
 
 
-def _fail_batch(batch: list[_QueuedPlan], error: BaseException) -> None:
+def _fail_batch(batch: Iterable[_QueuedPlan], error: BaseException) -> None:
     for waiting in batch:
         if waiting.answer.done():
             continue

@@ -219,9 +219,19 @@ class CatalogueRegistrar:
                 raise answer
             elif not answer:
                 writes.append(number)
-        found = await _gather_limited(partial(self._write_heartbeat, beats[number]) for number in writes)
-        for number, result in zip(writes, found, strict=True):
-            results[number] = result
+        failure = next((each for each in answers if isinstance(each, interface.StoreUnavailable)), None)
+
+        async def write(number: int) -> None:
+            nonlocal failure
+            if failure is not None:  # The write would wait for another timeout.
+                results[number] = interface.StoreUnavailable(str(failure), definite=True)
+                return
+            try:
+                results[number] = await self._write_heartbeat(beats[number])
+            except interface.StoreUnavailable as error:
+                results[number] = failure = error
+
+        await _gather_limited(partial(write, number) for number in writes)
         self.counters.beats_failed += sum(result is not None for result in results)
         return results
 
@@ -342,7 +352,7 @@ class CatalogueRegistrar:
         return held.lease if state == check.state else 0
 
     async def _write_heartbeat(self, beat: interface.TtlHeartbeat) -> interface.RegistryError | None:
-        """Writes a heartbeat that changes the health, or whose check has no live lease."""
+        """Writes a heartbeat that changes the health, or whose check has no live lease. Raises StoreUnavailable."""
         output = truncate_output(beat.output)
         key = Key(KeyKind.BEAT, beat.node, beat.check_id)
         over: set[int] = set()
@@ -356,25 +366,22 @@ class CatalogueRegistrar:
                 return interface.NotTtlCheck(
                     f"check {beat.check_id!r} is of kind {definition.kind.value}: it does not accept heartbeats"
                 )
-            try:
-                plan = WritePlan(guards={Key(KeyKind.CHECK, beat.node, beat.check_id): check.index})
-                state = next_check_state(definition, check.state, beat.health, output, self._now_ms())
-                if state != check.state:
-                    plan = write_plans.plan_check_state(beat.node, definition, state, check.index)
-                ttl_s = write_plans.lease_ttl_s(definition)
-                held = self.copy.get_stored(key)
-                if held is None or held.value != HeartbeatRecord(ttl_s) or held.lease in over:
-                    plan.beats[key] = ttl_s
-                    plan.freed += [held.lease] if held is not None else []
-                    outcome = await self._commit(plan)
-                else:
-                    # The two are independent, and running them concurrently saves a round trip.
-                    renewed, outcome = await asyncio.gather(self.store.renew_lease(held.lease), self._commit(plan))
-                    if not renewed:
-                        over.add(held.lease)
-                        continue
-            except interface.StoreUnavailable as error:
-                return error
+            plan = WritePlan(guards={Key(KeyKind.CHECK, beat.node, beat.check_id): check.index})
+            state = next_check_state(definition, check.state, beat.health, output, self._now_ms())
+            if state != check.state:
+                plan = write_plans.plan_check_state(beat.node, definition, state, check.index)
+            ttl_s = write_plans.lease_ttl_s(definition)
+            held = self.copy.get_stored(key)
+            if held is None or held.value != HeartbeatRecord(ttl_s) or held.lease in over:
+                plan.beats[key] = ttl_s
+                plan.freed += [held.lease] if held is not None else []
+                outcome = await self._commit(plan)
+            else:
+                # The two are independent, and running them concurrently saves a round trip.
+                renewed, outcome = await asyncio.gather(self.store.renew_lease(held.lease), self._commit(plan))
+                if not renewed:
+                    over.add(held.lease)
+                    continue
             if outcome is not None and outcome.done:
                 return None
             self.counters.conflicts += 1

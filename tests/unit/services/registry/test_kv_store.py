@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack
 import grpc
 import pytest
 
-from cluster.clients.kv import KvClient, KvRefused, client
+from cluster.clients.kv import KvClient, KvRefused, KvUnavailable, client
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import RangeRequest
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness
 from services.kv.config import KvSection
@@ -66,6 +66,18 @@ async def test_batched_plans_commit_by_their_own_guards(setup: BatchHarness) -> 
     assert sorted(await setup.stored_keys()) == sorted(f"instances/n1/i{n}" for n in range(count) if n % 3)
     assert setup.batches.plans == count
     assert setup.batches.transactions <= IN_FLIGHT_MAX + count // PLANS_MAX + 1
+
+
+async def test_queued_plans_fail_with_a_transaction_that_times_out() -> None:
+    class PartitionedKv:
+        async def txn(self, _):
+            raise KvUnavailable(grpc.StatusCode.DEADLINE_EXCEEDED, "no response", definite=False)
+
+    batches = TransactionBatcher(PartitionedKv())
+    plans = map(put_plan, range(IN_FLIGHT_MAX + 100))
+    errors = await asyncio.gather(*map(batches.commit, plans), return_exceptions=True)
+    assert [error.definite for error in errors] == [False] * IN_FLIGHT_MAX + [True] * 100
+    assert batches.transactions == IN_FLIGHT_MAX
 
 
 async def test_only_one_of_identical_plans_commits(setup: BatchHarness) -> None:

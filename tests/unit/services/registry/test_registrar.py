@@ -480,3 +480,27 @@ async def test_reregistration_restarts_ttl() -> None:
     # The check has expired but has not been marked critical yet.
     await registrar.register(Instance("", "a", "web"), [check])
     assert copy.has_live_heartbeat("orrery", "c")
+
+
+@pytest.mark.parametrize(("renewals", "timeouts"), [(0, CONCURRENT_WRITES_MAX), (1, 1)])
+async def test_heartbeats_do_not_wait_for_a_second_timeout(registry: Registry, renewals, timeouts) -> None:
+    _, registrar, store = registry
+    ids, calls = [f"c{number}" for number in range(2 * CONCURRENT_WRITES_MAX)], []
+    for check_id in ids:
+        await registrar.add_check("", CheckDefinition(check_id, "beat", kind=CheckKind.TTL, ttl_ms=10_000))
+    assert await registrar.handle_heartbeats([TtlHeartbeat("", ids[0], Health.PASSING)]) == [None]
+
+    async def time_out(argument):
+        calls.append(argument)
+        await asyncio.sleep(0)
+        raise StoreUnavailable("kv did not respond", definite=False)
+
+    async def succeed(_):
+        return 1
+
+    store.commit, store.grant_lease, store.renew_lease = time_out, succeed, time_out if renewals else succeed
+    results = await registrar.handle_heartbeats(
+        [TtlHeartbeat("", each, Health.PASSING) for each in ids[1 - renewals :]]
+    )
+    assert len(calls) == timeouts
+    assert [error.definite for error in results] == [False] * timeouts + [True] * (len(results) - timeouts)
