@@ -56,8 +56,8 @@ def compact(table: Table, now_ms: int) -> tuple[int, int]:
     scan = Scan(table.metadata, table.io)
     groups = _select_groups(table, scan)
     _reject_misplaced_deletes(table, scan, [task for group in groups for task in group])
-    written = _rewrite(table, scan, groups)
-    replaced = {task.file: scan.delete_files(task) for group in groups for task in group}
+    rewritten, written = _rewrite(table, scan, groups)
+    replaced = {task.file: scan.delete_files(task) for task in rewritten}
     for attempt in range(1, COMMIT_ATTEMPTS_MAX + 1) if replaced else ():
         try:
             if attempt > 1:
@@ -118,24 +118,31 @@ def _reject_misplaced_deletes(table: Table, scan: Scan, inputs: list[FileScanTas
                     )
 
 
-def _rewrite(table: Table, scan: Scan, groups: list[list[FileScanTask]]) -> list[DataFile]:
-    """Writes and returns the files of each group. After a failure, it deletes them."""
+def _rewrite(table: Table, scan: Scan, groups: list[list[FileScanTask]]) -> tuple[list[FileScanTask], list[DataFile]]:
+    """Rewrites the groups that fit in fewer files. Returns their tasks, and the new files, which a failure deletes."""
     columns = [field.name for field in table.schema().fields]
+    rewritten: list[FileScanTask] = []
     written: list[DataFile] = []
     try:
         for group in groups:
-            batches = (batch for task in group for batch in scan.read(task, columns))
+            batches, start = (batch for task in group for batch in scan.read(task, columns)), len(written)
             for number, part in enumerate(split_into_files(table, batches), 1):
                 if number == len(group) > 1:  # Every later run would rewrite the new files again.
-                    raise UnsupportedTableError(f"the rows have too many columns to fit in fewer than {number} files")
+                    while len(written) > start:
+                        discard_file(table, written.pop().file_path)
+                    break
                 written.append(write_data_file(table, group[0].file.spec_id, group[0].file.partition, part))
+            else:
+                rewritten += group
     except Exception as error:
         for file in written:
             discard_file(table, file.file_path)
         if isinstance(error, pa.ArrowInvalid | pa.ArrowNotImplementedError):
             raise UnsupportedTableError(f"cannot write the rows as Parquet: {error}") from error
         raise
-    return written
+    if groups and not rewritten:
+        raise UnsupportedTableError("the rows have too many columns to fit in fewer files")
+    return rewritten, written
 
 
 def _size(task: FileScanTask) -> int:

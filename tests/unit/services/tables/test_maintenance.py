@@ -235,6 +235,23 @@ def test_a_file_has_a_limited_number_of_column_chunks(catalog, table, monkeypatc
     assert read_ids(table) == [*range(5), *range(10, 15)]
 
 
+def test_a_group_that_cannot_shrink_does_not_block_the_others(catalog, table, monkeypatch):
+    monkeypatch.setattr("services.tables.client.data_files.ROW_GROUP_ROWS", 2)
+    monkeypatch.setattr("services.tables.client.data_files.COLUMN_CHUNKS_MAX", 2)
+    kept = {file.file_path for file in fill(table)}
+    for number in range(20, 25):
+        append(table, number)
+
+    def by_size(tasks):
+        return [[task for task in tasks if task.file.record_count == rows] for rows in (1, 2)]
+
+    monkeypatch.setattr("services.tables.maintenance.compaction.plan_groups", by_size)
+    assert compact(table, now_ms()) == (5, 3)
+    assert kept < {task.file.file_path for task in table.scan().plan_files()}
+    assert read_ids(table) == [*range(5), *range(10, 15), *range(20, 25)]
+    assert len(list(catalog.root.rglob("*.parquet"))) == 13
+
+
 def test_a_position_delete_file_without_positions_is_reported(catalog, table, monkeypatch):
     delete_rows(table, monkeypatch, file=fill(table)[0], positions=[1])
     (deletes,) = Scan(table.metadata, table.io).position_deletes
