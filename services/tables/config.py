@@ -9,6 +9,7 @@ from cluster.service.config import ReplicatedConfig, ReplicationSection
 from cluster.spec import AWS_REGION
 from cluster.telemetry.config import AdminSection
 from net.http.address import join_address, split_address
+from services.tables.mirror.definition import MEMORY_BYTES_MAX
 
 BucketName = Annotated[str, Meta(pattern=r"^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]\Z")]
 
@@ -44,6 +45,8 @@ class TablesSection(ReplicationSection, frozen=True, forbid_unknown_fields=True,
     """Seconds for which the files of a purged table are kept. It must exceed the duration of a backup."""
     maintenance_interval_s: Annotated[float, Meta(ge=1, le=1e9)] = 300.0
     """Seconds between the compactions and snapshot expiries of a mirrored table."""
+    worker_memory_bytes_max: Annotated[int, Meta(ge=1 << 20)] = MEMORY_BYTES_MAX
+    """The memory that one batch or maintenance run of a mirror may add to the worker process."""
 
     def __post_init__(self) -> None:
         super().__post_init__()

@@ -94,9 +94,8 @@ class TablesService(ReplicatedService[TablesConfig]):
         super().start_tasks(scope)
         spawn_job(scope, "table purge", partial(purge_directories, self.catalog, self._due_purges))
         if self.process.runtime.worker is not None:  # The simulator cannot start processes.
-            interval_s = self.config.tables.maintenance_interval_s
             mirrors = MirrorSupervisor(
-                self.catalog, self._leader_state, self._worker_connection, self._access, interval_s
+                self.catalog, self._leader_state, self._worker_connection, self._access, self.config.tables
             )
             spawn_job(scope, "mirrors", mirrors.run)
 

@@ -28,14 +28,20 @@ class MaintenanceResult(Struct, frozen=True):
 
 
 def maintain(
-    table: Table, io: WarehouseIO, metadata_locations: Callable[[], Iterable[str]] | None, now_ms: int
+    table: Table,
+    io: WarehouseIO,
+    metadata_locations: Callable[[], Iterable[str]] | None,
+    now_ms: int,
+    begin: Callable[[str], None] = lambda _: None,
 ) -> MaintenanceResult:
     """Compacts files, expires snapshots and, if `metadata_locations` is given, removes orphans.
 
     Iceberg's table property `gc.enabled=false` turns the last two off. An action that is unsafe for this table is
-    skipped, and the others still run.
+    skipped, and the others still run. `begin` receives the name of each action that reads files before it runs, and can
+    skip it by raising UnsupportedTableError.
     """
     try:
+        begin("compaction")
         result = MaintenanceResult(*compact(table, now_ms))
     except UnsupportedTableError as error:
         result = MaintenanceResult(0, 0, compaction_skipped=str(error))
@@ -45,6 +51,7 @@ def maintain(
     if metadata_locations is None:
         return result
     try:
+        begin("orphan removal")
         deleted, marked = remove_orphans(table, io, metadata_locations, now_ms)
     except UnsupportedTableError as error:
         return replace(result, orphan_removal_skipped=str(error))

@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from services.tables.client.connection import Connection
-from services.tables.mirror.definition import Mirror, MirrorStatus
+from services.tables.mirror.definition import MEMORY_BYTES_MAX, Mirror, MirrorStatus
 
 
 class Assignment(Struct, frozen=True):
@@ -12,6 +12,9 @@ class Assignment(Struct, frozen=True):
     connection: Connection
     mirrors: tuple[Mirror, ...]
     maintenance_interval_s: float
+    memory_bytes_max: int = MEMORY_BYTES_MAX
+    over_limit: frozenset[tuple[str, str]] = frozenset()
+    """The mirror ID and the name of each action that exceeded the memory limit, and must not run again."""
 
 
 class Report(Struct, frozen=True):
@@ -20,3 +23,5 @@ class Report(Struct, frozen=True):
     table: str
     mirror_id: str
     status: MirrorStatus
+    over_limit: str = ""
+    """The action that exceeded the memory limit. The worker exits after such a report."""

@@ -17,6 +17,7 @@ from runtime.tasks import TaskScope
 from runtime.timers import aligned_delay_s
 from services.tables.catalog import Catalog
 from services.tables.client.connection import Connection
+from services.tables.config import TablesSection
 from services.tables.errors import CatalogError
 from services.tables.mirror.authorization import check_owner
 from services.tables.mirror.commands import SetMirrorStatus
@@ -46,14 +47,15 @@ class MirrorSupervisor:
         leader_state: Callable[[], CatalogState | None],
         connection: Callable[[], Connection],
         access: "AccessControl | None",
-        maintenance_interval_s: float,
+        settings: TablesSection,
         command: Sequence[str] = WORKER_COMMAND,
     ) -> None:
         """Creates a supervisor. `leader_state` returns the local state, or None unless this member leads."""
         self._catalog, self._leader_state, self._connection, self._access = catalog, leader_state, connection, access
-        self._maintenance_interval_s, self._command = maintenance_interval_s, command
+        self._settings, self._command = settings, command
         self._reports: dict[str, Report] = {}
         """The latest report for each table that is not yet replicated."""
+        self._over_limit: frozenset[tuple[str, str]] = frozenset()
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
@@ -81,7 +83,7 @@ class MirrorSupervisor:
         return tuple(active)
 
     async def _run_worker(self) -> str:
-        """Runs one worker. Returns why it ended, or an empty string if it is no longer needed."""
+        """Runs one worker. Returns why it ended, or an empty string if it did not fail."""
         pipe = asyncio.subprocess.PIPE
         try:
             process = await asyncio.create_subprocess_exec(*self._command, stdin=pipe, stdout=pipe)
@@ -95,7 +97,7 @@ class MirrorSupervisor:
                 reading = scope.spawn(self._read_reports(process.stdout), name="reports")
                 sent = None
                 while not reading.done() and (mirrors := self._active_mirrors()):
-                    assignment = Assignment(self._connection(), mirrors, self._maintenance_interval_s)
+                    assignment = self._assignment(mirrors)
                     if assignment != sent and not process.stdin.is_closing():
                         process.stdin.write(msgspec.json.encode(sent := assignment) + b"\n")
                     await asyncio.wait([reading], timeout=POLL_INTERVAL_S)
@@ -108,8 +110,12 @@ class MirrorSupervisor:
             await process.wait()
         return problem and f"the worker process {problem} (exit code {process.returncode})"
 
+    def _assignment(self, mirrors: tuple[Mirror, ...]) -> Assignment:
+        interval_s, bytes_max = self._settings.maintenance_interval_s, self._settings.worker_memory_bytes_max
+        return Assignment(self._connection(), mirrors, interval_s, bytes_max, self._over_limit)
+
     async def _read_reports(self, stream: asyncio.StreamReader) -> str:
-        """Collects reports until the worker fails, and returns how it failed."""
+        """Collects reports until the worker fails, and returns how it failed. A memory limit is no failure."""
         try:
             while True:
                 # Python 3.11's wait_for ignores a cancellation that coincides with the arrival of a line.
@@ -118,12 +124,21 @@ class MirrorSupervisor:
                 if not line:
                     break
                 report = msgspec.json.decode(line, type=Report)
+                if report.over_limit:
+                    self._record_over_limit(report)
+                    return ""
                 self._reports[report.table] = report
         except TimeoutError:
             return "stopped responding"
         except ValueError:
             return "sent an invalid report"
         return "exited"
+
+    def _record_over_limit(self, report: Report) -> None:
+        _log.warning("a mirror exceeded the memory limit", extra={"table": report.table, "action": report.over_limit})
+        ids = {mirror.id for mirror in self._active_mirrors()}
+        kept = frozenset(each for each in self._over_limit if each[0] in ids)
+        self._over_limit = kept | {(report.mirror_id, report.over_limit)}
 
     def _override_status(self, mirror: Mirror, **changes: object) -> None:
         status = self._stored_status(mirror.table) or MirrorStatus()

@@ -2,6 +2,7 @@
 
 It reads assignments from standard input and writes reports to standard output. It exits when its input ends, which
 also happens when the service is killed. It is safe to kill at any time, and to run beside another worker.
+A step that exceeds the memory limit ends it too, and the next worker omits that action of that mirror.
 """
 
 import gc
@@ -21,7 +22,10 @@ from requests import RequestException
 
 from runtime import Clock
 from runtime.real import SystemClock
+from runtime.real.memory_limit import limit_memory
+from runtime.terminal import format_size
 from services.tables.client.catalog import CatalogClient
+from services.tables.client.errors import UnsupportedTableError
 from services.tables.maintenance.run import maintain
 from services.tables.mirror.copier import Copier
 from services.tables.mirror.definition import (
@@ -40,6 +44,7 @@ ORPHAN_INTERVAL_S = 3600.0
 ORPHAN_SEARCH_S_MAX, ORPHAN_TIME_SHARE_MAX = 120.0, 0.05
 """Orphan removal reads the manifests of all tables. These limit one run, and the share of the worker's time."""
 NICENESS = 5
+COPYING = "copying"
 
 
 class MirrorTask:
@@ -55,11 +60,13 @@ class MirrorTask:
         self._commit_due_s = self._orphans_due_s = self.due_s = clock.monotonic_s()
         self._maintenance_due_s = self.due_s + assignment.maintenance_interval_s
         self._maintenance_error = self._orphans_error = ""
+        self._action = COPYING
 
     def step(self) -> None:
         """Does the work that is due, and sets `due_s`."""
         try:
-            self._run()
+            with limit_memory(self.assignment.memory_bytes_max, self._report_over_limit):
+                self._run()
             self._failures = 0
         except MirrorFailed as error:
             self._report(replace(self._status, state="failed", error=str(error)))
@@ -70,6 +77,7 @@ class MirrorTask:
             self.due_s = self._clock.monotonic_s() + min(RETRY_PAUSE_S_MAX, 0.5 * self._failures)
 
     def _run(self) -> None:
+        self._begin(COPYING)
         if self._session is None:
             self._connections += 1
             catalog = CatalogClient(self.assignment.connection, self._connections)
@@ -102,7 +110,8 @@ class MirrorTask:
 
         try:
             now_ms = int(self._clock.wall_s() * 1000)
-            result = maintain(copier.table.refresh(), catalog.io, list_tables if with_orphans else None, now_ms)
+            table = copier.table.refresh()
+            result = maintain(table, catalog.io, list_tables if with_orphans else None, now_ms, self._begin)
             error = result.compaction_skipped and _shorten(COMPACTION_SKIPPED + result.compaction_skipped)
             reason = result.orphan_removal_skipped
             orphans_error = reason and _shorten(f"skipped orphan removal: {reason}")
@@ -113,6 +122,18 @@ class MirrorTask:
         if with_orphans:
             pause_s = (end_s - start_s) * len(self.assignment.mirrors) / ORPHAN_TIME_SHARE_MAX
             self._orphans_due_s, self._orphans_error = end_s + max(ORPHAN_INTERVAL_S, pause_s), orphans_error
+
+    def _begin(self, action: str) -> None:
+        """Records the running action. Raises an error if it has exceeded the memory limit in an earlier worker."""
+        if (self._mirror.id, action) in self.assignment.over_limit:
+            raise (MirrorFailed if action == COPYING else UnsupportedTableError)(
+                f"{action} needs more than {format_size(self.assignment.memory_bytes_max)} of memory "
+                "(tables.worker_memory_bytes_max); start the mirror again to retry"
+            )
+        self._action = action
+
+    def _report_over_limit(self) -> None:
+        self._send(Report(self._mirror.table, self._mirror.id, self._status, self._action))
 
     def _report(self, status: MirrorStatus) -> None:
         self._status = replace(status, maintenance_error=self._maintenance_error or self._orphans_error)

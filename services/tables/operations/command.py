@@ -10,7 +10,7 @@ from urllib.parse import quote, urlencode
 from orrery.arguments import add_data_dir, add_subcommand_parser
 from orrery.errors import OperatorError
 from runtime.terminal import print_rows
-from services.tables.mirror.definition import COLUMN_TYPES, DEFAULT_INTERVAL_S
+from services.tables.mirror.definition import COLUMN_TYPES, DEFAULT_INTERVAL_S, MEMORY_BYTES_MAX
 from services.tables.mirror.extra import missing_extra_message
 
 MIRRORS_PATH = "/v1/tables/mirrors"
@@ -43,6 +43,9 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     )
     maintain = add_subcommand_parser(actions, "maintain", "compact files, expire snapshots and remove orphan files")
     maintain.add_argument("table", metavar="TABLE", help="NAMESPACE.NAME")
+    for parser, default in ((query, 0), (maintain, MEMORY_BYTES_MAX >> 20)):
+        text = f"stop with an error if the work needs more memory; 0 is no limit (default: {default})"
+        parser.add_argument("--memory-limit", metavar="MIB", type=int, default=default, help=text)
     for parser in (listing, describe, query, mirror, maintain):
         add_data_dir(parser)
 

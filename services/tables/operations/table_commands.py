@@ -3,7 +3,8 @@
 import json
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from datetime import timedelta
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -21,7 +22,8 @@ from orrery.service_api import ServiceApiClient
 from orrery.state import ClusterDirectory
 from orrery.status import client_variables_with_secrets
 from runtime.real import EventLoopNet
-from runtime.terminal import escape_unprintable, format_size, print_rows
+from runtime.real.memory_limit import limit_memory
+from runtime.terminal import escape_unprintable, format_size, print_error, print_rows
 from services.deployment.topology import client_certificate
 from services.tables.client.catalog import CatalogClient
 from services.tables.client.connection import Connection
@@ -55,19 +57,22 @@ def local_connection(data_dir: str) -> Connection:
     )
 
 
-def run_table_command(action: str, data_dir: str, *, as_json: bool, **options: Any) -> None:
-    """Runs `query`, `describe` or `maintain`. Raises OperatorError."""
+def run_table_command(action: str, data_dir: str, *, as_json: bool, memory_limit: int = 0, **options: Any) -> None:
+    """Runs `query`, `describe` or `maintain`. Raises OperatorError. `memory_limit` is in MiB; 0 is no limit."""
+    if not 0 <= memory_limit < 1 << 40:
+        raise OperatorError("--memory-limit must be a number of MiB, or 0 for no limit")
     try:
         catalog = CatalogClient(local_connection(data_dir))
         if action == "query":
-            return _query(catalog, as_json=as_json, **options)
+            return _query(catalog, memory_limit, as_json=as_json, **options)
         if not (names := split_full_name(options["table"])):
             raise OperatorError("name the table as NAMESPACE.NAME; `orrery tables list` shows all")
         table = find_table(catalog, names)
         if action == "describe":
             description = describe_table(table, select_version(table, options["as_of"]))
             return print(_encoder.encode(description).decode()) if as_json else _print_description(description)
-        result = maintain(table, catalog.io, catalog.metadata_locations, int(time.time() * 1000))
+        with _limited(memory_limit):
+            result = maintain(table, catalog.io, catalog.metadata_locations, int(time.time() * 1000))
     except NoSuchTableError:
         raise OperatorError(f"there is no table {options['table']}; `orrery tables list` shows all") from None
     except CommitFailedException as error:
@@ -79,6 +84,14 @@ def run_table_command(action: str, data_dir: str, *, as_json: bool, **options: A
     if as_json:
         return print(_encoder.encode(result).decode())
     return _print_maintenance(result)
+
+
+def _limited(limit_mib: int, clean_up: Callable[[], None] = lambda: None) -> AbstractContextManager[None]:
+    def report() -> None:
+        print_error(f"the command needs more than {limit_mib} MiB of memory; raise --memory-limit")
+        clean_up()
+
+    return limit_memory(limit_mib << 20, report) if limit_mib else nullcontext()
 
 
 def _print_maintenance(result: MaintenanceResult) -> None:
@@ -93,10 +106,16 @@ def _print_maintenance(result: MaintenanceResult) -> None:
         print(f"deleted {result.deleted_files} orphan files, and marked {result.marked_files} for a later run")
 
 
-def _query(catalog: CatalogClient, sql: str, as_of: str, *, explain: bool, as_json: bool) -> None:
+def _query(catalog: CatalogClient, limit_mib: int, sql: str, as_of: str, *, explain: bool, as_json: bool) -> None:
     reports: list[ScanReport] = []
-    with TemporaryDirectory(prefix="orrery-query-") as spill_dir:
-        result = run_query(catalog, sql, spill_dir, as_of, reports if explain else None)
+    spill = TemporaryDirectory(prefix="orrery-query-")
+    with spill, _limited(limit_mib, spill.cleanup):
+        # DuckDB gets half of the memory. The rest is for the scans and the result.
+        result = run_query(catalog, sql, spill.name, as_of, reports if explain else None, limit_mib << 19)
+        _print_result(result, reports, explain=explain, as_json=as_json)
+
+
+def _print_result(result: pa.Table, reports: list[ScanReport], *, explain: bool, as_json: bool) -> None:
     rows = list(zip(*map(_python_values, result.columns), strict=True))
     if as_json:
         names = [

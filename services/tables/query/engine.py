@@ -30,14 +30,21 @@ class QueryError(Exception):
 
 
 def run_query(
-    catalog: Catalog, sql: str, spill_dir: str, as_of: str = "", reports: list[ScanReport] | None = None
+    catalog: Catalog,
+    sql: str,
+    spill_dir: str,
+    as_of: str = "",
+    reports: list[ScanReport] | None = None,
+    spill_bytes: int = 0,
 ) -> pa.Table:
     """Returns the result of a query whose tables are named `NAMESPACE.TABLE`. Raises QueryError.
 
     `as_of` selects a version of every table, as `select_version` describes. `reports` receives one entry per scan.
+    `spill_bytes` replaces DuckDB's default limit on its own memory, above which it writes to `spill_dir`.
     """
+    settings = {"temp_directory": spill_dir} | ({"memory_limit": f"{spill_bytes}B"} if spill_bytes else {})
     try:
-        with duckdb.connect(config=_SETTINGS | {"temp_directory": spill_dir}) as database:
+        with duckdb.connect(config=_SETTINGS | settings) as database:
             database.execute("SET enable_external_access = false; SET TimeZone = 'UTC'; SET lock_configuration = true")
             ((text,),) = database.execute("SELECT json_serialize_sql(?)", [sql]).fetchall()
             if (tree := json.loads(text))["error"] and tree["error_type"] == "parser":

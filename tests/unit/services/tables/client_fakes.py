@@ -141,7 +141,7 @@ def delete_rows(
         partition=partition or Record(*[None] * len(table.specs()[spec_id].fields)),
         record_count=len(rows),
         file_size_in_bytes=len(table.io.new_input(location)),
-        equality_ids=[1] if file is None else None,
+        equality_ids=[table.schema().find_field("id").field_id] if file is None else None,
     )
     deletes.spec_id = spec_id
     with monkeypatch.context() as patch:  # pyiceberg cannot write delete manifests.

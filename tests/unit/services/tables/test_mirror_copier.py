@@ -202,3 +202,23 @@ def test_the_worker_retries_commits_at_intervals_and_maintains_the_table(catalog
     assert reports[-1].status.maintenance_error == ""
     topic.id = "second"
     assert (step(1), task.due_s) == (("failed", 0), float("inf"))
+
+
+@pytest.mark.parametrize(
+    ("action", "state", "error"),
+    [
+        ("copying", "failed", "copying needs more than 2"),
+        ("compaction", "running", "skipped compaction: compaction needs more than 2"),
+        ("orphan removal", "running", "skipped orphan removal: orphan removal needs more than 2"),
+    ],
+)
+def test_the_worker_omits_an_action_that_exceeded_the_memory_limit(catalog, topic, monkeypatch, action, state, error):
+    monkeypatch.setattr(worker, "CatalogClient", lambda *_: catalog)
+    clock, reports = ManualClock(), []
+    assignment = Assignment(None, (MIRROR,), 100, over_limit=frozenset({(MIRROR.id, action), ("other", "copying")}))
+    task = worker.MirrorTask(MIRROR, assignment, topic, clock, reports.append)
+    clock.elapsed_s += 100
+    task.step()
+    status = reports[-1].status
+    assert status.state == state
+    assert (status.error or status.maintenance_error).startswith(error)

@@ -15,6 +15,7 @@ from orrery.errors import OperatorError
 from runtime.real import SystemClock, SystemRandomness
 from services.tables.api.mirrors import MirrorsApi
 from services.tables.catalog import Catalog
+from services.tables.config import TablesSection
 from services.tables.errors import CatalogError
 from services.tables.mirror import extra, supervisor
 from services.tables.mirror.commands import SetMirrorStatus
@@ -57,7 +58,7 @@ class Service:
             lambda: self.state if self.is_leader else None,
             lambda: None,
             self.users.access,
-            300,
+            TablesSection(),
             (sys.executable, "-S", "-c", FAKE_WORKER),
         )
         task = asyncio.create_task(runner.run())
