@@ -3,7 +3,8 @@
 `MemoryCatalogue` is this process's replica of the data in kv; reads never block. `CatalogueRegistrar` writes to kv.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import Enum, StrEnum
 from typing import NamedTuple
@@ -45,6 +46,16 @@ class StoreUnavailable(RegistryError):
     def __init__(self, message: str, *, definite: bool) -> None:
         super().__init__(message)
         self.definite = definite
+
+
+@contextmanager
+def after_partial_write(may_have_written: bool = True) -> Iterator[None]:
+    """Makes a StoreUnavailable in the block indefinite if another write of the same request may have taken effect."""
+    try:
+        yield
+    except StoreUnavailable as error:
+        error.definite &= not may_have_written
+        raise
 
 
 @dataclass(frozen=True, slots=True)

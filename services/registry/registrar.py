@@ -141,13 +141,11 @@ class CatalogueRegistrar:
 
         node_key = Key(KeyKind.NODE, name)
         self.authorize(WritePlan(writes={node_key: PlannedKvWrite(node_key, None)}))
-        for _ in range(ATTEMPTS_MAX):
+        for attempt in range(ATTEMPTS_MAX):
             instances = self.copy.instances_on(name)
-            await _gather_limited(partial(self._deregister_if_exists, name, instance.id) for instance in instances)
-            try:
+            with interface.after_partial_write(bool(attempt or instances)), suppress(_NodeNotEmpty):
+                await _gather_limited(partial(self._deregister_if_exists, name, instance.id) for instance in instances)
                 return await self._plan_and_commit(build_plan)
-            except _NodeNotEmpty:
-                continue
         raise interface.StoreUnavailable(
             f"instances are being registered on node {name!r} faster than they can be removed", definite=False
         )
@@ -289,10 +287,12 @@ class CatalogueRegistrar:
                     return self.copy.revision
                 if is_current:
                     raise
-                await self.store.catch_up()
+                with interface.after_partial_write(maybe_done):
+                    await self.store.catch_up()
                 is_current = True
                 continue
-            outcome = await self._commit(plan)
+            with interface.after_partial_write(maybe_done):
+                outcome = await self._commit(plan)
             if outcome is not None and outcome.done:
                 stored = self.copy.get_stored(key) if key is not None else None
                 return outcome.revision if plan.writes or stored is None else stored.revision
@@ -393,11 +393,17 @@ class _NodeNotEmpty(Exception):
 
 
 async def _gather_limited(work: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
-    """Runs all calls, CONCURRENT_WRITES_MAX at a time. Calls that are cancelled while queued never start."""
-    room = asyncio.Semaphore(CONCURRENT_WRITES_MAX)
+    """Runs all calls, CONCURRENT_WRITES_MAX at a time. No call starts after a failure or a cancellation."""
+    room, failure = asyncio.Semaphore(CONCURRENT_WRITES_MAX), list[Exception]()
 
     async def run_one(begin: Callable[[], Awaitable[T]]) -> T:
         async with room:
-            return await begin()
+            if failure:
+                raise failure[0]
+            try:
+                return await begin()
+            except Exception as error:
+                failure.append(error)
+                raise
 
     return await asyncio.gather(*map(run_one, work))

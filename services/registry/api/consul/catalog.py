@@ -18,7 +18,7 @@ from services.registry.api.consul.json_objects import (
 from services.registry.api.consul.query import ConsulQuery, check_datacenter, reject_namespace_and_partition
 from services.registry.api.consul.reads import JSON, LazyItems, ReadResponder, encode_json
 from services.registry.domain import Instance, RegistryNode, fold_case
-from services.registry.interface import NotFound, WatchTopic, WatchTopicKind
+from services.registry.interface import NotFound, WatchTopic, WatchTopicKind, after_partial_write
 from services.registry.registrar import CatalogueRegistrar
 
 _TRUE = Response(200, b"true", JSON)
@@ -144,7 +144,8 @@ class CatalogHandler:
         )
         for definition, state in checks:
             try:
-                await self._registrar.add_check(name, definition, state)
+                with after_partial_write():
+                    await self._registrar.add_check(name, definition, state)
             except NotFound:
                 message = f"Unknown service ID '{definition.instance_id}' for check ID '{definition.id}'"
                 raise HttpError(400, message) from None

@@ -504,3 +504,21 @@ async def test_heartbeats_do_not_wait_for_a_second_timeout(registry: Registry, r
     )
     assert len(calls) == timeouts
     assert [error.definite for error in results] == [False] * timeouts + [True] * (len(results) - timeouts)
+
+
+async def test_a_failed_node_removal_is_indefinite_and_starts_no_further_write(registry: Registry) -> None:
+    _, registrar, store = registry
+    for number in range(2 * CONCURRENT_WRITES_MAX):
+        await registrar.register(Instance("n1", f"i{number}", "web"), [], node=RegistryNode("n1", "10.0.0.2"))
+    plans = []
+
+    async def fail(plan):
+        plans.append(plan)
+        await asyncio.sleep(0)
+        raise StoreUnavailable("kv did not respond", definite=True)
+
+    store.commit = fail
+    with pytest.raises(StoreUnavailable) as caught:
+        await registrar.deregister_node("n1")
+    await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()}, return_exceptions=True)
+    assert (caught.value.definite, len(plans)) == (False, CONCURRENT_WRITES_MAX)
