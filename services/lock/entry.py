@@ -5,13 +5,15 @@ holds still want the lock returns to `absent`, and is then recreated as a new ke
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Literal
 
 import msgspec
 from grpc import StatusCode
 
+from cluster.clients.kv import KvUnavailable
 from cluster.pb.etcd.mvccpb.kv_pb2 import KeyValue
 from services.lock.limits import LockRequestError
 from services.lock.queue import QueueEntry, iter_holders
@@ -57,6 +59,8 @@ class SessionEntry:
     oldest_token: int = 0
     writing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """The mutex that is held while this entry's key in kv is being modified."""
+    write_failure: KvUnavailable | None = None
+    """The error of the last write to which kv did not respond."""
     view: LockQueueCache | None = None
     """The watched lock queue that notifies this entry of changes, or None if not subscribed."""
     timers: dict[str, asyncio.TimerHandle] = field(default_factory=dict)
@@ -79,6 +83,19 @@ class SessionEntry:
     def mode(self) -> str:
         """The requested lock mode, or "campaign" for an election, as shown in messages and metrics."""
         return self.wanted.mode if self.wanted is not None else "campaign"
+
+    @asynccontextmanager
+    async def write_turn(self) -> AsyncIterator[None]:
+        """Holds `writing` for a request. Raises KvUnavailable if an earlier write times out while it waits."""
+        earlier = self.write_failure
+        async with self.writing:
+            if (failure := self.write_failure) is not None and failure is not earlier:
+                raise KvUnavailable(failure.code, failure.message, definite=True)
+            try:
+                yield
+            except KvUnavailable as error:
+                self.write_failure = error
+                raise
 
     def is_compatible(self, wanted: EntryRecord | None) -> bool:
         if wanted is None or self.wanted is None:

@@ -94,7 +94,7 @@ class SessionLocks:
         try:
             if own is None:
                 own = await self._load_entry(request.name, key, request.hold_id)
-            async with own.writing:
+            async with own.write_turn():
                 hold = own.holds.get(request.hold_id)
                 # A hold unknown to this stream may still be in kv, if an earlier stream acquired it.
                 is_known = hold is not None or (own.record is not None and request.hold_id in own.record.holds)
@@ -108,6 +108,7 @@ class SessionLocks:
                 was_there = await self._remove_hold(own, request.hold_id)
         except KvError as error:
             self.context.remove_later(key, self.version, request.hold_id)
+            error.definite = False  # The removal continues in the background.
             raise to_request_error(error) from error
         if hold is not None and not hold.done.done():
             hold.fail(LockRequestError(StatusCode.CANCELLED, "the hold was released while it was waiting for the lock"))
@@ -123,7 +124,7 @@ class SessionLocks:
             raise LockRequestError(
                 StatusCode.FAILED_PRECONDITION, f"this session does not lead {request.name!r} with that token"
             )
-        async with own.writing:
+        async with own.write_turn():
             await self._update_entry(own, lambda: request.value)
 
     def drop_lost_entry(self, own: SessionEntry) -> list[LockAcquisition]:
@@ -171,8 +172,10 @@ class SessionLocks:
         self._check_hold_limits(own, request)
         hold = own.holds[request.hold_id] = LockAcquisition(request.hold_id, asyncio.get_running_loop().create_future())
         self._holds += 1
+        may_have_written = False
         try:
-            async with own.writing:
+            async with own.write_turn():
+                may_have_written = True
                 if own.state == "gone":
                     raise LockRequestError(StatusCode.ABORTED, "the queue entry was lost during the request")
                 await self._enter_queue(own, request)
@@ -185,7 +188,8 @@ class SessionLocks:
                 raise LockRequestError(StatusCode.ABORTED, "the lock was lost immediately after it was granted")
         except KvError as error:
             self._untrack_hold(own, hold)
-            self.context.remove_later(key, self.version, hold.id)
+            if may_have_written:
+                self.context.remove_later(key, self.version, hold.id)
             raise to_request_error(error) from error
         except LockRequestError:
             self._untrack_hold(own, hold)
@@ -299,7 +303,7 @@ class SessionLocks:
             async with asyncio.timeout(wait_s):
                 await hold.done
         except TimeoutError:
-            async with own.writing:
+            async with own.write_turn():
                 if own.state != "gone":
                     await self._remove_hold(own, request.hold_id)
             raise _timeout_error(request) from None

@@ -17,6 +17,9 @@ if TYPE_CHECKING:
     from cluster.users.access import Principal
 
 TTL_S = 30
+ACQUIRE_ID = 1
+UNAVAILABLE_REVOKE_S_MAX = 1.0
+"""The timeout for revoking the session after kv was unavailable. The acquisition's entry is removed regardless."""
 
 
 async def acquire(
@@ -27,7 +30,7 @@ async def acquire(
     """Acquires a lock through an internal session stream that ends with the grant. Raises LockRequestError or
     KvError.
     """
-    opened, granted = pb.Opened(), False
+    opened, granted, revoke_s_max = pb.Opened(), False, None
     try:
         async with aclosing(serve(_acquire_to_session_requests(request))) as answers:
             async for answer in answers:
@@ -43,12 +46,16 @@ async def acquire(
                         key=grant.key,
                     )
                 elif answer.HasField("refused"):
-                    raise _error_from_proto(answer.refused)
+                    error = _error_from_proto(answer.refused)
+                    if error.code is StatusCode.UNAVAILABLE and answer.id == ACQUIRE_ID:
+                        revoke_s_max = UNAVAILABLE_REVOKE_S_MAX
+                    raise error
         raise LockRequestError(StatusCode.UNAVAILABLE, "this process is about to stop")
     finally:
         if opened.session_id and not granted:
-            with suppress(KvError):  # The lease expires anyway.
-                await kv.revoke(opened.session_id)
+            with suppress(KvError, TimeoutError):  # The lease expires anyway.
+                async with asyncio.timeout(revoke_s_max):
+                    await kv.revoke(opened.session_id)
 
 
 async def renew(
@@ -77,8 +84,8 @@ async def _acquire_to_session_requests(request: pb.AcquireRequest) -> AsyncItera
     wanted = pb.Acquire(name=request.name, hold_id=1, wait_ms_max=request.wait_ms_max)
     mode = request.WhichOneof("mode") or "exclusive"
     getattr(wanted, mode).CopyFrom(getattr(request, mode))  # Sets the oneof even if the message is empty.
-    yield pb.SessionRequest(id=1, acquire=wanted)
-    number = 1
+    yield pb.SessionRequest(id=ACQUIRE_ID, acquire=wanted)
+    number = ACQUIRE_ID
     while True:
         await asyncio.sleep(ttl_s / 3)
         number += 1

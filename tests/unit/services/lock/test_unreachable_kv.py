@@ -1,0 +1,55 @@
+"""A request waits for one timeout of kv, not for several in sequence."""
+
+import asyncio
+
+import pytest
+from grpc import StatusCode
+
+from cluster.clients.kv import KvUnavailable
+from cluster.pb.orrery.lock.v1 import lock_pb2 as pb
+from runtime.real import SystemClock
+from services.lock import unary
+from services.lock.holds import LockServiceContext, SessionLocks
+from services.lock.limits import LockRequestError
+from services.lock.metrics import LockCounters
+from services.lock.store import EntryStore, SessionVersion
+
+
+class UnreachableKv:
+    transactions = 0
+
+    async def txn(self, _):
+        self.transactions += 1
+        await asyncio.sleep(0)
+        raise KvUnavailable(StatusCode.DEADLINE_EXCEEDED, "no response", definite=False)
+
+    async def revoke(self, _):
+        await asyncio.Event().wait()
+
+
+async def test_queued_requests_fail_with_the_one_ahead():
+    kv, removed = UnreachableKv(), []
+    context = LockServiceContext(
+        EntryStore(kv), None, LockCounters(), SystemClock(), 10, lambda *args: removed.append(args[2])
+    )
+    locks = SessionLocks(context, SessionVersion(7, b"key", 1), "owner", None, None, None)
+    requests = [pb.Acquire(name="a", hold_id=number, shared={}) for number in range(1, 5)]
+    release = pb.Release(name="a", hold_id=9)
+    errors = await asyncio.gather(*map(locks.acquire, requests), locks.release(release), return_exceptions=True)
+    assert [(error.code, error.definite) for error in errors] == [
+        (StatusCode.UNAVAILABLE, definite) for definite in (False, True, True, True, False)
+    ]
+    assert removed == [1, 9]
+    with pytest.raises(LockRequestError):
+        await locks.acquire(requests[0])
+    assert kv.transactions == 2
+
+
+async def test_a_failed_unary_acquisition_does_not_wait_for_the_revocation(monkeypatch):
+    async def serve(_):
+        yield pb.SessionResponse(opened=pb.Opened(session_id=7))
+        yield pb.SessionResponse(id=unary.ACQUIRE_ID, refused=pb.Refused(code=StatusCode.UNAVAILABLE.value[0]))
+
+    monkeypatch.setattr(unary, "UNAVAILABLE_REVOKE_S_MAX", 0.01)
+    with pytest.raises(LockRequestError):
+        await unary.acquire(UnreachableKv(), serve, pb.AcquireRequest(name="a"))
