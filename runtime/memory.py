@@ -1,22 +1,4 @@
-"""Measures the process's memory, and releases freed memory that the C allocator retains."""
-
-import resource
-import sys
-
-
-def peak_rss_bytes() -> int:
-    """Returns the peak RSS of the process."""
-    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    return peak if sys.platform == "darwin" else peak << 10
-
-
-def resident_bytes() -> int:
-    """Returns the current RSS of the process, or the peak RSS if that is unavailable."""
-    try:
-        with open("/proc/self/statm", "rb") as kernel:  # noqa: PTH123  # Not a disk file.
-            return int(kernel.read().split()[1]) * resource.getpagesize()
-    except OSError:
-        return peak_rss_bytes()
+"""Releases freed memory that the C allocator retains."""
 
 
 def release_free_memory() -> None:

@@ -45,8 +45,8 @@ class TablesSection(ReplicationSection, frozen=True, forbid_unknown_fields=True,
     """Seconds for which the files of a purged table are kept. It must exceed the duration of a backup."""
     maintenance_interval_s: Annotated[float, Meta(ge=1, le=1e9)] = 300.0
     """Seconds between the compactions and snapshot expiries of a mirrored table."""
-    worker_memory_bytes_max: Annotated[int, Meta(ge=1 << 20)] = MEMORY_BYTES_MAX
-    """The memory that one batch or maintenance run of a mirror may add to the worker process."""
+    worker_memory_bytes_max: Annotated[int, Meta(ge=256 << 20)] = MEMORY_BYTES_MAX
+    """The limit on the resident memory of the process that runs the mirrors and maintains their tables."""
 
     def __post_init__(self) -> None:
         super().__post_init__()

@@ -2,8 +2,9 @@
 
 from collections.abc import Iterable
 
-from runtime.memory import peak_rss_bytes, release_free_memory, resident_bytes
+from runtime.memory import release_free_memory
 from services.cache.arguments import parse_integer
+from services.cache.commands.info import peak_rss_bytes, resident_bytes
 from services.cache.commands.table import SUBCOMMANDS, Argv, command
 from services.cache.keyspace.memory import KEY_BYTES, estimated_size
 from services.cache.reply import SYNTAX, CommandError, Reply, VerbatimString

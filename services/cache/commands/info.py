@@ -7,7 +7,6 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import TypeAlias
 
-from runtime.memory import peak_rss_bytes, resident_bytes
 from services.cache.commands.connection import VERSION
 from services.cache.commands.migrate import cached_connection_count
 from services.cache.commands.role import replication_info_fields
@@ -78,6 +77,20 @@ def _memory_section(node: NodeBase) -> Fields:
         "lazyfreed_objects": 0,
         "mem_allocator": "libc",
     }
+
+
+def peak_rss_bytes() -> int:
+    """Returns the peak RSS of the process."""
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss << 10
+
+
+def resident_bytes() -> int:
+    """Returns the current RSS of the process, or the peak RSS if that is unavailable."""
+    try:
+        with open("/proc/self/statm", "rb") as kernel:  # noqa: PTH123  # Not a disk file.
+            return int(kernel.read().split()[1]) * resource.getpagesize()
+    except OSError:
+        return peak_rss_bytes()
 
 
 def _format_bytes(count: int) -> str:

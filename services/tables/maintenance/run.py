@@ -37,8 +37,8 @@ def maintain(
     """Compacts files, expires snapshots and, if `metadata_locations` is given, removes orphans.
 
     Iceberg's table property `gc.enabled=false` turns the last two off. An action that is unsafe for this table is
-    skipped, and the others still run. `begin` receives the name of each action that reads files before it runs, and can
-    skip it by raising UnsupportedTableError.
+    skipped, and the others still run. `begin` receives the name of each action before it runs, and can skip it by
+    raising UnsupportedTableError. For snapshot expiry, that error ends the run.
     """
     try:
         begin("compaction")
@@ -47,6 +47,7 @@ def maintain(
         result = MaintenanceResult(0, 0, compaction_skipped=str(error))
     if table.properties.get("gc.enabled", "true").lower() != "true":
         return result
+    begin("snapshot expiry")
     result = replace(result, expired_snapshots=expire_snapshots(table, now_ms))
     if metadata_locations is None:
         return result

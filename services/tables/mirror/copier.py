@@ -4,7 +4,7 @@ The table's offsets are the only state. After any error, the copier loads the ta
 does not need to know whether its last commit succeeded.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 
 import pyarrow as pa
@@ -66,10 +66,11 @@ class Copier:
             commit_time_ms=snapshot.timestamp_ms if snapshot else 0,
         )
 
-    def poll_topic(self) -> None:
+    def poll_topic(self, before_load: Callable[[], None] = lambda: None) -> None:
         """Reads the topic's offsets, and verifies that the table can continue from its own."""
         self._topic = self._reader.describe(self._mirror.topic)
         if self.status().lag or self._topic.id != self.table.properties.get(TOPIC_ID_PROPERTY):
+            before_load()
             self.table = self._open_table()  # Another writer may have advanced the offsets.
         self._check_identity(self.table, self._topic)
         offsets, topic = self._offsets(), self._mirror.topic

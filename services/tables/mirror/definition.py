@@ -14,7 +14,7 @@ COMPACTION_SKIPPED = "skipped compaction: "
 """The start of a maintenance error that concerns only the mirror's own table."""
 ERROR_CHARACTERS_MAX = 500
 MEMORY_BYTES_MAX = 2 << 30
-"""The default limit on the memory of a batch or a maintenance run."""
+"""The default limit on the memory of the worker, and of `orrery tables maintain`."""
 DEFAULT_NAMESPACE = "topics"
 DEFAULT_INTERVAL_S, INTERVAL_S_MAX = 10, 3600
 COLUMN_TYPES = ("boolean", "int", "long", "double", "string", "date", "timestamptz", "json")

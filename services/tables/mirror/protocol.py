@@ -5,6 +5,9 @@ from msgspec import Struct
 from services.tables.client.connection import Connection
 from services.tables.mirror.definition import MEMORY_BYTES_MAX, Mirror, MirrorStatus
 
+COPYING = "copying"
+"""The action of loading a mirror's table or appending to it. `maintain` names the other actions."""
+
 
 class Assignment(Struct, frozen=True):
     """All mirrors that the worker must run. It replaces the previous assignment."""
@@ -13,7 +16,7 @@ class Assignment(Struct, frozen=True):
     mirrors: tuple[Mirror, ...]
     maintenance_interval_s: float
     memory_bytes_max: int = MEMORY_BYTES_MAX
-    over_limit: frozenset[tuple[str, str]] = frozenset()
+    skipped: frozenset[tuple[str, str]] = frozenset()
     """The mirror ID and the name of each action that exceeded the memory limit, and must not run again."""
 
 
@@ -24,4 +27,4 @@ class Report(Struct, frozen=True):
     mirror_id: str
     status: MirrorStatus
     over_limit: str = ""
-    """The action that exceeded the memory limit. The worker exits after such a report."""
+    """The action that exceeded the memory limit. The worker is killed after such a report."""

@@ -6,6 +6,7 @@ Correctness does not depend on there being one worker: the catalog rejects the c
 import asyncio
 import logging
 import sys
+from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -23,7 +24,7 @@ from services.tables.mirror.authorization import check_owner
 from services.tables.mirror.commands import SetMirrorStatus
 from services.tables.mirror.definition import Mirror, MirrorStatus
 from services.tables.mirror.extra import missing_extra_message
-from services.tables.mirror.protocol import Assignment, Report
+from services.tables.mirror.protocol import COPYING, Assignment, Report
 from services.tables.state import CatalogState
 
 if TYPE_CHECKING:
@@ -55,7 +56,8 @@ class MirrorSupervisor:
         self._settings, self._command = settings, command
         self._reports: dict[str, Report] = {}
         """The latest report for each table that is not yet replicated."""
-        self._over_limit: frozenset[tuple[str, str]] = frozenset()
+        self._overruns = Counter[tuple[str, str]]()
+        """How often the worker has exceeded its memory limit, by mirror ID and running action."""
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
@@ -112,10 +114,13 @@ class MirrorSupervisor:
 
     def _assignment(self, mirrors: tuple[Mirror, ...]) -> Assignment:
         interval_s, bytes_max = self._settings.maintenance_interval_s, self._settings.worker_memory_bytes_max
-        return Assignment(self._connection(), mirrors, interval_s, bytes_max, self._over_limit)
+        # Other mirrors may have held the memory, so copying gets a second attempt, as a new worker's first step.
+        skipped = frozenset(key for key, count in self._overruns.items() if count > 1 or key[1] != COPYING)
+        mirrors = tuple(sorted(mirrors, key=lambda mirror: (mirror.id, COPYING) not in self._overruns))
+        return Assignment(self._connection(), mirrors, interval_s, bytes_max, skipped)
 
     async def _read_reports(self, stream: asyncio.StreamReader) -> str:
-        """Collects reports until the worker fails, and returns how it failed. A memory limit is no failure."""
+        """Collects reports until the worker fails, and returns how. Returns an empty string at the memory limit."""
         try:
             while True:
                 # Python 3.11's wait_for ignores a cancellation that coincides with the arrival of a line.
@@ -137,8 +142,8 @@ class MirrorSupervisor:
     def _record_over_limit(self, report: Report) -> None:
         _log.warning("a mirror exceeded the memory limit", extra={"table": report.table, "action": report.over_limit})
         ids = {mirror.id for mirror in self._active_mirrors()}
-        kept = frozenset(each for each in self._over_limit if each[0] in ids)
-        self._over_limit = kept | {(report.mirror_id, report.over_limit)}
+        self._overruns = Counter({key: count for key, count in self._overruns.items() if key[0] in ids})
+        self._overruns[report.mirror_id, report.over_limit] += 1
 
     def _override_status(self, mirror: Mirror, **changes: object) -> None:
         status = self._stored_status(mirror.table) or MirrorStatus()

@@ -2,16 +2,18 @@
 
 It reads assignments from standard input and writes reports to standard output. It exits when its input ends, which
 also happens when the service is killed. It is safe to kill at any time, and to run beside another worker.
-A step that exceeds the memory limit ends it too, and the next worker omits that action of that mirror.
+It is killed above its memory limit, and the next worker skips the action that was running.
 """
 
 import gc
+import math
 import os
 import signal
 import sys
 import threading  # noqa: TID251 - the worker is a blocking program that never runs in the simulator
 import time  # noqa: TID251
 from collections.abc import Callable, Iterator
+from functools import partial
 from queue import SimpleQueue
 
 import msgspec
@@ -22,8 +24,7 @@ from requests import RequestException
 
 from runtime import Clock
 from runtime.real import SystemClock
-from runtime.real.memory_limit import limit_memory
-from runtime.terminal import format_size
+from runtime.real.memory_limit import MemoryLimit
 from services.tables.client.catalog import CatalogClient
 from services.tables.client.errors import UnsupportedTableError
 from services.tables.maintenance.run import maintain
@@ -35,38 +36,46 @@ from services.tables.mirror.definition import (
     MirrorFailed,
     MirrorStatus,
 )
-from services.tables.mirror.protocol import Assignment, Report
+from services.tables.mirror.protocol import COPYING, Assignment, Report
 from services.tables.mirror.topics import TopicReader
 
 POLL_INTERVAL_S = 1.0
 RETRY_PAUSE_S_MAX = 8.0
+RESUMED_MAINTENANCE_S = 10.0
 ORPHAN_INTERVAL_S = 3600.0
 ORPHAN_SEARCH_S_MAX, ORPHAN_TIME_SHARE_MAX = 120.0, 0.05
 """Orphan removal reads the manifests of all tables. These limit one run, and the share of the worker's time."""
 NICENESS = 5
-COPYING = "copying"
 
 
 class MirrorTask:
     """Decides when a mirror polls, commits and runs maintenance, and converts its errors to a status."""
 
     def __init__(
-        self, mirror: Mirror, assignment: Assignment, reader: TopicReader, clock: Clock, send: Callable[[Report], None]
+        self,
+        mirror: Mirror,
+        assignment: Assignment,
+        reader: TopicReader,
+        clock: Clock,
+        send: Callable[[Report], None],
+        set_limit_report: Callable[[Report], None] = lambda _: None,
     ) -> None:
+        """Creates the task. `set_limit_report` sets the report that is sent if the worker exceeds its memory limit."""
+        self._set_limit_report = set_limit_report
         self._mirror, self.assignment, self._reader, self._clock, self._send = mirror, assignment, reader, clock, send
         self._session: tuple[CatalogClient, Copier] | None = None
         self._status = MirrorStatus()
         self._failures = self._connections = 0
         self._commit_due_s = self._orphans_due_s = self.due_s = clock.monotonic_s()
-        self._maintenance_due_s = self.due_s + assignment.maintenance_interval_s
+        # A worker that exceeded the memory limit has left the maintenance of other mirrors undone.
+        delay_s = min(assignment.maintenance_interval_s, RESUMED_MAINTENANCE_S if assignment.skipped else math.inf)
+        self._maintenance_due_s = self.due_s + delay_s
         self._maintenance_error = self._orphans_error = ""
-        self._action = COPYING
 
     def step(self) -> None:
         """Does the work that is due, and sets `due_s`."""
         try:
-            with limit_memory(self.assignment.memory_bytes_max, self._report_over_limit):
-                self._run()
+            self._run()
             self._failures = 0
         except MirrorFailed as error:
             self._report(replace(self._status, state="failed", error=str(error)))
@@ -77,17 +86,18 @@ class MirrorTask:
             self.due_s = self._clock.monotonic_s() + min(RETRY_PAUSE_S_MAX, 0.5 * self._failures)
 
     def _run(self) -> None:
-        self._begin(COPYING)
         if self._session is None:
+            self._begin_loading()
             self._connections += 1
             catalog = CatalogClient(self.assignment.connection, self._connections)
             self._session = catalog, Copier(self._mirror, catalog, self._reader, self._clock)
         catalog, copier = self._session
-        copier.poll_topic()
+        copier.poll_topic(partial(self._begin, COPYING))
         has_backlog, now_s = False, self._clock.monotonic_s()
         if (status := copier.status()).lag and now_s >= self._commit_due_s:
             # The last error stays visible until a batch has been committed.
             self._report(replace(status, state="retrying", error=self._status.error) if self._failures else status)
+            self._begin(COPYING)
             copier.copy_batch()
             has_backlog = copier.status().lag > 0
             self._commit_due_s = now_s + (0 if has_backlog else self._mirror.interval_s)
@@ -97,6 +107,7 @@ class MirrorTask:
         self.due_s = now_s + (0 if has_backlog else POLL_INTERVAL_S)
 
     def _maintain(self, catalog: CatalogClient, copier: Copier) -> None:
+        self._begin_loading()
         start_s = self._clock.monotonic_s()
         with_orphans = start_s >= self._orphans_due_s
 
@@ -125,15 +136,16 @@ class MirrorTask:
 
     def _begin(self, action: str) -> None:
         """Records the running action. Raises an error if it has exceeded the memory limit in an earlier worker."""
-        if (self._mirror.id, action) in self.assignment.over_limit:
+        if (self._mirror.id, action) in self.assignment.skipped:
             raise (MirrorFailed if action == COPYING else UnsupportedTableError)(
-                f"{action} needs more than {format_size(self.assignment.memory_bytes_max)} of memory "
+                f"more than {self.assignment.memory_bytes_max >> 20} MiB of memory is needed for {action} "
                 "(tables.worker_memory_bytes_max); start the mirror again to retry"
             )
-        self._action = action
+        self._set_limit_report(Report(self._mirror.table, self._mirror.id, MirrorStatus(), action))
 
-    def _report_over_limit(self) -> None:
-        self._send(Report(self._mirror.table, self._mirror.id, self._status, self._action))
+    def _begin_loading(self) -> None:
+        self._reader.close_consumer()  # It prefetches in the background, possibly for another mirror.
+        self._begin(COPYING)
 
     def _report(self, status: MirrorStatus) -> None:
         self._status = replace(status, maintenance_error=self._maintenance_error or self._orphans_error)
@@ -146,7 +158,11 @@ def _describe(error: Exception) -> str:
     elif isinstance(error, RequestException):
         text = f"the catalog is unreachable ({type(error).__name__})"
     else:
-        text = str(error) if type(error) in (LookupError, TimeoutError) else f"{type(error).__name__}: {error}"
+        text = (
+            str(error)
+            if type(error) in (LookupError, TimeoutError, UnsupportedTableError)
+            else f"{type(error).__name__}: {error}"
+        )
     return _shorten(text)
 
 
@@ -176,13 +192,21 @@ def main() -> None:
     threading.Thread(target=_read_assignments, args=(assignments,), daemon=True).start()
     assignment = assignments.get()
     reader = TopicReader(assignment.connection, clock)
+    limit = MemoryLimit(assignment.memory_bytes_max, sys.stdout, "")
+
+    def set_limit_report(report: Report) -> None:
+        try:
+            limit.set_message(msgspec.json.encode(report))
+        except BrokenPipeError:
+            sys.exit("the memory monitor has exited")
+
     tasks: dict[Mirror, MirrorTask] = {}
     while True:
         while not assignments.empty():
             assignment = assignments.get()
         reader.set_brokers(assignment.connection.brokers)
         tasks = {
-            mirror: tasks.get(mirror) or MirrorTask(mirror, assignment, reader, clock, _send_report)
+            mirror: tasks.get(mirror) or MirrorTask(mirror, assignment, reader, clock, _send_report, set_limit_report)
             for mirror in assignment.mirrors
         }
         task = min(tasks.values(), key=lambda task: task.due_s, default=None)

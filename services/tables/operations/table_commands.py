@@ -2,9 +2,10 @@
 
 import json
 import math
+import sys
 import time
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, closing, nullcontext
 from datetime import timedelta
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -22,8 +23,8 @@ from orrery.service_api import ServiceApiClient
 from orrery.state import ClusterDirectory
 from orrery.status import client_variables_with_secrets
 from runtime.real import EventLoopNet
-from runtime.real.memory_limit import limit_memory
-from runtime.terminal import escape_unprintable, format_size, print_error, print_rows
+from runtime.real.memory_limit import MemoryLimit
+from runtime.terminal import escape_unprintable, format_size, print_rows
 from services.deployment.topology import client_certificate
 from services.tables.client.catalog import CatalogClient
 from services.tables.client.connection import Connection
@@ -86,12 +87,9 @@ def run_table_command(action: str, data_dir: str, *, as_json: bool, memory_limit
     return _print_maintenance(result)
 
 
-def _limited(limit_mib: int, clean_up: Callable[[], None] = lambda: None) -> AbstractContextManager[None]:
-    def report() -> None:
-        print_error(f"the command needs more than {limit_mib} MiB of memory; raise --memory-limit")
-        clean_up()
-
-    return limit_memory(limit_mib << 20, report) if limit_mib else nullcontext()
+def _limited(limit_mib: int, temporary_dir: str = "") -> AbstractContextManager[object]:
+    message = f"orrery: the command needs more than {limit_mib} MiB of memory; raise --memory-limit"
+    return closing(MemoryLimit(limit_mib << 20, sys.stderr, message, temporary_dir)) if limit_mib else nullcontext()
 
 
 def _print_maintenance(result: MaintenanceResult) -> None:
@@ -108,10 +106,9 @@ def _print_maintenance(result: MaintenanceResult) -> None:
 
 def _query(catalog: CatalogClient, limit_mib: int, sql: str, as_of: str, *, explain: bool, as_json: bool) -> None:
     reports: list[ScanReport] = []
-    spill = TemporaryDirectory(prefix="orrery-query-")
-    with spill, _limited(limit_mib, spill.cleanup):
+    with TemporaryDirectory(prefix="orrery-query-") as spill_dir, _limited(limit_mib, spill_dir):
         # DuckDB gets half of the memory. The rest is for the scans and the result.
-        result = run_query(catalog, sql, spill.name, as_of, reports if explain else None, limit_mib << 19)
+        result = run_query(catalog, sql, spill_dir, as_of, reports if explain else None, limit_mib << 19)
         _print_result(result, reports, explain=explain, as_json=as_json)
 
 

@@ -1,6 +1,7 @@
 """A table whose compaction exceeds the memory limit is skipped and reported, and all mirrors continue."""
 
 import json
+import time
 from contextlib import closing
 
 import pytest
@@ -12,7 +13,7 @@ from tests.conformance.clusters import ClusterFailed, OrreryCluster, orrery_skip
 from tests.conformance.tables import mirrors
 from tests.unit.services.tables.client_fakes import delete_rows
 
-LIMIT_MIB = 150
+LIMIT_MIB = 450
 OPTIONS = (
     *("--profile", "small"),
     *("--set", "tables.maintenance_interval_s=1"),
@@ -27,10 +28,11 @@ def test_a_table_that_exceeds_the_limit_affects_no_other(tmp_path, monkeypatch):
     with closing(OrreryCluster(tmp_path, services="tables,broker", options=OPTIONS)) as cluster:
         settings = mirrors.kafka_settings(cluster)
         producer = Producer(settings | {"enable.idempotence": True})
+        time_ms = int(time.time() * 1000)  # All records are in one daily partition.
 
         def append(number):
             for topic in ("large", "small"):
-                producer.produce(topic, b'{"id": %d}' % number, timestamp=1_800_000_000_000)
+                producer.produce(topic, b'{"id": %d}' % number, timestamp=time_ms)
             assert producer.flush(mirrors.WAIT_S) == 0
             for topic in ("large", "small"):
                 mirrors.wait_for_mirror(tmp_path, f"topics.{topic}", lambda status: status["rows"] == number)
@@ -43,12 +45,12 @@ def test_a_table_that_exceeds_the_limit_affects_no_other(tmp_path, monkeypatch):
             table = catalog.load_table("topics.large")
             (task,) = table.scan().plan_files()
             # These deletes match no row, and take several hundred MB as Python objects.
-            ids, partition = range(-4_000_000, 0), task.file.partition
+            ids, partition = range(-6_000_000, 0), task.file.partition
             delete_rows(table, monkeypatch, ids=ids, partition=partition, spec_id=task.file.spec_id)
             for number in range(2, 6):
                 append(number)
-            status = mirrors.wait_for_mirror(tmp_path, "topics.large", lambda status: status["maintenance_error"])
-            assert status["maintenance_error"].startswith("skipped compaction: compaction needs more than")
+            error = f"skipped compaction: more than {LIMIT_MIB} MiB"
+            mirrors.wait_for_mirror(tmp_path, "topics.large", lambda status: error in status["maintenance_error"])
             append(6)
             mirrors.wait_for_mirror(
                 tmp_path, "topics.small", lambda _: len(catalog.load_table("topics.small").scan().plan_files()) <= 2
@@ -56,7 +58,7 @@ def test_a_table_that_exceeds_the_limit_affects_no_other(tmp_path, monkeypatch):
 
         sql = "SELECT sum(id) AS total FROM topics.large"
         for command in (("maintain", "topics.large"), ("query", sql)):
-            with pytest.raises(ClusterFailed, match=r"(?s)exited 1\n.*raise --memory-limit"):
+            with pytest.raises(ClusterFailed, match=r"(?s)exited -9\n.*raise --memory-limit"):
                 cluster.command("tables", *command, "--memory-limit", str(LIMIT_MIB))
-        assert json.loads(cluster.command("tables", "query", "--json", sql)) == [{"total": 21}]
         assert json.loads(cluster.command("tables", "maintain", "--json", "topics.large"))["compacted_files"] == 6
+        assert json.loads(cluster.command("tables", "query", "--json", sql)) == [{"total": 21}]

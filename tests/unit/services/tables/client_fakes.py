@@ -202,6 +202,9 @@ class FakeTopic:
                 offsets[partition] += len(records)
                 yield records
 
+    def close_consumer(self):
+        pass
+
 
 @dataclass
 class ManualClock:

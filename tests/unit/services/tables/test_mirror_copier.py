@@ -207,18 +207,36 @@ def test_the_worker_retries_commits_at_intervals_and_maintains_the_table(catalog
 @pytest.mark.parametrize(
     ("action", "state", "error"),
     [
-        ("copying", "failed", "copying needs more than 2"),
-        ("compaction", "running", "skipped compaction: compaction needs more than 2"),
-        ("orphan removal", "running", "skipped orphan removal: orphan removal needs more than 2"),
+        ("copying", "failed", ""),
+        ("compaction", "running", "skipped compaction: "),
+        ("snapshot expiry", "running", ""),
+        ("orphan removal", "running", "skipped orphan removal: "),
     ],
 )
-def test_the_worker_omits_an_action_that_exceeded_the_memory_limit(catalog, topic, monkeypatch, action, state, error):
+def test_the_worker_skips_an_action_that_exceeded_the_memory_limit(catalog, topic, monkeypatch, action, state, error):
     monkeypatch.setattr(worker, "CatalogClient", lambda *_: catalog)
     clock, reports = ManualClock(), []
-    assignment = Assignment(None, (MIRROR,), 100, over_limit=frozenset({(MIRROR.id, action), ("other", "copying")}))
+    assignment = Assignment(None, (MIRROR,), 100, skipped=frozenset({(MIRROR.id, action), ("other", "copying")}))
     task = worker.MirrorTask(MIRROR, assignment, topic, clock, reports.append)
-    clock.elapsed_s += 100
+    clock.elapsed_s += worker.RESUMED_MAINTENANCE_S
     task.step()
     status = reports[-1].status
     assert status.state == state
-    assert (status.error or status.maintenance_error).startswith(error)
+    assert (status.error or status.maintenance_error).startswith(
+        f"{error}more than 2048 MiB of memory is needed for {action}"
+    )
+
+
+def test_only_a_mirror_that_loads_data_sets_the_report_for_the_memory_limit(catalog, topic, monkeypatch):
+    monkeypatch.setattr(worker, "CatalogClient", lambda *_: catalog)
+    clock, pending = ManualClock(), []
+    task = worker.MirrorTask(MIRROR, Assignment(None, (MIRROR,), 100), topic, clock, lambda _: None, pending.append)
+
+    def actions(after_s):
+        pending.clear()
+        clock.elapsed_s += after_s
+        task.step()
+        return [report.over_limit for report in pending]
+
+    assert (actions(0), actions(1)) == (["copying"] * 3, [])
+    assert actions(100) == ["copying", "compaction", "snapshot expiry", "orphan removal"]

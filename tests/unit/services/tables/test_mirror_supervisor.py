@@ -34,6 +34,19 @@ for line in sys.stdin:
         print(json.dumps({"table": mirror["table"], "mirror_id": mirror["id"], "status": status}), flush=True)
 """
 """A worker that reports its process ID as the number of rows."""
+GREEDY_WORKER = """
+import json, sys
+assignment = json.loads(input())
+mirror = next(each for each in assignment["mirrors"] if each["topic"] == "orders")
+report = {"table": mirror["table"], "mirror_id": mirror["id"], "status": {}}
+with open(LOG, "a") as log:
+    print(assignment["mirrors"][0]["topic"], file=log)
+if [mirror["id"], ACTION] in assignment["skipped"]:
+    print(json.dumps(report | {"status": {"state": "running"}}), flush=True)
+    sys.stdin.read()
+print(json.dumps(report | {"over_limit": ACTION}))
+"""
+"""A worker that logs its first mirror, and exceeds the memory limit in ACTION until it must skip it."""
 
 
 class Service:
@@ -52,14 +65,14 @@ class Service:
         return status
 
     @asynccontextmanager
-    async def supervising(self):
+    async def supervising(self, worker=FAKE_WORKER):
         runner = supervisor.MirrorSupervisor(
             self.catalog,
             lambda: self.state if self.is_leader else None,
             lambda: None,
             self.users.access,
             TablesSection(),
-            (sys.executable, "-S", "-c", FAKE_WORKER),
+            (sys.executable, "-S", "-c", worker),
         )
         task = asyncio.create_task(runner.run())
         try:
@@ -153,6 +166,19 @@ async def test_a_worker_is_replaced_and_runs_only_on_the_leader_for_an_authorize
         service.login(WRITE_TABLES)
         assert "read grant on topic orders" in (await service.wait_for_status(lambda s: s.state == "failed")).error
         await workers[third].wait()
+
+
+@pytest.mark.parametrize(
+    ("action", "first_mirrors"), [("copying", ["other", "orders", "orders"]), ("compaction", ["other", "other"])]
+)
+async def test_an_action_is_skipped_after_exceeding_the_memory_limit(service, workers, tmp_path, action, first_mirrors):
+    for topic in ("other", "orders"):
+        await service.api.start_mirror(pb.Mirror(topic=topic), service.users.access.root)
+    async with service.supervising(f"LOG, ACTION = {str(tmp_path / 'log')!r}, {action!r}{GREEDY_WORKER}"):
+        await service.wait_for_status(lambda status: status.state == "running")
+    for process in workers.values():
+        await process.wait()
+    assert (tmp_path / "log").read_text().split() == first_mirrors
 
 
 @pytest.mark.parametrize(
