@@ -81,11 +81,12 @@ def check_condition(condition: WriteCondition, version: Version | None) -> None:
         if condition.matches or condition.size >= 0 or condition.modified_ms >= 0:
             raise S3Error(ErrorCode.NO_SUCH_KEY)
         return
-    if (
-        (condition.matches and condition.matches not in ("*", version.etag))
-        or (condition.differs and condition.differs in ("*", version.etag))
-        or (condition.size >= 0 and condition.size != version.size)
-        or (condition.modified_ms >= 0 and condition.modified_ms // 1000 != version.modified_ms // 1000)
+    if condition.matches and condition.matches not in ("*", version.etag):
+        raise S3Error(ErrorCode.PRECONDITION_FAILED, Condition="If-Match")
+    if condition.differs and condition.differs in ("*", version.etag):
+        raise S3Error(ErrorCode.PRECONDITION_FAILED, Condition="If-None-Match")
+    if (condition.size >= 0 and condition.size != version.size) or (
+        condition.modified_ms >= 0 and condition.modified_ms // 1000 != version.modified_ms // 1000
     ):
         raise S3Error(ErrorCode.PRECONDITION_FAILED)
 

@@ -4,6 +4,7 @@ from hypothesis import given
 from services.objects.api.s3.conditions import ConditionVerdict, evaluate_preconditions, write_condition
 from services.objects.errors import S3Error
 from services.objects.metadata.interface import ALWAYS, WriteCondition
+from services.objects.metadata.versions import check_condition
 from services.objects.records import Version
 from tests.unit.mutations import mutations_of
 
@@ -36,6 +37,13 @@ GO_ON, NOT_MODIFIED, FAILED = ConditionVerdict.GO_ON, ConditionVerdict.NOT_MODIF
 )
 def test_read_condition_precedence(headers: dict[str, str], verdict: ConditionVerdict) -> None:
     assert evaluate_preconditions(headers, VERSION) is verdict
+
+
+@pytest.mark.parametrize(("header", "value"), [("If-None-Match", "*"), ("If-Match", '"x"')])
+def test_a_failed_write_names_its_condition(header: str, value: str) -> None:
+    with pytest.raises(S3Error) as caught:
+        check_condition(write_condition({header.lower(): value}), VERSION)
+    assert caught.value.details == {"Condition": header}
 
 
 def test_conditions_of_writes() -> None:
