@@ -107,8 +107,9 @@ class SessionLocks:
                     )
                 was_there = await self._remove_hold(own, request.hold_id)
         except KvError as error:
-            self.context.remove_later(key, self.version, request.hold_id)
-            error.definite = False  # The removal continues in the background.
+            if own is None or not own.create_revision or request.token in (0, own.create_revision):
+                self.context.remove_later(key, self.version, request.hold_id)
+                error.definite = False  # The removal continues in the background.
             raise to_request_error(error) from error
         if hold is not None and not hold.done.done():
             hold.fail(LockRequestError(StatusCode.CANCELLED, "the hold was released while it was waiting for the lock"))
@@ -175,7 +176,7 @@ class SessionLocks:
         may_have_written = False
         try:
             async with own.write_turn():
-                may_have_written = True
+                may_have_written = not request.held_token  # The client still relies on a hold that it reattaches.
                 if own.state == "gone":
                     raise LockRequestError(StatusCode.ABORTED, "the queue entry was lost during the request")
                 await self._enter_queue(own, request)
