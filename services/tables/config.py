@@ -46,7 +46,7 @@ class TablesSection(ReplicationSection, frozen=True, forbid_unknown_fields=True,
     maintenance_interval_s: Annotated[float, Meta(ge=1, le=1e9)] = 300.0
     """Seconds between the compactions and snapshot expiries of a mirrored table."""
     worker_memory_bytes_max: Annotated[int, Meta(ge=256 << 20)] = MEMORY_BYTES_MAX
-    """The limit on the resident memory of the process that runs the mirrors and maintains their tables."""
+    """The limit on the resident memory of the process that runs the mirrors and maintains their tables, on Linux."""
 
     def __post_init__(self) -> None:
         super().__post_init__()

@@ -18,6 +18,8 @@ class Assignment(Struct, frozen=True):
     memory_bytes_max: int = MEMORY_BYTES_MAX
     skipped: frozenset[tuple[str, str]] = frozenset()
     """The mirror ID and the name of each action that exceeded the memory limit, and must not run again."""
+    is_maintenance_overdue: bool = False
+    """Whether an earlier worker exceeded the memory limit, and may have left maintenance undone."""
 
 
 class Report(Struct, frozen=True):

@@ -58,6 +58,7 @@ class MirrorSupervisor:
         """The latest report for each table that is not yet replicated."""
         self._overruns = Counter[tuple[str, str]]()
         """How often the worker has exceeded its memory limit, by mirror ID and running action."""
+        self._last_overrun = ("", "")
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
@@ -116,8 +117,8 @@ class MirrorSupervisor:
         interval_s, bytes_max = self._settings.maintenance_interval_s, self._settings.worker_memory_bytes_max
         # Other mirrors may have held the memory, so copying gets a second attempt, as a new worker's first step.
         skipped = frozenset(key for key, count in self._overruns.items() if count > 1 or key[1] != COPYING)
-        mirrors = tuple(sorted(mirrors, key=lambda mirror: (mirror.id, COPYING) not in self._overruns))
-        return Assignment(self._connection(), mirrors, interval_s, bytes_max, skipped)
+        mirrors = tuple(sorted(mirrors, key=lambda mirror: (mirror.id, COPYING) != self._last_overrun))
+        return Assignment(self._connection(), mirrors, interval_s, bytes_max, skipped, bool(self._overruns))
 
     async def _read_reports(self, stream: asyncio.StreamReader) -> str:
         """Collects reports until the worker fails, and returns how. Returns an empty string at the memory limit."""
@@ -143,7 +144,8 @@ class MirrorSupervisor:
         _log.warning("a mirror exceeded the memory limit", extra={"table": report.table, "action": report.over_limit})
         ids = {mirror.id for mirror in self._active_mirrors()}
         self._overruns = Counter({key: count for key, count in self._overruns.items() if key[0] in ids})
-        self._overruns[report.mirror_id, report.over_limit] += 1
+        self._last_overrun = report.mirror_id, report.over_limit
+        self._overruns[self._last_overrun] += 1
 
     def _override_status(self, mirror: Mirror, **changes: object) -> None:
         status = self._stored_status(mirror.table) or MirrorStatus()

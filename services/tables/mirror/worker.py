@@ -6,7 +6,6 @@ It is killed above its memory limit, and the next worker skips the action that w
 """
 
 import gc
-import math
 import os
 import signal
 import sys
@@ -41,7 +40,8 @@ from services.tables.mirror.topics import TopicReader
 
 POLL_INTERVAL_S = 1.0
 RETRY_PAUSE_S_MAX = 8.0
-RESUMED_MAINTENANCE_S = 10.0
+OVERDUE_MAINTENANCE_DELAY_S = 10.0
+"""The time in which a new worker only copies, because maintenance may exceed the memory limit again."""
 ORPHAN_INTERVAL_S = 3600.0
 ORPHAN_SEARCH_S_MAX, ORPHAN_TIME_SHARE_MAX = 120.0, 0.05
 """Orphan removal reads the manifests of all tables. These limit one run, and the share of the worker's time."""
@@ -67,9 +67,10 @@ class MirrorTask:
         self._status = MirrorStatus()
         self._failures = self._connections = 0
         self._commit_due_s = self._orphans_due_s = self.due_s = clock.monotonic_s()
-        # A worker that exceeded the memory limit has left the maintenance of other mirrors undone.
-        delay_s = min(assignment.maintenance_interval_s, RESUMED_MAINTENANCE_S if assignment.skipped else math.inf)
-        self._maintenance_due_s = self.due_s + delay_s
+        delay_s = (
+            OVERDUE_MAINTENANCE_DELAY_S if assignment.is_maintenance_overdue else assignment.maintenance_interval_s
+        )
+        self._maintenance_due_s = self.due_s + min(delay_s, assignment.maintenance_interval_s)
         self._maintenance_error = self._orphans_error = ""
 
     def step(self) -> None:

@@ -44,7 +44,7 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     maintain = add_subcommand_parser(actions, "maintain", "compact files, expire snapshots and remove orphan files")
     maintain.add_argument("table", metavar="TABLE", help="NAMESPACE.NAME")
     for parser, default in ((query, 0), (maintain, MEMORY_BYTES_MAX >> 20)):
-        text = f"kill the command if it uses more memory; 0 is no limit (default: {default})"
+        text = f"on Linux, kill the command if it uses more memory; 0 is no limit (default: {default})"
         parser.add_argument("--memory-limit", metavar="MIB", type=int, default=default, help=text)
     for parser in (listing, describe, query, mirror, maintain):
         add_data_dir(parser)

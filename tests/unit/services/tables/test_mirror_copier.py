@@ -216,9 +216,17 @@ def test_the_worker_retries_commits_at_intervals_and_maintains_the_table(catalog
 def test_the_worker_skips_an_action_that_exceeded_the_memory_limit(catalog, topic, monkeypatch, action, state, error):
     monkeypatch.setattr(worker, "CatalogClient", lambda *_: catalog)
     clock, reports = ManualClock(), []
-    assignment = Assignment(None, (MIRROR,), 100, skipped=frozenset({(MIRROR.id, action), ("other", "copying")}))
+    assignment = Assignment(
+        None,
+        (MIRROR,),
+        100,
+        skipped=frozenset({(MIRROR.id, action), ("other", "copying")}),
+        is_maintenance_overdue=True,
+    )
     task = worker.MirrorTask(MIRROR, assignment, topic, clock, reports.append)
-    clock.elapsed_s += worker.RESUMED_MAINTENANCE_S
+    task.step()
+    assert not reports[-1].status.maintenance_error
+    clock.elapsed_s += worker.OVERDUE_MAINTENANCE_DELAY_S
     task.step()
     status = reports[-1].status
     assert status.state == state
