@@ -36,6 +36,8 @@ WAITERS_MAX = 4096
 _NS = 1_000_000_000
 ITEMS_AT_ONCE = 200
 """The number of response items built and encoded per event-loop iteration: about two milliseconds of work."""
+BYTES_AT_ONCE = 1 << 20
+"""The size at which a batch of items ends early. A request holds two batches while it waits for its turn."""
 BYTES_MAX = 32 * 1024 * 1024
 """The capacity in bytes of the cache of encoded responses, which many clients request after each change."""
 ENTRY_BYTES = 8 * 1024
@@ -121,7 +123,7 @@ class LazyItems:
         Raises HttpError (500) as soon as the response exceeds its limit.
         """
         parts: list[bytes] = []
-        is_exhausted, bytes_max = True, limits.RESPONSE_BYTES_MAX
+        is_exhausted, bytes_max, end = True, limits.RESPONSE_BYTES_MAX, self.encoded_bytes + BYTES_AT_ONCE
         for item in islice(self.each, ITEMS_AT_ONCE):
             is_exhausted = False
             if item is None:
@@ -133,6 +135,8 @@ class LazyItems:
             self.encoded_bytes += len(parts[-1])
             if self.encoded_bytes > bytes_max:
                 raise HttpError(500, f"the response exceeds {bytes_max} bytes; select fewer items with a filter")
+            if self.encoded_bytes >= end:
+                break
         return None if is_exhausted else b",".join(parts)
 
     def join(self, parts: Iterable[bytes]) -> bytes:

@@ -201,3 +201,8 @@ async def test_a_listing_stops_at_its_size_limit(monkeypatch: pytest.MonkeyPatch
     assert len(encoded) < 12
     assert len((await registry.get("/v1/catalog/service/web")).json) == 20
     assert (await registry.get("/v1/catalog/service/web?pretty")).status == 500
+
+
+def test_a_batch_of_large_items_ends_early() -> None:
+    items = reads.LazyItems({"Tags": "x" * (reads.BYTES_AT_ONCE // 2)} for _ in range(5))
+    assert [part.count(b"Tags") for part in iter(items.encode_batch, None)] == [2, 2, 1]
