@@ -16,6 +16,7 @@ from services.objects.records import Bucket, Version
 from services.objects.rules.tagging import read_tags
 from services.objects.times import TIMESTAMP_MS_MAX, parse_iso_time
 from services.objects.xml_documents import Content, Element, malformed_xml_error, parse, render
+from services.objects.xml_schemas import LIFECYCLE_RULE, check_elements, find_violation
 
 SETTING = "lifecycle"
 RULES_MAX = 1000
@@ -86,8 +87,10 @@ def expiration_header(bucket: Bucket, key: str, version: Version) -> dict[str, s
 
 def add_missing_rule_ids(document: bytes) -> bytes:
     """Returns the configuration with missing rule IDs generated. Raises S3Error, as `parse_lifecycle` does."""
-    configuration = parse(document, _ROOT)
+    configuration = check_elements(parse(document, _ROOT))
     parse_lifecycle(document)
+    if any(map(_has_conflicting_prefixes, configuration.find_all("Rule"))):
+        raise malformed_xml_error("The prefixes in Filter and And exclude each other.")
 
     def element_content(element: Element) -> Content:
         return [(child.name, element_content(child)) for child in element.children] or element.text
@@ -131,11 +134,15 @@ def _parse_rule(element: Element) -> LifecycleRule:
         raise malformed_xml_error()
     if any(element.find_all("Transition")) or any(element.find_all("NoncurrentVersionTransition")):
         _reject_transitions(element)
-    prefix = element.child_text("Prefix")
+    prefix = element.find("Prefix")
     condition = element.find("Filter")
     if (prefix is None) == (condition is None):
         raise malformed_xml_error()
-    values: dict[str, object] = {"id": rule_id, "is_enabled": status == "Enabled", "prefix": prefix or ""}
+    # Earlier releases stored rules with parts that they ignored, so such a rule would select too many objects.
+    is_complete = not find_violation(element, LIFECYCLE_RULE) and not _has_conflicting_prefixes(element)
+    values: dict[str, object] = {"id": rule_id, "is_enabled": status == "Enabled" and is_complete}
+    if prefix is not None:
+        values["prefix"] = prefix.text
     if condition is not None:
         values |= _parse_filter(condition)
     actions = dict(_parse_actions(element))
@@ -146,18 +153,27 @@ def _parse_rule(element: Element) -> LifecycleRule:
     return msgspec.convert(values | actions, LifecycleRule)
 
 
+def _filter_elements(condition: Element) -> list[Element]:
+    both = condition.find("And")
+    return [*condition.children, *(both.children if both is not None else [])]
+
+
+def _has_conflicting_prefixes(rule: Element) -> bool:
+    elements = (each for condition in rule.find_all("Filter") for each in _filter_elements(condition))
+    prefixes = sorted((each.text for each in elements if each.name == "Prefix"), key=len)
+    return not all(prefixes[-1].startswith(prefix) for prefix in prefixes)
+
+
 def _parse_filter(condition: Element) -> dict[str, object]:
     """Parses a rule's filter, including its `And` element. All conditions must hold."""
-    both = condition.find("And")
-    elements = [*condition.children, *(both.children if both is not None else [])]
+    elements = _filter_elements(condition)
     found: dict[str, object] = {"tags": read_tags(element for element in elements if element.name == "Tag")}
-    for element in elements:
-        if element.name == "Prefix":
-            found["prefix"] = max(str(found.get("prefix", "")), element.text, key=len)
-        elif element.name == "ObjectSizeGreaterThan":
-            found["size_above"] = _parse_int(element, least=0)
-        elif element.name == "ObjectSizeLessThan":
-            found["size_below"] = _parse_int(element)
+    if prefixes := [each.text for each in elements if each.name == "Prefix"]:
+        found["prefix"] = max(prefixes, key=len)
+    if sizes := [_parse_int(each, least=0) for each in elements if each.name == "ObjectSizeGreaterThan"]:
+        found["size_above"] = max(sizes)
+    if sizes := [_parse_int(each) for each in elements if each.name == "ObjectSizeLessThan"]:
+        found["size_below"] = min(sizes)
     return found
 
 

@@ -9,6 +9,7 @@ from services.objects.errors import ErrorCode, S3Error
 from services.objects.records import Bucket, Retention
 from services.objects.times import format_iso_time, parse_iso_time
 from services.objects.xml_documents import malformed_xml_error, parse, render
+from services.objects.xml_schemas import check_elements
 
 SETTING = "object-lock"
 DAYS_MAX = 36_500
@@ -117,7 +118,7 @@ def lock_headers(retention: Retention | None, *, legal_hold: bool) -> dict[str, 
 
 def parse_retention(document: bytes, now_ms: int) -> Retention | None:
     """Parses a Retention document; returns None if it is empty. Raises S3Error (MalformedXML, InvalidArgument)."""
-    read = parse(document, "Retention")
+    read = check_elements(parse(document, "Retention"))
     if not read.children:
         return None
     mode, until = read.child_text("Mode"), read.child_text("RetainUntilDate")

@@ -27,6 +27,7 @@ from services.objects.rules.locking import (
 )
 from services.objects.rules.tagging import parse_tagging, render_tagging
 from services.objects.xml_documents import Content
+from services.objects.xml_schemas import check_document
 
 _T = TypeVar("_T")
 
@@ -40,7 +41,7 @@ async def _get_tags(call: S3Request) -> S3Response:
 
 
 async def _put_tags(call: S3Request) -> S3Response:
-    tags = parse_tagging(await call.read_document())
+    tags = parse_tagging(check_document(await call.read_document(), "Tagging"))
     call.headers["x-amz-tagging"] = urlencode(tags)  # Policy conditions read the request's tags from this header.
     await call.authorize("s3:PutObjectTagging", call.bucket, call.key, call.version_id)
     return S3Response(200, version_headers(await _set_tags(call, tags)))

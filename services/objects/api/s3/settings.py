@@ -18,6 +18,7 @@ from services.objects.metadata.buckets import EnableObjectLock, GetBucket, SetBu
 from services.objects.records import Bucket
 from services.objects.rules import cors, encryption, lifecycle, locking, tagging
 from services.objects.xml_documents import parse
+from services.objects.xml_schemas import check_document
 
 
 class BucketSetting(NamedTuple):
@@ -76,9 +77,9 @@ async def _store_setting(call: S3Request, name: str, document: bytes | None) -> 
     await call.store.metadata.propose(SetBucketSetting(bucket=call.bucket, name=name, document=document))
 
 
-def _make_document_validator(check: Callable[[bytes], object]) -> Callable[[Bucket, bytes], bytes]:
+def _make_document_validator(check: Callable[[bytes], object], root: str = "") -> Callable[[Bucket, bytes], bytes]:
     def accept(_bucket: Bucket, document: bytes) -> bytes:
-        check(document)
+        check(check_document(document, root) if root else document)
         return document
 
     return accept
@@ -111,7 +112,7 @@ SETTINGS = (
         "PublicAccessBlock",
         "BucketPublicAccessBlock",
         ErrorCode.NO_SUCH_PUBLIC_ACCESS_BLOCK_CONFIGURATION,
-        _make_document_validator(parse_public_access_block),
+        _make_document_validator(parse_public_access_block, "PublicAccessBlockConfiguration"),
     ),
     BucketSetting(
         OWNERSHIP,
@@ -139,7 +140,7 @@ SETTINGS = (
         "BucketTagging",
         "BucketTagging",
         ErrorCode.NO_SUCH_TAG_SET,
-        _make_document_validator(lambda document: tagging.parse_tagging(document, tagging.BUCKET_TAGS_MAX)),
+        _make_document_validator(lambda document: tagging.parse_tagging(document, tagging.BUCKET_TAGS_MAX), "Tagging"),
         204,
     ),
     BucketSetting(
@@ -174,7 +175,7 @@ async def _get_object_lock(call: S3Request) -> S3Response:
 
 
 async def _put_object_lock(call: S3Request) -> S3Response:
-    document = await call.read_document()
+    document = check_document(await call.read_document(), "ObjectLockConfiguration")
     locking.parse_lock_configuration(document)
     bucket = await call.store.metadata.query(GetBucket(bucket=call.bucket))
     if not bucket.object_lock:

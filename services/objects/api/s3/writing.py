@@ -30,6 +30,7 @@ from services.objects.metadata.objects import DeleteObject, DeleteResult, PutObj
 from services.objects.records import Version
 from services.objects.rules.lifecycle import expiration_header
 from services.objects.xml_documents import Content, Element, malformed_xml_error, parse_large
+from services.objects.xml_schemas import check_elements
 
 DELETIONS_MAX = 1000
 POLICY_CHECKS_AT_ONCE = 25
@@ -97,7 +98,7 @@ async def _delete_objects(call: S3Request) -> S3Response:
     if "content-md5" not in call.headers and checksum_from_headers(call.headers) is None:
         message = "Missing required header for this request: Content-MD5 OR x-amz-checksum-*"
         raise S3Error(ErrorCode.INVALID_REQUEST, message)
-    document = await parse_large(await call.read_document(size_max=LIST_BYTES_MAX), "Delete")
+    document = check_elements(await parse_large(await call.read_document(size_max=LIST_BYTES_MAX), "Delete"))
     wanted = list(document.find_all("Object"))
     if not 1 <= len(wanted) <= DELETIONS_MAX:
         raise malformed_xml_error()

@@ -166,3 +166,35 @@ def test_expiration_header_names_earliest_rule() -> None:
     assert expiration_header(bucket, "logs/a", written) == header
     assert "later" in expiration_header(bucket, "a", written)["x-amz-expiration"]
     assert expiration_header(Bucket(name="b", number=1, owner="o", created_ms=0), "a", written) == {}
+
+
+@pytest.mark.parametrize("prefix", ["draft ", " ", " a"])
+@pytest.mark.parametrize("where", ["<Prefix>{}</Prefix>", "<Filter><Prefix>{}</Prefix></Filter>"])
+def test_white_space_is_part_of_a_prefix(prefix: str, where: str) -> None:
+    (parsed,) = parse_lifecycle(add_missing_rule_ids(document(rule(where=where.format(prefix)))))
+    assert (parsed.prefix, parsed.is_enabled) == (prefix, True)
+
+
+@pytest.mark.parametrize(
+    "mistaken",
+    [
+        rule(where="<Filter><prefix>logs/</prefix></Filter>"),
+        rule(where="<Filter>logs/</Filter>"),
+        rule(where="<Filter/>" + tag("a", "b")),
+        rule(where=f"<Filter><And><Tags>{tag('a', 'b')}</Tags></And></Filter>"),
+        rule(where="<Filter/><Filter><Prefix>logs/</Prefix></Filter>"),
+        rule(where="<Prefix><Value>logs/</Value></Prefix>"),
+        rule(where="<Filter><Prefix>a/</Prefix><And><Prefix>bb/</Prefix></And></Filter>"),
+        rule(noncurrent(1, 3).replace("NewerNoncurrentVersions", "NewerNoncurrentVersion")),
+    ],
+)
+def test_a_rule_with_ignored_content_is_rejected_and_does_not_run_if_stored(mistaken: str) -> None:
+    with pytest.raises(S3Error) as caught:
+        add_missing_rule_ids(document(mistaken))
+    assert caught.value.code is ErrorCode.MALFORMED_XML
+    assert [each.is_enabled for each in parse_lifecycle(document(mistaken, rule(name="other")))] == [False, True]
+
+
+def test_an_empty_unknown_element_is_accepted() -> None:
+    (parsed,) = parse_lifecycle(add_missing_rule_ids(document(rule(DAYS_1 + "<DelMarkerExpiration/>"))))
+    assert parsed.is_enabled

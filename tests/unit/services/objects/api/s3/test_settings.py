@@ -77,3 +77,28 @@ async def test_cors_rules_apply_to_requests_and_preflights(s3: S3Client, nobody:
         assert (await nobody("OPTIONS", target, **page, access_control_request_method="GET")).status == 200
     assert (await nobody("OPTIONS", "/bkt/a", **page, access_control_request_method="PUT")).status == 403
     assert (await nobody("OPTIONS", "/bkt/a")).status == 400
+
+
+@pytest.mark.parametrize(
+    ("method", "target", "root", "content", "element"),
+    [
+        ("POST", "/bkt?delete", "Delete", '<Object><Key>a</Key><Etag>"0"</Etag></Object>', "Etag"),
+        ("POST", "/bkt?delete", "Delete", "<Object><Key>a</Key><VersionID>1</VersionID></Object>", "VersionID"),
+        ("PUT", "/bkt?publicAccessBlock", "PublicAccessBlockConfiguration", "<BlockACLs>true</BlockACLs>", "BlockACLs"),
+        (
+            "PUT",
+            "/bkt?object-lock",
+            "ObjectLockConfiguration",
+            "<ObjectLockEnabled>Enabled</ObjectLockEnabled><Days>1</Days>",
+            "Days",
+        ),
+        ("PUT", "/bkt?tagging", "Tagging", "<TagSet><tag>a</tag></TagSet>", "tag"),
+        ("PUT", "/bkt/a?tagging", "Tagging", "<TagSet><tag>a</tag></TagSet>", "tag"),
+    ],
+)
+async def test_an_unknown_element_is_rejected(s3: S3Client, method, target, root, content, element) -> None:
+    await s3("PUT", "/bkt/a", b"kept")
+    response = await s3(method, target, f"<{root}>{content}</{root}>".encode())
+    assert response.code == "MalformedXML"
+    assert f"cannot contain {element}.".encode() in response.body
+    assert (await s3("GET", "/bkt/a")).body == b"kept"
