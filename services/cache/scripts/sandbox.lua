@@ -75,11 +75,43 @@ end
 
 -- ---- the standard library
 
+-- Lua 5.1's matcher recurses once per quantifier, and has no limit that protects the C stack.
+local QUANTIFIERS_MAX = 5000
+local IS_TEXT, gsub = {string = true, number = true}, string.gsub
+
+for _, name in ipairs({'find', 'match', 'gmatch', 'gsub'}) do
+    local search = string[name]
+    string[name] = function(...)
+        local text, pattern, _, is_plain = ...
+        if not IS_TEXT[type(text)] then check_type(name, 1, 'string', ...) end
+        if type(pattern) ~= 'string' then
+            if not IS_TEXT[type(pattern)] then check_type(name, 2, 'string', ...) end
+        elseif #pattern > QUANTIFIERS_MAX and not (is_plain and name == 'find') then
+            if select(2, gsub(pattern, '[?*+-]', '')) > QUANTIFIERS_MAX then error('pattern too complex', 2) end
+        end
+        return search(...)
+    end
+end
+string.gfind = string.gfind and string.gmatch
+
+-- Lua 5.1 computes the number of results in an int, and writes beyond its stack if that overflows.
+local INT_MAX, unpack, tonumber = 2147483647, unpack, tonumber
+
+local function checked_unpack(...)
+    local t, first, last = ...
+    if type(t) ~= 'table' then check_type('unpack', 1, 'table', ...) end
+    first, last = tonumber(first) or 1, tonumber(last) or #t
+    local are_ints = first >= -INT_MAX - 1 and first <= INT_MAX and last >= -INT_MAX - 1 and last <= INT_MAX
+    if not are_ints or last - first >= INT_MAX / 2 then error('too many results to unpack', 2) end
+    return unpack(...)
+end
+
 local visible = {
     _VERSION = _VERSION, assert = assert, error = error, gcinfo = gcinfo, getmetatable = getmetatable, ipairs = ipairs,
     next = next, rawequal = rawequal, select = select, tonumber = tonumber, tostring = tostring, type = type,
-    unpack = unpack, redis = read_only(api.running), server = read_only(api.running), string = read_only(string),
-    os = read_only({clock = os.clock}), cjson = read_only(cjson), cmsgpack = read_only(cmsgpack),
+    unpack = checked_unpack, redis = read_only(api.running), server = read_only(api.running),
+    string = read_only(string), os = read_only({clock = os.clock}),
+    cjson = read_only(cjson), cmsgpack = read_only(cmsgpack),
     bit = read_only(python_library('bit', 'arshift band bnot bor bswap bxor lshift rol ror rshift tobit tohex')),
     struct = read_only(python_library('struct', 'pack size unpack')),
 }

@@ -93,6 +93,10 @@ def test_values_are_converted_as_in_redis(client: Client, script: str, reply: ob
         ("redis.call('cluster', 'reset')", "ERR This Redis command is not allowed from script"),
         ("getmetatable('').__index = 1", "ERR user_script:1: Attempt to modify a readonly table"),
         ("error('no')", "ERR user_script:1: no"),
+        ("string.find(false, 'a')", "ERR user_script:1: bad argument #1 to 'find' (string expected, got boolean)"),
+        ("unpack({1, 2, 3}, 0, 2147483647)", "ERR user_script:1: too many results to unpack"),
+        ("unpack({}, -2147483648, 2147483647)", "ERR user_script:1: too many results to unpack"),
+        ("unpack({1}, -2147483647)", "ERR user_script:1: too many results to unpack"),
     ],
 )
 def test_script_errors_match_redis(client: Client, script: str, refusal: str) -> None:
@@ -360,3 +364,17 @@ def test_script_memory_is_limited(client: Client) -> None:
     with pytest.raises(CommandError, match="memory"):
         client("EVAL", "local s = 'x' while true do s = s .. s end", 0)
     assert client("EVAL", "return 'fine'", 0) == b"fine"
+
+
+@pytest.mark.parametrize("name", ["find", "match", "gmatch", "gsub"])
+def test_a_pattern_cannot_overflow_the_stack(client: Client, name: str) -> None:
+    script = f"local n = tonumber(ARGV[1]) local _, result = pcall(('').{name}, ('a'):rep(n), ('a?'):rep(n), 1)"
+    script += " return result == 'pattern too complex' and 1 or 0"
+    assert [client("EVAL", script, "0", count) for count in ("5000", "300000")] == [0, 1]
+
+
+def test_a_plain_search_and_a_short_range_are_not_limited(client: Client) -> None:
+    script = (
+        "local s = ('-'):rep(9000) return {(s:find(s, 1, true)), unpack({[2147483647] = 7}, 2147483647, 2147483647)}"
+    )
+    assert client("EVAL", script, "0") == [1, 7]
