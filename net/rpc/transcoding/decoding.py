@@ -1,8 +1,8 @@
 """Decodes JSON into messages (proto3 JSON mapping), with limits.
 
-As in grpc-gateway, both the .proto name and the camelCase name of a field are accepted, unknown fields are ignored, and
-`null` leaves a field unchanged. `google.protobuf.json_format` cannot do this: when it ignores unknown fields it also
-ignores unknown enum names, and it always skips invalid base64 characters.
+As in grpc-gateway, both the .proto name and the camelCase name of a field are accepted, unknown fields can be ignored,
+and `null` leaves a field unchanged. `google.protobuf.json_format` cannot do this: when it ignores unknown fields it
+also ignores unknown enum names, and it always skips invalid base64 characters.
 """
 
 import json
@@ -63,7 +63,9 @@ def skip_whitespace(text: str, start: int) -> int:
 class JsonDecoder:
     """Decodes parsed JSON into protobuf messages of any type, caching each type's field setters."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_strict: bool = False) -> None:
+        """Creates a decoder. With `is_strict`, an unknown field is an error."""
+        self._is_strict = is_strict
         self._tables: dict[str, dict[str, FieldSetter]] = {}
 
     def decode_into(self, message: Message, document: object) -> None:
@@ -100,6 +102,8 @@ class JsonDecoder:
                     put(message, part, depth)
                 except (ValueError, TypeError, OverflowError) as error:
                     raise ValueError(_prefix_field_path(name, error)) from error
+            elif self._is_strict:
+                raise ValueError(f"unknown field {name[:100]!r} in {descriptor.name}")
 
     def _get_field_setters(self, descriptor: Descriptor) -> dict[str, FieldSetter]:
         table = self._tables.get(descriptor.full_name)

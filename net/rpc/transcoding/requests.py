@@ -19,8 +19,10 @@ QUERY_PARAMETERS_MAX = 256
 class RequestDecoder:
     """Decodes the request messages of any method, with a cached decoder per type."""
 
-    def __init__(self) -> None:
-        self._decoder = JsonDecoder()
+    def __init__(self, *, is_strict: bool = False) -> None:
+        """Creates a decoder. With `is_strict`, only a GET request can have a field or parameter that is not used."""
+        self._is_strict = is_strict
+        self._decoder = JsonDecoder(is_strict=is_strict)
 
     def decode_all(self, found: RouteMatch, query: str, body: bytes) -> Iterator[Message]:
         """Returns the call's messages from the complete `body`. Raises DecodeError immediately if the first one is
@@ -35,6 +37,11 @@ class RequestDecoder:
         """Decodes the request of a call that takes one message. Raises DecodeError."""
         binding = found.binding
         message = binding.request_type()
+        if self._is_strict and binding.http_method != "GET":
+            if query and binding.body == ENTIRE_MESSAGE:
+                raise DecodeError("this route has no query parameters; send the fields in the JSON body")
+            if not binding.body and body.strip() not in (b"", b"{}", b"null"):
+                raise DecodeError("this route has no body; send the fields as query parameters")
         if binding.body:
             text = body.decode("utf-8", "replace")
             # As in grpc-gateway, data after the first value is ignored and an empty body is an empty message. Clients
@@ -61,9 +68,9 @@ class RequestDecoder:
             texts.setdefault(tuple(name.split(".")), []).append(text)
         taken = {variable.field_path for variable in binding.template.variables}
         for path, values in texts.items():
-            # Unknown parameters are ignored, like unknown fields in a body.
-            if path not in taken and path[0] != binding.body:
-                set_field(message, path, values)
+            is_used = path not in taken and path[0] != binding.body and set_field(message, path, values)
+            if not is_used and self._is_strict and binding.http_method != "GET":
+                raise DecodeError(f"unknown query parameter {'.'.join(path)[:100]!r}")
 
     def _decode_request_stream(self, found: RouteMatch, body: bytes) -> Iterator[Message]:
         binding = found.binding

@@ -42,13 +42,13 @@ class Transcoder:
         """Creates the handler. Raises BindingError or TemplateError for an invalid annotation.
 
         By default, responses have the format that etcd's clients expect. With `plain`, default-valued fields are
-        included, streams are declared as NDJSON, and errors have no duplicate fields.
+        included, streams are declared as NDJSON, errors have no duplicate fields, and writes reject unknown fields.
         """
         self._routes = RouteTable(services)
         self._calls = calls
         self._writer = ResponseConverter(defaults=plain)
         self._is_plain = plain
-        self._reader = RequestDecoder()
+        self._reader = RequestDecoder(is_strict=plain)
 
     async def __call__(self, request: Request) -> Response:
         """Handles a request. Raises HttpError if it matches no method."""
