@@ -1,4 +1,4 @@
-"""S3's XML: small documents of elements and text. Namespaces and attributes are ignored when parsing."""
+"""S3's XML: small documents of elements and text. Parsing drops namespaces and the values of attributes."""
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
@@ -14,10 +14,11 @@ ELEMENTS_MAX = 100_000
 class Element:
     """A parsed XML element."""
 
-    __slots__ = ("children", "name", "text")
+    __slots__ = ("children", "has_attributes", "name", "text")
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, has_attributes: bool = False) -> None:
         self.name = name
+        self.has_attributes = has_attributes
         self.children: list[Element] = []
         self.text = ""
 
@@ -71,11 +72,11 @@ class _TreeBuilder:
         """
         self._elements = 0
 
-    def on_start_element(self, name: str, _attributes: dict[str, str]) -> None:
+    def on_start_element(self, name: str, attributes: dict[str, str]) -> None:
         self._elements += 1
         if self._elements > ELEMENTS_MAX or len(self._open) > DEPTH_MAX:
             raise MalformedXml
-        element = Element(name.rpartition(" ")[2])
+        element = Element(name.rpartition(" ")[2], bool(attributes))
         self._open[-1].children.append(element)
         self._open.append(element)
         self._texts.append([])

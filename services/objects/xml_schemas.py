@@ -48,14 +48,16 @@ _DOCUMENTS: dict[str, Schema] = {
 def find_violation(element: Element, schema: Schema) -> str:
     """Describes the first content that `schema` does not allow, or returns an empty string.
 
-    An unknown element without content is allowed, because some clients send one for each option that is not set.
+    Outside a filter, an unknown element without content is allowed: a client may send one for an option that is unset.
     """
     if schema and element.text.strip():
         return f"{element.name} cannot contain text."
+    if element.has_attributes and element.name not in _DOCUMENTS:
+        return f"{element.name} cannot have attributes."
     seen = set()
     for child in element.children:
         if (expected := schema.get(child.name)) is None:
-            if child.children or child.text.strip():
+            if child.children or child.text.strip() or child.has_attributes or element.name in ("Filter", "And"):
                 return f"{element.name} cannot contain {child.name[:100]}."
         elif child.name in seen and not isinstance(expected, Repeated):
             return f"{element.name} cannot contain more than one {child.name}."

@@ -3,7 +3,9 @@
 A valid name of something that exists only in AWS, such as another account or a VPC endpoint, is not an error.
 """
 
+import json
 import logging
+from collections import Counter
 from functools import lru_cache
 
 from cluster.aws.sts import ACCOUNT_ID
@@ -23,6 +25,10 @@ _log = logging.getLogger(__name__)
 def parse_new_policy(document: bytes, bucket: str | None) -> Policy:
     """Returns the result of `parse_policy`. Raises S3Error (MalformedPolicy) also for an ineffective denial."""
     policy = parse_policy(document, bucket)
+    try:
+        json.loads(document, object_pairs_hook=_reject_duplicate_keys)
+    except (ValueError, RecursionError) as error:
+        raise S3Error(ErrorCode.MALFORMED_POLICY, "This policy contains invalid Json") from error
     if problem := _find_problem(policy):
         raise S3Error(ErrorCode.MALFORMED_POLICY, problem)
     return policy
@@ -35,6 +41,13 @@ def parse_stored_policy(document: bytes, bucket: str | None) -> Policy:
     if problem := _find_problem(policy):
         _log.warning("a stored policy has an invalid denial", extra={"bucket": bucket or "", "reason": problem})
     return policy
+
+
+def _reject_duplicate_keys(entries: list[tuple[str, object]]) -> None:
+    """Raises S3Error if a JSON object repeats a key. Only its last value would apply, which can drop a denial."""
+    for key, count in Counter(key for key, _ in entries).items():
+        if count > 1:
+            raise S3Error(ErrorCode.MALFORMED_POLICY, f"The key {key[:100]!a} occurs more than once in an object")
 
 
 def _find_problem(policy: Policy) -> str:

@@ -3,6 +3,7 @@
 https://docs.aws.amazon.com/AmazonS3/latest/userguide/intro-lifecycle-rules.html
 """
 
+import logging
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from functools import lru_cache
@@ -23,6 +24,8 @@ RULES_MAX = 1000
 ID_CHARACTERS_MAX = 255
 NEWER_VERSIONS_MAX = 100
 DAY_MS = 24 * 60 * 60 * 1000
+
+_log = logging.getLogger(__name__)
 
 
 class LifecycleRule(msgspec.Struct, frozen=True, kw_only=True):
@@ -88,9 +91,9 @@ def expiration_header(bucket: Bucket, key: str, version: Version) -> dict[str, s
 def add_missing_rule_ids(document: bytes) -> bytes:
     """Returns the configuration with missing rule IDs generated. Raises S3Error, as `parse_lifecycle` does."""
     configuration = check_elements(parse(document, _ROOT))
-    parse_lifecycle(document)
     if any(map(_has_conflicting_prefixes, configuration.find_all("Rule"))):
         raise malformed_xml_error("The prefixes in Filter and And exclude each other.")
+    parse_lifecycle(document)
 
     def element_content(element: Element) -> Content:
         return [(child.name, element_content(child)) for child in element.children] or element.text
@@ -140,6 +143,8 @@ def _parse_rule(element: Element) -> LifecycleRule:
         raise malformed_xml_error()
     # Earlier releases stored rules with parts that they ignored, so such a rule would select too many objects.
     is_complete = not find_violation(element, LIFECYCLE_RULE) and not _has_conflicting_prefixes(element)
+    if not is_complete:
+        _log.warning("a stored lifecycle rule is invalid, and does not run", extra={"rule": rule_id})
     values: dict[str, object] = {"id": rule_id, "is_enabled": status == "Enabled" and is_complete}
     if prefix is not None:
         values["prefix"] = prefix.text

@@ -90,7 +90,9 @@ async def _create_bucket(call: S3Request) -> S3Response:
         raise S3Error(ErrorCode.ACCESS_DENIED)
     check_bucket_name(call.bucket)
     region, tags = _parse_bucket_configuration(await call.read_document())
-    object_lock = call.headers.get("x-amz-bucket-object-lock-enabled", "").lower() == "true"
+    if (lock_header := call.headers.get("x-amz-bucket-object-lock-enabled", "").lower()) not in ("", "true", "false"):
+        raise S3Error(ErrorCode.INVALID_ARGUMENT, "x-amz-bucket-object-lock-enabled must be true or false.")
+    object_lock = lock_header == "true"
     await _authorize_creation(call, region, tags, object_lock=object_lock)
     owner = ROOT.id if isinstance(call.user, SharedUser) and not owns_new_resources(call.user) else call.user.id
     settings = await _initial_settings(call, owner)
@@ -200,7 +202,7 @@ async def _get_versioning(call: S3Request) -> S3Response:
 
 async def _put_versioning(call: S3Request) -> S3Response:
     wanted = parse(await call.read_document(), "VersioningConfiguration")
-    if wanted.child_text("MfaDelete") == "Enabled":
+    if "Enabled" in (wanted.child_text("MfaDelete"), wanted.child_text("MFADelete")):
         raise S3Error(ErrorCode.NOT_IMPLEMENTED)
     status = wanted.child_text("Status")
     states = {"Enabled": Versioning.ENABLED, "Suspended": Versioning.SUSPENDED}

@@ -125,6 +125,8 @@ async def _delete_batch_entry(call: S3Request, wanted: Element) -> tuple[str, Co
     version: list[tuple[str, Content]] = [("VersionId", named)] if named else []
     try:
         matches = (wanted.child_text("ETag") or "").strip('"')
+        if not matches and wanted.find("ETag") is not None:
+            raise S3Error(ErrorCode.INVALID_ARGUMENT, "The ETag to match is empty.")
         condition = condition_of(matches, "", wanted.child_text("Size"), wanted.child_text("LastModifiedTime"))
         context = {"s3:if-match": [wanted.child_text("ETag") or ""] if matches else None}
         deleted = await _delete(call, key.text, parse_version_id(named or None), condition, context)

@@ -180,6 +180,9 @@ def test_white_space_is_part_of_a_prefix(prefix: str, where: str) -> None:
     [
         rule(where="<Filter><prefix>logs/</prefix></Filter>"),
         rule(where="<Filter>logs/</Filter>"),
+        rule(where='<Filter Prefix="logs/"/>'),
+        rule(where='<Filter/><tag Key="a" Value="b"/>'),
+        rule(where="<Filter><prefix> </prefix></Filter>"),
         rule(where="<Filter/>" + tag("a", "b")),
         rule(where=f"<Filter><And><Tags>{tag('a', 'b')}</Tags></And></Filter>"),
         rule(where="<Filter/><Filter><Prefix>logs/</Prefix></Filter>"),
@@ -198,3 +201,11 @@ def test_a_rule_with_ignored_content_is_rejected_and_does_not_run_if_stored(mist
 def test_an_empty_unknown_element_is_accepted() -> None:
     (parsed,) = parse_lifecycle(add_missing_rule_ids(document(rule(DAYS_1 + "<DelMarkerExpiration/>"))))
     assert parsed.is_enabled
+
+
+def test_all_size_limits_of_a_filter_apply() -> None:
+    limits = "<ObjectSizeGreaterThan>{}</ObjectSizeGreaterThan><ObjectSizeLessThan>{}</ObjectSizeLessThan>"
+    (parsed,) = parse_lifecycle(
+        document(rule(where=f"<Filter>{limits.format(5, 6)}<And>{limits.format(1, 9)}</And></Filter>"))
+    )
+    assert (parsed.size_above, parsed.size_below) == (5, 6)

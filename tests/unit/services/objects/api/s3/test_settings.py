@@ -102,3 +102,16 @@ async def test_an_unknown_element_is_rejected(s3: S3Client, method, target, root
     assert response.code == "MalformedXML"
     assert f"cannot contain {element}.".encode() in response.body
     assert (await s3("GET", "/bkt/a")).body == b"kept"
+
+
+async def test_an_empty_etag_deletes_nothing(s3: S3Client) -> None:
+    await s3("PUT", "/bkt/a", b"kept")
+    response = await s3("POST", "/bkt?delete", b"<Delete><Object><Key>a</Key><ETag></ETag></Object></Delete>")
+    assert b"InvalidArgument" in response.body
+    assert (await s3("GET", "/bkt/a")).body == b"kept"
+
+
+async def test_a_policy_with_a_duplicate_key_is_rejected(s3: S3Client) -> None:
+    statement = b'"Statement":{"Effect":"%b","Principal":"*","Action":"s3:GetObject","Resource":"arn:aws:s3:::bkt/*"}'
+    response = await s3("PUT", "/bkt?policy", b"{%b,%b}" % (statement % b"Deny", statement % b"Allow"))
+    assert (response.code, b"occurs more than once" in response.body) == ("MalformedPolicy", True)
