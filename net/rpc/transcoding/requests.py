@@ -26,22 +26,19 @@ class RequestDecoder:
 
     def decode_all(self, found: RouteMatch, query: str, body: bytes) -> Iterator[Message]:
         """Returns the call's messages from the complete `body`. Raises DecodeError immediately if the first one is
-        invalid, so that the call does not start.
+        invalid, or any one in a strict decoder, so that the call does not start.
         """
         if not found.binding.streams_requests:
             return iter((self.decode_one(found, query, body),))
+        self._reject_unused_part(found.binding, query, body)
         messages = self._decode_request_stream(found, body)
-        return chain(tuple(islice(messages, 1)), messages)
+        return chain(tuple(islice(messages, None if self._is_strict else 1)), messages)
 
     def decode_one(self, found: RouteMatch, query: str, body: bytes) -> Message:
         """Decodes the request of a call that takes one message. Raises DecodeError."""
         binding = found.binding
         message = binding.request_type()
-        if self._is_strict and binding.http_method != "GET":
-            if query and binding.body == ENTIRE_MESSAGE:
-                raise DecodeError("this route has no query parameters; send the fields in the JSON body")
-            if not binding.body and body.strip() not in (b"", b"{}", b"null"):
-                raise DecodeError("this route has no body; send the fields as query parameters")
+        self._reject_unused_part(binding, query, body)
         if binding.body:
             text = body.decode("utf-8", "replace")
             # As in grpc-gateway, data after the first value is ignored and an empty body is an empty message. Clients
@@ -57,6 +54,13 @@ class RequestDecoder:
         for field_path, text in found.variables:
             set_field(message, field_path, (text,))
         return message
+
+    def _reject_unused_part(self, binding: Binding, query: str, body: bytes) -> None:
+        if self._is_strict and binding.http_method != "GET":
+            if query and binding.body == ENTIRE_MESSAGE:
+                raise DecodeError("this route has no query parameters; send the fields in the JSON body")
+            if not binding.body and body.translate(None, b" \t\r\n") not in (b"", b"{}", b"null"):
+                raise DecodeError("this route has no body; send the fields as query parameters")
 
     def _apply_query_parameters(self, binding: Binding, message: Message, query: str) -> None:
         try:
@@ -85,7 +89,7 @@ class RequestDecoder:
                 for field_path, value in found.variables:
                     set_field(message, field_path, (value,))
             except DecodeError as error:
-                if is_first:
+                if is_first or self._is_strict:
                     raise
                 # The call has started. As in grpc-gateway, the request stream ends here.
                 log.info("%s: a later request of a stream cannot be read: %s", binding.path, error)

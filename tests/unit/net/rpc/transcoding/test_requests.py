@@ -38,14 +38,16 @@ def test_any_query_and_any_body_are_messages_or_refused(query: bytes, body: byte
         ("POST", "/v1/whole", "", b'{"int32": 1}', "unknown field 'int32'"),
         ("POST", "/v1/whole", "", b'{"nested": {"Numbers": [1]}}', "unknown field 'Numbers'"),
         ("POST", "/v1/whole", "int32_value=1", b"", "no query parameters"),
+        ("POST", "/v1/count", "", b'{} {"int32": 1} {}', "unknown field 'int32'"),
+        ("POST", "/v1/count", "int32_value=1", b"{}", "no query parameters"),
         ("PUT", "/v1/parts/x", "int32=1", b"", "unknown query parameter 'int32'"),
     ],
 )
 def test_a_strict_decoder_rejects_what_a_write_would_ignore(method, path, query, body, error) -> None:
     found = ROUTES.find(method, path)
-    RequestDecoder().decode_one(found, query, body)
+    assert list(RequestDecoder().decode_all(found, query, body))
     with pytest.raises(DecodeError, match=error):
-        RequestDecoder(is_strict=True).decode_one(found, query, body)
+        RequestDecoder(is_strict=True).decode_all(found, query, body)
 
 
 def test_a_strict_decoder_ignores_unknown_parameters_of_a_read() -> None:
