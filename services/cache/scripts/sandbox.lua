@@ -95,14 +95,14 @@ end
 string.gfind = string.gfind and string.gmatch
 
 -- Lua 5.1 computes the number of results in an int, and writes beyond its stack if that overflows.
-local INT_MAX, unpack, tonumber = 2147483647, unpack, tonumber
+local INT_MAX, C_STACK_MAX, unpack, tonumber = 2147483647, 8000, unpack, tonumber
 
 local function checked_unpack(...)
     local t, first, last = ...
     if type(t) ~= 'table' then check_type('unpack', 1, 'table', ...) end
     first, last = tonumber(first) or 1, tonumber(last) or #t
     local are_ints = first >= -INT_MAX - 1 and first <= INT_MAX and last >= -INT_MAX - 1 and last <= INT_MAX
-    if not are_ints or last - first >= INT_MAX / 2 then error('too many results to unpack', 2) end
+    if not are_ints or last - first >= C_STACK_MAX then error('too many results to unpack', 2) end
     return unpack(...)
 end
 

@@ -96,6 +96,7 @@ def test_values_are_converted_as_in_redis(client: Client, script: str, reply: ob
         ("string.find(false, 'a')", "ERR user_script:1: bad argument #1 to 'find' (string expected, got boolean)"),
         ("unpack({1, 2, 3}, 0, 2147483647)", "ERR user_script:1: too many results to unpack"),
         ("unpack({}, -2147483648, 2147483647)", "ERR user_script:1: too many results to unpack"),
+        ("unpack({}, 1, 9000)", "ERR user_script:1: too many results to unpack"),
         ("unpack({1}, -2147483647)", "ERR user_script:1: too many results to unpack"),
     ],
 )
