@@ -14,26 +14,26 @@ _PARTS_MAX = 1000
 @lru_cache(256)
 def matcher(pattern: bytes, ignores_case: bool = False) -> Callable[[bytes], object]:
     """Returns a predicate that tests whether a string matches the entire glob pattern."""
-    parts, members = [b""], None
+    parts, members = [bytearray()], None
     for token in _TOKEN.findall(pattern):
         if members is not None:
             if token != b"]":
                 members += token
                 continue
-            parts[-1] += _translate_bracket_expression(members)
+            parts[-1] += _translate_bracket_expression(bytes(members))
             members = None
         elif token == b"*":
             if parts[-1] or len(parts) == 1:
-                parts.append(b"")
+                parts.append(bytearray())
         elif token == b"[":
-            members = b""
+            members = bytearray()
         else:
             parts[-1] += b"." if token == b"?" else re.escape(token[-1:])
     if members is not None:
-        parts[-1] += _translate_bracket_expression(members)
+        parts[-1] += _translate_bracket_expression(bytes(members))
     if len(parts) > _PARTS_MAX:
         return lambda _: False
-    first, *others = parts
+    first, *others = map(bytes, parts)
     if others:
         # Atomic groups match each part between stars at its first occurrence, without backtracking.
         first += b"".join(b"(?>.*?%b)" % part for part in others[:-1]) + b".*" + others[-1]
@@ -41,12 +41,12 @@ def matcher(pattern: bytes, ignores_case: bool = False) -> Callable[[bytes], obj
 
 
 def _translate_bracket_expression(text: bytes) -> bytes:
-    members = b""
+    members = bytearray()
     for escaped, low, high, plain in _MEMBER.findall(text.removeprefix(b"^")):
         if low:
             members += b"%b-%b" % (re.escape(min(low, high)), re.escape(max(low, high)))
         else:
             members += re.escape(escaped or plain)
     if text.startswith(b"^"):
-        return b"[^%b]" % members if members else b"."
-    return b"[%b]" % members if members else b"(?!)"
+        return b"[^%b]" % bytes(members) if members else b"."
+    return b"[%b]" % bytes(members) if members else b"(?!)"
