@@ -88,7 +88,6 @@ class Interpreter:
             lua.execute(_read_lua_source("random")),
             *lua.execute(_read_lua_source("cjson")),
             lua.execute(_read_lua_source("cmsgpack"), boundary),
-            lua.execute(_read_lua_source("prototypes")),
         )
 
     @property

@@ -4,7 +4,7 @@
 --   * Every table that two scripts can both reach is an empty read-only proxy. Its content is not reachable.
 --   * State that a script may change (KEYS, ARGV, cjson's settings, the random generator) is replaced for each run.
 --   * Script code, including metamethods, runs only inside `boundary.run_limited`.
-local boundary, api, flatten, random, cjson, swap_cjson_settings, cmsgpack, find_unsafe_function = ...
+local boundary, api, flatten, random, cjson, swap_cjson_settings, cmsgpack = ...
 local getinfo, setfenv, loadstring, collectgarbage = debug.getinfo, setfenv, loadstring, collectgarbage
 local error, pcall, rawget, rawset, type, next = error, pcall, rawget, rawset, type, next
 local getmetatable, select, setmetatable, tostring = getmetatable, select, setmetatable, tostring
@@ -129,7 +129,8 @@ function table_library.insert(...)
     local count = select('#', ...)
     if count ~= 2 and count ~= 3 then error("wrong number of arguments to 'insert'", 2) end
     -- Lua would move one element for each index between the position and 1, in a loop that cannot be interrupted.
-    if count == 3 and (tonumber((select(2, ...))) or 1) < -1e6 then error('position out of bounds', 2) end
+    local position = count == 3 and tonumber((select(2, ...))) or 1
+    if not (position >= -1e6 and position <= INT_MAX) then error('position out of bounds', 2) end
     insert(...)
 end
 visible.table = read_only(table_library)
@@ -151,8 +152,7 @@ visible.coroutine = read_only(coroutine_library)
 local function load_text(text, name)
     if type(text) ~= 'string' or text:byte() == 27 then return nil, 'only text can be loaded' end
     local chunk, reason = loadstring(text, name)
-    reason = reason or text:find('...', 1, true) and find_unsafe_function(chunk)
-    if reason then return nil, reason end
+    if not chunk then return nil, reason end
     return setfenv(chunk, globals)
 end
 visible.loadstring = load_text

@@ -97,6 +97,7 @@ def test_values_are_converted_as_in_redis(client: Client, script: str, reply: ob
         ("unpack({1, 2, 3}, 0, 2147483647)", "ERR user_script:1: too many results to unpack"),
         ("unpack({}, -2147483648, 2147483647)", "ERR user_script:1: too many results to unpack"),
         ("table.insert({1}, -2147483648, 1)", "ERR user_script:1: position out of bounds"),
+        ("table.insert({1}, 2147483648, 1)", "ERR user_script:1: position out of bounds"),
         ("unpack({}, 1, 9000)", "ERR user_script:1: too many results to unpack"),
         ("unpack({1}, -2147483647)", "ERR user_script:1: too many results to unpack"),
     ],
@@ -380,15 +381,3 @@ def test_a_plain_search_and_a_short_range_are_not_limited(client: Client) -> Non
         "local s = ('-'):rep(9000) return {(s:find(s, 1, true)), unpack({[2147483647] = 7}, 2147483647, 2147483647)}"
     )
     assert client("EVAL", script, "0") == [1, 7]
-
-
-@pytest.mark.parametrize(("parameters", "is_accepted"), [(6, True), (7, False), (190, False)])
-def test_a_vararg_function_has_few_parameters(client: Client, parameters: int, is_accepted: bool) -> None:
-    names = ",".join(f"p{number}" for number in range(parameters))
-    source = f"""
-        local up = {{'text', 1.5, true}}
-        local function before({names}) local inner = function(...) return up, ... == nil, up == false end end
-        return function() return function({names}, ...) return ... end end
-    """
-    result = client("EVAL", "local chunk, reason = loadstring(ARGV[1]) return reason or 1", "0", source)
-    assert result == (1 if is_accepted else b"the function at line 4 has more than 6 parameters before '...'")
