@@ -65,7 +65,7 @@ class Transcoder:
             message = await self._decode_request(found, query, request.body)
         except (DecodeError, HeaderError) as error:
             # grpc-gateway returns UNKNOWN for an invalid first stream message, and etcd's users check the code.
-            is_stream = binding.streams_requests and isinstance(error, DecodeError)
+            is_stream = binding.streams_requests and isinstance(error, DecodeError) and not self._is_plain
             code = grpc.StatusCode.UNKNOWN if is_stream else grpc.StatusCode.INVALID_ARGUMENT
             return self._error_response(code, str(error))
         if binding.streams_responses:
