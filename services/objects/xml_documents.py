@@ -1,14 +1,44 @@
 """S3 XML documents, with parse errors converted to S3 errors."""
 
 import asyncio
+from collections.abc import Callable
+from functools import wraps
+from typing import TypeVar
 
 from net.s3 import xml_documents
 from net.s3.xml_documents import Content, Element, MalformedXml, escape_text, render
 from services.objects.errors import ErrorCode, S3Error
+from structures.lru_cache import LruCache
 
-__all__ = ["Content", "Element", "escape_text", "malformed_xml_error", "parse", "parse_large", "render"]
+__all__ = [
+    "Content",
+    "Element",
+    "cache_by_document",
+    "escape_text",
+    "malformed_xml_error",
+    "parse",
+    "parse_large",
+    "render",
+]
 
 OFF_LOOP_BYTES = 64 << 10
+CACHED_BYTES_MAX, CACHE_ENTRY_BYTES = 32 << 20, 4096
+"""The total size of the documents whose results one parser caches. A result takes up to eight times as much."""
+
+_T = TypeVar("_T")
+
+
+def cache_by_document(parser: Callable[[bytes], _T]) -> Callable[[bytes], _T]:
+    """Caches the results of a parser of bucket configurations, which is called for each request."""
+    results = LruCache[bytes, _T](CACHED_BYTES_MAX)
+
+    @wraps(parser)
+    def parse_cached(document: bytes) -> _T:
+        if (result := results.get(document)) is None:
+            results.put(document, result := parser(document), len(document) + CACHE_ENTRY_BYTES)
+        return result
+
+    return parse_cached
 
 
 def malformed_xml_error(message: str = "") -> S3Error:

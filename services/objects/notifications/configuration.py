@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Callable, Sequence
-from functools import lru_cache
 from itertools import combinations
 from urllib.parse import unquote_plus
 
@@ -10,7 +9,7 @@ from msgspec import Struct, msgpack
 
 from cluster.delivery.targets import HttpTarget, QueueTarget, Target, TopicTarget
 from services.objects.errors import ErrorCode, S3Error
-from services.objects.xml_documents import Content, Element, malformed_xml_error, parse
+from services.objects.xml_documents import Content, Element, cache_by_document, malformed_xml_error, parse
 
 SETTING = "notification"
 ROOT = "NotificationConfiguration"
@@ -166,7 +165,11 @@ def encode_rules(rules: Sequence[Rule]) -> bytes | None:
     return FORMAT + msgpack.encode(rules) if rules else None
 
 
-@lru_cache(maxsize=1024)
 def decode_rules(setting: bytes | None) -> tuple[Rule, ...]:
     """Returns the rules in the value of the bucket setting."""
-    return msgpack.decode(setting[len(FORMAT) :], type=tuple[Rule, ...]) if setting else ()
+    return _decode_rules(setting) if setting else ()
+
+
+@cache_by_document
+def _decode_rules(setting: bytes) -> tuple[Rule, ...]:
+    return msgpack.decode(setting[len(FORMAT) :], type=tuple[Rule, ...])

@@ -5,12 +5,11 @@ https://fetch.spec.whatwg.org/#http-cors-protocol
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from functools import lru_cache
 
 from services.objects.access.patterns import compile_wildcard, escape_wildcards
 from services.objects.errors import ErrorCode, S3Error
 from services.objects.records import Bucket
-from services.objects.xml_documents import Element, malformed_xml_error, parse
+from services.objects.xml_documents import Element, cache_by_document, malformed_xml_error, parse
 
 SETTING = "cors"
 RULES_MAX = 100
@@ -92,7 +91,7 @@ def preflight_response_headers(bucket: Bucket, headers: Mapping[str, str]) -> di
     return response
 
 
-@lru_cache(maxsize=1024)
+@cache_by_document
 def parse_cors(document: bytes) -> tuple[CorsRule, ...]:
     """Parses a CORSConfiguration document into its rules. Raises S3Error (MalformedXML, InvalidRequest)."""
     rules = tuple(_parse_rule(element) for element in parse(document, "CORSConfiguration").find_all("CORSRule"))

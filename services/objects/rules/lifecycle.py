@@ -6,7 +6,6 @@ https://docs.aws.amazon.com/AmazonS3/latest/userguide/intro-lifecycle-rules.html
 import logging
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from functools import lru_cache
 from hashlib import sha256
 from urllib.parse import quote
 
@@ -16,7 +15,7 @@ from services.objects.errors import ErrorCode, S3Error
 from services.objects.records import Bucket, Version
 from services.objects.rules.tagging import read_tags
 from services.objects.times import TIMESTAMP_MS_MAX, parse_iso_time
-from services.objects.xml_documents import Content, Element, malformed_xml_error, parse, render
+from services.objects.xml_documents import Content, Element, cache_by_document, malformed_xml_error, parse, render
 from services.objects.xml_schemas import LIFECYCLE_RULE, check_elements, find_violation
 
 SETTING = "lifecycle"
@@ -114,7 +113,7 @@ def add_missing_rule_ids(document: bytes) -> bytes:
 _ROOT = "LifecycleConfiguration"
 
 
-@lru_cache(maxsize=1024)
+@cache_by_document
 def parse_lifecycle(document: bytes) -> tuple[LifecycleRule, ...]:
     """Parses a LifecycleConfiguration document into its rules.
 
