@@ -28,7 +28,7 @@ async def label_replace(execution: QueryExecution, table: Table, arguments: Sequ
     """Implements PromQL's `label_replace`. The replacement is expanded as by Go's `Regexp.Expand`."""
     target, template, source, expression = arguments
     try:
-        pattern = compile_pattern(expression)
+        pattern = compile_pattern(expression, captures=True)
     except ValueError:
         raise QueryError("execution", f"invalid regular expression in label_replace(): {quote(expression)}") from None
     check_label_name(target, "invalid destination label name in label_replace(): {}")

@@ -12,6 +12,7 @@ from services.telemetry.promql.errors import QueryError, parse_error
 from services.telemetry.promql.limits import DURATION_MS_MAX
 from services.telemetry.series import Labels
 
+CAPTURE_GROUPS_MAX = 100
 PATTERN_MEMORY_BYTES_MAX = 1024 * 1024
 """Maximum memory of a compiled regular expression. It also bounds the compilation time."""
 
@@ -84,14 +85,21 @@ def format_value(value: float) -> str:
     return np.format_float_positional(value, trim="-") if "e" in text else text.removesuffix(".0")
 
 
-def compile_pattern(pattern: str) -> Any:
-    """Compiles an RE2 pattern in which a dot also matches a newline. Raises ValueError with RE2's reason."""
+def compile_pattern(pattern: str, *, captures: bool = False) -> Any:
+    """Compiles an RE2 pattern in which a dot also matches a newline. Raises ValueError with RE2's reason.
+
+    Without `captures`, only named groups capture.
+    """
     options = re2.Options()
     options.dot_nl = True
     options.log_errors = False
     options.max_mem = PATTERN_MEMORY_BYTES_MAX
+    options.never_capture = not captures
     try:
-        return re2.compile(pattern, options)
+        compiled = re2.compile(pattern, options)
     except re2.error as error:
         reason = error.args[0]
         raise ValueError(reason.decode(errors="replace") if isinstance(reason, bytes) else reason) from None
+    if compiled.groups > CAPTURE_GROUPS_MAX:  # `max_mem` does not cover the positions that a match keeps for each.
+        raise ValueError(f"more than {CAPTURE_GROUPS_MAX} capture groups")
+    return compiled
