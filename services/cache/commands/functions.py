@@ -84,7 +84,10 @@ def load_library(session: Session, argv: Argv) -> Reply:
     if options not in ([], [b"REPLACE"]):
         raise CommandError(f"ERR Unknown option given: {argv[2].decode('utf-8', 'surrogateescape')}")
     is_repeated = session.is_in_cluster_mode and argv[-1] in library_sources(session.node)
-    name = _function_libraries_of(session).load(argv[-1], replaces=bool(options) or is_repeated)
+    # Session 0 restores snapshots and applies replicated writes.
+    name = _function_libraries_of(session).load(
+        argv[-1], replaces=bool(options) or is_repeated, is_stored=not session.id
+    )
     if not is_repeated:
         session.replicate_command(*argv)
     return name
@@ -130,7 +133,7 @@ def restore_libraries(session: Session, argv: Argv) -> Reply:
         raise CommandError("ERR DUMP payload version or checksum are wrong")
     restored = Libraries(VERSION)
     for code in [] if policy == b"FLUSH" else library_sources(session.node):
-        restored.load(code, replaces=False)
+        restored.load(code, replaces=False, is_stored=True)
     try:
         codes = decode_function_dump(argv[2])
     except MalformedRdb as fault:
@@ -138,7 +141,7 @@ def restore_libraries(session: Session, argv: Argv) -> Reply:
     if session.is_in_cluster_mode and policy == b"APPEND" and {*codes} <= {*library_sources(session.node)}:
         return "OK"
     for code in codes:
-        restored.load(code, replaces=policy == b"REPLACE", quote="")
+        restored.load(code, replaces=policy == b"REPLACE", quote="", is_stored=not session.id)
     _libraries[session.node] = restored
     # Replicas of earlier releases reject the payload of a newer Redis.
     session.replicate_command(*argv[:2], encode_function_dump(codes), *argv[3:])

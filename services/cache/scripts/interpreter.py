@@ -32,6 +32,8 @@ MEMORY_BYTES_MAX = 128 << 20
 """Limit for the Lua heap: compiled code and all values."""
 REGISTRATION_S_MAX = 0.5
 """The time limit in seconds for a Lua library to register its functions."""
+STORED_REGISTRATION_S_MAX = 5.0
+"""The same limit for a library from a snapshot or a primary, which must load on a busy machine too."""
 _HARD_LIMIT_BYTES = 4 * MEMORY_BYTES_MAX
 """The heap size at which Lua allocations fail. lupa crashes if a value passed from Python reaches it."""
 _UNCHECKED_BYTES = 4096
@@ -103,14 +105,16 @@ class Interpreter:
             raise CommandError(f"ERR Error compiling script (new function): {decode_lossless_utf8(compiled)}")
         return compiled
 
-    def register_library(self, library: bytes) -> list[tuple[bytes, Any, bytes | None, list[bytes]]]:
+    def register_library(
+        self, library: bytes, *, is_stored: bool = False
+    ) -> list[tuple[bytes, Any, bytes | None, list[bytes]]]:
         """Runs a library and returns the name, callback, description and flags of each function.
 
-        Raises CommandError.
+        Raises CommandError. A library that `is_stored` was accepted earlier, so it has more time.
         """
         self._require_memory(len(library))
         try:
-            functions = self._register(library, REGISTRATION_S_MAX)
+            functions = self._register(library, STORED_REGISTRATION_S_MAX if is_stored else REGISTRATION_S_MAX)
         except LuaError as error:
             raise self._reset_after_error(error) from None
         if type(functions) is bytes:

@@ -1,5 +1,6 @@
 """Libraries of Lua functions, which clients load once and call by name."""
 
+import logging
 import re
 from dataclasses import dataclass
 from typing import Any
@@ -10,6 +11,8 @@ from services.cache.scripts.interpreter import Interpreter
 
 _NAME = re.compile(rb"[A-Za-z0-9_]{1,1000}")
 _BAD_NAME = "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long"
+
+_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,15 +47,24 @@ class Libraries:
         self.functions: dict[bytes, Function] = {}
         """The functions by lowercase name, since FCALL ignores case."""
 
-    def load(self, code: bytes, *, replaces: bool, quote: str = "'") -> bytes:
+    def load(self, code: bytes, *, replaces: bool, quote: str = "'", is_stored: bool = False) -> bytes:
         """Loads a Redis function library from `code`, and returns its name. Raises CommandError."""
         name, text = _parse_library_header(code)
         before = self.by_name.get(name)
         if before is not None and not replaces:
             raise CommandError(f"ERR Library {quote}{name.decode()}{quote} already exists")
-        functions = [Function(*each) for each in self.interpreter.register_library(text)]
-        if not functions:
-            raise CommandError("ERR No functions registered")
+        try:
+            functions = [Function(*each) for each in self.interpreter.register_library(text, is_stored=is_stored)]
+            if not functions:
+                raise CommandError("ERR No functions registered")
+        except CommandError as error:
+            if not is_stored:
+                raise
+            # An earlier release may have accepted it. Its source is kept, and the other data must still load.
+            _log.error(
+                "a stored function library cannot be loaded", extra={"library": name.decode(), "reason": str(error)}
+            )
+            functions = []
         names = {function.name.lower() for function in functions}
         if len(names) < len(functions):
             raise CommandError("ERR Error registering functions: ERR Function already exists in the library")

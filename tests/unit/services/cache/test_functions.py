@@ -2,6 +2,8 @@ import re
 
 import pytest
 
+from services.cache.commands.functions import library_sources
+from services.cache.commands.server_state import restore_server_state
 from services.cache.keyspace.database import Effect
 from services.cache.rdb.crc64 import crc64
 from services.cache.rdb.values import VERSION_8_8
@@ -90,3 +92,17 @@ def test_newer_redis_payload_is_replicated_in_compatible_version(client: Client)
     client.node.set_journal(effects.extend)
     client("FUNCTION", "RESTORE", newer + crc64(newer), "REPLACE")
     assert effects == [(0, (b"FUNCTION", b"RESTORE", own, b"REPLACE"))]
+
+
+@pytest.mark.parametrize(
+    ("statement", "loads"), [("unpack({1}, 2^32 + 1)", False), ("pcall(unpack, {}, 0, 2^31 - 1)", True)]
+)
+def test_a_stored_library_that_cannot_load_is_kept_without_its_functions(client: Client, statement, loads) -> None:
+    code = f"""#!lua name=old
+        redis.register_function('seven', function(a, b, c, d, e, f, g, ...) return 7 end)
+        {statement}""".encode()
+    restore_server_state(client.node, [[b"FUNCTION", b"LOAD", each] for each in (code, LIBRARY.encode())])
+    assert library_sources(client.node) == [code, LIBRARY.encode()]
+    assert client("FCALL", "put", 1, "a", "b") == "OK"
+    assert (b"seven" in str(client("FUNCTION", "LIST")).encode()) == loads
+    assert client("FUNCTION", "DELETE", "old") == "OK"
