@@ -23,7 +23,7 @@ __all__ = [
 
 OFF_LOOP_BYTES = 64 << 10
 CACHED_BYTES_MAX, CACHE_ENTRY_BYTES = 32 << 20, 4096
-"""The total size of the documents whose results one parser caches. A result takes up to eight times as much."""
+"""The total size of the documents whose results one parser caches. A result can take 30 times as much."""
 
 _T = TypeVar("_T")
 
