@@ -88,6 +88,7 @@ class Interpreter:
             lua.execute(_read_lua_source("api"), boundary, version.encode()),
             lua.execute(_read_lua_source("replies"), boundary),
             lua.execute(_read_lua_source("random")),
+            lua.execute(_read_lua_source("varargs")),
             *lua.execute(_read_lua_source("cjson")),
             lua.execute(_read_lua_source("cmsgpack"), boundary),
         )

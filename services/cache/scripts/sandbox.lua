@@ -4,7 +4,7 @@
 --   * Every table that two scripts can both reach is an empty read-only proxy. Its content is not reachable.
 --   * State that a script may change (KEYS, ARGV, cjson's settings, the random generator) is replaced for each run.
 --   * Script code, including metamethods, runs only inside `boundary.run_limited`.
-local boundary, api, flatten, random, cjson, swap_cjson_settings, cmsgpack = ...
+local boundary, api, flatten, random, rewrite_varargs, cjson, swap_cjson_settings, cmsgpack = ...
 local getinfo, setfenv, loadstring, collectgarbage = debug.getinfo, setfenv, loadstring, collectgarbage
 local error, pcall, rawget, rawset, type, next = error, pcall, rawget, rawset, type, next
 local getmetatable, select, setmetatable, tostring = getmetatable, select, setmetatable, tostring
@@ -152,6 +152,8 @@ visible.coroutine = read_only(coroutine_library)
 local function load_text(text, name)
     if type(text) ~= 'string' or text:byte() == 27 then return nil, 'only text can be loaded' end
     local chunk, reason = loadstring(text, name)
+    local rewritten = chunk and rewrite_varargs(text)
+    if rewritten then chunk, reason = loadstring(rewritten, name or text) end
     if not chunk then return nil, reason end
     return setfenv(chunk, globals)
 end
