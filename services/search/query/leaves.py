@@ -17,6 +17,7 @@ from services.search.mapping.dates import check_format, parse_date_math, time_zo
 from services.search.mapping.fields import INTEGER_BITS, MARKS, Field, encode_address, is_negative, parse_number
 from services.search.mapping.mapping import Mapping
 from services.search.options import Options, as_text
+from services.search.query.automata import AUTOMATA_BYTES_MAX, fuzzy_bytes, wildcard_bytes
 
 CLAUSES_MAX = 1024
 TERMS_MAX = 65_536
@@ -85,18 +86,24 @@ def wildcard_parts(pattern: str) -> list[list[str | None]]:
 
 
 class Leaves:
-    """Builds the leaf queries of one request and enforces its limit on clauses."""
+    """Builds the leaf queries of one request and enforces its limits on clauses and automata."""
 
     def __init__(self, mapping: Mapping, now_ms: int, *, is_strict: bool = False) -> None:
         self.mapping = mapping
         self.is_strict = is_strict
         self.now_ms = now_ms
-        self._clauses = 0
+        self._clauses = self._automata_bytes = 0
 
     def count_clauses(self, count: int = 1) -> None:
         self._clauses += count
         if self._clauses > CLAUSES_MAX:
             raise SearchError("too_many_clauses", f"maxClauseCount is set to {CLAUSES_MAX}")
+
+    def _count_automaton(self, size: int) -> None:
+        self._automata_bytes += size
+        if self._automata_bytes > AUTOMATA_BYTES_MAX:
+            reason = f"the fuzzy terms and patterns of the query need more than {AUTOMATA_BYTES_MAX >> 20} MiB"
+            raise SearchError("too_many_clauses", f"{reason}; use fewer or shorter ones")
 
     def match_options(self, options: Options, operator_key: str = "operator") -> MatchOptions:
         name = options.text("analyzer", "")
@@ -212,7 +219,9 @@ class Leaves:
         self.count_clauses()
         if len(parts) + sum(map(len, parts)) > PATTERN_LENGTH_MAX:
             raise unsupported(f"a pattern of more than {PATTERN_LENGTH_MAX} characters")
-        return q.Wildcard(_textual(field, "prefix and wildcard").key, parts, ignore_case)
+        query = q.Wildcard(_textual(field, "prefix and wildcard").key, parts, ignore_case)
+        self._count_automaton(wildcard_bytes(query))
+        return query
 
     def fuzzy(self, field: Field, term: str, options: MatchOptions) -> q.Query:
         """Returns a query in which an exact match ranks above one edit, and one edit ranks above two."""
@@ -225,6 +234,7 @@ class Leaves:
         key = _textual(field, "fuzzy").key
         term = str(field.convert(term))
         one, two = (q.Fuzzy(key, term, n, options.prefix_length, options.transpositions) for n in (1, 2))
+        self._count_automaton(sum(map(fuzzy_bytes, (one, two)[:edits])))
         near = q.Bool(must=(q.Boost(one, 0.5, True),), should=(exact,))
         return near if edits == 1 else q.DisMax((near, q.Boost(two, 0.25, True)))
 

@@ -115,6 +115,42 @@ def test_error_names_the_limit_or_feature(body, reason):
         compile_search("x", Mapping({}, {}), body, 0)
 
 
+CHINESE_TERM = "".join(chr(0x4E00 + 300 * n) for n in range(64))
+
+
+@pytest.mark.parametrize(
+    ("clause", "count_max"),
+    [
+        ({"match": {"k": {"query": CHINESE_TERM, "fuzziness": "AUTO"}}}, 4),
+        ({"fuzzy": {"k": "библиотеки"}}, 569),
+        ({"prefix": {"k": "a" * 990}}, 131),
+        ({"wildcard": {"k": "*a??????"}}, 131),
+    ],
+)
+def test_the_automata_of_a_query_share_a_memory_limit(clause, count_max):
+    def compile_copies(count):
+        mapping = Mapping({}, {"properties": {"k": {"type": "keyword"}}})
+        compile_search("x", mapping, {"query": {"bool": {"should": [clause] * count}}}, 0)
+
+    compile_copies(count_max)
+    with pytest.raises(SearchError, match="512 MiB"):
+        compile_copies(count_max + 1)
+
+
+@pytest.mark.parametrize(
+    "clause",
+    [
+        {"fuzzy": {"k": "dictionary"}},
+        {"fuzzy": {"k": {"value": CHINESE_TERM, "prefix_length": 1}}},
+        {"wildcard": {"k": {"value": "*dictionary*", "case_insensitive": True}}},
+        {"term": {"k": {"value": "first.last@mail.example.com", "case_insensitive": True}}},
+    ],
+)
+def test_ordinary_terms_can_fill_all_clauses(clause):
+    mapping = Mapping({}, {"properties": {"k": {"type": "keyword"}}})
+    assert compile_search("x", mapping, {"query": {"bool": {"should": [clause] * 1024}}}, 0)
+
+
 @pytest.mark.parametrize("depth", [200, 100_000])
 def test_deep_json_is_rejected(depth):
     with pytest.raises(SearchError):
