@@ -33,7 +33,9 @@ class Connection:
         self._reader = hiredis.Reader()
 
     def pipeline(self, *commands):
-        self._socket.sendall(b"".join(hiredis.pack_command(tuple(command.split())) for command in commands))
+        """Sends commands, each a tuple or a string of words, and returns their replies."""
+        commands = [tuple(each.split()) if isinstance(each, str) else each for each in commands]
+        self._socket.sendall(b"".join(map(hiredis.pack_command, commands)))
         replies = []
         while len(replies) < len(commands):
             if (reply := self._reader.gets()) is not False:

@@ -93,21 +93,33 @@ def add_missing_rule_ids(document: bytes) -> bytes:
     if any(map(_has_conflicting_prefixes, configuration.find_all("Rule"))):
         raise malformed_xml_error("The prefixes in Filter and And exclude each other.")
     parse_lifecycle(document)
-
-    def element_content(element: Element) -> Content:
-        return [(child.name, element_content(child)) for child in element.children] or element.text
-
     rules: list[tuple[str, Content]] = []
     for position, element in enumerate(configuration.find_all("Rule")):
-        inner = [
-            (child.name, element_content(child))
-            for child in element.children
-            if child.name != "ID" or child.text.strip()
-        ]
+        inner = [(each.name, _content(each)) for each in element.children if each.name != "ID" or each.text.strip()]
         if not element.child_text("ID"):
             inner.insert(0, ("ID", sha256(b"%d%b" % (position, document)).hexdigest()[:32]))
         rules.append(("Rule", inner))
     return render(_ROOT, rules)
+
+
+def with_effective_statuses(document: bytes) -> bytes:
+    """Returns a stored configuration in which the rules that do not run are disabled.
+
+    An SDK drops the invalid part of a rule that it reads, so writing it back enabled could expire every object.
+    """
+    if all(rule.is_enabled for rule in parse_lifecycle(document)):
+        return document
+    rules: list[tuple[str, Content]] = []
+    for rule, element in zip(parse_lifecycle(document), parse(document, _ROOT).find_all("Rule"), strict=True):
+        status = "Enabled" if rule.is_enabled else "Disabled"
+        rules.append(
+            ("Rule", [(each.name, status if each.name == "Status" else _content(each)) for each in element.children])
+        )
+    return render(_ROOT, rules)
+
+
+def _content(element: Element) -> Content:
+    return [(child.name, _content(child)) for child in element.children] or element.text
 
 
 _ROOT = "LifecycleConfiguration"

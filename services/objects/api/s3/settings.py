@@ -38,6 +38,8 @@ class BucketSetting(NamedTuple):
     """
     put_status: int = 200
     content_type: str = "application/xml"
+    describe: Callable[[bytes], bytes] = bytes
+    """A function that converts the stored document to the response of a GET."""
 
     def operations(self) -> Iterator[S3Operation]:
 
@@ -46,7 +48,7 @@ class BucketSetting(NamedTuple):
             document = bucket.settings.get(self.subresource)
             if document is None:
                 raise S3Error(self.missing, BucketName=call.bucket)
-            return S3Response(200, {"content-type": self.content_type}, document)
+            return S3Response(200, {"content-type": self.content_type}, self.describe(document))
 
         async def put(call: S3Request) -> S3Response:
             assert self.accept is not None
@@ -134,6 +136,7 @@ SETTINGS = (
         "LifecycleConfiguration",
         ErrorCode.NO_SUCH_LIFECYCLE_CONFIGURATION,
         lambda _bucket, document: lifecycle.add_missing_rule_ids(document),
+        describe=lifecycle.with_effective_statuses,
     ),
     BucketSetting(
         tagging.SETTING,

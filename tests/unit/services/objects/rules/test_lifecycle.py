@@ -9,7 +9,14 @@ from services.objects.errors import ErrorCode, S3Error
 from services.objects.metadata.objects import ListedVersion
 from services.objects.records import Bucket, InlineData, Upload, Version
 from services.objects.rules.expiry import ExpiredVersion, LifecycleEvaluator
-from services.objects.rules.lifecycle import DAY_MS, SETTING, add_missing_rule_ids, expiration_header, parse_lifecycle
+from services.objects.rules.lifecycle import (
+    DAY_MS,
+    SETTING,
+    add_missing_rule_ids,
+    expiration_header,
+    parse_lifecycle,
+    with_effective_statuses,
+)
 
 NOW_MS = 100 * DAY_MS
 DAYS_1 = "<Expiration><Days>1</Days></Expiration>"
@@ -196,6 +203,13 @@ def test_a_rule_with_ignored_content_is_rejected_and_does_not_run_if_stored(mist
         add_missing_rule_ids(document(mistaken))
     assert caught.value.code is ErrorCode.MALFORMED_XML
     assert [each.is_enabled for each in parse_lifecycle(document(mistaken, rule(name="other")))] == [False, True]
+
+
+def test_a_stored_rule_that_does_not_run_is_reported_as_disabled() -> None:
+    valid, where = rule(name="other"), "<Filter><prefix>logs/</prefix></Filter>"
+    assert with_effective_statuses(document(valid)) == document(valid)
+    reported = with_effective_statuses(document(rule(where=where), valid)).decode()
+    assert rule(where=where, status="Disabled") + valid in reported
 
 
 def test_an_empty_unknown_element_is_accepted() -> None:
