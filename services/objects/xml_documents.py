@@ -9,6 +9,7 @@ from net.s3 import xml_documents
 from net.s3.xml_documents import Content, Element, MalformedXml, escape_text, render
 from services.objects.errors import ErrorCode, S3Error
 from structures.lru_cache import LruCache
+from structures.memoize import retained_bytes
 
 __all__ = [
     "Content",
@@ -22,8 +23,8 @@ __all__ = [
 ]
 
 OFF_LOOP_BYTES = 64 << 10
-CACHED_BYTES_MAX, CACHE_ENTRY_BYTES = 32 << 20, 4096
-"""The total size of the documents whose results one parser caches. A result can take 30 times as much."""
+CACHED_BYTES_MAX, CACHE_ENTRY_BYTES = 64 << 20, 4096
+"""The memory for the documents and results that one parser caches. A result can be far larger than its document."""
 
 _T = TypeVar("_T")
 
@@ -35,7 +36,9 @@ def cache_by_document(parser: Callable[[bytes], _T]) -> Callable[[bytes], _T]:
     @wraps(parser)
     def parse_cached(document: bytes) -> _T:
         if (result := results.get(document)) is None:
-            results.put(document, result := parser(document), len(document) + CACHE_ENTRY_BYTES)
+            result = parser(document)
+            # An entry above the capacity is cached alone, because parsing it for each request would stall the node.
+            results.put(document, result, min(retained_bytes(document, result) + CACHE_ENTRY_BYTES, results.capacity))
         return result
 
     return parse_cached

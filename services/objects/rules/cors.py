@@ -3,10 +3,9 @@
 https://fetch.spec.whatwg.org/#http-cors-protocol
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 
-from services.objects.access.patterns import compile_wildcard, escape_wildcards
 from services.objects.errors import ErrorCode, S3Error
 from services.objects.records import Bucket
 from services.objects.xml_documents import Element, cache_by_document, malformed_xml_error, parse
@@ -25,7 +24,8 @@ class CorsRule:
     origins: tuple[str, ...]
     """Origin patterns, each with at most one `*`."""
     methods: tuple[str, ...]
-    headers: tuple[Callable[[str], object], ...]
+    headers: tuple[str, ...]
+    """Header name patterns in lower case, each with at most one `*`."""
     exposed: tuple[str, ...]
     """The response headers that cross-origin web pages may read."""
     max_age_s: str | None
@@ -33,10 +33,10 @@ class CorsRule:
 
     def response_headers(self, origin: str, method: str, headers: list[str]) -> dict[str, str] | None:
         """Returns the CORS response headers, or None if the rule does not match the request."""
-        pattern = next((each for each in self.origins if _compile_wildcard(each)(origin)), None)
+        pattern = next((each for each in self.origins if _matches(each, origin)), None)
         if pattern is None or method not in self.methods:
             return None
-        if not all(any(matches(header) for matches in self.headers) for header in headers):
+        if not all(any(_matches(each, header) for each in self.headers) for header in headers):
             return None
         response = {
             "access-control-allow-origin": "*" if pattern == "*" else origin,
@@ -121,9 +121,12 @@ def _parse_rule(element: Element) -> CorsRule:
         for pattern in patterns:
             if pattern.count("*") > 1:
                 raise S3Error(ErrorCode.INVALID_REQUEST, f'{name} "{pattern}" can not have more than one wildcard.')
-    matchers = tuple(_compile_wildcard(header.lower()) for header in headers)
-    return CorsRule(origins, methods, matchers, exposed, max_age_s)
+    return CorsRule(origins, methods, tuple(map(str.lower, headers)), exposed, max_age_s)
 
 
-def _compile_wildcard(pattern: str) -> Callable[[str], object]:
-    return compile_wildcard("*".join(map(escape_wildcards, pattern.split("*"))))
+def _matches(pattern: str, text: str) -> bool:
+    """Matches a pattern with at most one `*`. A regular expression would take many times the pattern's memory."""
+    if "*" not in pattern:
+        return text == pattern
+    prefix, _, suffix = pattern.partition("*")
+    return text.startswith(prefix) and text.endswith(suffix, len(prefix))

@@ -46,6 +46,10 @@ def test_origin_patterns_select_rule(origin: str, method: str, is_allowed: bool)
         assert raised.value.code is ErrorCode.ACCESS_FORBIDDEN
 
 
+def test_prefix_and_suffix_of_an_origin_pattern_do_not_overlap() -> None:
+    assert not cors_headers(bucket(rule("ab*ba")), "GET", {"origin": "aba"})
+
+
 def test_wildcard_origin_does_not_allow_credentials() -> None:
     sent = cors_headers(bucket(rule("*")), "GET", {"origin": "http://example.com"})
     assert sent["access-control-allow-origin"] == "*"
