@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
-from functools import lru_cache
 from typing import NamedTuple
 
 from net.http.writer import http_date
@@ -19,6 +18,7 @@ from net.s3.signature import (
     signing_key,
     string_to_sign,
 )
+from structures.memoize import memoize
 
 SKEW_S_MAX = 15 * 60
 EXPIRES_S_MAX = 7 * 24 * 3600
@@ -150,7 +150,7 @@ def parse_query_signature(query: Mapping[str, str], now_s: float) -> tuple[str, 
     return time, Signature(access_key, scope, signed_names, signature)
 
 
-@lru_cache(maxsize=1024)
+@memoize(1024)
 def parse_credential(credential: str) -> tuple[str, CredentialScope] | None:
     """Parses `KEY/DATE/REGION/SERVICE/aws4_request`, or returns None. The key may contain slashes."""
     parts = credential.rsplit("/", 4)
@@ -169,7 +169,7 @@ def parse_authorization(authorization: str) -> Signature:
     return Signature(*_parse_authorization_prefix(head), signature.strip())
 
 
-@lru_cache(maxsize=1024)
+@memoize(1024)
 def _parse_authorization_prefix(head: str) -> tuple[str, CredentialScope, str]:
     """Parses the header up to the signature. Cached, because this part changes only daily."""
     algorithm, _, rest = head.partition(" ")
@@ -202,12 +202,12 @@ def check_signed_headers(signed_names: str, headers: Mapping[str, str]) -> None:
         )
 
 
-@lru_cache(maxsize=1024)
+@memoize(1024)
 def _split_signed_headers(signed_names: str) -> frozenset[str]:
     return frozenset(signed_names.split(";"))
 
 
-@lru_cache(maxsize=1024)
+@memoize(1024)
 def parse_amz_date(time: str) -> int | None:
     """Parses `YYYYMMDDTHHMMSSZ` into Unix seconds, or returns None."""
     found = _TIME.fullmatch(time)

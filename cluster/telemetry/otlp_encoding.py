@@ -6,9 +6,9 @@ are those of `opentelemetry/proto/trace/v1/trace.proto`.
 
 import struct
 from collections.abc import Iterable, Mapping
-from functools import lru_cache
 
 from net.tracing import FinishedSpan
+from structures.memoize import memoize
 
 _KIND_AND_TIMES = struct.Struct("<BBBQBQ").pack
 _STATUS_ERROR = b"\x7a\x02\x18\x02"
@@ -42,7 +42,7 @@ def _encode_span(span: FinishedSpan, epoch_offset_ns: int) -> bytes:
     return b"".join(parts)
 
 
-@lru_cache(maxsize=1024)
+@memoize(1024, weigh=lambda _, key, value: 8 * (len(key) + len(str(value))))
 def _encode_attribute(tag: bytes, key: str, value: str | int) -> bytes:
     """Encodes an attribute as an OTLP `KeyValue` protobuf field with the tag `tag`."""
     any_value = (

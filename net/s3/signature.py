@@ -8,6 +8,8 @@ from hashlib import sha256
 from typing import NamedTuple
 from urllib.parse import quote
 
+from structures.memoize import memoize
+
 ALGORITHM = "AWS4-HMAC-SHA256"
 EMPTY_SHA256 = sha256(b"").hexdigest()
 UNSIGNED_PAYLOAD = "UNSIGNED-PAYLOAD"
@@ -66,7 +68,7 @@ def signatures_equal(ours: str, theirs: str) -> bool:
     return hmac.compare_digest(ours.encode(), theirs.encode())
 
 
-@lru_cache(maxsize=4096)
+@memoize(4096)
 def signing_key(secret: str, scope: CredentialScope) -> bytes:
     """Derives the signing key for a date, region and service."""
     key = f"AWS4{secret}".encode()

@@ -8,7 +8,7 @@ own services support JSON natively.
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from functools import lru_cache, partial
+from functools import partial
 from io import BytesIO
 from struct import Struct
 
@@ -29,8 +29,9 @@ from net.rpc.transcoding.responses import ResponseConverter
 from net.rpc.transcoding.transcoder import JSON, LINES
 from services.gateway.http2.grpc import CONTENT_TYPE
 from services.gateway.proxy.exchange import Downstream, Exchange, Handler, Responder
-from services.gateway.proxy.heads import Fields, RequestHead, ResponseHead
+from services.gateway.proxy.heads import Fields, RequestHead, ResponseHead, weigh_request_head
 from services.gateway.upstreams.request_copy import ExchangeCopy
+from structures.memoize import memoize
 
 BODY_BYTES_MAX = 4 * 1024 * 1024
 """Maximum size of a buffered request body and of each response message. This is gRPC's default limit."""
@@ -288,7 +289,7 @@ def _send_json(exchange: Exchange, status: int, body: bytes, more: bytes = b"") 
     exchange.reply.end()
 
 
-@lru_cache(maxsize=1024)
+@memoize(1024, weigh=weigh_request_head)
 def _grpc_request_head(head: RequestHead) -> RequestHead:
     """Converts an HTTP request head to a gRPC request head. Results are cached per head object."""
     fields = [field for field in head.fields if field[0] not in _FRAMING]

@@ -18,6 +18,7 @@ from hpack.huffman_table import decode_huffman
 from hpack.table import HeaderTable
 
 from net.rpc.http2.errors import Http2ErrorCode, RemoteProtocolError
+from structures.memoize import memoize
 
 Field = tuple[bytes, bytes]
 
@@ -238,7 +239,7 @@ def _encode_field(field: Field) -> bytes:
     return head + _encode_string(value)
 
 
-_encode_cached = lru_cache(maxsize=4096)(_encode_field)
+_encode_cached = memoize(4096, weigh=lambda field: 2 * (len(field[0]) + len(field[1])))(_encode_field)
 
 
 def _encode_string(value: bytes) -> bytes:

@@ -1,7 +1,6 @@
 """Sets fields, named by paths such as `shelf.name`, from the text of path variables and query parameters."""
 
 from collections.abc import Callable, Sequence
-from functools import lru_cache
 from typing import TypeAlias, cast
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
@@ -10,6 +9,7 @@ from google.protobuf.message import Message
 from net.rpc.transcoding.decoding import DecodeError
 from net.rpc.transcoding.encoding import descriptor_of
 from net.rpc.transcoding.scalars import scalar_parser
+from structures.memoize import memoize, retained_bytes
 
 _WRAPPERS = frozenset(
     f"google.protobuf.{name}Value"
@@ -20,7 +20,11 @@ _TEXTS = frozenset(("google.protobuf.Timestamp", "google.protobuf.Duration", "go
 TextSetter: TypeAlias = Callable[[Message, Sequence[str]], None]
 
 
-@lru_cache(maxsize=4096)
+def _weigh_path(_: Descriptor, path: tuple[str, ...]) -> int:
+    return retained_bytes(path)
+
+
+@memoize(4096, weigh=_weigh_path)
 def find_field(descriptor: Descriptor, path: tuple[str, ...]) -> FieldDescriptor | None:
     """Returns the field at a path of field names (in either form), or None if it cannot be set from text.
 
@@ -54,7 +58,7 @@ def set_field(message: Message, path: tuple[str, ...], texts: Sequence[str]) -> 
     return True
 
 
-@lru_cache(maxsize=4096)
+@memoize(4096, weigh=_weigh_path)
 def _setter_for_path(descriptor: Descriptor, path: tuple[str, ...]) -> TextSetter | None:
     field = find_field(descriptor, path)
     if field is None:

@@ -13,6 +13,7 @@ from urllib.parse import quote
 
 from net.http import Headers
 from net.rpc.grpc.metadata import Datum, Pairs, parse_timeout_s
+from structures.memoize import memoize
 
 _PREFIX = "grpc-metadata-"
 _PERMANENT = frozenset(
@@ -58,7 +59,12 @@ class CallParameters(NamedTuple):
     """The `Grpc-Timeout` in seconds, or None if absent."""
 
 
-@lru_cache(maxsize=1024)
+def _weigh_headers(headers: Headers, _: str) -> int:
+    """Estimates the bytes of the headers and of the metadata that is copied from them."""
+    return sum([3 * (len(name) + len(value)) + 300 for name, value in headers.fields])
+
+
+@memoize(1024, weigh=_weigh_headers)
 def parse_call_parameters(headers: Headers, client: str) -> CallParameters:
     """Returns the gRPC metadata and timeout for a request's headers; `client` is the client's host. Raises HeaderError
     for an invalid timeout or invalid base64.

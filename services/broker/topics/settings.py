@@ -1,10 +1,10 @@
 """Typed, cached topic settings for use on the request path."""
 
 from dataclasses import dataclass
-from functools import lru_cache
 
 from services.broker.catalog import Topic
 from services.broker.topics.configs import DEFINITIONS, LONG_MAX
+from structures.memoize import memoize
 
 DIFFERENCE_MAX = "message.timestamp.difference.max.ms"
 
@@ -42,7 +42,7 @@ class TopicSettings:
         return _parse_settings(tuple(topic.configs.items()))
 
 
-@lru_cache(maxsize=1024)
+@memoize(1024)
 def _parse_settings(configs: tuple[tuple[str, str], ...]) -> TopicSettings:
     defaults = {name: definition.default for name, definition in DEFINITIONS.items()}
     if DIFFERENCE_MAX in (given := dict(configs)):

@@ -7,7 +7,6 @@ import copy
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from functools import lru_cache
 from typing import Any, Generic, TypeAlias, TypeVar
 from zlib import compress, decompress
 
@@ -15,6 +14,7 @@ import msgspec
 
 from services.cache.settings import Settings
 from services.cache.values.value import ELEMENT_BYTES, OBJECT_BYTES, CollectionValue
+from structures.memoize import memoize
 
 CLAIM_NAMES_BYTES_MAX = 2048
 """The limit on a key and a group's name together, for the commands that deliver or claim entries."""
@@ -218,7 +218,12 @@ def _pack_block(ids: list[int], values: list[Any]) -> "bytes | tuple[list[int], 
     return _COMPRESSED + compress(data, 1) if len(data) <= COMPRESSED_BYTES_MAX else data
 
 
-@lru_cache(UNPACK_CACHE_SIZE)
+def _weigh_block(block: bytes) -> int:
+    """Estimates the bytes of an unpacked block. Fields of two bytes take the most, 12 times their packed size."""
+    return 12 * max(len(block), COMPRESSED_BYTES_MAX)
+
+
+@memoize(UNPACK_CACHE_SIZE, bytes_max=64 << 20, weigh=_weigh_block)
 def _unpack_block(block: bytes) -> tuple[list[int], list[Any]]:
     times, numbers, values = _decode(decompress(block[1:]) if block.startswith(_COMPRESSED) else block)
     return [time << SEQUENCE_BITS | number for time, number in zip(times, numbers, strict=True)], values

@@ -4,11 +4,11 @@ The results are cached by text. They still contain `#name` and `:value` placehol
 """
 
 import re
-from functools import lru_cache
 
 from services.documents.expressions.program import COMPARATORS, Action, Path, Program, Step
 from services.documents.expressions.reserved import RESERVED_WORDS
 from services.documents.model.values import DEPTH_MAX, text_size
+from structures.memoize import memoize
 
 EXPRESSION_BYTES_MAX = 4096
 OPERATORS_MAX = 300
@@ -220,7 +220,12 @@ class _Parser:
         return Action(clause, path, () if clause == "REMOVE" else (self.placeholder(),))
 
 
-@lru_cache(CACHED_EXPRESSIONS_MAX)
+def _weigh_expression(text: str) -> int:
+    """Estimates the bytes of a parsed expression. The densest one, `SET a=b,a=b,...`, takes 69 per character."""
+    return 70 * len(text)
+
+
+@memoize(CACHED_EXPRESSIONS_MAX, weigh=_weigh_expression)
 def parse_condition(text: str) -> Program:
     """Parses a condition, filter or key condition expression."""
     parser = _Parser(text)
@@ -229,7 +234,7 @@ def parse_condition(text: str) -> Program:
     return program
 
 
-@lru_cache(CACHED_EXPRESSIONS_MAX)
+@memoize(CACHED_EXPRESSIONS_MAX, weigh=_weigh_expression)
 def parse_projection(text: str) -> tuple[Path, ...]:
     """Parses a projection expression."""
     parser = _Parser(text)
@@ -240,7 +245,7 @@ def parse_projection(text: str) -> tuple[Path, ...]:
     return tuple(paths)
 
 
-@lru_cache(CACHED_EXPRESSIONS_MAX)
+@memoize(CACHED_EXPRESSIONS_MAX, weigh=_weigh_expression)
 def parse_update(text: str) -> tuple[Action, ...]:
     """Parses an update expression."""
     parser = _Parser(text)

@@ -7,11 +7,11 @@ therefore equal exactly if their dictionaries are equal. No function modifies a 
 import binascii
 from collections.abc import Callable
 from decimal import Decimal
-from functools import lru_cache
 from typing import Any
 
 from services.documents.model.errors import invalid, invalid_parameter, malformed
 from services.documents.model.numbers import normalize_number, number_size
+from structures.memoize import memoize
 
 Value = dict[str, Any]
 Item = dict[str, Value]
@@ -56,7 +56,7 @@ def binary_size(encoded: str) -> int:
     return len(encoded) // 4 * 3 - encoded[-2:].count("=")
 
 
-@lru_cache(maxsize=4)
+@memoize(4, weigh=lambda content: 2 * len(content))
 def _decode_binary(content: str) -> bytes:
     """Decodes base64. The cache serves conditions that compare one large value hundreds of times."""
     return binascii.a2b_base64(content)

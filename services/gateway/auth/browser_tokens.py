@@ -6,15 +6,15 @@ that sends neither `Sec-Fetch-Site` nor `Origin` is not a browser and has set th
 """
 
 import re
-from functools import lru_cache
 
 from net.http.fields import CACHE_KEY_BYTES_MAX
 from services.gateway.auth.options import AuthOptions
 from services.gateway.cors import CorsOptions
 from services.gateway.proxy.exchange import Exchange, Filter, GatewayResponse
-from services.gateway.proxy.heads import RequestHead
+from services.gateway.proxy.heads import RequestHead, weigh_request_head
 from services.gateway.query_secrets import secret_parameter_pattern
 from services.gateway.routing.route import RouteFile
+from structures.memoize import memoize
 
 CROSS_ORIGIN_RESPONSE = GatewayResponse(403, "cookie authentication is not allowed for cross-origin requests")
 _SAFE_METHODS = frozenset({b"GET", b"HEAD", b"OPTIONS"})
@@ -88,7 +88,7 @@ def _cookie_values(head: RequestHead, wanted: bytes) -> list[bytes]:
     return [value.strip() for name, _, value in pairs if name.strip() == wanted]
 
 
-@lru_cache(maxsize=1024)
+@memoize(1024, weigh=lambda head, token: weigh_request_head(head) + 3 * len(token))
 def _with_bearer_token(head: RequestHead, token: bytes) -> RequestHead:
     """Returns `head` with the token as `Authorization`. Cached, so that repeated heads keep their object identity."""
     fields = [field for field in head.fields if field[0] != b"authorization"]

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from net.http.address import parse_ip
 from net.http.fields import CACHE_KEY_BYTES_MAX, is_host
 from services.gateway.proxy.heads import DESTINATION, Fields
+from structures.memoize import memoize
 
 PREFIX = b"x-forwarded-prefix"
 OUTGOING_FORWARDING_HEADERS = frozenset(
@@ -65,7 +66,13 @@ def resolve_original_client(
     return find(peer, host, scheme, version, tuple(forwarding_headers), trusts)
 
 
-@lru_cache(maxsize=1024)
+def _weigh_proxied_client(_peer: str, _host: bytes, _scheme: str, _version: bytes, headers: Fields, _: object) -> int:
+    """Estimates the bytes of a cache entry. The result repeats the host, of up to 260 bytes, for each hop."""
+    values = b",".join([value for _name, value in headers])
+    return 4 * len(values) + 320 * (values.count(b",") + 4)
+
+
+@memoize(1024, weigh=_weigh_proxied_client)
 def _resolve_proxied_client(
     peer: str, host: bytes, scheme: str, version: bytes, forwarding_headers: Fields, trusts: Callable[[str], bool]
 ) -> OriginalClient:
@@ -128,7 +135,7 @@ def _forwarding_header_lines(
     ) % (b", ".join(hops), host, scheme.encode(), elements, real, version)
 
 
-@lru_cache(maxsize=4096)
+@memoize(4096, weigh=len)
 def _normalize_ip(hop: str) -> str:
     """Returns an entry's IP address without its port, unmapping IPv4-mapped addresses. Empty if it is invalid."""
     if hop.startswith("["):

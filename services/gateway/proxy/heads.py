@@ -372,6 +372,11 @@ def encode_trailers(fields: Fields) -> bytes:
     return b"0\r\n%b\r\n" % b"".join(lines)
 
 
+def weigh_request_head(head: RequestHead) -> int:
+    """Estimates the bytes of a head and of a modified copy. Each has its headers both as lines and as fields."""
+    return 2 * len(head.host) + sum([5 * (len(name) + len(value)) + 300 for name, value in head.fields])
+
+
 @lru_cache(maxsize=256)
 def status_line(status: int) -> bytes:
     """Returns a status line with the standard reason phrase, which clients must ignore anyway (RFC 9112, 4)."""

@@ -6,13 +6,13 @@ Clients specify an ACL by canned name, grant headers or an XML document. It is s
 import re
 from collections.abc import Mapping, Sequence
 from enum import IntFlag
-from functools import lru_cache
 
 import msgspec
 
 from services.objects.errors import ErrorCode, S3Error
 from services.objects.records import User
 from services.objects.xml_documents import Content, Element, parse, render
+from structures.memoize import memoize
 
 GRANTS_MAX = 100
 ALL_USERS = "http://acs.amazonaws.com/groups/global/AllUsers"
@@ -73,7 +73,7 @@ def encode(grants: Sequence[Grant]) -> bytes:
     return msgspec.msgpack.encode(grants)
 
 
-@lru_cache(maxsize=4096)
+@memoize(4096)
 def decode(encoded: bytes, owner: str) -> AccessControlList:
     """Decodes a stored ACL. Empty bytes mean a private ACL: full control for the owner only."""
     if not encoded:

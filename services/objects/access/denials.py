@@ -6,7 +6,6 @@ A valid name of something that exists only in AWS, such as another account or a 
 import json
 import logging
 from collections import Counter
-from functools import lru_cache
 
 from cluster.aws.sts import ACCOUNT_ID
 from services.objects.access.actions import OBJECT_ACTIONS, REQUIRED_GRANTS, UNIMPLEMENTED_ACTIONS
@@ -14,6 +13,7 @@ from services.objects.access.patterns import compile_wildcard
 from services.objects.access.policy import Policy, Statement, parse_policy
 from services.objects.access.request import is_known_condition_key
 from services.objects.errors import ErrorCode, S3Error
+from structures.memoize import memoize
 
 _NAMED_PRINCIPAL_TYPES = {"user": 1, "role": 1, "assumed-role": 2}
 """The number of slashes in the resource part of each type of principal ARN."""
@@ -34,7 +34,7 @@ def parse_new_policy(document: bytes, bucket: str | None) -> Policy:
     return policy
 
 
-@lru_cache(maxsize=1024)
+@memoize(1024, bytes_max=64 << 20)
 def parse_stored_policy(document: bytes, bucket: str | None) -> Policy:
     """Returns the result of `parse_policy`, and logs an ineffective denial. The policy's other parts must apply."""
     policy = parse_policy(document, bucket)

@@ -2,12 +2,12 @@
 
 from collections.abc import Mapping
 from enum import StrEnum
-from functools import lru_cache
 
 from services.objects.access.acl import AccessControlList, has_grant_headers
 from services.objects.errors import ErrorCode, S3Error
 from services.objects.records import Bucket
 from services.objects.xml_documents import malformed_xml_error, parse, render
+from structures.memoize import memoize
 
 SETTING = "ownershipControls"
 
@@ -29,7 +29,7 @@ def ownership_of(bucket: Bucket) -> Ownership:
     return Ownership.OBJECT_WRITER if document is None else parse_ownership(document)
 
 
-@lru_cache(maxsize=64)
+@memoize(64)
 def parse_ownership(document: bytes) -> Ownership:
     """Parses an OwnershipControls document. Raises S3Error (MalformedXML)."""
     rules = list(parse(document, "OwnershipControls").find_all("Rule"))

@@ -6,7 +6,6 @@ https://docs.aws.amazon.com/AmazonS3/latest/userguide/bucket-policies.html
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
-from functools import lru_cache
 from ipaddress import ip_network
 from typing import Literal, TypeAlias
 
@@ -18,6 +17,7 @@ from services.objects.access.identity import principal_names
 from services.objects.access.patterns import compile_wildcard
 from services.objects.access.request import ANONYMOUS_ACCOUNT, AccessRequest
 from services.objects.errors import ErrorCode, S3Error
+from structures.memoize import memoize
 
 POLICY_BYTES_MAX = 20 * 1024
 
@@ -194,7 +194,7 @@ def _is_narrow_network(value: str) -> bool:
     return network.prefixlen >= (8 if network.version == 4 else 32)
 
 
-@lru_cache(maxsize=1024)
+@memoize(1024)
 def parse_policy(document: bytes, bucket: str | None) -> Policy:
     """Parses a bucket policy, or an IAM user policy if `bucket` is None. Raises S3Error (MalformedPolicy) if it is
     invalid, too large or refers to other buckets.

@@ -1,11 +1,10 @@
 """The public access block, which restricts public ACLs and policies of a bucket."""
 
-from functools import lru_cache
-
 import msgspec
 
 from services.objects.records import Bucket
 from services.objects.xml_documents import malformed_xml_error, parse
+from structures.memoize import memoize
 
 SETTING = "publicAccessBlock"
 
@@ -26,7 +25,7 @@ class PublicAccessBlock(msgspec.Struct, frozen=True, rename="pascal"):
 NO_BLOCK = PublicAccessBlock()
 
 
-@lru_cache(maxsize=64)
+@memoize(64)
 def parse_public_access_block(document: bytes) -> PublicAccessBlock:
     """Parses a PublicAccessBlockConfiguration document. Raises S3Error (MalformedXML)."""
     locks = {child.name: child.text.strip() for child in parse(document, "PublicAccessBlockConfiguration").children}

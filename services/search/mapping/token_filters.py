@@ -23,6 +23,8 @@ LANGUAGES = (
 _WITHOUT_STOP_WORDS = ("arabic", "greek", "romanian", "turkish")
 _ARTICLES = ("l", "m", "t", "qu", "n", "s", "j", "d", "c", "jusqu", "quoiqu", "lorsqu", "puisqu")
 _CACHED_LENGTH_MAX = 64
+_CACHED_TERMS_MAX = 60_000
+"""The number of results that all native filters cache together. One takes up to 900 bytes."""
 SYNONYMS_MAX = 100_000
 
 
@@ -35,8 +37,12 @@ def _native(name: str, *arguments: str) -> Callable[[str], str]:
     def apply(term: str) -> str:
         return "".join(analyzer.analyze(term))
 
-    cached = lru_cache(20_000)(apply)
-    return lambda term: cached(term) if len(term) <= _CACHED_LENGTH_MAX else apply(term)
+    return lambda term: _apply_cached(apply, term) if len(term) <= _CACHED_LENGTH_MAX else apply(term)
+
+
+@lru_cache(_CACHED_TERMS_MAX)
+def _apply_cached(apply: Callable[[str], str], term: str) -> str:
+    return apply(term)
 
 
 def _mapped(change: Callable[[str], str]) -> TokenFilter:

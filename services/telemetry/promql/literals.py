@@ -11,6 +11,7 @@ import re2
 from services.telemetry.promql.errors import QueryError, parse_error
 from services.telemetry.promql.limits import DURATION_MS_MAX
 from services.telemetry.series import Labels
+from structures.memoize import memoize
 
 CAPTURE_GROUPS_MAX = 100
 PATTERN_MEMORY_BYTES_MAX = 1024 * 1024
@@ -85,6 +86,7 @@ def format_value(value: float) -> str:
     return np.format_float_positional(value, trim="-") if "e" in text else text.removesuffix(".0")
 
 
+@memoize(48, weigh=lambda pattern, **_: 8 * len(pattern))  # Each entry can also take PATTERN_MEMORY_BYTES_MAX.
 def compile_pattern(pattern: str, *, captures: bool = False) -> Any:
     """Compiles an RE2 pattern in which a dot also matches a newline. Raises ValueError with RE2's reason.
 
@@ -100,6 +102,7 @@ def compile_pattern(pattern: str, *, captures: bool = False) -> Any:
     except re2.error as error:
         reason = error.args[0]
         raise ValueError(reason.decode(errors="replace") if isinstance(reason, bytes) else reason) from None
+    re2.purge()  # The module caches 128 patterns of any size.
     if compiled.groups > CAPTURE_GROUPS_MAX:  # `max_mem` does not cover the positions that a match keeps for each.
         raise ValueError(f"more than {CAPTURE_GROUPS_MAX} capture groups")
     return compiled

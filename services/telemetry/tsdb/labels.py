@@ -10,6 +10,8 @@ LABEL_BYTES_MAX = 4096
 """Maximum UTF-8 bytes of all label names and values of a series."""
 CACHE_BYTES_MAX = 64 << 20
 _CACHE_ENTRY_BYTES = 256
+_PAIR_BYTES = 160
+"""The object headers of a label pair that is not shared with an earlier series."""
 
 
 @lru_cache(maxsize=1 << 15)
@@ -60,10 +62,12 @@ class LabelCache(dict[bytes, Labels]):
         self._bytes = 0
 
     def __missing__(self, key: bytes) -> Labels:
+        misses_before = _intern_label_pair.cache_info().misses
         labels = self._parse(key)
         if not labels:
             return labels
-        self._bytes += 2 * len(key) + _CACHE_ENTRY_BYTES
+        new_pairs = _intern_label_pair.cache_info().misses - misses_before
+        self._bytes += 2 * len(key) + _PAIR_BYTES * new_pairs + _CACHE_ENTRY_BYTES
         if self._bytes > CACHE_BYTES_MAX:
             self.clear()
             self._bytes = 0

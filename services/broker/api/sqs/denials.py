@@ -1,18 +1,18 @@
 """Finds the Deny statements of queue policies, which are stored but not enforced."""
 
 from collections.abc import Mapping
-from functools import lru_cache
 from typing import Any
 
 import msgspec
 
 from services.broker.queues.queue import Queue
+from structures.memoize import memoize
 
 ADVICE = "use `orrery users grants add --deny` instead"
 LISTED_QUEUES_MAX = 5
 
 
-@lru_cache(maxsize=1024)
+@memoize(1024)
 def has_denial(policy: str) -> bool:
     """Returns whether a normalized policy, which may be empty, has a Deny statement that restricts users.
 

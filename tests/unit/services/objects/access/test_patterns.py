@@ -29,6 +29,10 @@ def test_pathological_pattern_matches_quickly() -> None:
     assert time.process_time() - began < 1
 
 
-def test_long_patterns_are_not_cached() -> None:
+def test_long_patterns_are_cached_within_a_memory_limit() -> None:
     assert compile_wildcard("a*") is compile_wildcard("a*")
-    assert compile_wildcard("a" * 3000) is not compile_wildcard("a" * 3000)
+    first = compile_wildcard("a" * 3000)
+    assert compile_wildcard("a" * 3000) is first
+    for number in range(20):
+        compile_wildcard(f"{number}" + "*" * (1 << 20))
+    assert compile_wildcard("a" * 3000) is not first
