@@ -80,7 +80,7 @@ def _invalid_argument_error(message: str) -> S3Error:
 def encryption_of_new_version(bucket: Bucket, headers: Mapping[str, str], nonce: bytes) -> EncryptionParameters | None:
     """Returns a new version's encryption, from the request's headers or the bucket's default, or None if unencrypted.
 
-    Raises S3Error (InvalidArgument, InvalidEncryptionAlgorithmError).
+    Raises S3Error (AccessDenied, InvalidArgument, InvalidEncryptionAlgorithmError).
     """
     customer, managed, kms_key = parse_customer_key(headers), headers.get(_HEADER), headers.get(_KMS_KEY)
     if customer is not None:
@@ -88,6 +88,8 @@ def encryption_of_new_version(bucket: Bucket, headers: Mapping[str, str], nonce:
             raise _invalid_argument_error(
                 "Server Side Encryption with Customer provided key is incompatible with the other kinds"
             )
+        if SETTING in bucket.settings and _blocks_customer_keys(bucket.settings[SETTING]):
+            raise S3Error(ErrorCode.ACCESS_DENIED, "The bucket blocks uploads with customer-provided keys (SSE-C).")
         return EncryptionParameters(SSE_C, customer.digest, nonce)
     if managed is None:
         if kms_key is not None:
@@ -101,6 +103,15 @@ def encryption_of_new_version(bucket: Bucket, headers: Mapping[str, str], nonce:
     if managed == "AES256" and kms_key is not None:
         raise _invalid_argument_error(f"{_KMS_KEY} requires {_HEADER}: aws:kms")
     return EncryptionParameters(_MANAGED[managed], (kms_key or _DEFAULT_KMS_KEY) if managed == "aws:kms" else "", nonce)
+
+
+def _blocks_customer_keys(document: bytes) -> bool:
+    return any(
+        kind.text.strip() == SSE_C
+        for rule in parse(document, "ServerSideEncryptionConfiguration").find_all("Rule")
+        for blocked in rule.find_all("BlockedEncryptionTypes")
+        for kind in blocked.find_all("EncryptionType")
+    )
 
 
 def parse_encryption(document: bytes) -> tuple[str, str | None]:

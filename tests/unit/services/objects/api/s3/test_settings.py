@@ -1,6 +1,7 @@
 import pytest
 
 from tests.unit.services.objects.api.s3.client import S3Client
+from tests.unit.services.objects.rules.test_encryption import headers as customer_key_headers
 
 CORS = (
     b"<CORSConfiguration><CORSRule><AllowedOrigin>http://*.org</AllowedOrigin><AllowedMethod>GET</AllowedMethod>"
@@ -115,3 +116,26 @@ async def test_a_policy_with_a_duplicate_key_is_rejected(s3: S3Client) -> None:
     statement = b'"Statement":{"Effect":"%b","Principal":"*","Action":"s3:GetObject","Resource":"arn:aws:s3:::bkt/*"}'
     response = await s3("PUT", "/bkt?policy", b"{%b,%b}" % (statement % b"Deny", statement % b"Allow"))
     assert (response.code, b"occurs more than once" in response.body) == ("MalformedPolicy", True)
+
+
+@pytest.mark.parametrize(("blocked", "status"), [(b"SSE-C", 403), (b"NONE", 200)])
+async def test_a_bucket_can_block_new_uploads_with_customer_keys(s3: S3Client, blocked: bytes, status: int) -> None:
+    key = customer_key_headers()
+    await s3("PUT", "/bkt/old", b"data", **key)
+    types = b"<BlockedEncryptionTypes><EncryptionType>%b</EncryptionType></BlockedEncryptionTypes></Rule>" % blocked
+    assert (await s3("PUT", "/bkt?encryption", ENCRYPTION.replace(b"</Rule>", types))).status == 200
+    assert (await s3("PUT", "/bkt/new", b"data", **key)).status == status
+    assert (await s3("POST", "/bkt/new?uploads", **key)).status == status
+    assert (await s3("PUT", "/bkt/plain", b"data")).status == 200
+    assert (await s3("GET", "/bkt/old", **key)).body == b"data"
+
+
+@pytest.mark.parametrize("name", ["MfaDelete", "MFADelete"])
+async def test_mfa_delete_is_rejected(s3: S3Client, name: str) -> None:
+    document = f"<VersioningConfiguration><Status>Enabled</Status><{name}>Enabled</{name}></VersioningConfiguration>"
+    assert (await s3("PUT", "/bkt?versioning", document.encode())).code == "NotImplemented"
+
+
+async def test_an_invalid_object_lock_header_creates_no_bucket(s3: S3Client) -> None:
+    assert (await s3("PUT", "/other", x_amz_bucket_object_lock_enabled="yes")).code == "InvalidArgument"
+    assert (await s3("HEAD", "/other")).status == 404
