@@ -152,9 +152,10 @@ visible.coroutine = read_only(coroutine_library)
 local function load_text(text, name)
     if type(text) ~= 'string' or text:byte() == 27 then return nil, 'only text can be loaded' end
     local chunk, reason = loadstring(text, name)
-    local rewritten = chunk and rewrite_varargs(text)
-    if rewritten then chunk, reason = loadstring(rewritten, name or text) end
     if not chunk then return nil, reason end
+    local rewritten, rejection = rewrite_varargs(text)
+    if rewritten then chunk, rejection = loadstring(rewritten, name or text) end
+    if rejection then return nil, rejection end
     return setfenv(chunk, globals)
 end
 visible.loadstring = load_text

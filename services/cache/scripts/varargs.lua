@@ -20,14 +20,14 @@ local function skip_text(text, first, character)
     return is_comment and (find(text, '[\r\n]', first) or #text) or first
 end
 
--- Returns an iterator over the words and the characters `(),.:` outside strings and comments, with their last positions.
+-- Returns an iterator over the words and the characters `(),.:` and NUL outside strings and comments, with their ends.
 local function tokens(text)
     local last = 0
     return function()
         while true do
-            local first = find(text, '[%w_(),.:"\'[-]', last + 1)
+            local first = find(text, '[%w_(),.:%z"\'[-]', last + 1)
             if not first then return nil end
-            local token = match(text, '^[%w_]+', first) or match(text, '^[(),.:]', first)
+            local token = match(text, '^[%w_]+', first) or match(text, '^[(),.:%z]', first)
             last = token and first + #token - 1 or skip_text(text, first, sub(text, first, first))
             if token then return token, last end
         end
@@ -56,8 +56,13 @@ local function find_splits(next_token)
     return is_vararg and splits or {}
 end
 
--- Returns the rewritten text of a chunk that compiles, or nil if all of its functions are safe.
+-- Returns the rewritten text of a chunk that compiles; nil if all of its functions are safe; or nil and an error.
 return function(text)
+    if find(text, '\0', 1, true) then
+        for token in tokens(text) do -- Lua's lexer accepts a NUL in place of a dot, an exponent or a sign.
+            if token == '\0' then return nil, 'a NUL byte is allowed only in a string or a comment' end
+        end
+    end
     if not find(text, '...', 1, true) then return nil end
     local parts, copied, open_blocks = {}, 0, {} -- For each open block, the number of functions that were added to it.
     local function insert_after(position, addition)

@@ -75,3 +75,10 @@ def test_missing_arguments_do_not_overrun_the_stack(client, count):
 def test_errors_name_the_original_line(client):
     with pytest.raises(CommandError, match="user_script:3: attempt to"):
         client("EVAL", "local function f(a, b, c,\nd, ...)\nreturn d + 1 end\nf()", 0)
+
+
+@pytest.mark.parametrize("text", ["function f(a,b,c,d,.\0\0) end", "local n=1\0--1 return ...", "local x=1\0end"])
+def test_a_nul_byte_cannot_hide_a_function(client, text):
+    with pytest.raises(CommandError, match="a NUL byte"):
+        client("EVAL", text, 0)
+    assert client("EVAL", "return '\0' .. [[\0]] -- \0", 0) == b"\0\0"
