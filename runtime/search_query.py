@@ -41,6 +41,12 @@ class Phrase(_Node, frozen=True, tag="phrase"):
     slop: int = 0
     prefix: bool = False
 
+    @property
+    def needs_patterns(self) -> bool:
+        """Whether each term becomes a pattern: tantivy's phrase prefix has no slop, and no gap before the prefix."""
+        has_gap = len(self.terms) > 2 and self.terms[-1][0] > self.terms[-2][0] + 1
+        return self.prefix and (self.slop > 0 or has_gap)
+
 
 class Range(_Node, frozen=True, tag="range"):
     """Matches values between two bounds. A bound of None is open, so a range without bounds tests for existence."""

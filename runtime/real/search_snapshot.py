@@ -211,8 +211,7 @@ class TantivySnapshot:
         if not query.prefix:
             return Native.phrase_query(self._schema, slot, list(query.terms), query.slop)
         *words, (position, prefix) = query.terms
-        if query.slop or (len(words) > 1 and position > words[-1][0] + 1):
-            # tantivy's phrase prefix query has no slop, and it ignores a gap between a phrase and the prefix.
+        if query.needs_patterns:
             patterns = [(at, _regex(word)) for at, word in words]
             return Native.regex_phrase_query(
                 self._schema, slot, [*patterns, (position, _regex(prefix) + ".*")], query.slop

@@ -29,5 +29,14 @@ def wildcard_bytes(query: q.Wildcard) -> int:
     literal = "".join(each for part in query.parts for each in part if each is not None).encode(errors="replace")
     first_marks, *later_marks = (part.count(None) for part in query.parts)
     states = len(literal) + _ANY_CHARACTER_STATES * (1 + first_marks + sum(later_marks))
-    states *= max(1, len(later_marks)) << (sum(later_marks) + query.ignore_case)
+    if query.ignore_case:  # These letters also match the Kelvin sign and the long s.
+        states += 2 * sum(map(literal.lower().count, b"ks"))
+    states *= max(1, len(later_marks)) << (sum(later_marks) + (query.ignore_case and not literal.isascii()))
     return _PATTERN_STATE_BYTES * min(states, _PATTERN_STATES_MAX)
+
+
+def phrase_bytes(query: q.Phrase) -> int:
+    """Returns the size of a phrase's automata."""
+    if not query.needs_patterns:
+        return 0
+    return sum(wildcard_bytes(q.Wildcard(query.field, [list(word), []])) for _, word in query.terms)

@@ -17,7 +17,7 @@ from services.search.mapping.dates import check_format, parse_date_math, time_zo
 from services.search.mapping.fields import INTEGER_BITS, MARKS, Field, encode_address, is_negative, parse_number
 from services.search.mapping.mapping import Mapping
 from services.search.options import Options, as_text
-from services.search.query.automata import AUTOMATA_BYTES_MAX, fuzzy_bytes, wildcard_bytes
+from services.search.query.automata import AUTOMATA_BYTES_MAX, fuzzy_bytes, phrase_bytes, wildcard_bytes
 
 CLAUSES_MAX = 1024
 TERMS_MAX = 65_536
@@ -102,7 +102,7 @@ class Leaves:
     def _count_automaton(self, size: int) -> None:
         self._automata_bytes += size
         if self._automata_bytes > AUTOMATA_BYTES_MAX:
-            reason = f"the fuzzy terms and patterns of the query need more than {AUTOMATA_BYTES_MAX >> 20} MiB"
+            reason = f"the fuzzy terms and patterns of the query exceed an estimated {AUTOMATA_BYTES_MAX >> 20} MiB"
             raise SearchError("too_many_clauses", f"{reason}; use fewer or shorter ones")
 
     def match_options(self, options: Options, operator_key: str = "operator") -> MatchOptions:
@@ -301,6 +301,7 @@ class Leaves:
             self.count_clauses(len(phrases) * len(terms))
             phrases = [[*phrase, (position - min(positions), term)] for phrase in phrases for term in terms]
         queries = tuple(q.Phrase(field.key, phrase, slop, prefix) for phrase in phrases)
+        self._count_automaton(sum(map(phrase_bytes, queries)))
         return queries[0] if len(queries) == 1 else q.DisMax(queries)
 
 
