@@ -49,11 +49,12 @@ class ConnectionWriter:
         self.write(head + body[:WRITE_PART_BYTES])
         if len(body) > WRITE_PART_BYTES:
             # Write in parts, so that the timeout applies to each part rather than to the entire body.
+            # All of the body stays in memory until the last part is sent, so all of it is charged.
             for start in range(WRITE_PART_BYTES, len(body), WRITE_PART_BYTES):
-                await self.drain(len(body) - start)
+                await self.drain(len(body))
                 self.write(body[start : start + WRITE_PART_BYTES])
         if self.is_paused:
-            await self.drain()
+            await self.drain(len(body))
 
     async def send_stream(
         self, head: bytes, pieces: AsyncIterator[bytes | memoryview], *, length: int | None, chunked: bool
@@ -82,10 +83,10 @@ class ConnectionWriter:
         self._transport.write(data)
         self._written_bytes += len(data)
 
-    async def drain(self, left: int = 0) -> None:
-        """Waits for the buffer to drain, charging it and `left` unwritten bytes to the budget. Raises TimeoutError."""
+    async def drain(self, body_bytes: int = 0) -> None:
+        """Waits for the buffer to drain, charging it and `body_bytes` to the budget. Raises TimeoutError."""
         if self.is_paused:
-            self._budget.set_held_bytes(self, left + self._transport.get_write_buffer_size())
+            self._budget.set_held_bytes(self, body_bytes + self._transport.get_write_buffer_size())
             try:
                 async with asyncio.timeout(self._write_s_max):
                     await self._writable.wait()

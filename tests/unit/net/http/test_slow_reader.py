@@ -10,6 +10,7 @@ import pytest
 
 from net.http import HttpLimits, Request, Response
 from net.http.connection import HttpConnection
+from net.http.outbound import WRITE_PART_BYTES
 from net.rpc.response_budget import ResponseBudget
 from runtime.real import SystemClock
 from tests.unit.net.rpc.virtual_loop import run_virtually
@@ -80,7 +81,7 @@ def test_slow_reader_completes_and_stalled_reader_is_dropped(bytes_per_s: int, t
         reading = asyncio.create_task(transport.run())
         connection.data_received(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         await asyncio.sleep(50)
-        assert BODY_BYTES - 600_000 < budget.held <= BODY_BYTES + 1000
+        assert BODY_BYTES < budget.held < BODY_BYTES + 2 * WRITE_PART_BYTES, "the whole body and the write buffer"
         await asyncio.sleep(250)
         assert (transport.taken > BODY_BYTES) is takes_all
         assert transport.closed is not takes_all
