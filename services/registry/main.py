@@ -95,6 +95,7 @@ class RegistryService(Service[RegistryConfig]):
             random,
             settings,
             lambda: self._checks.suppressed_transitions if self._checks is not None else 0,
+            process.budget,
         )
         web = with_local_host_check(self._make_http_handler(), section.listen)
         port = process.grpc_port(

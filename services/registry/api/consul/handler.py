@@ -12,6 +12,7 @@ from typing import TypeAlias
 
 from net.draining import STREAM_IDLE_S_MAX
 from net.http import HttpError, PathTemplates, Request, Response
+from net.rpc.response_budget import ResponseBudget
 from net.rpc.trace_context import current_trace
 from runtime import Clock, Randomness
 from services.registry import interface
@@ -100,14 +101,16 @@ class ConsulHandler:
         random: Randomness,
         settings: ConsulSettings,
         flips_held_back: Callable[[], int] = lambda: 0,
+        budget: ResponseBudget | None = None,
     ) -> None:
         """Creates the handler. `flips_held_back` returns the number of failing checks that self-preservation keeps from
-        becoming critical; responses report it in a header.
+        becoming critical; responses report it in a header. `budget` is the HTTP server's memory budget for responses.
         """
         self._blocking = BlockingQueries(catalogue, random, settings.waiters_max)
         self._clock, self._settings, self._default_policy = clock, settings, "allow"
         self._unsubscribe = catalogue.subscribe(self._on_catalogue_changes)
-        self._bind(ReadResponder(catalogue, self._blocking, settings.datacenter, flips_held_back), registrar)
+        budget = budget or ResponseBudget()
+        self._bind(ReadResponder(catalogue, self._blocking, settings.datacenter, flips_held_back, budget), registrar)
 
     def restricted(
         self, catalogue: MemoryCatalogue, registrar: CatalogueRegistrar, visibility: Callable[[], Hashable]

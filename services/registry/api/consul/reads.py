@@ -15,6 +15,7 @@ from typing import TypeAlias
 import msgspec
 
 from net.http import HttpError, Response
+from net.rpc.response_budget import ResponseBudget
 from runtime import Randomness
 from services.registry import limits
 from services.registry.api.consul.fields import Json
@@ -37,7 +38,9 @@ _NS = 1_000_000_000
 ITEMS_AT_ONCE = 200
 """The number of response items built and encoded per event-loop iteration: about two milliseconds of work."""
 BYTES_AT_ONCE = 1 << 20
-"""The size at which a batch of items ends early. A request holds two batches while it waits for its turn."""
+"""The size at which a batch of items ends early."""
+LARGE_BYTES = 4 * 1024 * 1024
+"""The size above which a response waits for the memory budget. Smaller ones never wait for other clients to read."""
 BYTES_MAX = 32 * 1024 * 1024
 """The capacity in bytes of the cache of encoded responses, which many clients request after each change."""
 ENTRY_BYTES = 8 * 1024
@@ -140,7 +143,36 @@ class LazyItems:
         return None if is_exhausted else b",".join(parts)
 
     def join(self, parts: Iterable[bytes]) -> bytes:
-        return ((b"{%b}" if self.named_by else b"[%b]") % b",".join(filter(None, parts))).join(self.enclosure)
+        """Returns the response that consists of the encoded batches, which it copies only once."""
+        opening, closing = (b"{", b"}") if self.named_by else (b"[", b"]")
+        separated = [piece for part in parts if part for piece in (b",", part)]
+        return b"".join((self.enclosure[0], opening, *separated[1:], closing, self.enclosure[1]))
+
+
+@dataclass(slots=True)
+class _EncodingPermit:
+    """The semaphore that a request holds, or has to wait for, to encode its response. It holds at most one."""
+
+    semaphore: asyncio.Semaphore | None = None
+    _is_held: bool = False
+
+    async def try_switch(self, semaphore: asyncio.Semaphore) -> bool:
+        """Exchanges the held semaphore for `semaphore`. Returns False, with neither held, if that requires waiting."""
+        if semaphore is not self.semaphore:
+            self.release()
+            self.semaphore = semaphore
+            if not semaphore.locked():  # Unlike a lock, a semaphore also counts as locked while it has waiters.
+                await self.acquire()
+        return self._is_held
+
+    async def acquire(self) -> None:
+        assert self.semaphore is not None
+        self._is_held = await self.semaphore.acquire()
+
+    def release(self) -> None:
+        if self._is_held and self.semaphore is not None:
+            self._is_held = False
+            self.semaphore.release()
 
 
 BodyBuilder: TypeAlias = "Callable[[], Json | LazyItems]"
@@ -156,12 +188,16 @@ class ReadResponder:
     datacenter: str
     flips_held_back: Callable[[], int]
     """Returns the number of check transitions to critical that self-preservation mode is suppressing."""
+    budget: ResponseBudget
+    """The process's memory budget, to which the HTTP server charges the responses that it is sending."""
     answers: LruCache[Hashable, tuple[int, bytes]] = field(default_factory=lambda: LruCache(BYTES_MAX))
     """A cache of encoded responses, each with the index of its watch topic. It is invalid after a reset of kv."""
     visibility: Callable[[], Hashable] = tuple
     """Returns the grants by which `catalogue` is filtered. They are part of the cache key."""
-    _long: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """A lock that allows one large response to be encoded at a time, so identical requests hit the cache."""
+    _long: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
+    """Allows one response of several batches to be encoded at a time, so identical requests hit the cache."""
+    _large: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
+    """Replaces `_long` above LARGE_BYTES, and is held until the response fits in `budget`."""
 
     async def respond(self, query: ConsulQuery, topic: WatchTopic, key: Hashable, make: BodyBuilder) -> Response:
         """Blocks as the query requests, and then responds with the result of `make`.
@@ -191,32 +227,47 @@ class ReadResponder:
     async def cached_body(
         self, topic: WatchTopic, key: Hashable, make: BodyBuilder, *, pretty: bool
     ) -> tuple[int, bytes]:
-        """Returns the topic's index and the response body, which `make` builds and which is cached per index."""
-        cache_key = (topic, key, pretty, self.visibility())
-        index = self.catalogue.last_change_revision(topic)
-        kept = self.answers.get(cache_key)
-        if kept is not None and kept[0] == index:
-            return kept
-        made = make()
+        """Returns the topic's index and the response body, which `make` builds and which is cached per index.
+
+        A request that has to wait for another one's encoding discards its own and calls `make` again afterwards, so
+        queued requests hold no memory. Only one large body at a time is outside the memory budget.
+        """
+        permit = _EncodingPermit()
+        try:
+            while True:
+                cache_key = (topic, key, pretty, self.visibility())
+                index = self.catalogue.last_change_revision(topic)
+                kept = self.answers.get(cache_key)
+                if kept is not None and kept[0] == index:
+                    return kept
+                del kept
+                if (body := await self._try_encode(make(), permit, pretty=pretty)) is not None:
+                    break
+                await permit.acquire()
+            self.answers.put(cache_key, (index, body), len(body) + ENTRY_BYTES)
+            if len(body) > LARGE_BYTES and not self.budget.has_capacity(len(body)):
+                async with self.budget.reserve(len(body)):
+                    pass  # The server charges the body before another task runs.
+            return index, body
+        finally:
+            permit.release()
+
+    async def _try_encode(self, made: "Json | LazyItems", permit: _EncodingPermit, *, pretty: bool) -> bytes | None:
+        """Returns the encoded response, or None if the request must first wait for `permit`."""
         if isinstance(made, LazyItems):
-            parts = [made.encode_batch()]
-            if parts[0] is None or (second := made.encode_batch()) is None:
-                body = made.join(filter(None, parts))
-            else:
-                async with self._long:
-                    kept = self.answers.get(cache_key)
-                    if kept is not None and kept[0] == self.catalogue.last_change_revision(topic):
-                        return kept
-                    parts.append(second)
-                    while (part := made.encode_batch()) is not None:
-                        parts.append(part)
-                        await asyncio.sleep(0)
-                    body = made.join(filter(None, parts))
+            parts: list[bytes] = []
+            while (part := made.encode_batch()) is not None:
+                parts.append(part)
+                is_large = made.encoded_bytes > LARGE_BYTES or permit.semaphore is self._large
+                if is_large or len(parts) > 1:
+                    if not await permit.try_switch(self._large if is_large else self._long):
+                        return None
+                    await asyncio.sleep(0)
+            body = made.join(parts)
         else:
             body = encode(made)
         body = indent_json(body) if pretty else body
-        self.answers.put(cache_key, (index, body), len(body) + ENTRY_BYTES)
-        return index, body
+        return body if len(body) <= LARGE_BYTES or await permit.try_switch(self._large) else None
 
     def check_ready(self) -> None:
         """Raises HttpError (500) until the catalogue has been loaded from kv."""

@@ -1,5 +1,6 @@
 import asyncio
 import random
+import tracemalloc
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -206,3 +207,55 @@ async def test_a_listing_stops_at_its_size_limit(monkeypatch: pytest.MonkeyPatch
 def test_a_batch_of_large_items_ends_early() -> None:
     items = reads.LazyItems({"Tags": "x" * (reads.BYTES_AT_ONCE // 2)} for _ in range(5))
     assert [part.count(b"Tags") for part in iter(items.encode_batch, None)] == [2, 2, 1]
+
+
+async def registry_with_large_listing() -> Registry:
+    """Returns a registry in which the health listing of `web` has about 9 MB."""
+    registry = Registry()
+    for number in range(10):
+        await registry.register("web", ID=f"web-{number}", Tags=["x" * 100_000], Checks=[{"TTL": "900s"}] * 8)
+    return registry
+
+
+async def test_queued_listings_hold_no_memory() -> None:
+    registry = await registry_with_large_listing()
+
+    async def get_size(number: int) -> int:
+        return len((await registry.get(f"/v1/health/service/web?filter=Service.Port!={number}")).body)
+
+    tracemalloc.start()
+    try:
+        sizes = await asyncio.gather(*map(get_size, range(1, 21)))
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert min(sizes) > 9_000_000
+    assert peak < reads.BYTES_MAX + 3 * max(sizes)
+
+
+def test_only_large_listings_wait_for_the_memory_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reads, "ITEMS_AT_ONCE", 2)
+
+    async def main() -> None:
+        registry = await registry_with_large_listing()
+        reading = registry.consul.reading
+        reading.budget.charge(reading.budget.bytes_max)
+        targets = [f"/v1/health/service/web?filter=Service.Port!={number}" for number in range(1, 5)]
+        waiting = [asyncio.create_task(registry.get(target)) for target in targets]
+        await asyncio.sleep(10)
+        assert not any(task.done() for task in waiting)
+        assert len(reading.answers) == 1, "only the first one is encoded"
+        took_s, small = await timed_get(registry, "/v1/catalog/service/web")
+        assert (took_s, len(small.json)) == (0, 10)
+
+        waiting[0].cancel()
+        waiting[2].cancel()
+        await asyncio.sleep(1)
+        await registry.register("web", ID="web-10")
+        reading.budget.release(reading.budget.bytes_max)
+        earlier, later = await asyncio.gather(waiting[1], waiting[3])
+        assert (len(earlier.json), len(later.json)) == (10, 11)
+        assert earlier.index < later.index
+        assert reading.budget.held == 0
+
+    run_simulated(main)
