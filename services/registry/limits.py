@@ -48,3 +48,5 @@ RESPONSE_BYTES_MAX = 256 * 1024 * 1024
 """Maximum size of a listing. It can be far larger than the catalogue: each instance repeats the checks of its node, and
 each check repeats the tags of its instance.
 """
+LARGE_RESPONSE_BYTES = 4 * 1024 * 1024
+"""The size above which a listing waits for the memory budget. Smaller ones never wait for other clients to read."""

@@ -86,6 +86,7 @@ class RegistryService(Service[RegistryConfig]):
             watchers_max=section.watchers_max,
             waiting_max=section.waiting_max,
             access=process.users.access if process.users is not None else None,
+            budget=process.budget,
         )
         settings = ConsulSettings(address, datacenter=config.dns.datacenter, waiters_max=section.http_waiting_max)
         self._consul = ConsulHandler(

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from copy import copy as copy_object
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, field
 from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias
 
 import grpc
@@ -11,6 +11,7 @@ import grpc.aio
 from grpc import StatusCode
 
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
+from net.rpc.response_budget import ResponseBudget
 from net.rpc.servicers import Behavior, Unary, add_servicer
 from services.registry import domain, interface, limits, validation
 from services.registry.api import messages
@@ -57,6 +58,8 @@ class RegistryServicer:
     waiting_max: int
     access: "AccessControl | None" = None
     """The users, or None in a cluster without them."""
+    budget: ResponseBudget = field(default_factory=ResponseBudget)
+    """The process's memory budget, to which the servers charge the responses that they are sending."""
 
     def __post_init__(self) -> None:
         self._encoder = ResponseEncoder()
@@ -174,6 +177,14 @@ class RegistryServicer:
         validation.validate_service_name(request.service)
         topic = interface.WatchTopic(interface.WatchTopicKind.SERVICE, request.service)
         await self._wait_for_index(topic, request.block)
+        body = self._encode_instances(request, topic)
+        if (size := len(body)) <= limits.LARGE_RESPONSE_BYTES or self.budget.has_capacity(size):
+            return body
+        del body  # A queued request holds no memory.
+        async with self.budget.reserve(size):
+            return self._encode_instances(request, topic)
+
+    def _encode_instances(self, request: pb.ListInstancesRequest, topic: interface.WatchTopic) -> bytes:
         asked = _build_filter(request, self._client)
         copy = self.copy
         return self._encoder.encode_list(

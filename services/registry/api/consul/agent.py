@@ -85,8 +85,16 @@ class AgentHandler:
             return self._health_response(404, f"ServiceName {name} Not Found", [], query)
         statuses = [aggregated_status(endpoint.checks) for endpoint in found]
         worst = max(statuses, key=lambda status: _STATUS_CODES.get(status, 503))
-        shapes: Json = [self._health_json(endpoint) for endpoint in found]
-        return self._health_response(_STATUS_CODES.get(worst, 503), worst, shapes, query)
+        response = self._health_response(_STATUS_CODES.get(worst, 503), worst, [], query)
+        if query.get("format") == "text":
+            return response
+        topic = WatchTopic(WatchTopicKind.SERVICE, name)
+        # The key holds the index of `found`, which can be outdated when a large response gets its turn.
+        key = ("agent health", self._catalogue.last_change_revision(topic))
+        _, body = await self._reading.cached_body(
+            topic, key, lambda: LazyItems(map(self._health_json, found)), pretty="pretty" in query
+        )
+        return Response(response.status, body, JSON, response.headers)
 
     def _agent_endpoints(self) -> Iterator[Endpoint]:
         view = self._catalogue.node(self._shared_node)
@@ -115,7 +123,7 @@ class AgentHandler:
     def _service_json(self, endpoint: Endpoint) -> dict[str, Json]:
         return agent_service_json(endpoint.instance, endpoint.index, self._reading.datacenter)
 
-    def _health_json(self, endpoint: Endpoint) -> Json:
+    def _health_json(self, endpoint: Endpoint) -> dict[str, Json]:
         tags = endpoint.instance.tags
         return {
             "AggregatedStatus": aggregated_status(endpoint.checks),

@@ -39,8 +39,6 @@ ITEMS_AT_ONCE = 200
 """The number of response items built and encoded per event-loop iteration: about two milliseconds of work."""
 BYTES_AT_ONCE = 1 << 20
 """The size at which a batch of items ends early."""
-LARGE_BYTES = 4 * 1024 * 1024
-"""The size above which a response waits for the memory budget. Smaller ones never wait for other clients to read."""
 BYTES_MAX = 32 * 1024 * 1024
 """The capacity in bytes of the cache of encoded responses, which many clients request after each change."""
 ENTRY_BYTES = 8 * 1024
@@ -197,7 +195,7 @@ class ReadResponder:
     _long: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
     """Allows one response of several batches to be encoded at a time, so identical requests hit the cache."""
     _large: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
-    """Replaces `_long` above LARGE_BYTES, and is held until the response fits in `budget`."""
+    """Replaces `_long` for a large response, and is held until the response fits in `budget`."""
 
     async def respond(self, query: ConsulQuery, topic: WatchTopic, key: Hashable, make: BodyBuilder) -> Response:
         """Blocks as the query requests, and then responds with the result of `make`.
@@ -245,7 +243,7 @@ class ReadResponder:
                     break
                 await permit.acquire()
             self.answers.put(cache_key, (index, body), len(body) + ENTRY_BYTES)
-            if len(body) > LARGE_BYTES and not self.budget.has_capacity(len(body)):
+            if len(body) > limits.LARGE_RESPONSE_BYTES and not self.budget.has_capacity(len(body)):
                 async with self.budget.reserve(len(body)):
                     pass  # The server charges the body before another task runs.
             return index, body
@@ -258,7 +256,7 @@ class ReadResponder:
             parts: list[bytes] = []
             while (part := made.encode_batch()) is not None:
                 parts.append(part)
-                is_large = made.encoded_bytes > LARGE_BYTES or permit.semaphore is self._large
+                is_large = made.encoded_bytes > limits.LARGE_RESPONSE_BYTES or permit.semaphore is self._large
                 if is_large or len(parts) > 1:
                     if not await permit.try_switch(self._large if is_large else self._long):
                         return None
@@ -267,7 +265,7 @@ class ReadResponder:
         else:
             body = encode(made)
         body = indent_json(body) if pretty else body
-        return body if len(body) <= LARGE_BYTES or await permit.try_switch(self._large) else None
+        return body if len(body) <= limits.LARGE_RESPONSE_BYTES or await permit.try_switch(self._large) else None
 
     def check_ready(self) -> None:
         """Raises HttpError (500) until the catalogue has been loaded from kv."""

@@ -6,9 +6,12 @@ from typing import Any
 
 import pytest
 
+from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
 from runtime.sim import SimLoop
 from services.registry import limits
 from services.registry.api.consul import ConsulSettings, reads
+from services.registry.api.registry import RegistryServicer
+from services.registry.metrics import RegistryCounters
 from tests.unit.services.registry.api.local_registry import HttpReply, Registry
 
 
@@ -215,6 +218,38 @@ async def registry_with_large_listing() -> Registry:
     for number in range(10):
         await registry.register("web", ID=f"web-{number}", Tags=["x" * 100_000], Checks=[{"TTL": "900s"}] * 8)
     return registry
+
+
+async def test_agent_health_waits_for_the_memory_budget() -> None:
+    registry = await registry_with_large_listing()
+    budget = registry.consul.reading.budget
+    budget.charge(budget.bytes_max)
+    waiting = asyncio.create_task(registry.get("/v1/agent/health/service/name/web"))
+    while not (budget.waiting_count or waiting.done()):
+        await asyncio.sleep(0)
+    assert not waiting.done()
+    budget.release(budget.bytes_max)
+    assert len((await waiting).json) == 10
+
+
+async def test_a_grpc_listing_is_encoded_when_the_memory_budget_admits_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "LARGE_RESPONSE_BYTES", 100_000)
+    registry = await registry_with_large_listing()
+    servicer = RegistryServicer(
+        registry.catalogue,
+        registry.registrar,
+        lambda: None,
+        RegistryCounters(),
+        node="n",
+        watchers_max=9,
+        waiting_max=9,
+    )
+    servicer.budget.charge(servicer.budget.bytes_max)
+    waiting = asyncio.create_task(servicer.list_instances(pb.ListInstancesRequest(service="web")))
+    await asyncio.sleep(0)
+    await registry.register("web", ID="web-10")
+    servicer.budget.release(servicer.budget.bytes_max)
+    assert len(pb.ListInstancesResponse.FromString(await waiting).endpoints) == 11
 
 
 async def test_queued_listings_hold_no_memory() -> None:
