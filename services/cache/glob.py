@@ -8,7 +8,7 @@ from structures.memoize import compile_user_pattern, memoize
 
 _TOKEN = re.compile(rb"\\?.|\\", re.DOTALL)
 _MEMBER = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
-_ELEMENT = re.compile(rb"\[(?:\\.|[^\]])*+\]?|\\.|[^*]", re.DOTALL)
+_ELEMENT = re.compile(rb"\[(?>\\.|[^\]])*+\]?|\\.|[^*]", re.DOTALL)
 """A part of a pattern that matches exactly one byte."""
 
 _EAGER_BYTES_MAX = 4096
