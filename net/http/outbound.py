@@ -51,10 +51,10 @@ class ConnectionWriter:
             # Write in parts, so that the timeout applies to each part rather than to the entire body.
             # All of the body stays in memory until the last part is sent, so all of it is charged.
             for start in range(WRITE_PART_BYTES, len(body), WRITE_PART_BYTES):
-                await self.drain(len(body))
+                await self.drain(body)
                 self.write(body[start : start + WRITE_PART_BYTES])
         if self.is_paused:
-            await self.drain(len(body))
+            await self.drain(body)
 
     async def send_stream(
         self, head: bytes, pieces: AsyncIterator[bytes | memoryview], *, length: int | None, chunked: bool
@@ -83,13 +83,14 @@ class ConnectionWriter:
         self._transport.write(data)
         self._written_bytes += len(data)
 
-    async def drain(self, body_bytes: int = 0) -> None:
-        """Waits for the buffer to drain, charging it and `body_bytes` to the budget. Raises TimeoutError."""
+    async def drain(self, body: bytes = b"") -> None:
+        """Waits for the buffer to drain, charging it and `body` to the budget. Raises TimeoutError."""
         if self.is_paused:
-            self._budget.set_held_bytes(self, body_bytes + self._transport.get_write_buffer_size())
+            self._budget.set_held_bytes(self, self._transport.get_write_buffer_size())
             try:
-                async with asyncio.timeout(self._write_s_max):
-                    await self._writable.wait()
+                with self._budget.hold_body(body):
+                    async with asyncio.timeout(self._write_s_max):
+                        await self._writable.wait()
             finally:
                 self._budget.set_held_bytes(self, 0)
 

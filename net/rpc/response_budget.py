@@ -14,9 +14,9 @@ stalled ones while the budget suffices.
 
 import asyncio
 import logging
-from collections import OrderedDict
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections import Counter, OrderedDict
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from typing import Protocol
 
 log = logging.getLogger(__name__)
@@ -54,6 +54,8 @@ class ResponseBudget:
         self._waiting: OrderedDict[asyncio.Future[None], int] = OrderedDict()
         """Responses waiting for the budget, with the bytes that each needs."""
         self._is_admitting = False
+        self._senders: Counter[int] = Counter()
+        """The number of connections that are sending each body, by the body's identity."""
         self._readers: dict[ResponseConsumer, None] = {}
         self._progress: dict[ResponseConsumer, tuple[int, float]] = {}
         """Each reader's byte count and time at its last progress. Tracked only while the budget is exhausted."""
@@ -89,6 +91,21 @@ class ResponseBudget:
         self.held -= size
         if self._waiting:
             self._schedule_admission()
+
+    @contextmanager
+    def hold_body(self, body: bytes) -> Iterator[None]:
+        """Charges a body while it is sent. A cached body that several connections send is charged once."""
+        key = id(body)
+        self._senders[key] += 1
+        if self._senders[key] == 1:
+            self.charge(len(body))
+        try:
+            yield
+        finally:
+            self._senders[key] -= 1
+            if not self._senders[key]:
+                del self._senders[key]
+                self.release(len(body))
 
     def set_held_bytes(self, reader: ResponseConsumer, held: int) -> None:
         change = held - reader.held_bytes

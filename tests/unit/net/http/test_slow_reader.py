@@ -91,6 +91,29 @@ def test_slow_reader_completes_and_stalled_reader_is_dropped(bytes_per_s: int, t
     run_virtually(scenario())
 
 
+def test_a_body_that_several_clients_read_is_charged_once() -> None:
+    body = bytes(BODY_BYTES)
+
+    async def cached(request: Request) -> Response:
+        return Response(200, body)
+
+    async def scenario() -> None:
+        budget, readers = ResponseBudget(), []
+        for _ in range(3):
+            connection = HttpConnection(cached, SystemClock(), HttpLimits(write_s_max=60.0), budget=budget)
+            connection.connection_made(transport := SlowTransport(connection, 10_000))
+            readers.append(asyncio.create_task(transport.run()))
+            connection.data_received(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        await asyncio.sleep(50)
+        assert BODY_BYTES < budget.held < 2 * BODY_BYTES
+        await asyncio.sleep(250)
+        assert budget.held == 0
+        for reader in readers:
+            reader.cancel()
+
+    run_virtually(scenario())
+
+
 def test_small_responses_respect_backpressure() -> None:
     async def short(request: Request) -> Response:
         return Response(200, bytes(40_000))
