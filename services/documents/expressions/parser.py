@@ -12,6 +12,7 @@ from structures.memoize import memoize
 
 EXPRESSION_BYTES_MAX = 4096
 OPERATORS_MAX = 300
+CACHED_BYTES_MAX = 64 << 20
 IN_OPERANDS_MAX = 100
 CACHED_EXPRESSIONS_MAX = 256
 END = "<EOF>"
@@ -225,7 +226,7 @@ def _weigh_expression(text: str) -> int:
     return 70 * len(text)
 
 
-@memoize(CACHED_EXPRESSIONS_MAX, weigh=_weigh_expression)
+@memoize(CACHED_EXPRESSIONS_MAX, CACHED_BYTES_MAX, weigh=_weigh_expression)
 def parse_condition(text: str) -> Program:
     """Parses a condition, filter or key condition expression."""
     parser = _Parser(text)
@@ -234,7 +235,7 @@ def parse_condition(text: str) -> Program:
     return program
 
 
-@memoize(CACHED_EXPRESSIONS_MAX, weigh=_weigh_expression)
+@memoize(CACHED_EXPRESSIONS_MAX, CACHED_BYTES_MAX, weigh=_weigh_expression)
 def parse_projection(text: str) -> tuple[Path, ...]:
     """Parses a projection expression."""
     parser = _Parser(text)
@@ -245,7 +246,7 @@ def parse_projection(text: str) -> tuple[Path, ...]:
     return tuple(paths)
 
 
-@memoize(CACHED_EXPRESSIONS_MAX, weigh=_weigh_expression)
+@memoize(CACHED_EXPRESSIONS_MAX, CACHED_BYTES_MAX, weigh=_weigh_expression)
 def parse_update(text: str) -> tuple[Action, ...]:
     """Parses an update expression."""
     parser = _Parser(text)
