@@ -78,21 +78,21 @@ class AgentHandler:
         """`/v1/agent/health/service/name/:service`: the worst health among the agent's instances of the service."""
         self._validate_read(query)
         node = domain.fold_case(self._shared_node)
-        found = [
-            endpoint for endpoint in self._catalogue.endpoints(name) if domain.fold_case(endpoint.instance.node) == node
-        ]
-        if not found:
+
+        def find() -> list[Endpoint]:
+            return [each for each in self._catalogue.endpoints(name) if domain.fold_case(each.instance.node) == node]
+
+        if not (found := find()):
             return self._health_response(404, f"ServiceName {name} Not Found", [], query)
         statuses = [aggregated_status(endpoint.checks) for endpoint in found]
         worst = max(statuses, key=lambda status: _STATUS_CODES.get(status, 503))
         response = self._health_response(_STATUS_CODES.get(worst, 503), worst, [], query)
         if query.get("format") == "text":
             return response
-        topic = WatchTopic(WatchTopicKind.SERVICE, name)
-        # The key holds the index of `found`, which can be outdated when a large response gets its turn.
-        key = ("agent health", self._catalogue.last_change_revision(topic))
+        # A response that has to wait for its turn can be newer than its status.
+        topic, key = WatchTopic(WatchTopicKind.SERVICE, name), "agent health"
         _, body = await self._reading.cached_body(
-            topic, key, lambda: LazyItems(map(self._health_json, found)), pretty="pretty" in query
+            topic, key, lambda: LazyItems(map(self._health_json, find())), pretty="pretty" in query
         )
         return Response(response.status, body, JSON, response.headers)
 
