@@ -88,7 +88,7 @@ def encryption_of_new_version(bucket: Bucket, headers: Mapping[str, str], nonce:
             raise _invalid_argument_error(
                 "Server Side Encryption with Customer provided key is incompatible with the other kinds"
             )
-        if SETTING in bucket.settings and _blocks_customer_keys(bucket.settings[SETTING]):
+        if SETTING in bucket.settings and SSE_C in _blocked_types(bucket.settings[SETTING]):
             raise S3Error(ErrorCode.ACCESS_DENIED, "The bucket blocks uploads with customer-provided keys (SSE-C).")
         return EncryptionParameters(SSE_C, customer.digest, nonce)
     if managed is None:
@@ -105,13 +105,20 @@ def encryption_of_new_version(bucket: Bucket, headers: Mapping[str, str], nonce:
     return EncryptionParameters(_MANAGED[managed], (kms_key or _DEFAULT_KMS_KEY) if managed == "aws:kms" else "", nonce)
 
 
-def _blocks_customer_keys(document: bytes) -> bool:
-    return any(
-        kind.text.strip() == SSE_C
+def check_new_encryption(document: bytes) -> None:
+    """Validates the configuration of a request. Raises S3Error (InvalidArgument, MalformedXML)."""
+    parse_encryption(document)
+    if not _blocked_types(document) <= {SSE_C, "NONE"}:
+        raise malformed_xml_error("EncryptionType must be NONE or SSE-C.")
+
+
+def _blocked_types(document: bytes) -> set[str]:
+    return {
+        kind.text.strip()
         for rule in parse(document, "ServerSideEncryptionConfiguration").find_all("Rule")
         for blocked in rule.find_all("BlockedEncryptionTypes")
         for kind in blocked.find_all("EncryptionType")
-    )
+    }
 
 
 def parse_encryption(document: bytes) -> tuple[str, str | None]:

@@ -151,7 +151,7 @@ SETTINGS = (
         "BucketEncryption",
         "EncryptionConfiguration",
         ErrorCode.SERVER_SIDE_ENCRYPTION_CONFIGURATION_NOT_FOUND_ERROR,
-        _make_document_validator(encryption.parse_encryption),
+        _make_document_validator(encryption.check_new_encryption),
     ),
     BucketSetting("website", "BucketWebsite", "BucketWebsite", ErrorCode.NO_SUCH_WEBSITE_CONFIGURATION),
     BucketSetting(

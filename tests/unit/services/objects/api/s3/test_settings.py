@@ -124,6 +124,8 @@ async def test_a_bucket_can_block_new_uploads_with_customer_keys(s3: S3Client, b
     await s3("PUT", "/bkt/old", b"data", **key)
     types = b"<BlockedEncryptionTypes><EncryptionType>%b</EncryptionType></BlockedEncryptionTypes></Rule>" % blocked
     assert (await s3("PUT", "/bkt?encryption", ENCRYPTION.replace(b"</Rule>", types))).status == 200
+    misspelled = ENCRYPTION.replace(b"</Rule>", types.replace(blocked, blocked.lower()))
+    assert (await s3("PUT", "/bkt?encryption", misspelled)).code == "MalformedXML"
     assert (await s3("PUT", "/bkt/new", b"data", **key)).status == status
     assert (await s3("POST", "/bkt/new?uploads", **key)).status == status
     assert (await s3("PUT", "/bkt/plain", b"data")).status == 200
