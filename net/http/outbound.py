@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import ExitStack
 
 from net.http.writer import LAST_CHUNK, encode_chunk
 from net.rpc.response_budget import ResponseBudget
@@ -31,6 +32,7 @@ class ConnectionWriter:
         self._budget = budget
         self._write_s_max = write_s_max
         self._written_bytes = 0
+        self._held_body: ExitStack | None = None
         self._writable = asyncio.Event()
         self.is_paused = False
         """Whether the write buffer is full, in which case writers must call `drain`."""
@@ -88,7 +90,8 @@ class ConnectionWriter:
         if self.is_paused:
             self._budget.set_held_bytes(self, self._transport.get_write_buffer_size())
             try:
-                with self._budget.hold_body(body):
+                with ExitStack() as self._held_body:
+                    self._held_body.enter_context(self._budget.hold_body(body))
                     async with asyncio.timeout(self._write_s_max):
                         await self._writable.wait()
             finally:
@@ -99,4 +102,6 @@ class ConnectionWriter:
         return self._written_bytes - self._transport.get_write_buffer_size()
 
     def disconnect(self) -> None:
+        if self._held_body is not None:
+            self._held_body.close()  # The budget disconnects further clients until enough is free.
         self._transport.abort()

@@ -114,6 +114,23 @@ def test_a_body_that_several_clients_read_is_charged_once() -> None:
     run_virtually(scenario())
 
 
+def test_only_as_many_stalled_readers_are_dropped_as_necessary() -> None:
+    async def scenario() -> None:
+        budget, transports = ResponseBudget(8 * BODY_BYTES), []
+        for _ in range(7):
+            connection = HttpConnection(answer, SystemClock(), HttpLimits(write_s_max=60.0), budget=budget)
+            connection.connection_made(transport := SlowTransport(connection, 0))
+            transports.append(transport)
+            connection.data_received(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        await asyncio.sleep(1)
+        async with budget.reserve(budget.bytes_max - budget.held + BODY_BYTES):
+            assert sum(transport.closed for transport in transports) == 1
+        await asyncio.sleep(100)
+        assert budget.held == 0
+
+    run_virtually(scenario())
+
+
 def test_small_responses_respect_backpressure() -> None:
     async def short(request: Request) -> Response:
         return Response(200, bytes(40_000))
