@@ -82,19 +82,23 @@ class AgentHandler:
         def find() -> list[Endpoint]:
             return [each for each in self._catalogue.endpoints(name) if domain.fold_case(each.instance.node) == node]
 
-        if not (found := find()):
+        found, body = find(), b""
+
+        def build_items() -> LazyItems:
+            nonlocal found
+            return LazyItems(map(self._health_json, found := find()))
+
+        if found and query.get("format") != "text":
+            topic = WatchTopic(WatchTopicKind.SERVICE, name)
+            index, body = await self._reading.cached_body(topic, "agent health", build_items, pretty="pretty" in query)
+            if index == self._catalogue.last_change_revision(topic):
+                found = find()  # The request may have waited, and then taken a newer body from the cache.
+        if not found:
             return self._health_response(404, f"ServiceName {name} Not Found", [], query)
         statuses = [aggregated_status(endpoint.checks) for endpoint in found]
         worst = max(statuses, key=lambda status: _STATUS_CODES.get(status, 503))
         response = self._health_response(_STATUS_CODES.get(worst, 503), worst, [], query)
-        if query.get("format") == "text":
-            return response
-        # A response that has to wait for its turn can be newer than its status.
-        topic, key = WatchTopic(WatchTopicKind.SERVICE, name), "agent health"
-        _, body = await self._reading.cached_body(
-            topic, key, lambda: LazyItems(map(self._health_json, find())), pretty="pretty" in query
-        )
-        return Response(response.status, body, JSON, response.headers)
+        return Response(response.status, body, JSON, response.headers) if body else response
 
     def _agent_endpoints(self) -> Iterator[Endpoint]:
         view = self._catalogue.node(self._shared_node)

@@ -232,6 +232,22 @@ async def test_agent_health_waits_for_the_memory_budget() -> None:
     assert len((await waiting).json) == 10
 
 
+async def test_agent_health_has_the_status_of_its_body_after_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reads, "ITEMS_AT_ONCE", 1)
+    registry, target = Registry(), "/v1/agent/health/service/name/web"
+    for name in "ab":
+        await registry.register("web", ID=name, Checks=[{"TTL": "900s", "CheckID": name, "Status": "passing"}])
+    async with registry.consul.reading._long:
+        waiting = [asyncio.create_task(registry.get(target)) for _ in range(2)]
+        await asyncio.sleep(0)
+        await registry.put("/v1/agent/check/fail/a")
+    for reply in await asyncio.gather(*waiting):
+        assert (reply.status, [each["AggregatedStatus"] for each in reply.json]) == (503, ["critical", "passing"])
+    await registry.put("/v1/agent/check/pass/a")
+    assert (await registry.get(target)).status == 200
+    assert len(registry.consul.reading.answers) == 1
+
+
 async def test_a_grpc_listing_is_encoded_when_the_memory_budget_admits_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "LARGE_RESPONSE_BYTES", 100_000)
     registry = await registry_with_large_listing()
