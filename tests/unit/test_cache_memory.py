@@ -14,6 +14,7 @@ from net.http.message import Headers
 from net.s3.signature import CredentialScope
 from services.cache import glob
 from services.cache.values.stream import _pack_block
+from services.documents.expressions.parser import parse_update
 from services.gateway.proxy.heads import RequestHead
 from services.objects import xml_documents
 from services.objects.access import acl
@@ -101,6 +102,14 @@ def test_large_entries_are_evicted_before_the_entry_limit_is_reached(name):
     assert function(*arguments) is result
     assert function.cache_info().hits == hits + 1
     function.cache_clear()
+
+
+def test_ordinary_long_expressions_stay_cached():
+    texts = [f"SET n{n} = :n" + "".join(f", #attribute{at} = :v{at}" for at in range(30)) for n in range(200)]
+    parse_update.cache_clear()
+    for each in texts * 2:
+        parse_update(each)
+    assert parse_update.cache_info().misses == len(texts)
 
 
 def test_long_wildcards_and_globs_are_released():
