@@ -9,6 +9,8 @@ from typing import Literal, TypeAlias
 from msgspec import Struct
 
 Value: TypeAlias = str | int | float
+DEFAULT_EXPANSIONS = 50
+"""The number of terms to which OpenSearch and tantivy expand the prefix of a phrase by default."""
 
 
 class _Node(Struct, frozen=True, array_like=True):
@@ -40,12 +42,18 @@ class Phrase(_Node, frozen=True, tag="phrase"):
     terms: list[tuple[int, str]]
     slop: int = 0
     prefix: bool = False
+    expansions: int = DEFAULT_EXPANSIONS
+    """The prefix matches at least this many of its terms, in alphabetical order."""
 
     @property
-    def needs_patterns(self) -> bool:
-        """Whether each term becomes a pattern: tantivy's phrase prefix has no slop, and no gap before the prefix."""
-        has_gap = len(self.terms) > 2 and self.terms[-1][0] > self.terms[-2][0] + 1
-        return self.prefix and (self.slop > 0 or has_gap)
+    def is_contiguous(self) -> bool:
+        """Whether tantivy's phrase prefix can express the positions: it has no slop, and ignores a last gap."""
+        return not self.slop and (len(self.terms) == 2 or self.terms[-1][0] == self.terms[-2][0] + 1)
+
+    @property
+    def may_need_patterns(self) -> bool:
+        """Whether the index may have to convert each term to a pattern."""
+        return self.prefix and not (self.is_contiguous and self.expansions <= DEFAULT_EXPANSIONS)
 
 
 class Range(_Node, frozen=True, tag="range"):

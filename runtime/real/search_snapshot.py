@@ -1,7 +1,9 @@
 """Executes queries on one tantivy searcher."""
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from copy import copy
+from heapq import nsmallest
 from math import inf
 from operator import itemgetter
 from typing import Any
@@ -11,7 +13,7 @@ from tantivy import FieldType, Occur, Order
 from tantivy import Query as Native
 
 from runtime import search_query as q
-from runtime.search_index import COUNT_ALL, COUNT_NONE, Address, QueryFailed
+from runtime.search_index import COUNT_ALL, Address, QueryFailed
 
 BM25_SCALE = 2.200000047683716  # 2.2 as a 32-bit float, so that a constant score of 1 stays exact
 """tantivy multiplies BM25 scores by k1 + 1 and Lucene does not. Constant scores are scaled up, and results down."""
@@ -24,12 +26,35 @@ SHORT_DOCUMENT_POSITION_BYTES = 256
 """The bytes of positions per document that `PHRASE_COST_FACTOR` covers, which is about 250 words."""
 POSITION_BYTE_COST = 0.25
 """The additional cost of a posting for each further byte. It assumes that the term fills much of the document."""
+EXPANSION_BYTES_MAX = 256 << 20
+"""The limit on the estimated memory for the terms that the clauses of one query select."""
+TERM_BYTES, POSTINGS_BYTES = 128, 2048
+"""The memory for a term in a set, without its text, and for a term whose positions a phrase reads."""
+PATTERN_EXPANSIONS_MAX = 15_000
+"""tantivy fails a phrase of patterns that match more than 16,384 terms together, including its complete words."""
 _KEY_AND_COUNT = itemgetter("key", "doc_count")
 
 
 def _regex(characters: Iterable[str | None]) -> str:
     """Returns the regular expression for literal characters. None matches any character."""
     return "".join("." if each is None else f"\\x{{{ord(each):x}}}" for each in characters)
+
+
+class _ExpansionBudget:
+    """Limits the memory for the terms of a query, which tantivy holds for all clauses at once."""
+
+    def __init__(self, bytes_max: float) -> None:
+        self._remaining_bytes = bytes_max
+
+    def charge(self, size: int) -> None:
+        self._remaining_bytes -= size
+        if self._remaining_bytes < 0:
+            raise QueryFailed("the clauses of the query select too many terms; use fewer or narrower clauses")
+
+    def charge_terms(self, terms: Sequence[Any]) -> None:
+        """Charges at most half of the limit, so that an ordinary range works on an index of any size."""
+        text_bytes = 2 * sum(map(len, terms)) if terms and type(terms[0]) is str else 0
+        self.charge(min(TERM_BYTES * len(terms) + text_bytes, EXPANSION_BYTES_MAX // 2))
 
 
 class TantivySnapshot:
@@ -178,44 +203,61 @@ class TantivySnapshot:
         """Returns a safe limit: tantivy panics on 0 and allocates memory in proportion to the limit."""
         return max(1, min(limit, self._documents))
 
-    def _native(self, query: q.Query) -> Native:
+    def _native(self, query: q.Query, budget: _ExpansionBudget | None = None) -> Native:
+        """Converts a query. `budget` is that of the enclosing query. Raises QueryFailed."""
+        budget = budget or _ExpansionBudget(EXPANSION_BYTES_MAX)
         match query:
+            case q.Phrase(prefix=True) if query.field in self._slots:
+                return self._phrase_prefix(query, budget)
             case q.Term() | q.Phrase():
                 return self._scored(query)
             case q.All():
                 return Native.const_score_query(Native.all_query(), BM25_SCALE)
             case q.Bool():
-                return self._boolean(query)
+                return self._boolean(query, budget)
             case q.DisMax():
                 return Native.disjunction_max_query(
-                    [self._native(each) for each in query.queries], float(query.tie_breaker)
+                    [self._native(each, budget) for each in query.queries], float(query.tie_breaker)
                 )
             case q.Boost(constant=True):
-                return Native.const_score_query(self._native(query.query), query.factor * BM25_SCALE)
+                return Native.const_score_query(self._native(query.query, budget), query.factor * BM25_SCALE)
             case q.Boost():
-                return Native.boost_query(self._native(query.query), query.factor)
+                return Native.boost_query(self._native(query.query, budget), query.factor)
             case q.Join():
-                hits = self.top(query.query, self._documents, COUNT_NONE)[1]
+                hits = self._all_hits(query.query, copy(budget))  # Its terms are released before the next clause.
                 keys = self.numbers(query.source, [address for _, address in hits])
-                return self._native(query.rewrite([score for score, _ in hits], keys))
+                budget.charge_terms(keys)
+                rewritten = query.rewrite([score / BM25_SCALE for score, _ in hits], keys)
+                return self._native(rewritten, _ExpansionBudget(inf))
         slot = self._slots.get(query.field)
         if slot is None:
             return Native.empty_query()
-        return Native.const_score_query(self._unscored(query, slot), BM25_SCALE)
+        return Native.const_score_query(self._unscored(query, slot, budget), BM25_SCALE)
+
+    def _all_hits(self, query: q.Query, budget: _ExpansionBudget) -> list[tuple[float, Address]]:
+        return list(self._searcher.search(self._native(query, budget), self._clamp(self._documents), False).hits)
 
     def _scored(self, query: q.Term | q.Phrase) -> Native:
         if (slot := self._slots.get(query.field)) is None:
             return Native.empty_query()
         if isinstance(query, q.Term):
             return Native.term_query(self._schema, slot, query.value, "freq")
-        if not query.prefix:
-            return Native.phrase_query(self._schema, slot, list(query.terms), query.slop)
+        return Native.phrase_query(self._schema, slot, list(query.terms), query.slop)
+
+    def _phrase_prefix(self, query: q.Phrase, budget: _ExpansionBudget) -> Native:
+        slot = self._slots[query.field]
         *words, (position, prefix) = query.terms
-        if query.needs_patterns:
-            patterns = [(at, _regex(word)) for at, word in words]
-            return Native.regex_phrase_query(
-                self._schema, slot, [*patterns, (position, _regex(prefix) + ".*")], query.slop
-            )
+        if query.may_need_patterns:
+            terms = self._searcher.terms_with_prefix(slot, prefix)
+            if len(terms) > PATTERN_EXPANSIONS_MAX:
+                firsts = nsmallest(max(query.expansions, q.DEFAULT_EXPANSIONS), (term for term, _ in terms))
+                budget.charge(2 * POSTINGS_BYTES * len(firsts) * len(query.terms))
+                phrases = (q.Phrase(query.field, [*words, (position, term)], query.slop) for term in firsts)
+                return Native.disjunction_max_query(list(map(self._scored, phrases)), 0.0)
+            if len(terms) > q.DEFAULT_EXPANSIONS or not query.is_contiguous:
+                budget.charge(POSTINGS_BYTES * len(terms))
+                patterns = [*((at, _regex(word)) for at, word in words), (position, _regex(prefix) + ".*")]
+                return Native.regex_phrase_query(self._schema, slot, [*patterns], query.slop)
         phrase = Native.phrase_prefix_query(self._schema, slot, list(query.terms))
         if len(words) > 1:
             return phrase
@@ -223,35 +265,38 @@ class TantivySnapshot:
         word = self._scored(q.Term(query.field, words[0][1]))
         return Native.boolean_query([(Occur.Must, word), (Occur.Must, Native.const_score_query(phrase, 0.0))])
 
-    def _boolean(self, query: q.Bool) -> Native:
+    def _boolean(self, query: q.Bool, budget: _ExpansionBudget) -> Native:
         if query.minimum > len(query.should):
             return Native.empty_query()
-        clauses = [(Occur.Must, self._native(each)) for each in query.must]
+        clauses = [(Occur.Must, self._native(each, budget)) for each in query.must]
         filters = query.filter if query.must or query.filter or query.minimum else (q.All(),)
-        clauses += [(Occur.Must, Native.const_score_query(self._native(each), 0.0)) for each in filters]
-        clauses += [(Occur.Should, self._native(each)) for each in query.should]
-        clauses += [(Occur.MustNot, self._native(each)) for each in query.must_not]
+        clauses += [(Occur.Must, Native.const_score_query(self._native(each, budget), 0.0)) for each in filters]
+        clauses += [(Occur.Should, self._native(each, budget)) for each in query.should]
+        clauses += [(Occur.MustNot, self._native(each, budget)) for each in query.must_not]
         return Native.boolean_query(clauses, query.minimum)
 
-    def _unscored(self, query: q.Terms | q.Range | q.Wildcard | q.Fuzzy, slot: str) -> Native:
+    def _unscored(self, query: q.Terms | q.Range | q.Wildcard | q.Fuzzy, slot: str, budget: _ExpansionBudget) -> Native:
         schema = self._schema
         match query:
             case q.Terms(values=[value]):
                 return Native.term_query(schema, slot, value, "basic")
             case q.Terms():
+                budget.charge_terms(query.values)
                 return Native.term_set_query(schema, slot, query.values) if query.values else Native.empty_query()
             case q.Fuzzy(prefix_length=0):
                 return Native.fuzzy_term_query(schema, slot, query.value, query.distance, query.transpositions)
             case q.Fuzzy():
                 terms = self._searcher.terms_with_prefix(slot, query.value[: query.prefix_length])
-                return self._unscored(q.Terms(query.field, [term for term, _ in terms if query.matches(term)]), slot)
+                return self._unscored(
+                    q.Terms(query.field, [term for term, _ in terms if query.matches(term)]), slot, budget
+                )
             case q.Wildcard():
                 parts = map(_regex, query.parts)
                 return Native.regex_query(schema, slot, ("(?si)" if query.ignore_case else "(?s)") + ".*".join(parts))
             case q.Range(lower=None, upper=None) if slot[0] != "t":
                 return Native.exists_query(slot)
         if slot[0] in "tk":
-            return self._unscored(q.Terms(query.field, list(self._terms_in(query, slot))), slot)
+            return self._unscored(q.Terms(query.field, list(self._terms_in(query, slot))), slot, budget)
         kind = FieldType.Integer if slot[0] == "i" else FieldType.Float
         bounds: Any = (query.lower, query.upper)
         inclusive = (query.include_lower or query.lower is None, query.include_upper or query.upper is None)

@@ -37,6 +37,6 @@ def wildcard_bytes(query: q.Wildcard) -> int:
 
 def phrase_bytes(query: q.Phrase) -> int:
     """Returns the size of a phrase's automata."""
-    if not query.needs_patterns:
+    if not query.may_need_patterns:
         return 0
     return sum(wildcard_bytes(q.Wildcard(query.field, [list(word), []])) for _, word in query.terms)

@@ -43,6 +43,7 @@ class MatchOptions(Struct, frozen=True):
     lenient: bool = False
     empty_matches_all: bool = False
     synonym_phrases: bool = True
+    expansions: int = q.DEFAULT_EXPANSIONS
 
 
 def minimum_should_match(specification: str, clauses: int) -> int:
@@ -107,8 +108,7 @@ class Leaves:
 
     def match_options(self, options: Options, operator_key: str = "operator") -> MatchOptions:
         name = options.text("analyzer", "")
-        for hint in ("max_expansions", "fuzzy_rewrite"):
-            options.get(hint)
+        options.get("fuzzy_rewrite")
         return MatchOptions(
             options.choice(operator_key, ("or", "and"), "or"),
             options.text("minimum_should_match", "").strip(),
@@ -120,6 +120,7 @@ class Leaves:
             options.flag("lenient"),
             options.choice("zero_terms_query", ("none", "all"), "none") == "all",
             str(options.get("auto_generate_synonyms_phrase_query")).lower() != "false",
+            options.integer("max_expansions", q.DEFAULT_EXPANSIONS, -LONG_MAX, LONG_MAX),
         )
 
     def forbids_leniency(self, options: Options) -> bool:
@@ -264,7 +265,7 @@ class Leaves:
     def _match_path(self, field: Field, positions: dict[int, list[str]], options: MatchOptions, kind: str) -> q.Query:
         last_prefix = kind.endswith("prefix")
         if kind.startswith("phrase") and len(positions) > 1:
-            return self._phrase(field, positions, options.slop, last_prefix)
+            return self._phrase(field, positions, options, last_prefix)
         options = replace(options, fuzziness="0") if kind.startswith("phrase") else options
         clauses = []
         for number, terms in enumerate(positions.values(), 1):
@@ -294,13 +295,13 @@ class Leaves:
                 positions.setdefault(position, []).append(term)
             yield positions
 
-    def _phrase(self, field: Field, positions: dict[int, list[str]], slop: int, prefix: bool) -> q.Query:
+    def _phrase(self, field: Field, positions: dict[int, list[str]], options: MatchOptions, prefix: bool) -> q.Query:
         """Returns one phrase for each combination of the alternatives at each position."""
         phrases: list[list[tuple[int, str]]] = [[]]
         for position, terms in positions.items():
             self.count_clauses(len(phrases) * len(terms))
             phrases = [[*phrase, (position - min(positions), term)] for phrase in phrases for term in terms]
-        queries = tuple(q.Phrase(field.key, phrase, slop, prefix) for phrase in phrases)
+        queries = tuple(q.Phrase(field.key, phrase, options.slop, prefix, options.expansions) for phrase in phrases)
         self._count_automaton(sum(map(phrase_bytes, queries)))
         return queries[0] if len(queries) == 1 else q.DisMax(queries)
 

@@ -4,11 +4,10 @@ A search ignores an option that belongs to another query type, or that limits th
 additional hits, which a write would destroy.
 """
 
+from runtime.search_query import DEFAULT_EXPANSIONS
 from services.search.errors import PARSING, unsupported
 from services.search.options import Options
 
-DEFAULT_EXPANSIONS = 50
-"""OpenSearch's default for `max_expansions`, which clients send with every `match` query."""
 _FUZZY = "fuzziness fuzzy_rewrite fuzzy_transpositions"
 _TERMS = f"query analyzer operator minimum_should_match max_expansions prefix_length {_FUZZY}"
 _MATCH = f"{_TERMS} auto_generate_synonyms_phrase_query lenient zero_terms_query"

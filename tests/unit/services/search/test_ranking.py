@@ -48,9 +48,9 @@ def test_an_index_keeps_its_block_size_after_a_commit(index, tmp_path):
 async def test_the_second_edit_runs_only_if_it_can_change_the_response(index, monkeypatch, total_max, distances):
     seen, unscored = set(), TantivySnapshot._unscored
 
-    def record(snapshot, query, slot):
+    def record(snapshot, query, *rest):
         seen.add(query.distance)
-        return unscored(snapshot, query, slot)
+        return unscored(snapshot, query, *rest)
 
     monkeypatch.setattr(TantivySnapshot, "_unscored", record)
     await index.search({"query": FUZZY[1], "track_total_hits": total_max})

@@ -4,7 +4,9 @@ from contextlib import closing
 
 import pytest
 
+from runtime.real import search_snapshot
 from runtime.real.search_index import TantivyIndexes
+from runtime.search_index import QueryFailed
 from tests.unit.services.search.local_index import LocalIndex
 
 FIELDS = {
@@ -85,3 +87,47 @@ async def test_matches_and_boosts(tmp_path):
             for fields in (["text"], ["text^3", "t*^2"])
         ]
         assert boosted == pytest.approx(6 * plain)
+
+
+async def count_matches(index, query):
+    return (await index.search({"query": query, "size": 0, "track_total_hits": True}))["hits"]["total"]["value"]
+
+
+@pytest.mark.parametrize(
+    ("terms", "options", "expected"),
+    [
+        (500, {"max_expansions": 1000}, 500),
+        (500, {"slop": 1}, 500),
+        (40, {"max_expansions": 1000}, 40),
+        (17_000, {"slop": 1}, 50),
+        (17_000, {"max_expansions": 300}, 300),
+        (17_000, {"max_expansions": 20_000}, 17_000),
+    ],
+)
+@pytest.mark.parametrize("words", ["invoice", "paid invoice"])
+async def test_a_phrase_prefix_matches_max_expansions_terms(tmp_path, words, terms, options, expected):
+    documents = [{"text": f"paid invoice a{n:05}"} for n in range(terms)] + [{"text": "a00000 invoice"}]
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        index = await LocalIndex(indexes, "a", INDEX).load(documents)
+        query = {"match_phrase_prefix": {"text": {"query": f"{words} a", **options}}}
+        assert await count_matches(index, query) == expected
+
+
+@pytest.mark.parametrize(
+    "clause",
+    [
+        {"range": {"raw": {"gte": "a"}}},
+        {"terms": {"raw": [f"a{n}" for n in range(1000)]}},
+        {"match_phrase_prefix": {"text": {"query": "order a1", "slop": 1}}},
+        {"nested": {"path": "parts", "query": {"match_all": {}}}},
+    ],
+    ids=lambda clause: next(iter(clause)),
+)
+async def test_clauses_share_a_limit_on_the_terms_that_they_select(tmp_path, monkeypatch, clause):
+    monkeypatch.setattr(search_snapshot, "EXPANSION_BYTES_MAX", 1 << 20)
+    documents = [{"raw": f"a{n}", "text": f"order a{n}", "parts": {"name": "bolt"}} for n in range(1000)]
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        index = await LocalIndex(indexes, "a", INDEX).load(documents)
+        assert await count_matches(index, {"bool": {"should": [clause] * 2}}) > 100
+        with pytest.raises(QueryFailed, match="too many terms"):
+            await count_matches(index, {"bool": {"should": [clause] * 10}})
