@@ -30,6 +30,8 @@ EXPANSION_BYTES_MAX = 256 << 20
 """The limit on the estimated memory for the terms that the clauses of one query select."""
 TERM_BYTES, POSTINGS_BYTES = 128, 2048
 """The memory for a term in a set, without its text, and for a term whose positions a phrase reads."""
+CLAUSE_BYTES = 3072
+"""The memory for each distinct score of a join, which becomes a clause."""
 PATTERN_EXPANSIONS_MAX = 15_000
 """tantivy fails a phrase of patterns that match more than 16,384 terms together, including its complete words."""
 _KEY_AND_COUNT = itemgetter("key", "doc_count")
@@ -51,10 +53,13 @@ class _ExpansionBudget:
         if self._remaining_bytes < 0:
             raise QueryFailed("the clauses of the query select too many terms; use fewer or narrower clauses")
 
+    def charge_clause(self, size: int) -> None:
+        """Charges at most 40% of the limit, so that two ordinary clauses work on an index of any size."""
+        self.charge(min(size, EXPANSION_BYTES_MAX * 2 // 5))
+
     def charge_terms(self, terms: Sequence[Any]) -> None:
-        """Charges at most half of the limit, so that an ordinary range works on an index of any size."""
         text_bytes = 2 * sum(map(len, terms)) if terms and type(terms[0]) is str else 0
-        self.charge(min(TERM_BYTES * len(terms) + text_bytes, EXPANSION_BYTES_MAX // 2))
+        self.charge_clause(TERM_BYTES * len(terms) + text_bytes)
 
 
 class TantivySnapshot:
@@ -226,8 +231,9 @@ class TantivySnapshot:
             case q.Join():
                 hits = self._all_hits(query.query, copy(budget))  # Its terms are released before the next clause.
                 keys = self.numbers(query.source, [address for _, address in hits])
-                budget.charge_terms(keys)
                 rewritten = query.rewrite([score / BM25_SCALE for score, _ in hits], keys)
+                clauses = len(rewritten.should) if isinstance(rewritten, q.Bool) else 1
+                budget.charge_clause(CLAUSE_BYTES * clauses + TERM_BYTES * len(set(keys)))
                 return self._native(rewritten, _ExpansionBudget(inf))
         slot = self._slots.get(query.field)
         if slot is None:

@@ -230,6 +230,8 @@ class Leaves:
             raise SearchError(PARSING, f"invalid fuzziness [{options.fuzziness}]")
         edits = int(match[1]) if match[1] else (len(term) >= int(match[2] or 3)) + (len(term) >= int(match[3] or 6))
         exact = self.term(field, term)
+        if edits and len(term) > FUZZY_LENGTH_MAX and self.is_strict:  # Its negation would select too much.
+            raise unsupported(f"a deletion or update by a fuzzy term of more than {FUZZY_LENGTH_MAX} characters")
         if edits == 0 or len(term) > FUZZY_LENGTH_MAX:
             return exact
         key = _textual(field, "fuzzy").key
@@ -297,6 +299,10 @@ class Leaves:
 
     def _phrase(self, field: Field, positions: dict[int, list[str]], options: MatchOptions, prefix: bool) -> q.Query:
         """Returns one phrase for each combination of the alternatives at each position."""
+        words = [term for terms in positions.values() for term in set(terms)]
+        if self.is_strict and options.slop and (len(positions) > 2 or len(set(words)) < len(words)):
+            # tantivy only approximates these matches, and differently with and without scores.
+            raise unsupported("a deletion or update by a phrase with [slop] and more than two words or a repeated word")
         phrases: list[list[tuple[int, str]]] = [[]]
         for position, terms in positions.items():
             self.count_clauses(len(phrases) * len(terms))
