@@ -10,6 +10,7 @@ from services.search.mapping.mapping import Mapping
 from services.search.mapping.tokenizers import Token
 from services.search.options import as_text
 from services.search.plan import Highlight
+from services.search.query.highlights import highlighted_leaves
 from services.search.result_size import ResultSize
 
 ANALYZED_LENGTH_MAX = 1_000_000
@@ -17,21 +18,19 @@ ANALYZED_LENGTH_MAX = 1_000_000
 
 def _matches(query: q.Query, tokens: list[Token], key: str | None) -> Iterator[Token]:
     """Yields the tokens that the query matches in the field `key`, or in any field if `key` is None."""
-    match query:
-        case q.Bool() | q.DisMax():
-            for each in query.queries if isinstance(query, q.DisMax) else query.must + query.filter + query.should:
-                yield from _matches(each, tokens, key)
-        case q.Boost() | q.Join():
-            yield from _matches(query.query, tokens, key)
-        case q.Term() if key in (None, query.field):
-            yield from (token for token in tokens if token.term == query.value)
-        case q.Terms() if key in (None, query.field):
-            values = set(query.values)
-            yield from (token for token in tokens if token.term in values)
-        case q.Wildcard() | q.Fuzzy() if key in (None, query.field):
-            yield from (token for token in tokens if query.matches(token.term))
-        case q.Phrase() if key in (None, query.field):
-            yield from _phrase_matches(query, tokens)
+    for leaf in highlighted_leaves(query):
+        if key not in (None, leaf.field):
+            continue
+        match leaf:
+            case q.Term():
+                yield from (token for token in tokens if token.term == leaf.value)
+            case q.Terms():
+                values = set(leaf.values)
+                yield from (token for token in tokens if token.term in values)
+            case q.Wildcard() | q.Fuzzy():
+                yield from (token for token in tokens if leaf.matches(token.term))
+            case q.Phrase():
+                yield from _phrase_matches(leaf, tokens)
 
 
 def _phrase_matches(query: q.Phrase, tokens: list[Token]) -> Iterator[Token]:

@@ -1,18 +1,22 @@
 """Compiles the options that select and shape hits: sorting, paging, source filtering and highlighting."""
 
+from functools import cache
 from typing import Any
 
-from runtime.search_query import Query
+from runtime.search_query import NOTHING, Query
 from services.search.errors import ILLEGAL_ARGUMENT, QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.fields import NODE, Field
 from services.search.mapping.mapping import Mapping
 from services.search.options import Options, as_list, as_text
 from services.search.plan import SCORE, Highlight, Page, SortKey
 from services.search.query.dsl import QueryCompiler
+from services.search.query.highlights import ANY_FIELD, clauses_by_field
 from services.search.query.leaves import LONG_MAX
 
 SORT_KEYS_MAX = 16
 PATTERNS_MAX = 1024
+HIGHLIGHT_BYTES_MAX = 16 << 20
+"""The limit on the encoded clauses of all highlighted fields."""
 _HIT_OPTIONS = frozenset((
     "_source", "docvalue_fields", "fields", "highlight", "search_after", "seq_no_primary_term", "sort", "stored_fields",
     "track_scores", "version",
@@ -81,14 +85,19 @@ def _after(mapping: Mapping, sort: list[SortKey], values: list[Any]) -> list[Any
 
 
 def _highlights(compiler: QueryCompiler, body: dict[str, Any], query: Query) -> list[Highlight]:
-    found = {}
+    found, sizes = {}, {}
+    main_clauses = cache(lambda any_field: clauses_by_field(query, any_field=any_field))
     entries = [item for each in as_list(body.pop("fields", None)) for item in Options("fields", each).unread.items()]
     for pattern, own in entries[:PATTERNS_MAX]:
         options = Options("highlight", body | Options("highlight", own).unread)
         own_query = options.get("highlight_query")
+        any_field = not options.flag("require_field_match", True)
+        if own_query is None:
+            clauses = main_clauses(any_field)
+        else:
+            clauses = clauses_by_field(compiler.compile(own_query), any_field=any_field)
         settings = (
-            query if own_query is None else compiler.compile(own_query),
-            not options.flag("require_field_match", True),
+            any_field,
             [*options.texts("pre_tags"), "<em>"][0][:256],
             [*options.texts("post_tags"), "</em>"][0][:256],
             options.integer("fragment_size", 100),
@@ -99,7 +108,12 @@ def _highlights(compiler: QueryCompiler, body: dict[str, Any], query: Query) -> 
         options.finish("type", "order", "boundary_scanner", "fragmenter", "max_analyzer_offset")
         for field in compiler.mapping.matching(pattern):
             if field.type in ("text", "keyword"):
-                found[field.name] = Highlight(field.name, *settings)
+                own_clauses, sizes[field.name] = clauses.get(ANY_FIELD if any_field else field.key, (NOTHING, 0))
+                found[field.name] = Highlight(field.name, own_clauses, *settings)
+    if sum(sizes.values()) > HIGHLIGHT_BYTES_MAX:
+        raise unsupported(
+            f"highlighting with more than {HIGHLIGHT_BYTES_MAX >> 20} MiB of terms for all fields together"
+        )
     return list(found.values())
 
 

@@ -3,6 +3,7 @@
 import copy
 from contextlib import suppress
 
+import msgspec
 import pytest
 from msgspec.json import encode
 
@@ -113,6 +114,19 @@ def test_malformed_mappings_and_documents_are_rejected_with_a_search_error():
 def test_error_names_the_limit_or_feature(body, reason):
     with pytest.raises(SearchError, match=reason):
         compile_search("x", Mapping({}, {}), body, 0)
+
+
+def test_a_plan_does_not_repeat_the_query_for_each_highlighted_field():
+    def encoded_size(query, **options):
+        mapping = Mapping({}, {"properties": {f"f{n}": {"type": "text"} for n in range(900)}})
+        body = {"query": query, "highlight": {"fields": {"*": {}}, **options}}
+        return len(msgspec.msgpack.encode(compile_search("x", mapping, body, 0)))
+
+    terms = {"terms": {"f0": [f"v{n}" for n in range(10_000)]}}
+    assert encoded_size(terms) < 300_000
+    assert encoded_size({"multi_match": {"query": "a"}}, require_field_match=False) < 300_000
+    with pytest.raises(SearchError, match="highlighting with more than 16 MiB"):
+        encoded_size(terms, require_field_match=False)
 
 
 CHINESE_TERM = "".join(chr(0x4E00 + 300 * n) for n in range(64))
