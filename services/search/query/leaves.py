@@ -299,10 +299,9 @@ class Leaves:
 
     def _phrase(self, field: Field, positions: dict[int, list[str]], options: MatchOptions, prefix: bool) -> q.Query:
         """Returns one phrase for each combination of the alternatives at each position."""
-        words = [term for terms in positions.values() for term in set(terms)]
-        if self.is_strict and options.slop and (len(positions) > 2 or len(set(words)) < len(words)):
-            # tantivy only approximates these matches, and differently with and without scores.
-            raise unsupported("a deletion or update by a phrase with [slop] and more than two words or a repeated word")
+        if self.is_strict and options.slop:
+            # tantivy approximates these matches: they can span two values, use a word twice, or depend on scoring.
+            raise unsupported("a deletion or update by a phrase with [slop]")
         phrases: list[list[tuple[int, str]]] = [[]]
         for position, terms in positions.items():
             self.count_clauses(len(phrases) * len(terms))

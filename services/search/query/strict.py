@@ -50,6 +50,10 @@ def check_options(kind: str, body: Options) -> None:
             problem = f"[fuzziness] and the type [{variant}]"
         elif variant == "bool_prefix" and options.integer("slop", 0):
             problem = f"[slop] and the type [{variant}]"
+    elif kind == "range" and ({"gt", "gte"} <= given.keys() or {"lt", "lte"} <= given.keys()):
+        problem = "two lower or two upper bounds"
+    elif kind == "wildcard" and "" in (given.get("value"), given.get("wildcard")):
+        problem = "an empty pattern"
     elif kind == "dis_max":
         options.required("queries")
     if problem:
