@@ -9,6 +9,7 @@ from operator import itemgetter
 from typing import Any
 
 import tantivy
+from msgspec.structs import replace
 from tantivy import FieldType, Occur, Order
 from tantivy import Query as Native
 
@@ -26,7 +27,7 @@ SHORT_DOCUMENT_POSITION_BYTES = 256
 """The bytes of positions per document that `PHRASE_COST_FACTOR` covers, which is about 250 words."""
 POSITION_BYTE_COST = 0.25
 """The additional cost of a posting for each further byte. It assumes that the term fills much of the document."""
-EXPANSION_BYTES_MAX = 256 << 20
+EXPANSION_BYTES_MAX = 512 << 20
 """The limit on the estimated memory for the terms that the clauses of one query select."""
 TERM_BYTES, POSTINGS_BYTES = 128, 2048
 """The memory for a term in a set, without its text, and for a term whose positions a phrase reads."""
@@ -54,8 +55,8 @@ class _ExpansionBudget:
             raise QueryFailed("the clauses of the query select too many terms; use fewer or narrower clauses")
 
     def charge_clause(self, size: int) -> None:
-        """Charges at most 40% of the limit, so that two ordinary clauses work on an index of any size."""
-        self.charge(min(size, EXPANSION_BYTES_MAX * 2 // 5))
+        """Charges at most 30% of the limit, so that three ordinary clauses work on an index of any size."""
+        self.charge(min(size, EXPANSION_BYTES_MAX * 3 // 10))
 
     def charge_terms(self, terms: Sequence[Any]) -> None:
         text_bytes = 2 * sum(map(len, terms)) if terms and type(terms[0]) is str else 0
@@ -158,7 +159,7 @@ class TantivySnapshot:
     def _search(self, query: q.Query, limit: int, count_max: int, *order: object) -> tuple[int, list[Any]]:
         """Counts the matches only if necessary, because a second collector doubles the cost of each match."""
         known = self._known_count(query, count_max)
-        result = self._searcher.search(self._native(query), self._clamp(limit), known is None, *order)
+        result = self._searcher.search(self._native(query, scores=not order), self._clamp(limit), known is None, *order)
         return result.count if known is None else known, result.hits[:limit]
 
     def numbers(self, field: str, addresses: list[Address]) -> list[Any]:
@@ -208,8 +209,8 @@ class TantivySnapshot:
         """Returns a safe limit: tantivy panics on 0 and allocates memory in proportion to the limit."""
         return max(1, min(limit, self._documents))
 
-    def _native(self, query: q.Query, budget: _ExpansionBudget | None = None) -> Native:
-        """Converts a query. `budget` is that of the enclosing query. Raises QueryFailed."""
+    def _native(self, query: q.Query, budget: _ExpansionBudget | None = None, *, scores: bool = False) -> Native:
+        """Converts a query within the enclosing `budget`. Without `scores`, joins omit them. Raises QueryFailed."""
         budget = budget or _ExpansionBudget(EXPANSION_BYTES_MAX)
         match query:
             case q.Phrase(prefix=True) if query.field in self._slots:
@@ -219,29 +220,31 @@ class TantivySnapshot:
             case q.All():
                 return Native.const_score_query(Native.all_query(), BM25_SCALE)
             case q.Bool():
-                return self._boolean(query, budget)
+                return self._boolean(query, budget, scores=scores)
             case q.DisMax():
                 return Native.disjunction_max_query(
-                    [self._native(each, budget) for each in query.queries], float(query.tie_breaker)
+                    [self._native(each, budget, scores=scores) for each in query.queries], float(query.tie_breaker)
                 )
             case q.Boost(constant=True):
                 return Native.const_score_query(self._native(query.query, budget), query.factor * BM25_SCALE)
             case q.Boost():
-                return Native.boost_query(self._native(query.query, budget), query.factor)
+                return Native.boost_query(self._native(query.query, budget, scores=scores), query.factor)
             case q.Join():
-                hits = self._all_hits(query.query, copy(budget))  # Its terms are released before the next clause.
-                keys = self.numbers(query.source, [address for _, address in hits])
-                rewritten = query.rewrite([score / BM25_SCALE for score, _ in hits], keys)
-                clauses = len(rewritten.should) if isinstance(rewritten, q.Bool) else 1
-                budget.charge_clause(CLAUSE_BYTES * clauses + TERM_BYTES * len(set(keys)))
-                return self._native(rewritten, _ExpansionBudget(inf))
+                return self._join(query if scores else replace(query, score_mode="none"), budget)
         slot = self._slots.get(query.field)
         if slot is None:
             return Native.empty_query()
         return Native.const_score_query(self._unscored(query, slot, budget), BM25_SCALE)
 
-    def _all_hits(self, query: q.Query, budget: _ExpansionBudget) -> list[tuple[float, Address]]:
-        return list(self._searcher.search(self._native(query, budget), self._clamp(self._documents), False).hits)
+    def _join(self, query: q.Join, budget: _ExpansionBudget) -> Native:
+        # The terms of the inner query are released before the next clause, so they are charged to a copy.
+        inner = self._native(query.query, copy(budget), scores=query.score_mode != "none")
+        hits = self._searcher.search(inner, self._clamp(self._documents), False).hits
+        keys = self.numbers(query.source, [address for _, address in hits])
+        rewritten = query.rewrite([score / BM25_SCALE for score, _ in hits], keys)
+        clauses = len(rewritten.should) if isinstance(rewritten, q.Bool) else 1
+        budget.charge_clause(CLAUSE_BYTES * clauses + TERM_BYTES * len(set(keys)))
+        return self._native(rewritten, _ExpansionBudget(inf))
 
     def _scored(self, query: q.Term | q.Phrase) -> Native:
         if (slot := self._slots.get(query.field)) is None:
@@ -271,13 +274,13 @@ class TantivySnapshot:
         word = self._scored(q.Term(query.field, words[0][1]))
         return Native.boolean_query([(Occur.Must, word), (Occur.Must, Native.const_score_query(phrase, 0.0))])
 
-    def _boolean(self, query: q.Bool, budget: _ExpansionBudget) -> Native:
+    def _boolean(self, query: q.Bool, budget: _ExpansionBudget, *, scores: bool) -> Native:
         if query.minimum > len(query.should):
             return Native.empty_query()
-        clauses = [(Occur.Must, self._native(each, budget)) for each in query.must]
+        clauses = [(Occur.Must, self._native(each, budget, scores=scores)) for each in query.must]
         filters = query.filter if query.must or query.filter or query.minimum else (q.All(),)
         clauses += [(Occur.Must, Native.const_score_query(self._native(each, budget), 0.0)) for each in filters]
-        clauses += [(Occur.Should, self._native(each, budget)) for each in query.should]
+        clauses += [(Occur.Should, self._native(each, budget, scores=scores)) for each in query.should]
         clauses += [(Occur.MustNot, self._native(each, budget)) for each in query.must_not]
         return Native.boolean_query(clauses, query.minimum)
 

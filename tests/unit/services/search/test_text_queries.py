@@ -131,3 +131,15 @@ async def test_clauses_share_a_limit_on_the_terms_that_they_select(tmp_path, mon
         assert await count_matches(index, {"bool": {"should": [clause] * 2}}) > 100
         with pytest.raises(QueryFailed, match="too many terms"):
             await count_matches(index, {"bool": {"should": [clause] * 10}})
+
+
+async def test_the_scores_of_a_nested_filter_take_no_memory(tmp_path, monkeypatch):
+    monkeypatch.setattr(search_snapshot, "EXPANSION_BYTES_MAX", 1 << 20)
+    documents = [{"parts": {"name": "bolt " * n}} for n in range(1, 200)]
+    clauses = [{"nested": {"path": "parts", "query": {"match": {"parts.name": "bolt"}}}}] * 5
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        index = await LocalIndex(indexes, "a", INDEX).load(documents)
+        assert await count_matches(index, {"bool": {"must": clauses}}) == 199
+        assert (await index.search({"query": {"bool": {"filter": clauses}}}))["hits"]["total"]["value"] == 199
+        with pytest.raises(QueryFailed, match="too many terms"):
+            await index.search({"query": {"bool": {"must": clauses}}})
