@@ -57,6 +57,8 @@ class QueryCompiler:
     def __init__(self, mapping: Mapping, now_ms: int, *, is_strict: bool = False) -> None:
         self.mapping = mapping
         self.leaves = build.Leaves(mapping, now_ms, is_strict=is_strict)
+        self.highlight_bytes = 0
+        """The encoded size of the clauses of all highlighted fields so far."""
 
     def compile(self, body: Any, scope: str = "", depth: int = 0) -> q.Query:
         if depth > build.DEPTH_MAX:

@@ -110,7 +110,8 @@ def _highlights(compiler: QueryCompiler, body: dict[str, Any], query: Query) -> 
             if field.type in ("text", "keyword"):
                 own_clauses, sizes[field.name] = clauses.get(ANY_FIELD if any_field else field.key, (NOTHING, 0))
                 found[field.name] = Highlight(field.name, own_clauses, *settings)
-    if sum(sizes.values()) > HIGHLIGHT_BYTES_MAX:
+    compiler.highlight_bytes += sum(sizes.values())
+    if compiler.highlight_bytes > HIGHLIGHT_BYTES_MAX:
         raise unsupported(
             f"highlighting with more than {HIGHLIGHT_BYTES_MAX >> 20} MiB of terms for all fields together"
         )

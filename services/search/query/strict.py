@@ -27,6 +27,13 @@ _OPTIONS = {
 """The options of the query types that share their parser with other types."""
 
 
+def _overrides_a_bound(body: Options) -> bool:
+    """Returns whether a bound of a range precedes another one on the same side, which can be null."""
+    sides = (("gt", "gte", "from"), ("lt", "lte", "to"))
+    bounds = ([value for key, value in body.unread.items() if key in side] for side in sides)
+    return any(value is not None for values in bounds for value in values[:-1])
+
+
 def check_options(kind: str, body: Options) -> None:
     """Raises SearchError if a query has an option that the compiler would ignore. It does not consume `body`."""
     given = {key: value for key, value in body.unread.items() if value is not None}
@@ -50,8 +57,8 @@ def check_options(kind: str, body: Options) -> None:
             problem = f"[fuzziness] and the type [{variant}]"
         elif variant == "bool_prefix" and options.integer("slop", 0):
             problem = f"[slop] and the type [{variant}]"
-    elif kind == "range" and ({"gt", "gte"} <= given.keys() or {"lt", "lte"} <= given.keys()):
-        problem = "two lower or two upper bounds"
+    elif kind == "range" and _overrides_a_bound(body):
+        problem = "a bound that a later option replaces"
     elif kind == "wildcard" and "" in (given.get("value"), given.get("wildcard")):
         problem = "an empty pattern"
     elif kind == "dis_max":

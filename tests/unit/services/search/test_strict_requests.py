@@ -48,6 +48,8 @@ def plan(query, *, is_strict):
         {"match_phrase_prefix": {"t": {"query": "ab a", "slop": 1}}},
         {"fuzzy": {"t": "a" * 65}},
         {"range": {"n": {"gt": 1, "gte": 0}}},
+        {"range": {"n": {"gte": 5, "gt": None}}},
+        {"range": {"n": {"lte": 2, "to": 100}}},
         {"wildcard": {"t": ""}},
         {"match": {"city": {"query": "ny", "operator": "and"}}},
         {"match_phrase": {"t": {"query": "a b", "minimum_should_match": 3}}},
@@ -95,6 +97,7 @@ def test_a_write_rejects_an_option_that_a_search_ignores(query):
         {"range": {"unmapped": {"gte": "now-1d", "lt": 5, "format": "yyyy", "time_zone": "Z"}}},
         {"terms": {"max_expansions": [1]}},
         {"match_phrase": {"t": "a b a"}},
+        {"range": {"n": {"gt": None, "from": 2, "to": None, "include_lower": True, "include_upper": True}}},
     ],
     ids=json.dumps,
 )
