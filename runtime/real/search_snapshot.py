@@ -14,6 +14,7 @@ from tantivy import FieldType, Occur, Order
 from tantivy import Query as Native
 
 from runtime import search_query as q
+from runtime.real.search_joins import limit_scores
 from runtime.search_index import COUNT_ALL, Address, QueryFailed
 
 BM25_SCALE = 2.200000047683716  # 2.2 as a 32-bit float, so that a constant score of 1 stays exact
@@ -31,8 +32,8 @@ EXPANSION_BYTES_MAX = 512 << 20
 """The limit on the estimated memory for the terms that the clauses of one query select."""
 TERM_BYTES, POSTINGS_BYTES = 128, 2048
 """The memory for a term in a set, without its text, and for a term whose positions a phrase reads."""
-CLAUSE_BYTES = 3072
-"""The memory for each distinct score of a join, which becomes a clause."""
+JOIN_MATCHES_MAX = 2_000_000
+"""The limit on the matches of a join's inner query. Each takes about 400 bytes until the join is rewritten."""
 PATTERN_EXPANSIONS_MAX = 15_000
 """tantivy fails a phrase of patterns that match more than 16,384 terms together, including its complete words."""
 _KEY_AND_COUNT = itemgetter("key", "doc_count")
@@ -239,11 +240,15 @@ class TantivySnapshot:
     def _join(self, query: q.Join, budget: _ExpansionBudget) -> Native:
         # The terms of the inner query are released before the next clause, so they are charged to a copy.
         inner = self._native(query.query, copy(budget), scores=query.score_mode != "none")
-        hits = self._searcher.search(inner, self._clamp(self._documents), False).hits
+        hits = self._searcher.search(inner, self._clamp(JOIN_MATCHES_MAX + 1), False).hits
+        if len(hits) > JOIN_MATCHES_MAX:
+            raise QueryFailed(f"more than {JOIN_MATCHES_MAX} nested documents of one shard match a clause")
         keys = self.numbers(query.source, [address for _, address in hits])
         rewritten = query.rewrite([score / BM25_SCALE for score, _ in hits], keys)
-        clauses = len(rewritten.should) if isinstance(rewritten, q.Bool) else 1
-        budget.charge_clause(CLAUSE_BYTES * clauses + TERM_BYTES * len(set(keys)))
+        del hits
+        rewritten, clause_bytes = limit_scores(rewritten, self._documents + self._deleted)
+        budget.charge(clause_bytes)
+        budget.charge_clause(TERM_BYTES * len(set(keys)))
         return self._native(rewritten, _ExpansionBudget(inf))
 
     def _scored(self, query: q.Term | q.Phrase) -> Native:

@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from runtime.real import search_snapshot
+from runtime.real import search_joins, search_snapshot
 from runtime.real.search_index import TantivyIndexes
 from runtime.search_index import QueryFailed
 from tests.unit.services.search.local_index import LocalIndex
@@ -143,3 +143,23 @@ async def test_the_scores_of_a_nested_filter_take_no_memory(tmp_path, monkeypatc
         assert (await index.search({"query": {"bool": {"filter": clauses}}}))["hits"]["total"]["value"] == 199
         with pytest.raises(QueryFailed, match="too many terms"):
             await index.search({"query": {"bool": {"must": clauses}}})
+
+
+async def test_only_the_lowest_nested_scores_are_rounded(tmp_path, monkeypatch):
+    async def scores():
+        query = {"nested": {"path": "parts", "query": {"match": {"parts.name": "bolt"}}}}
+        return {
+            hit["_id"]: hit["_score"] for hit in (await index.search({"query": query, "size": 200}))["hits"]["hits"]
+        }
+
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        index = await LocalIndex(indexes, "a", INDEX).load([{"parts": {"name": "bolt " * n}} for n in range(1, 200)])
+        exact = await scores()
+        monkeypatch.setattr(search_joins, "EXACT_BYTES_MAX", 11 * search_joins.CLAUSE_BYTES)
+        rounded = await scores()
+        assert [*rounded.items()][:10] == [*exact.items()][:10]
+        assert rounded == pytest.approx(exact, rel=0.01)
+        assert len(set(rounded.values())) < len(set(exact.values())) / 3
+        monkeypatch.setattr(search_snapshot, "JOIN_MATCHES_MAX", 198)
+        with pytest.raises(QueryFailed, match="more than 198 nested documents"):
+            await scores()
