@@ -48,10 +48,10 @@ PAGE = Path(__file__).parents[3] / "docs/security.md"
 UNITS = {"": 1, "s": 1, "KiB": 2**10, "MiB": 2**20, "GiB": 2**30, "TiB": 2**40}
 
 
-def grpc(message_bytes_max: int) -> list[float]:
+def grpc(*message_bytes_max: int) -> list[float]:
     server = ServerOptions()
     times = (RECEIVE_S_MAX, server.keepalive_s, server.keepalive_timeout_s)
-    return [server.connections_max, message_bytes_max, *times, UNSENT_BYTES_MAX]
+    return [server.connections_max, *message_bytes_max, *times, UNSENT_BYTES_MAX]
 
 
 def http(limits: HttpLimits, *request: float) -> list[float]:
@@ -66,10 +66,15 @@ BROKER, DNS, GATEWAY, GOSSIP = BrokerSection(), DnsSection(), GatewaySection().l
 JSON, KV, REGISTRY = http_limits_for_json(0), kv_limits(0), registry_limits(RegistrySection().http_waiting_max)
 HTTP2 = ServerOptions().limits
 LIMITS: dict[str, list[float]] = {
-    "kv: gRPC": grpc(KvSection().request_bytes_max),
+    "gRPC": grpc(
+        KvSection().request_bytes_max,
+        MESSAGE_BYTES_MAX,
+        SCHEDULER.body_bytes_max,
+        ADMIN_MESSAGE_BYTES_MAX,
+        DEFAULT_OPTIONS.message_bytes_max,
+    ),
+    "gRPC on any port: the calls of a connection": [HTTP2.streams_max, PARTIAL_REQUESTS_MAX, BYTES_MAX],
     "kv: JSON": http(KV, KV.receive_s_max),
-    "lock: gRPC": grpc(MESSAGE_BYTES_MAX),
-    "registry, broker: gRPC": grpc(DEFAULT_OPTIONS.message_bytes_max),
     "lock, broker: JSON": http(JSON, JSON.receive_s_max),
     "registry: Consul's API, JSON": [REGISTRY.connections_max, CONNECTIONS_BESIDE_WAITERS, *plain(REGISTRY)[1:]],
     "registry: DNS over TCP": [
@@ -89,17 +94,11 @@ LIMITS: dict[str, list[float]] = {
     ],
     "gateway: HTTP/1.1": http(GATEWAY, GATEWAY.body_bytes_max, GATEWAY.receive_s_max, PROGRESS_BYTES_MIN),
     "gateway: HTTP/2": [STREAMS_MAX, GATEWAY.write_s_max],
-    "telemetry: gRPC": grpc(otlp.REQUEST_BYTES_MAX),
     "telemetry: HTTP": http(JSON, otlp.REQUEST_BYTES_MAX, otlp_json.JSON_BYTES_MAX, JSON.receive_s_max),
-    "scheduler: gRPC": grpc(SCHEDULER.body_bytes_max),
     "scheduler: JSON, EventBridge": http(SCHEDULER, SCHEDULER.body_bytes_max, SCHEDULER.receive_s_max),
-    "documents: gRPC": grpc(ADMIN_MESSAGE_BYTES_MAX),
     "documents: DynamoDB": plain(DYNAMODB),
-    "search: gRPC": grpc(DEFAULT_OPTIONS.message_bytes_max),
     "search: OpenSearch": plain(SEARCH),
-    "tables: gRPC": grpc(DEFAULT_OPTIONS.message_bytes_max),
     "tables: Iceberg REST": plain(ICEBERG),
-    "gRPC on any port: the calls of a connection": [HTTP2.streams_max, PARTIAL_REQUESTS_MAX, BYTES_MAX],
     "HTTP/1.1 on any port: the head": [HttpLimits().header_bytes_max, HttpLimits().headers_max],
     "administration": plain(ADMIN),
     "peers; objects: gRPC": [PENDING_HANDSHAKES_MAX, HANDSHAKE_S_MAX],
@@ -115,6 +114,11 @@ ROWS = dict(
 
 def test_each_port_has_a_row() -> None:
     assert list(ROWS) == list(LIMITS)
+
+
+def test_telemetry_has_the_default_grpc_request_size() -> None:
+    """The gRPC row counts telemetry among the other services."""
+    assert DEFAULT_OPTIONS.message_bytes_max == otlp.REQUEST_BYTES_MAX
 
 
 @pytest.mark.parametrize("port", LIMITS)

@@ -65,7 +65,7 @@ def test_an_invalid_output_limit_stored_by_an_earlier_release_is_skipped(client:
 
 def test_every_parameter_is_used_or_explained_in_the_readme() -> None:
     folder = Path(cache.__file__).parent
-    section = (folder / "README.md").read_text().partition("## CONFIG parameters")[2].partition("\n## ")[0]
+    section = (folder / "README.md").read_text().partition("### CONFIG parameters")[2].partition("\n#")[0]
     explained_inert, explained_fixed = (
         {name for cell in re.findall(r"^\| (`.*?) \|", table, re.MULTILINE) for name in re.findall(r"`(.+?)`", cell)}
         for table in section.split("accept only their current value")
