@@ -3,7 +3,6 @@
 .PHONY: analytics-orders analytics-ingest analytics-spark analytics-flink analytics-airflow analytics-engines
 
 ANALYTICS := examples/analytics
-# Targets have relative paths, because make splits a name at white space. Recipes use "$$PWD" for an absolute path.
 ENGINES := build/analytics
 ORDERS ?= 1000
 
@@ -16,16 +15,14 @@ WITH_CLUSTER = unset ORRERY_KAFKA_BOOTSTRAP PYICEBERG_CATALOG__DEFAULT__URI; eva
 # These options shorten the start of a JVM. Remove them for large data.
 JVM_OPTIONS := -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
 COPY_JARS = MAVEN_OPTS="$(JVM_OPTIONS)" mvn --quiet --batch-mode --file $(ANALYTICS)/pom.xml -Dtarget="$$PWD/$(@D)"
-INSTALL_LOCKED = rm -rf $(@D) && $(BIN)/uv venv --quiet --python $(BIN)/python $(@D) \
-	&& $(BIN)/uv pip install --quiet --python $(@D) --require-hashes --requirement $<
 
-$(ENGINES)/spark/.stamp: requirements/spark.lock $(ANALYTICS)/pom.xml | setup
+$(ENGINES)/spark/.stamp: requirements/spark.lock $(ANALYTICS)/pom.xml | $(STAMPS)/proto
 	@echo "analytics: installing Spark (needs Java 17 and Maven)"
 	@$(INSTALL_LOCKED)
 	@$(COPY_JARS) dependency:copy@spark
 	@touch $@
 
-$(ENGINES)/flink/.stamp: requirements/flink.lock $(ANALYTICS)/pom.xml | setup
+$(ENGINES)/flink/.stamp: requirements/flink.lock $(ANALYTICS)/pom.xml | $(STAMPS)/proto
 	@echo "analytics: installing Flink (needs Java 17 and Maven)"
 	@$(INSTALL_LOCKED)
 	@$(COPY_JARS) dependency:copy@flink dependency:copy@flink-s3
@@ -38,7 +35,7 @@ AIRFLOW = AIRFLOW_HOME="$$PWD/$(ENGINES)/airflow/home" AIRFLOW__CORE__DAGS_FOLDE
 	AIRFLOW__TRACES__OTEL_ON=false AIRFLOW__SENTRY__SENTRY_ON=false SCARF_ANALYTICS=false DO_NOT_TRACK=1 \
 	$(ENGINES)/airflow/bin/airflow
 
-$(ENGINES)/airflow/.stamp: requirements/airflow.lock | setup
+$(ENGINES)/airflow/.stamp: requirements/airflow.lock | $(STAMPS)/proto
 	@echo "analytics: installing Airflow"
 	@$(INSTALL_LOCKED)
 	@$(AIRFLOW) db migrate >$(@D)/migrate.log
@@ -49,7 +46,9 @@ analytics-engines: $(ENGINES)/spark/.stamp $(ENGINES)/flink/.stamp $(ENGINES)/ai
 SPARK_SUBMIT = PATH="$$PWD/$(ENGINES)/spark/bin:$$PATH" SPARK_CONF_DIR=$(ANALYTICS)/conf SPARK_LOCAL_IP=127.0.0.1 \
 	spark-submit --driver-class-path "$$PWD/$(ENGINES)/spark/jars/*" --driver-java-options "$(JVM_OPTIONS)"
 
-analytics-orders: setup ## write sample orders for examples/analytics (ORDERS=1000; after make up SERVICES=broker,tables)
+##@ Analytics example
+
+analytics-orders: $(call runtime_stamps,tables) ## write sample orders for examples/analytics (ORDERS=1000; after make up SERVICES=broker,tables)
 	@$(WITH_CLUSTER) $(BIN)/python $(ANALYTICS)/orders.py $(ORDERS)
 
 analytics-ingest: $(ENGINES)/spark/.stamp ## copy new orders to an Iceberg table with Spark Structured Streaming (FOLLOW=1 keeps running)

@@ -48,7 +48,8 @@ def require_installed(spec: ServiceSpec) -> None:
     if missing := [module for module in spec.extra_modules if not _module_exists(module)]:
         raise ValueError(
             f"{spec.name} needs {', '.join(missing)}, which is not installed; "
-            f'run `pip install ".[{spec.name}]"` in the Orrery checkout'
+            f"in the Orrery checkout, run `make setup-runtime SERVICES={spec.name}`, "
+            f'or `pip install ".[{spec.name}]"` if you installed Orrery with pip'
         )
 
 

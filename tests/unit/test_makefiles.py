@@ -4,26 +4,209 @@ import re
 import shlex
 import shutil
 import subprocess
+import tomllib
+from dataclasses import replace
 from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+
+from services.deployment.catalogue import SERVICES, require_installed
 
 ROOT = Path(__file__).parents[2]
 
+RELEASED_TARGETS = """
+    analytics-airflow analytics-engines analytics-flink analytics-ingest analytics-orders analytics-spark
+    analytics-tests aws-sdk-tests base-image bench bench-broker bench-cache bench-documents bench-fixture bench-gateway
+    bench-gateway-faults bench-idle bench-kv bench-kv-latency bench-lock bench-objects bench-page bench-peers
+    bench-registry bench-registry-dns bench-replica bench-rpc bench-scheduler bench-search bench-smoke bench-sqs
+    bench-storage bench-tables bench-tables-mirror bench-telemetry bench-users cache-programs chaos ci clean clients
+    compose-file compose-test conformance dashboards deployments-test down dynalite-peer dynamodb-tests elasticmq-peer
+    example format gateway-restarts help iceberg-peer iceberg-tests image installed jaeger-peer kafka-peer
+    kubernetes-files lint lock opensearch-peer peers programs proto pynamodb-tests s3-tests scheduler-operations
+    search-peer search-tests seaweedfs-peer settings-page setup sim sim-determinism soak-storage sqs-celery sqs-tests
+    tables-mirror-chaos tables-operations test types up upgrade wheels
+"""
+"""The targets of earlier releases, which scripts may call."""
 
-def test_recipes_delete_only_generated_files_and_do_not_expand_the_path(tmp_path):
-    checkout = tmp_path / "my projects" / "orrery"
-    checkout.mkdir(parents=True)
-    for entry in ROOT.iterdir():
-        if entry.name not in ("build", "Makefile") and not entry.name.startswith("."):
-            (checkout / entry.name).symlink_to(entry)
-    # Make runs a line that contains $(MAKE) even in a dry run.
-    (checkout / "Makefile").write_text((ROOT / "Makefile").read_text().replace("$(MAKE)", "make"))
+
+class Checkout:
+    """A fresh checkout without a virtual environment."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        path.mkdir(parents=True)
+        for entry in ROOT.iterdir():
+            if entry.name not in ("build", "Makefile") and not entry.name.startswith("."):
+                (path / entry.name).symlink_to(entry)
+        # Make runs a line that contains $(MAKE) even in a dry run.
+        (path / "Makefile").write_text((ROOT / "Makefile").read_text().replace("$(MAKE)", "make"))
+
+    def make(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        command = [shutil.which("make"), *arguments]
+        return subprocess.run(command, cwd=self.path, env={"PATH": "/usr/bin:/bin"}, capture_output=True, text=True)
+
+    def commands(self, *arguments: str) -> str:
+        """Returns the commands that make would run."""
+        result = self.make("--dry-run", *arguments)
+        assert (result.returncode, result.stderr) == (0, "")
+        return result.stdout
+
+    def installed_locks(self, *arguments: str) -> list[str]:
+        """Returns the names of the lock files that make would install into .venv."""
+        return re.findall(r"^tools/install \.venv requirements/(\S+)\.lock", self.commands(*arguments), re.MULTILINE)
+
+    def record_installed(self, *stamps: str) -> None:
+        """Creates the files that an earlier installation leaves."""
+        for name in ("bin/python", *(f".stamps/{stamp}" for stamp in stamps)):
+            path = self.path / ".venv" / name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.touch()
+
+
+@pytest.fixture
+def checkout(tmp_path: Path) -> Checkout:
+    return Checkout(tmp_path / "my projects" / "orrery")
+
+
+def documented_targets() -> list[str]:
     makefiles = (ROOT / "Makefile").read_text() + (ROOT / "examples/analytics/analytics.mk").read_text()
-    targets = re.findall(r"^([a-z0-9-]+):.*## ", makefiles, re.MULTILINE)
-    command = [shutil.which("make"), "--dry-run", "NAME=events", *targets, "build/examples/events/.stamp"]
-    printed = subprocess.check_output(command, cwd=checkout, env={"PATH": "/usr/bin:/bin"}, text=True)
+    return re.findall(r"^([a-z0-9-]+):.*## ", makefiles, re.MULTILINE)
+
+
+def test_recipes_delete_only_generated_files_and_do_not_expand_the_path(checkout, tmp_path):
+    printed = checkout.commands("NAME=events", *documented_targets(), "build/examples/events/.stamp")
 
     assert str(tmp_path) not in printed
     deleted = {path for line in re.findall(r"rm -rf ([^;&\n]+)", printed) for path in shlex.split(line)}
-    assert "build/analytics/spark" in deleted
+    assert {"build/analytics/spark", "build/clients"} <= deleted
     generated = re.compile(r"build(/[\w-]+)*|cluster/pb|\.venv|\.hypothesis|\.\w+_cache")
     assert [path for path in deleted if not generated.fullmatch(path)] == []
+
+
+def test_every_released_target_has_commands(checkout):
+    for target in RELEASED_TARGETS.split():
+        assert "Nothing to be done" not in checkout.commands(target), target
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        ("up SERVICES=kv,search", "orrery up --detach --services kv,search"),
+        ("setup PYTHON=python3.13", "python3.13 -m venv .venv"),
+        ("test WORKERS=1", "--numprocesses 0"),
+        ("sim SEEDS=5..6", "SEEDS=5..6 "),
+        ("upgrade FROM=abc", "UPGRADE_FROM=abc "),
+        ("cache-programs CACHE_PROGRAMS=rq DURATION_S=7", "CACHE_PROGRAMS=rq PROGRAMS_S=7 "),
+        ("compose-test BASE=a IMAGE=b", "ORRERY_IMAGE=b ORRERY_BASE=a "),
+        ("bench ONLY=kv", "bench.figures kv"),
+        ("bench-storage KEYS=5", "bench.storage --keys 5"),
+        ("bench-documents ITEMS=5", "bench.documents --items 5"),
+        ("tables-operations", "tests/chaos/tables_operations_suite.py"),
+        ("kafka-peer", '--file bench/broker/pom.xml dependency:copy-dependencies -DoutputDirectory="$PWD/build/kafka/'),
+        ("jaeger-peer", '--prefix "$PWD/build/jaeger" --channel conda-forge jaeger-all-in-one='),
+        ("peers", "tools/install build/peers requirements/peers.lock"),
+        ("sqs-tests", "python3.13 -m venv build/localstack"),
+    ],
+)
+def test_variables_and_shared_rules_give_the_command(checkout, arguments, expected):
+    assert expected in checkout.commands(*arguments.split())
+
+
+def test_help_and_bench_list_show_each_target_once(checkout):
+    printed = checkout.make("help", "bench-list").stdout
+    assert sorted(re.findall(r"^  (\S+)", printed, re.MULTILINE)) == sorted(documented_targets())
+    assert printed.split()[:2] == ["Running", "up"]
+
+
+def test_every_benchmark_target_runs_an_existing_module(checkout):
+    targets = re.findall(r"^  (bench-\S+)", checkout.make("bench-list").stdout, re.MULTILINE)
+    modules = set(re.findall(r"-m (bench\.[\w.]+)", checkout.commands(*targets)))
+    assert len(modules) >= len(targets) > 20
+    for path in (ROOT / module.replace(".", "/") for module in modules):
+        assert path.with_suffix(".py").exists() or (path / "__main__.py").exists()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("bench-foo", 'unknown benchmark "foo"'),
+        ("test SERVICE=foo", f'unknown service "foo"; SERVICE is one of: {" ".join(sorted(SERVICES))}'),
+        ("test-all SERVICE=foo", 'unknown service "foo"'),
+    ],
+)
+def test_an_unknown_name_is_rejected_before_the_setup(checkout, arguments, message):
+    result = checkout.make("--dry-run", *arguments.split())
+    assert (result.returncode, result.stdout) == (2, "")
+    assert message in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("arguments", "selection"),
+    [
+        ("test", ["-m", "not slow"]),
+        ("test-slow", ["-m", "slow"]),
+        ("test-all", []),
+        ("test SERVICE=cache", ["-m", "not slow", "tests/unit/services/cache"]),
+        ("test-all SERVICE=cache", ["tests/unit/services/cache"]),
+    ],
+)
+def test_the_test_targets_select_their_tests(checkout, arguments, selection):
+    assert shlex.split(checkout.commands(*arguments.split()).rpartition("worksteal")[2]) == selection
+
+
+def test_ci_runs_both_tiers_and_the_suites_that_help_names(checkout):
+    group = checkout.make("help").stdout.partition("Suites in CI\n")[2].partition("\n\n")[0]
+    suites = [line.split()[0] for line in group.splitlines()]
+    in_ci = re.findall(r'" run_suite (\S+)', (ROOT / ".ci/run").read_text())
+    assert sorted(in_ci) == sorted(["test", "test-slow", *suites])
+
+
+@pytest.mark.parametrize(
+    ("arguments", "locks"),
+    [
+        (["up"], ["base"]),
+        (["down"], ["base"]),
+        (["up", "clients"], ["base"]),
+        (["example", "NAME=chat"], ["base"]),
+        (["example", "NAME=chat", "UP=--services=kv,search"], ["base", "extras/search"]),
+        (["up", "SERVICES=kv,documents"], ["base"]),
+        (["up", "SERVICES=broker,tables"], ["base", "extras/tables"]),
+        (["up", "SERVICES=all"], ["base", "extras/search", "extras/tables", "extras/telemetry"]),
+        (["test"], ["base", "dev"]),
+    ],
+)
+def test_a_target_installs_only_what_it_needs(checkout, arguments, locks):
+    assert sorted(checkout.installed_locks(*arguments)) == locks
+
+
+def test_up_installs_nothing_after_setup(checkout):
+    checkout.record_installed("base", "dependencies", "proto")
+    assert checkout.commands("up", "SERVICES=all") == ".venv/bin/orrery up --detach --services all\n"
+
+
+@pytest.mark.parametrize(("stamp", "lock"), [("extra-search", "extras/search"), ("dependencies", "dev")])
+def test_up_updates_the_packages_that_are_already_installed(checkout, stamp, lock):
+    checkout.record_installed("base", stamp, "proto")
+    assert checkout.installed_locks("up") == []
+    assert checkout.installed_locks("up", f"--what-if=requirements/{lock}.lock") == [lock]
+
+
+def test_the_error_for_a_missing_extra_names_the_target_that_installs_it(checkout):
+    with pytest.raises(ValueError, match="run `make ") as error:
+        require_installed(replace(SERVICES["search"], extra_modules=("absent_module",)))
+    checkout.record_installed("base", "proto")
+    assert checkout.installed_locks(*str(error.value).split("`")[1].split()[1:]) == ["extras/search"]
+
+
+def read_pins(name: str) -> set[str]:
+    return set(re.findall(r"^[\w.-]+==\S+", (ROOT / "requirements" / f"{name}.lock").read_text(), re.MULTILINE))
+
+
+def test_the_locks_of_up_have_every_dependency_in_the_versions_of_dev_lock():
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    extras = {f"extras/{name}": each for name, each in project["optional-dependencies"].items() if name != "all"}
+    for name, requirements in {"base": project["dependencies"], **extras}.items():
+        pins = read_pins("base") | read_pins(name)
+        assert pins <= read_pins("dev"), "run `make lock`"
+        assert {Requirement(each).name for each in requirements} <= {pin.partition("==")[0] for pin in pins}

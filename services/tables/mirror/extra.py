@@ -8,6 +8,9 @@ MODULES = ("confluent_kafka", "duckdb", "pyarrow", "pyiceberg")
 def missing_extra_message() -> str:
     """Returns an error message with the install command, or an empty string if all libraries are installed."""
     if missing := [module for module in MODULES if find_spec(module) is None]:
-        install = 'run `pip install ".[tables]"` in the Orrery checkout'
+        install = (
+            "in the Orrery checkout, run `make setup-runtime SERVICES=tables`, "
+            'or `pip install ".[tables]"` if you installed Orrery with pip'
+        )
         return f"mirrors, queries and maintenance need {', '.join(missing)}, which is not installed; {install}"
     return ""
