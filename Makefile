@@ -79,11 +79,12 @@ test: ## run the unit tests that are not marked slow (SERVICE=cache selects one 
 test-slow: ## run only the slow unit tests (SERVICE=cache)
 test-all: ## run all unit tests: those of test and of test-slow (SERVICE=cache)
 
-test: TEST_SELECTION = -m "not slow"
-test-slow: TEST_SELECTION = -m slow
+# `make test` lists the tests that may need the marker.
+test: TEST_OPTIONS = -m "not slow" --durations 5 --durations-min 3
+test-slow: TEST_OPTIONS = -m slow
 test test-slow test-all: setup
 	@$(BIN)/python -m tests.unit.warm_caches
-	@$(PYTEST_ON_ALL_CORES) $(TEST_SELECTION) $(SERVICE:%=tests/unit/services/%)
+	@$(PYTEST_ON_ALL_CORES) $(TEST_OPTIONS) $(SERVICE:%=tests/unit/services/%)
 
 lint: setup ## run ruff and import-linter, and check regular expressions and docstrings
 	@$(BIN)/ruff check --quiet .

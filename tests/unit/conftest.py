@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Generator
 
 import pytest
 from _pytest import runner
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, is_hypothesis_test, settings
 from hypothesis.internal import entropy
 from hypothesis.internal.conjecture import providers
 
@@ -40,6 +40,17 @@ def pytest_collection() -> Generator[None, object, object]:
     """Pauses the garbage collector during test collection, which creates only long-lived objects."""
     with gc_paused():
         return (yield)
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Adds the `slow` marker to property tests, and to tests that use a slow fixture."""
+    if isinstance(item, pytest.Function) and (is_hypothesis_test(item.obj) or "slow_fixture" in item.fixturenames):
+        item.add_marker(pytest.mark.slow)
+
+
+@pytest.fixture(scope="session")
+def slow_fixture() -> None:
+    """A fixture requests this one to mark all of its tests as slow. pytest does not allow markers on fixtures."""
 
 
 def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool:

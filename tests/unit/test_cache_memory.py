@@ -89,6 +89,7 @@ CASES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_large_entries_are_evicted_before_the_entry_limit_is_reached(name):
     module, _, attribute = name.rpartition(".")

@@ -84,6 +84,7 @@ def test_recipes_delete_only_generated_files_and_do_not_expand_the_path(checkout
     assert [path for path in deleted if not generated.fullmatch(path)] == []
 
 
+@pytest.mark.slow
 def test_every_released_target_has_commands(checkout):
     for target in RELEASED_TARGETS.split():
         assert "Nothing to be done" not in checkout.commands(target), target
@@ -152,7 +153,8 @@ def test_an_unknown_name_is_rejected_before_the_setup(checkout, arguments, messa
     ],
 )
 def test_the_test_targets_select_their_tests(checkout, arguments, selection):
-    assert shlex.split(checkout.commands(*arguments.split()).rpartition("worksteal")[2]) == selection
+    options = checkout.commands(*arguments.split()).rpartition("worksteal")[2]
+    assert shlex.split(re.sub(r"--durations\S* \d+", "", options)) == selection
 
 
 def test_ci_runs_both_tiers_and_the_suites_that_help_names(checkout):

@@ -51,7 +51,7 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, slow_fixture: None) -> Iterator[Cluster]:
     monkeypatch.setattr(supervisor_module, "serve_nodes", serve_fake)
     monkeypatch.setattr(supervisor_module, "preload_services", lambda _: None)
     # The fakes never register, so skip the wait for registration.

@@ -134,6 +134,7 @@ def test_dashboards_are_up_to_date() -> None:
     assert made == dashboards(), "run `make dashboards`"
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool not found: apt-get install prometheus")
 def test_promtool_accepts_panel_queries_and_alert_tests(tmp_path: Path) -> None:
     queries = re.findall(r'"expr": (".+")', "".join(dashboards().values()))

@@ -41,6 +41,7 @@ def loaded() -> dict[str, set[str]]:
     return {cluster: set(modules) for cluster, modules in json.loads(done.stdout).items()}
 
 
+@pytest.mark.slow
 def test_no_service_loads_large_libraries_that_an_idle_node_does_not_use(loaded: dict[str, set[str]]) -> None:
     assert not loaded["all"] & NEVER_NEEDED_WHILE_IDLE
 

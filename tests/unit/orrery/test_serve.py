@@ -36,6 +36,7 @@ def test_serve_uses_file_and_options_and_stops_on_sigterm(tmp_path: Path) -> Non
             process.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("toml", "options", "message"),
     [

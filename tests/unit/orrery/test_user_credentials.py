@@ -24,6 +24,8 @@ from services.deployment.catalogue import SERVICES
 from services.deployment.topology import Node
 from tests.unit.free_ports import AUTO_PORT_RANGE
 
+pytestmark = pytest.mark.slow
+
 ROUTES = '[[routes]]\npath = "/staff"\nanswer = {status = 204}\nauth = {users = true}\n'
 
 

@@ -87,6 +87,7 @@ async def exit_process(disk: SimDisk) -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("writes_after_restart", [False, True])
 @pytest.mark.parametrize("recover", [recover_wal, recover_volumes, recover_btree, recover_lsm])
 async def test_state_recovered_after_any_failed_sync_is_durable(

@@ -1,11 +1,14 @@
 """Tests of the packed map against a dict and `sorted()`."""
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from structures import packed_map
 from structures.packed_map import PackedMap
+
+pytestmark = pytest.mark.slow
 
 # Few distinct bytes, so that keys collide and match byte sequences that span adjacent entries.
 KEYS = st.lists(st.sampled_from([0, 1, 128, 255]), min_size=4, max_size=4).map(bytes)

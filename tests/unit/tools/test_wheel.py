@@ -11,6 +11,8 @@ import pytest
 
 from tests.unit.free_ports import free_block
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[3]
 
 

@@ -19,6 +19,7 @@ from orrery_client.resilience import BreakerOptions, CircuitBreaker, CircuitOpen
 ROOT = Path(__file__).parents[4]
 
 
+@pytest.mark.slow
 def test_the_documented_examples_run_without_the_repository(tmp_path: Path) -> None:
     assemble(ROOT, ROOT / "clients/python" / PACKAGE, tmp_path / PACKAGE)
     examples = re.findall(r"```python\n(.*?)```", (ROOT / "docs/library.md").read_text(), re.DOTALL)

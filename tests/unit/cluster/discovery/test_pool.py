@@ -37,6 +37,7 @@ def test_calls_are_distributed_round_robin() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["round_robin", "least_request"])
 def test_killed_endpoint_fails_only_in_flight_calls(policy: str) -> None:
     async def scenario(cluster: SimulatedServers) -> None:
@@ -65,6 +66,7 @@ def test_killed_endpoint_fails_only_in_flight_calls(policy: str) -> None:
     run_scenario(scenario, seeds=SEEDS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("refuses", [0.0, 1.0])
 def test_crashed_host_fails_calls_only_until_ejected(refuses: float) -> None:
     """The host sends nothing, not even a reset. Calls time out until it is ejected, and again whenever the ejection

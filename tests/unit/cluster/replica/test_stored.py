@@ -23,7 +23,7 @@ from runtime.real import EventLoopNet, SystemClock
 from runtime.sim import SeededRandomness, SimDisk
 from tests.unit.cluster.replica.in_process import InProcessCluster
 
-pytestmark = pytest.mark.usefixtures("instant_snapshots")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("instant_snapshots")]
 
 SMALL = HostOptions(
     snapshot_log_bytes=600, snapshot_size_factor=0.01, trailing_entries=3, wal_segment_bytes=1_500, pin_bytes_max=3_000

@@ -130,6 +130,7 @@ def test_election_keeps_clients(fault: str, seed: int) -> None:
     simulate(client, seed)
 
 
+@pytest.mark.slow
 def test_services_without_raft_groups_detect_the_minority_side() -> None:
     async def client(world: World, cluster: ObservedCluster, runtime: Runtime) -> None:
         minority = {"kv-1", "lock-1", "registry-1", "gateway-1"}

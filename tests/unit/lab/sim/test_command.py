@@ -10,6 +10,8 @@ import pytest
 
 from orrery.main import main
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[4]
 
 

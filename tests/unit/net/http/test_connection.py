@@ -248,6 +248,7 @@ async def test_handler_is_cancelled_after_half_close_timeout() -> None:
     await server.stop(1.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("uv", [False, True], ids=["asyncio", "uvloop"])
 def test_response_to_reset_connection_raises_no_error(uv: bool) -> None:
     async def scenario() -> None:

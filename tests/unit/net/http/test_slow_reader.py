@@ -153,6 +153,7 @@ async def pieces() -> AsyncIterator[bytes]:
     yield bytes(BODY_BYTES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("body", [lambda: bytes(BODY_BYTES), pieces])
 def test_response_is_freed_after_disconnect(body: Callable[[], Any]) -> None:
     """The response must be freed without the garbage collector, which may never run."""

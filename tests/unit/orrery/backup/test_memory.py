@@ -2,12 +2,16 @@
 
 import tracemalloc
 
+import pytest
+
 from orrery.backup import chunks
 from orrery.backup.manifest import BackedUpCluster
 from orrery.backup.repository import Repository
 from orrery.backup.storage import FolderStorage
 from orrery.backup.transaction import begin_backup
 from tests.unit.orrery.backup.fake_cluster import iterate_chunks, verify_errors
+
+pytestmark = pytest.mark.slow
 
 
 async def peak_bytes(folder, count):

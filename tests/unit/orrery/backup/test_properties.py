@@ -25,6 +25,8 @@ from orrery.errors import OperatorError
 from tests.unit.orrery.backup.fake_cluster import back_up, read_back, verify_errors
 from tests.unit.orrery.backup.memory_storage import MemoryStorage
 
+pytestmark = pytest.mark.slow
+
 ROUNDS, KEEP, SEEDS = 20, 2, range(8)
 SERVICES = ("kv", "objects")
 

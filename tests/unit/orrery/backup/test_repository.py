@@ -42,6 +42,7 @@ async def test_another_cluster_with_the_same_file_names_gets_its_own_data():
     assert await read_back(repository, second.name, FILES) == other
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("passphrase", [None, b"open sesame"])
 @pytest.mark.parametrize("fault", ["flipped", "truncated", "missing"])
 async def test_verify_names_any_damaged_chunk_and_the_next_backup_repairs_it(passphrase, fault):

@@ -18,6 +18,8 @@ from orrery.port_ranges import reserve_ports
 from orrery.testing import Cluster, ClusterError
 from tests.unit.free_ports import AUTO_PORT_RANGE, OWN_CLUSTER_PORTS
 
+pytestmark = pytest.mark.slow
+
 KEY = {"key": "YQ=="}
 
 

@@ -17,6 +17,7 @@ limit.close()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="the monitor reads /proc")
 @pytest.mark.parametrize(("size_mib", "code", "output"), [(10, 0, b""), (300, -signal.SIGKILL, b"second\n")])
 def test_a_process_is_killed_only_above_its_limit(tmp_path, size_mib, code, output):

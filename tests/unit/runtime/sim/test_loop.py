@@ -221,6 +221,7 @@ def test_deadlock_says_who_waits_for_what() -> None:
     assert "world:" in text
 
 
+@pytest.mark.slow
 def test_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loop_module, "STEPS_AT_ONE_TIME_MAX", 50_000)
 

@@ -38,12 +38,14 @@ def run_program(kind: str, hash_seed: int, seeds: range) -> list[str]:
     return done.stdout.splitlines()
 
 
+@pytest.mark.slow
 def test_fifty_seeds_give_equal_traces_in_two_processes() -> None:
     one, other = run_program("clean", 1, range(50)), run_program("clean", 2, range(50))
     assert one == other
     assert len({line.split()[1] for line in one}) == 50
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["task-ids", "ids", "strings", "early-clock"])
 def test_nondeterminism_shows_as_different_traces(kind: str) -> None:
     assert run_program(kind, 1, range(4)) != run_program(kind, 2, range(4))

@@ -21,6 +21,8 @@ from tests.unit.services.cache.client import Client, ManualClock, SeededRandomne
 from tests.unit.services.cache.random_commands import GROUPS, UNORDERED, fill_template, parse_templates
 from tests.waiting import until
 
+pytestmark = pytest.mark.slow
+
 REDIS = shutil.which("redis-server")
 COMMANDS = 4000
 

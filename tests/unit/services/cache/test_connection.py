@@ -132,6 +132,7 @@ async def test_unread_replies_take_little_memory(server, sent):
     assert len(server.port.connections) == 1
 
 
+@pytest.mark.slow
 async def test_pipeline_sent_before_reading_does_not_deadlock(server):
     value, pairs = b"v" * 100_000, 500
     reader, writer = await server.connect((request(b"SET", b"a", value) + request(b"GET", b"a")) * pairs)

@@ -49,6 +49,7 @@ def test_libraries_are_dumped_and_restored(client: Client) -> None:
     assert client("FCALL", "put", 1, "a", "b") == "OK"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "refusal"),
     [

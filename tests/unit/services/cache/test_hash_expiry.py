@@ -70,6 +70,7 @@ WRITES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("words", "reply"), READS + WRITES)
 def test_no_command_sees_an_expired_field(expired, words, reply):
     assert expired(*words) == reply

@@ -2,6 +2,8 @@
 
 import random
 
+import pytest
+
 from services.cache.reply import NULL_ARRAY_REPLY
 from services.cache.values.list import ListValue
 from tests.unit.services.cache.client import Client
@@ -9,6 +11,7 @@ from tests.unit.services.cache.client import Client
 ELEMENTS = (b"", b"\xff", b"\xfd\x01", b"\xfe", b"x" * 100, b"x" * 2000, *(b"%d" % number for number in range(50)))
 
 
+@pytest.mark.slow
 def test_multi_block_list_matches_python_list() -> None:
     rng, value, plain = random.Random(1), ListValue(), list[bytes]()
     for number in range(3000):

@@ -83,6 +83,7 @@ def test_repeated_key_is_accounted_once(client: Client) -> None:
     assert used_memory(client) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu", "volatile-lru", "volatile-lfu", "volatile-ttl"])
 @pytest.mark.parametrize("prefix", ["cold:", "{one-slot}:"])
 def test_eviction_spares_the_hot_keys_of_a_small_database(client: Client, policy: str, prefix: str) -> None:

@@ -75,6 +75,7 @@ def test_values_are_converted_as_in_redis(client: Client, script: str, reply: ob
     assert (got, type(got)) == (reply, type(reply))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "refusal"),
     [

@@ -94,6 +94,7 @@ def huge_numbers(length):
     return {"L": [number("1e125")] * length}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("action", "request_", "numbers_max"),
     [

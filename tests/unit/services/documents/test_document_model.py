@@ -251,6 +251,7 @@ def test_partiql_statements(store):
         store.call("ExecuteStatement", Statement="INSERT INTO things VALUE {'p': 'x', 's': 1}")
 
 
+@pytest.mark.slow
 def test_random_expressions_raise_only_request_errors(store):
     rng = random.Random(2)
     words = [
@@ -323,6 +324,7 @@ REQUESTS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("action", REQUESTS)
 def test_mutated_requests_raise_only_request_errors(action):
     rng = random.Random(3)

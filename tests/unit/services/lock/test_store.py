@@ -116,6 +116,7 @@ async def remove_candidates(service: LocalLockService, leases: Sequence[int]) ->
         await service.kv.kv.Txn(TxnRequest(success=[RequestOp(request_delete_range=each) for each in deletions]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "size"), [(12, MEGABYTE), (1200, 1000)])
 async def test_election_works_with_queue_larger_than_one_response(
     service: LocalLockService, count: int, size: int

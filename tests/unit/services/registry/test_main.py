@@ -173,6 +173,7 @@ async def fill(kv: LocalNode) -> None:
             await kv.kv.Txn(TxnRequest(success=puts[begin : begin + at_once]))
 
 
+@pytest.mark.slow
 async def test_large_registry_loads_and_serves_all_data(bare: LocalRegistryService) -> None:
     """Covers every inter-process read path with more data than fits in one message."""
     await fill(bare.kv)

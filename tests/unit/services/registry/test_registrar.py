@@ -362,6 +362,7 @@ async def test_each_heartbeat_gets_its_own_result(registry: Registry) -> None:
         await registrar.handle_heartbeats([TtlHeartbeat("", "c", Health.PASSING)] * 4097)
 
 
+@pytest.mark.slow
 async def test_cancelled_heartbeats_leave_no_unawaited_coroutines(
     registry: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:

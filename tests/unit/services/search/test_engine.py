@@ -55,6 +55,7 @@ def mutated(value, random):
     return value
 
 
+@pytest.mark.slow
 async def test_three_shards_and_the_simulated_index_agree_with_one_shard(indexes, tmp_path):
     disk, generator = RealDisk(str(tmp_path / "simulated")), Generator(2)
     try:
@@ -71,6 +72,7 @@ async def test_three_shards_and_the_simulated_index_agree_with_one_shard(indexes
         assert await simulated.search(request) == await one.search(request), request
 
 
+@pytest.mark.slow
 async def test_malformed_requests_are_rejected_with_a_search_error(indexes):
     index, generator, accepted = await random_index(indexes, "x", count=20), Generator(3), 0
     for _ in range(900):

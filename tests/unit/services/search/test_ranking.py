@@ -10,6 +10,8 @@ from runtime.real.search_snapshot import TantivySnapshot
 from tests.unit.services.search.generator import Generator
 from tests.unit.services.search.local_index import LocalIndex
 
+pytestmark = pytest.mark.slow
+
 DOCUMENTS = 120
 FUZZY = [{"fuzzy": {"body": {"value": value, "fuzziness": 2}}} for value in ("quick", "quicx", "dox", "fxxes", "zzzz")]
 

@@ -93,6 +93,7 @@ async def count_matches(index, query):
     return (await index.search({"query": query, "size": 0, "track_total_hits": True}))["hits"]["total"]["value"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("terms", "options", "expected"),
     [

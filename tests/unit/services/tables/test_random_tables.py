@@ -17,6 +17,8 @@ from services.tables.query.engine import run_query
 from tests.unit.services.tables.client_fakes import LocalCatalog, now_ms
 from tests.unit.services.tables.random_tables import RandomTable
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("TABLE_SEEDS", "6"))))
 def test_queries_return_the_models_rows_before_and_after_compaction(tmp_path, seed):

@@ -53,6 +53,7 @@ def read(tmp_path, monkeypatch, column, options, *added_fields):
     return max(batch.nbytes for batch in batches)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", COLUMNS)
 def test_repeated_values_are_read_in_small_batches(tmp_path, monkeypatch, name):
     assert read(tmp_path, monkeypatch, *COLUMNS[name]) < 1.1 * BYTES_MAX

@@ -139,6 +139,7 @@ async def test_wide_range_deletion() -> None:
     assert report.entries == 200
 
 
+@pytest.mark.slow
 async def test_dirty_bytes_are_bounded() -> None:
     disk = SimDisk(random.Random(1))
     limit = 2 << 20

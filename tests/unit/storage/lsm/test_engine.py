@@ -159,6 +159,7 @@ async def test_writes_stall_when_flushes_lag() -> None:
     await engine.close()
 
 
+@pytest.mark.slow
 async def test_short_soak_matches_model() -> None:
     options = tiny_options(memtable_bytes_max=100_000, level1_bytes=200_000, table_bytes_max=60_000)
     workload = new_workload(5, SimDisk(random.Random(5)), options, keys=3000)

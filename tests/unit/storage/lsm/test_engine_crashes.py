@@ -16,6 +16,8 @@ from storage.engine import Corruption
 from tests.unit.storage.lsm.small_engine import Script, levels, new_workload, tiny_options
 from tests.unit.storage.lsm.testing.workload import ModelMismatchError, Workload
 
+pytestmark = pytest.mark.slow
+
 
 async def stop(story: Workload) -> None:
     """Closes the workload's engine, ignoring errors from a power loss."""

@@ -14,6 +14,8 @@ from storage.lsm.options import LsmOptions
 from storage.lsm.repair import repair_engine, verify_engine
 from tests.unit.storage.lsm.testing.workload import ManualClock
 
+pytestmark = pytest.mark.slow
+
 OPTIONS = LsmOptions(memtable_bytes_max=1 << 20, block_bytes=512, table_bytes_max=4000, level0_tables_compact=4)
 CONTENT = {b"%05d" % number: b"value %d" % number * 3 for number in range(600)}
 

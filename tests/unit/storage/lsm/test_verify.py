@@ -128,6 +128,7 @@ async def test_every_flipped_byte_is_found_named_and_never_returned() -> None:
             assert not lost, position
 
 
+@pytest.mark.slow
 async def test_sampled_bytes_of_a_larger_table() -> None:
     tables = Tables()
     keys = [b"%016d" % number for number in range(20_000)]

@@ -21,6 +21,8 @@ from runtime.sim import SimDisk
 from storage.volume import VolumeStore
 from tests.unit.storage.volume.stores import key, open_store
 
+pytestmark = pytest.mark.slow
+
 KEYS = 12
 
 

@@ -14,6 +14,8 @@ from storage.volume.needle import HEADER_BYTES, VOLUME_HEADER_BYTES, decode_reco
 from storage.volume.volume_index import decode_volume_index
 from tests.unit.storage.volume.stores import key, open_store
 
+pytestmark = pytest.mark.slow
+
 LENGTHS = (0, 10, 300, 70)
 DELETED = 2
 

@@ -135,6 +135,7 @@ def test_a_restored_replica_keeps_its_buffered_operations_and_its_clock(history:
     assert_same(restored, original)
 
 
+@pytest.mark.slow
 def test_a_long_text_matches_a_string_and_survives_delivery_in_reverse() -> None:
     source, rga, text = random.Random(1), RGA(), "x" * 2000
     operations: list[Operation] = [rga.insert("ann", position, "x") for position in range(len(text))]

@@ -114,6 +114,7 @@ async def test_concurrent_generators_get_different_workers_until_none_is_free(ad
         await generators[0].next()
 
 
+@pytest.mark.slow
 async def test_a_paused_process_stops_using_its_worker_id(address: str, kv: AsyncKv) -> None:
     async def ask() -> str:
         child.stdin.write(b"\n")

@@ -40,6 +40,7 @@ def keys_of(pages: list[RangeResponse]) -> list[bytes]:
     return [pair.key for page in pages for pair in page.kvs]
 
 
+@pytest.mark.slow
 async def test_page_size_stays_bounded_as_values_grow(node: LocalNode, kv: KvClient) -> None:
     """The small values raise the page's key limit, and the large values that follow exceed the response size limit."""
     keys = await fill(node, [10] * 300 + [2400] * 1000 + [1_400_000] * 12 + [10] * 20)

@@ -238,6 +238,7 @@ def trace_hashes(hash_seed: int) -> list[str]:
     return done.stdout.splitlines()
 
 
+@pytest.mark.slow
 def test_same_seed_reproduces_run_across_processes() -> None:
     one, other = trace_hashes(1), trace_hashes(2)
     assert one == other

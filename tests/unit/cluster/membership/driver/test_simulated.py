@@ -141,6 +141,7 @@ def test_streams_to_crashed_hosts_do_not_accumulate() -> None:
     simulated.play(scenario, options=dataclasses.replace(SwarmOptions(), refuse_probability=0.0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10, 22))
 def test_random_fault_scenarios_converge(seed: int) -> None:
     simulated.play(simulated.troubled, seed=seed, options=World(seed).options)

@@ -102,6 +102,7 @@ async def write_until_failure(cluster: Cluster, prefix: bytes, count: int) -> li
     return acknowledged
 
 
+@pytest.mark.slow
 async def test_power_loss_at_every_disk_operation_of_one_member() -> None:
     cluster = Cluster(seed=1)
     await write_until_failure(cluster, b"a", 60)
@@ -126,6 +127,7 @@ async def test_power_loss_at_every_disk_operation_of_one_member() -> None:
         await cluster.stop()
 
 
+@pytest.mark.slow
 async def test_power_loss_while_rewriting_idle_group() -> None:
     """The idle group's old records may be removed only after its new ones are durable."""
 
@@ -167,6 +169,7 @@ async def test_power_loss_while_rewriting_idle_group() -> None:
         await cluster.stop()
 
 
+@pytest.mark.slow
 async def test_power_loss_at_every_disk_operation_of_a_snapshot_install() -> None:
     async def prepared(seed: int) -> Cluster:
         cluster = Cluster(seed=seed, size=3)

@@ -227,6 +227,7 @@ async def test_corrupt_wal_is_quarantined_and_rebuilt(place: int) -> None:
     await cluster.stop()
 
 
+@pytest.mark.slow
 async def test_power_loss_at_every_operation_of_a_rebuild() -> None:
     # Delayed messages wait in real time, which would make the operation count nondeterministic.
     options = replace(SMALL, hold_back_s=0)

@@ -106,6 +106,7 @@ async def test_server_compressed_streaming(bench: Bench) -> None:
     assert [len(response.payload.body) async for response in call] == [31_415, 92_653]
 
 
+@pytest.mark.slow
 async def test_a_long_stream_of_small_messages_and_of_large_ones(bench: Bench) -> None:
     call = bench.stub.StreamingOutputCall(output(*([10] * 2_000), *([300_000] * 10)))
     sizes = [len(response.payload.body) async for response in call]

@@ -195,6 +195,7 @@ async def test_small_requests_do_not_yield(user: str, monkeypatch: pytest.Monkey
     assert set(results) == {False}
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("low_thresholds")
 @pytest.mark.parametrize("user", CLIENTS)
 async def test_every_array_of_every_request_is_paced(user: str) -> None:

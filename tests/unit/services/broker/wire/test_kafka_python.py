@@ -47,6 +47,7 @@ def _to_kafka_python(field: BaseField, value: object, version: int) -> object:  
     return uuid.UUID(bytes=value) if field.type_str == "uuid" and isinstance(value, bytes) else value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", all_messages(), ids=lambda kind: kind.__name__)
 def test_encoding_matches_kafka_python(kind: type[KafkaMessage]) -> None:
     definition = load_json(kind.__name__)

@@ -14,6 +14,8 @@ from orrery.testing import Cluster
 from tests.unit.free_ports import AUTO_PORT_RANGE
 from tests.waiting import until
 
+pytestmark = pytest.mark.slow
+
 
 class Echo(BaseHTTPRequestHandler):
     def do_GET(self):

@@ -3,11 +3,15 @@
 import gc
 import tracemalloc
 
+import pytest
+
 from net.http import HttpLimits
 from services.gateway.auth.options import AuthOptions
 from services.gateway.limits.options import RateLimitOptions
 from services.gateway.routing.route import Route
 from tests.unit.services.gateway.proxy.local_proxy import respond_with, running_proxy
+
+pytestmark = pytest.mark.slow
 
 LARGE = 30_000
 

@@ -56,6 +56,7 @@ async def run_in_short_iterations(
     return task.result()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", OPERATIONS)
 async def test_large_transaction_is_atomic_and_does_not_block_the_member(node: LocalNode, kind: str) -> None:
     store = node.machine.store

@@ -41,6 +41,8 @@ from storage.btree import BTreeEngine
 from storage.engine import DurableEngine
 from storage.lsm import LsmEngine, LsmOptions
 
+pytestmark = pytest.mark.slow
+
 COMMANDS = 120
 KEYS = [b"a", b"b", b"c", b"d", b"e"]
 Open = Callable[[SimDisk, random.Random], Awaitable[DurableKvState]]

@@ -43,6 +43,8 @@ from services.kv.state_machine import KvStateMachine, Result
 from storage.memory import MemoryEngine
 from tests.unit.services.kv.messages import message_of
 
+pytestmark = pytest.mark.slow
+
 KEYS = st.sampled_from([b"a", b"aa", b"ab", b"b", b"c", b"c\0", b"d", b"\xff", b"\xff\xff"])
 ENDS = st.one_of(st.just(b""), st.just(b"\0"), KEYS)
 VALUES = st.binary(max_size=3)

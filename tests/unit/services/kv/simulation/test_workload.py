@@ -30,6 +30,7 @@ def histories() -> HistoryCollection:
     return histories
 
 
+@pytest.mark.slow
 def test_every_checker_runs_and_passes(histories: HistoryCollection) -> None:
     verdicts = {verdict.model: verdict for verdict in histories.check_all()}
     assert set(verdicts) == {"kv", "watch", "list-append", "lock", "lease"}

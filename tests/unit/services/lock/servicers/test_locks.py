@@ -467,6 +467,7 @@ async def test_etcd_recipe_key_blocks_acquire(service: LocalLockService) -> None
     assert (await one.response_to(waiting)).HasField("granted")
 
 
+@pytest.mark.slow
 async def test_client_that_does_not_read_gets_backpressure(service: LocalLockService) -> None:
     """Backpressure bounds both sides' buffers. Once the client reads, every request gets its response."""
     stream, _ = await open_session(service, ttl_s=60)

@@ -17,6 +17,8 @@ from tests.unit.services.objects.data.test_blobs import body, random_bytes
 from tests.unit.services.objects.local_cluster import Cluster, running_cluster
 from tests.waiting import until
 
+pytestmark = pytest.mark.slow
+
 DEFAULT_REDUNDANCY = Redundancy()
 
 

@@ -9,6 +9,8 @@ import random
 from collections.abc import AsyncIterator
 from functools import partial
 
+import pytest
+
 from cluster.replica.commands import encode
 from cluster.replica.record_disk import RecordDisk
 from cluster.replica.record_machine import RecordStateMachine, in_memory_state_machine
@@ -23,6 +25,8 @@ from storage.lsm.options import LsmOptions
 from storage.lsm.table_reader import BlockCache
 from tests.unit.services.objects.metadata.model import ModelBucket
 from tests.unit.services.objects.metadata.test_against_model import KEYS, command_of
+
+pytestmark = pytest.mark.slow
 
 COMMANDS = 150
 CHANGE_KINDS = ["put", "put", "put", "delete", "delete version", "enable", "suspend"]

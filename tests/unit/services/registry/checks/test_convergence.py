@@ -18,6 +18,8 @@ from services.registry.interface import NotFound, StoreUnavailable, TtlHeartbeat
 from services.registry.records import RecordUpdate
 from tests.unit.services.registry.checks.sim_registry import FakeMembers, SimRegistry, run_scenario, tcp, ttl
 
+pytestmark = pytest.mark.slow
+
 OPTIONS = CheckOptions(allowance=FailureBudget(count_min=3, window_s=60.0), nodes_allowance=FailureBudget(0.5, 2, 60.0))
 HEALTHS = list(Health)
 PROBED, TTL_CHECKS, NODES = range(12), range(12), range(6)

@@ -13,6 +13,8 @@ from services.telemetry.promql.encoding import encode_value
 from tests.unit.services.telemetry.promql.memory_source import MemorySource
 from tests.unit.services.telemetry.promql.notation import STALE
 
+pytestmark = pytest.mark.slow
+
 SCALARS = ("0", "1", "2", "0.5", "-1", "NaN", "Inf", "1e300", "time()", "scalar(b)")
 FRAGMENTS = (*"(){}[]:,@-+\"'`\\#.é\0\ud800", " offset ", "1e99", "0x", "by", "=~", "inf", "9y", "1_", "bool", " or ")
 UNARY = sorted(name for name in ELEMENTWISE_FUNCTIONS if "clamp" not in name)

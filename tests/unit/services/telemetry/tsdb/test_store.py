@@ -136,6 +136,7 @@ async def test_fault_at_every_step_of_sealing_loses_nothing(fault: str) -> None:
     assert 4 < step < 99
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 async def test_store_matches_the_model_and_replicas_are_identical(seed: int) -> None:
     async with local_store() as store:

@@ -8,6 +8,8 @@ from cluster.membership.core import EventKind, SwimConfig, SwimExtensions
 from runtime.sim import SeededRandomness
 from tests.unit.cluster.membership.core.testing.cluster import Cluster, NetworkConditions
 
+pytestmark = pytest.mark.slow
+
 
 def make_cluster(
     members: int, weather: NetworkConditions | None = None, config: SwimConfig | None = None, seed: int = 1

@@ -14,6 +14,8 @@ from cluster.membership.core import SwimConfig, SwimExtensions
 from runtime.sim import SeededRandomness
 from tests.unit.cluster.membership.core.testing.explorer import ConvergenceError, Explorer, SwimFaults
 
+pytestmark = pytest.mark.slow
+
 SETTLE_TICKS_MAX = 1_000
 """Allows for the longest suspicion timeout plus a few reconnects and state exchanges."""
 

@@ -16,6 +16,8 @@ from cluster.raft.core.types import Configuration
 from tests.unit.cluster.raft.core.testing.checker import Violation
 from tests.unit.cluster.raft.core.testing.explorer import Explorer, RaftFaults
 
+pytestmark = pytest.mark.slow
+
 SEEDS = int(os.environ.get("ORRERY_RAFT_SEEDS", "320"))
 STEPS = 5000
 SEEDS_TO_FIND_MAX = 150

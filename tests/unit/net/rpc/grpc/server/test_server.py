@@ -296,6 +296,7 @@ async def test_mutual_tls_identifies_peer_and_requires_certificate(certificates:
     await server.stop(None)
 
 
+@pytest.mark.slow
 async def test_closed_connection_is_freed_without_garbage_collection(server: Server) -> None:
     """Otherwise thousands of closed connections would stay in memory until the next collection."""
     port = await serve(server, Echo=unary(echo))

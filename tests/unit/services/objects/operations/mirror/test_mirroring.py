@@ -15,6 +15,8 @@ from tests.unit.orrery.s3.stores import listing, scripted_store, truncated
 from tests.unit.services.objects.api.s3.client import KEY
 from tests.unit.services.objects.operations.conftest import bucket, run
 
+pytestmark = pytest.mark.slow
+
 LARGE = random.Random(1).randbytes(40 << 20)
 SOURCE, TARGET = "s3://source", "s3://target/copy"
 
