@@ -81,6 +81,7 @@ def test_a_dirty_tree_is_rejected(file: str, capsys: pytest.CaptureFixture[str])
     assert not load_results()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("invalid", "message"),
     [
@@ -114,6 +115,7 @@ def test_background_load_during_a_run_is_rejected(
     assert not load_results()
 
 
+@pytest.mark.slow
 def test_a_failure_keeps_the_previous_result_and_does_not_affect_other_benchmarks(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

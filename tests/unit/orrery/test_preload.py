@@ -35,13 +35,12 @@ NEEDED_BY_OPTIONAL_SERVICES = {"numpy", "promql_parser", "re2", "tantivy", "yaml
 
 
 @pytest.fixture(scope="module")
-def loaded() -> dict[str, set[str]]:
+def loaded(slow_fixture: None) -> dict[str, set[str]]:
     """The names of the loaded modules for no services, for the default services and for all services."""
     done = subprocess.run([sys.executable, "-c", _PROGRAM], stdout=subprocess.PIPE, check=True)
     return {cluster: set(modules) for cluster, modules in json.loads(done.stdout).items()}
 
 
-@pytest.mark.slow
 def test_no_service_loads_large_libraries_that_an_idle_node_does_not_use(loaded: dict[str, set[str]]) -> None:
     assert not loaded["all"] & NEVER_NEEDED_WHILE_IDLE
 

@@ -26,6 +26,7 @@ def test_each_setting_is_described_and_its_variable_is_read(service: str) -> Non
         assert parse(config, setting.key, text, setting.variable) == default
 
 
+@pytest.mark.slow
 def test_config_for_one_service_imports_no_others() -> None:
     program = "import sys\nfrom orrery.main import main\nmain(['config', 'lock', '--json'])\nprint(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, timeout=20)

@@ -15,6 +15,8 @@ from orrery.status import CONSOLE_VARIABLE
 from runtime.config import load
 from services.deployment.catalogue import SERVICES, config_class
 
+pytestmark = pytest.mark.slow
+
 TINY = Path(__file__).with_name("serve_tiny.py")
 
 
@@ -36,7 +38,6 @@ def test_serve_uses_file_and_options_and_stops_on_sigterm(tmp_path: Path) -> Non
             process.kill()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("toml", "options", "message"),
     [

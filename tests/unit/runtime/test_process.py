@@ -43,6 +43,7 @@ def test_open_file_limit_is_raised_to_hard_limit() -> None:
     )
 
 
+@pytest.mark.slow
 def test_hanging_thread_does_not_block_exit() -> None:
     """An example is a libuv thread that is blocked on an unresponsive DNS server."""
     process = start("    asyncio.get_running_loop().run_in_executor(None, __import__('time').sleep, 600)")

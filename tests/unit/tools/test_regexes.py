@@ -31,6 +31,7 @@ FAST = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pattern", "use", "size"), [(*each, 500) for each in SLOW] + [(*each, 8) for each in EXPONENTIAL]
 )

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 FOLDER = Path(__file__).parents[4] / "clients" / "python"
 PROGRAM = """
 import sys
@@ -22,6 +24,7 @@ except KeyError:
 """
 
 
+@pytest.mark.slow
 def test_built_package_is_self_contained(tmp_path: Path) -> None:
     spec = importlib.util.spec_from_file_location("build_hook", FOLDER / "build_hook.py")
     assert spec is not None

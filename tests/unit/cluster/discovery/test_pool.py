@@ -95,6 +95,7 @@ def test_crashed_host_fails_calls_only_until_ejected(refuses: float) -> None:
     run_scenario(scenario, options=SwarmOptions(refuse_probability=refuses))
 
 
+@pytest.mark.slow
 def test_rolling_restart_fails_no_calls() -> None:
     """On graceful shutdown, calls that a server has not started are retried on another server."""
 
@@ -114,6 +115,7 @@ def test_rolling_restart_fails_no_calls() -> None:
     run_scenario(scenario, seeds=SEEDS)
 
 
+@pytest.mark.slow
 def test_failing_endpoint_is_ejected_until_it_recovers() -> None:
     async def scenario(cluster: SimulatedServers) -> None:
         channel = await cluster.channel()

@@ -223,6 +223,7 @@ def test_invalid_options(changes: dict[str, object]) -> None:
         msgspec.convert(msgspec.to_builtins(OPTIONS) | changes, LoginOptions)
 
 
+@pytest.mark.slow
 def test_gateway_and_console_start_without_the_jose_library() -> None:
     code = "import sys, services.gateway.main, orrery.console.process; sys.exit('joserfc' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True)

@@ -116,6 +116,7 @@ def test_partitioned_member_closes_http_connections() -> None:
     simulate(client)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 def test_election_keeps_clients(fault: str, seed: int) -> None:

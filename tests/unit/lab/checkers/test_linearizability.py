@@ -233,6 +233,7 @@ def test_time_limit_is_checked_during_search() -> None:
     assert budget.steps > 0
 
 
+@pytest.mark.slow
 def test_search_steps_are_linear_in_history_length() -> None:
     history = make_history(Register(keys=1), Random(1), operations=10_000, processes=5, lost=0.0)
     problem = problem_of(history)

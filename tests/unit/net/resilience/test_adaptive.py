@@ -45,6 +45,7 @@ def simulate(workers: Callable[[float], int], calls_per_s: float, seconds: float
     return len(took_s) / (seconds / 4), sorted(took_s)[len(took_s) // 2], refused
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("workers", "possible_per_s"),
     [

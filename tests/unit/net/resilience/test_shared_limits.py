@@ -27,6 +27,7 @@ Condition = Callable[[int, float], bool]
 always: Condition = lambda process, now_s: True  # noqa: E731
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("wanted", "is_up", "reaches_kv"),
     [
@@ -77,6 +78,7 @@ def test_low_limit_holds_when_caller_switches_process() -> None:
         assert 50 <= shared.run(600.0).count(0.0, 600.0) <= 55
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [FixedWindowLimiter, SlidingWindowLimiter])
 @pytest.mark.parametrize(
     ("wanted", "reaches_kv"),

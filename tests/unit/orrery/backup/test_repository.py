@@ -145,6 +145,7 @@ async def test_manifest_of_newer_format_is_rejected():
         decode_manifest(line + b"\n" + hashlib.sha256(line).hexdigest().encode(), "path")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("passphrase", [None, b"open sesame"])
 async def test_fuzzed_manifests_raise_only_known_errors(passphrase):
     storage, rng = MemoryStorage(), random.Random(1)

@@ -5,6 +5,8 @@ import signal
 import threading
 import time
 
+import pytest
+
 from runtime.real.busy_timer import CPU_INTERVAL_S, WATCHDOG_S, notify_while_busy
 
 
@@ -19,6 +21,7 @@ def test_pulse_fires_when_busy_but_not_when_idle() -> None:
     assert signal.getitimer(signal.ITIMER_PROF) == (0, 0)
 
 
+@pytest.mark.slow
 def test_watchdog_calls_listeners_only_during_native_calls() -> None:
     returned, overlaps = False, []
 

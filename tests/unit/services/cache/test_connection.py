@@ -108,6 +108,7 @@ async def test_disconnect_of_blocked_client_with_long_pipeline_is_detected(serve
     assert (server.run("RPUSH", "jobs", 1), server.run("LLEN", "jobs"), server.run("GET", "a")) == (1, 1, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "sent",
     [

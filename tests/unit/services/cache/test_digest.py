@@ -4,6 +4,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 from services.cache.keyspace.keyspace_snapshot import KeyspaceSnapshot
 from services.cache.node import Node
 from services.cache.replication.digest import KeyDigests
@@ -30,6 +32,7 @@ def large_values(step=1):
     )
 
 
+@pytest.mark.slow
 def test_digests_do_not_depend_on_the_hash_seed_or_on_insertion_order():
     command = (sys.executable, "-c", f"from {__name__} import large_values; print(large_values())")
     other = subprocess.check_output(command, env=os.environ | {"PYTHONHASHSEED": "4711"}, text=True)

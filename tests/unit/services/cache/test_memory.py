@@ -24,6 +24,7 @@ def used_memory(client: Client) -> int:
     return memory.used
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", FILLERS)
 def test_removing_key_releases_its_accounted_memory(client: Client, kind: str) -> None:
     client("SET", "before", 1)

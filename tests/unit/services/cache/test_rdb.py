@@ -150,6 +150,7 @@ def check_usable(value):
     decode_dump(encode_dump(value))
 
 
+@pytest.mark.slow
 def test_fuzzed_files_and_payloads_are_rejected_or_usable():
     generator, outcomes = random.Random(33), set()
     values = [each.value for each in RdbFile(FILES["redis-8.8"]).records() if isinstance(each, KeyRecord)]

@@ -46,6 +46,7 @@ def repeating_commands(count: int) -> list[tuple[str | int, ...]]:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("small", "large"), list(zip(repeating_commands(5), repeating_commands(100), strict=True)), ids=lambda argv: argv[0]
 )

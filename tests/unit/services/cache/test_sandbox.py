@@ -98,6 +98,7 @@ def test_a_python_exception_aborts_the_script(client: Client, monkeypatch: pytes
         client("EVAL", "error('later')", 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["script", "function", "library"])
 @pytest.mark.parametrize(
     ("change", "probe"),

@@ -111,6 +111,7 @@ def test_script_errors_match_redis(client: Client, script: str, refusal: str) ->
     assert str(refused.value) == f"{refusal} script: {digest}, on @user_script:1."
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "reply"),
     [
@@ -364,6 +365,7 @@ def test_script_writes_trigger_eviction(client: Client) -> None:
     assert client("DBSIZE") < 30
 
 
+@pytest.mark.slow
 def test_script_memory_is_limited(client: Client) -> None:
     with pytest.raises(CommandError, match="memory"):
         client("EVAL", "local s = 'x' while true do s = s .. s end", 0)

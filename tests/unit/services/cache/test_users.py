@@ -8,6 +8,7 @@ from services.cache.reply import CommandError
 from tests.unit.services.cache.client import Client
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rules", "allowed", "refused"),
     [

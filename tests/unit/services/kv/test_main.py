@@ -207,6 +207,7 @@ def client_bytes(text: str) -> list[float]:
     return [float(samples[f"{prefix}{way}_bytes_total"]) for way in ("received", "sent")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", get_args(EngineName))
 async def test_db_size_reflects_deletion_compaction_and_defragmentation(tmp_path: Path, engine: EngineName) -> None:
     admin = f"127.0.0.1:{free_port()}"

@@ -50,6 +50,7 @@ async def value_of(service: LocalLockService, key: bytes) -> bytes:
     return (await service.kv.kv.Range(RangeRequest(key=key))).kvs[0].value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", HOLDS)
 async def test_unrelated_keys_under_prefix_do_not_block_lock(service: LocalLockService, kind: str) -> None:
     """The prefix holds user keys, some resembling queue entries, and locks with longer names."""

@@ -136,6 +136,7 @@ async def test_cancelled_commit_does_not_affect_others(setup: BatchHarness) -> N
     assert all(not isinstance(answer, BaseException) and answer.done for answer in answers[1::2])
 
 
+@pytest.mark.slow
 async def test_largest_plans_can_be_batched(setup: BatchHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client, "ATTEMPT_S_MAX", 30.0)  # avoids retries on a slow machine
     plans = []

@@ -111,6 +111,7 @@ async def test_health_follows_readiness(bare: LocalRegistryService) -> None:
     await channel.close()
 
 
+@pytest.mark.slow
 async def test_stale_data_is_served_while_kv_is_down(
     bare: LocalRegistryService, monkeypatch: pytest.MonkeyPatch
 ) -> None:

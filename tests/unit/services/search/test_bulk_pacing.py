@@ -66,6 +66,7 @@ async def send_bulk(lines):
     return await api.bulk(Call(UNRESTRICTED, Options("parameters", {}), body, lambda: 0.0, 0.0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("action", "source"), [("index", [{}]), ("update", [{"doc": {}}]), ("delete", [])])
 async def test_bulk_yields_while_it_parses_items_and_builds_results(steps, monkeypatch, action, source):
     monkeypatch.setattr(document_api, "_operation", steps.counted("parsing", document_api._operation))

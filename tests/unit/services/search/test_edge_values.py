@@ -77,6 +77,7 @@ async def test_terms_below_min_doc_count_are_not_counted_as_other_terms(load):
     assert response["aggregations"]["a"]["sum_other_doc_count"] == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "limit"), [("integer", 2**31), ("long", 2**63), ("double", 1)])
 async def test_search_after_returns_every_document_once(load, kind, limit):
     index = await load({"type": kind}, [limit - 1, -0.0, None, 0, -limit, None, limit - 1, -limit])

@@ -9,6 +9,8 @@ from runtime.real.search_index import TantivyIndexes
 from runtime.search_index import QueryFailed
 from tests.unit.services.search.local_index import LocalIndex
 
+pytestmark = pytest.mark.slow
+
 FIELDS = {
     "text": {"type": "text"},
     "english": {"type": "text", "analyzer": "english"},
@@ -93,7 +95,6 @@ async def count_matches(index, query):
     return (await index.search({"query": query, "size": 0, "track_total_hits": True}))["hits"]["total"]["value"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("terms", "options", "expected"),
     [

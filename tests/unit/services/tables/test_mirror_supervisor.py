@@ -194,6 +194,7 @@ def test_commands_print_the_install_command_without_the_extra(monkeypatch, optio
         command.run(data_dir="", json=False, **options)
 
 
+@pytest.mark.slow
 def test_the_service_and_the_command_do_not_import_the_extra():
     program = "import sys, services.tables.main, services.tables.operations.views; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()

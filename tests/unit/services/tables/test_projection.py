@@ -132,6 +132,7 @@ def test_comparisons_order_nan_as_duckdb_does(catalog):
     assert query(catalog, "SELECT id FROM db.t WHERE x < 'nan'::double") == [(1,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", [0.1, math.nan])
 def test_partition_values_and_their_deletes_survive_the_drop_of_their_column(catalog, monkeypatch, value):
     spec = PartitionSpec(PartitionField(2, 1000, IdentityTransform(), "x"))

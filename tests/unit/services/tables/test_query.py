@@ -59,6 +59,7 @@ def test_filters_prune_files_and_row_groups(filled, condition, files, row_groups
     assert report.columns == (["id", "name"] if "name" in condition else ["id"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "sql",
     [

@@ -372,6 +372,7 @@ def mutate(document, source):
         del parent[key]
 
 
+@pytest.mark.slow
 async def test_mutated_requests_cause_no_internal_error_and_no_unreadable_file():
     source, statuses = random.Random(1), set()
     tags = {"type": "list", "element-id": 3, "element": "string", "element-required": False}
@@ -433,6 +434,7 @@ def test_every_method_has_a_permission():
     assert set(PERMISSIONS) == {f"{service.name}/{method.name}" for service in services for method in service.methods}
 
 
+@pytest.mark.slow
 def test_the_catalog_imports_no_table_library():
     code = "import sys, services.tables.main; sys.exit(bool({'pyiceberg', 'pyarrow', 'duckdb'} & sys.modules.keys()))"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

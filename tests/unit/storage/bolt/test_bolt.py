@@ -24,6 +24,7 @@ def read(data: bytes) -> dict[bytes, list[tuple[bytes, bytes]]]:
     return {name: list(file.records(name)) for name in file.buckets()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [0, 1, 2, 300, 20_000])
 def test_file_round_trip(count: int) -> None:
     buckets = {b"few": bucket(3), b"key": bucket(count)}

@@ -67,6 +67,7 @@ def test_suite_detects_immediate_page_reuse(monkeypatch: pytest.MonkeyPatch) -> 
     assert suite_fails(BTreeMachine)
 
 
+@pytest.mark.slow
 def test_suite_detects_snapshots_that_pin_no_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     release: Callable[..., None] = SpaceMap.reclaim_through
     monkeypatch.setattr(SpaceMap, "reclaim_through", lambda self, commit: release(self, 1 << 62))

@@ -123,6 +123,7 @@ async def check_last_checkpoint(disk: SimDisk, stored: list[tuple[States, dict[s
         assert await read_all(log) == content[name] + added
 
 
+@pytest.mark.slow
 async def test_power_lost_at_every_operation() -> None:
     counting = SimDisk(random.Random(1))
     await run_workload(counting, [({}, {})])
@@ -141,6 +142,7 @@ async def test_power_lost_at_every_operation() -> None:
     assert lost > counting.operations * 0.9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("site", [site for site in registered_names() if site.startswith("log.")])
 async def test_power_lost_at_every_failpoint(site: str) -> None:
     passes = 0

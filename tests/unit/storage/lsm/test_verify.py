@@ -106,6 +106,7 @@ async def in_bulk(table: TableReader) -> dict[bytes, object]:
     return gather([columns async for columns in table.iter_chunks()])
 
 
+@pytest.mark.slow
 async def test_every_flipped_byte_is_found_named_and_never_returned() -> None:
     whole = encode()
     blocks = await block_ranges(whole)

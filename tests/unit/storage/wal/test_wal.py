@@ -266,6 +266,7 @@ async def test_inline_append_without_space_leaves_no_partial_record() -> None:
         await wal.close()
 
 
+@pytest.mark.slow
 async def test_power_loss_at_every_operation() -> None:
     for seed in range(3):
         lost_at = 1

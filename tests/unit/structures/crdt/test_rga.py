@@ -268,6 +268,7 @@ def test_message_limits_apply_to_reading_and_writing(limit: str, monkeypatch: py
             encode_operations([operation])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_state", [True, False])
 def test_fuzzed_input_is_rejected_or_consistent(is_state: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rga_operations, "CHARACTERS_MAX", 1000)  # Keeps mutated deletion ranges short.

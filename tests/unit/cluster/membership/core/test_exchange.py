@@ -2,6 +2,8 @@
 
 import random
 
+import pytest
+
 from cluster.membership.core import MemberAddress, Status, StreamPurpose, SwimConfig
 from cluster.membership.core.types import Update
 from cluster.membership.core.wire import DigestOffer, DigestsEqual, Gossip, MemberListState, Ping, decode
@@ -123,6 +125,7 @@ def test_reconnects_to_seeds_that_are_not_members() -> None:
     assert address_of("a") not in take_sync_targets(single)
 
 
+@pytest.mark.slow
 def test_cluster_makes_about_one_reconnect_per_interval() -> None:
     cluster = Cluster(SeededRandomness(random.Random(1)))
     config = SwimConfig(sync_ticks=100_000, reconnect_ticks=20)

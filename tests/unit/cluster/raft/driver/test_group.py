@@ -5,6 +5,8 @@ import random
 from collections.abc import AsyncIterator, Container, Iterator, Sequence
 from itertools import pairwise
 
+import pytest
+
 from cluster.raft.core.types import Configuration, EntryKind, HardState, LogEntry, SnapshotMeta
 from cluster.raft.driver import HostOptions
 from cluster.raft.driver.group import APPLY_ENTRIES_MAX
@@ -74,6 +76,7 @@ async def write_log(runtime: Runtime, entries_count: int = ENTRIES, command: byt
     await wal.close()
 
 
+@pytest.mark.slow
 async def test_log_replay_yields_to_event_loop() -> None:
     source = random.Random(1)
     runtime = Runtime(SystemClock(), SeededRandomness(source), SimDisk(source), EventLoopNet())

@@ -105,6 +105,7 @@ def test_ring_gives_each_member_a_different_majority(play: ScenarioRunner) -> No
     play(scenario)
 
 
+@pytest.mark.slow
 def test_swizzled_members_are_clogged_and_unclogged_one_by_one(play: ScenarioRunner) -> None:
     async def scenario(cluster: HostCluster) -> None:
         grown: list[int] = []

@@ -221,6 +221,7 @@ async def test_unimplemented_service(bench: Bench) -> None:
     assert caught.value.code() is grpc.StatusCode.UNIMPLEMENTED
 
 
+@pytest.mark.slow
 async def test_many_concurrent_calls(bench: Bench) -> None:
     responses = await asyncio.gather(
         *[bench.stub.UnaryCall(pb.SimpleRequest(response_size=size)) for size in range(300)]

@@ -320,6 +320,7 @@ async def test_connection_limit_evicts_idle_clients() -> None:
     assert honest.wire.closed
 
 
+@pytest.mark.slow
 async def test_disconnect_frees_connection_memory() -> None:
     """Memory must be freed without the garbage collector, which may never run."""
 

@@ -182,6 +182,7 @@ def low_thresholds(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, name, value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("user", CLIENTS)
 async def test_small_requests_do_not_yield(user: str, monkeypatch: pytest.MonkeyPatch) -> None:
     results = []

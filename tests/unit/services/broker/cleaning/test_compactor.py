@@ -162,6 +162,7 @@ async def filled_replica(*, rounds: int = 1) -> Replica:
     return replica
 
 
+@pytest.mark.slow
 async def test_compaction_survives_power_loss_at_any_point() -> None:
     whole = await filled_replica()
     expected = await whole.records()

@@ -26,6 +26,7 @@ async def create_pair(queues, **settings):
     return await queues.define("source", definition), await queues.create("dead", QueueSettings())
 
 
+@pytest.mark.slow
 def test_large_attributes_are_moved_in_commands_within_the_limit():
     async def test(broker, queues):
         source, dead = await create_pair(queues)

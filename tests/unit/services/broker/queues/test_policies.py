@@ -85,6 +85,7 @@ def test_expired_messages_are_deleted():
     assert (len(queue.live), queue.record.messages, queue.record.groups) == (0, {}, {})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_random_operations_keep_groups_in_order(seed):
     rng, queue = random.Random(seed), new_queue([], deliveries_max=4, ttl_ms=900)

@@ -155,6 +155,7 @@ def relabel(data: bytes, attributes: int) -> bytes:
     return bytes(changed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["delete", "compact"])
 @pytest.mark.parametrize(("key", "value"), [(b"k", None), (bytes(300), bytes(9000))], ids=["short", "long"])
 async def test_every_record_has_at_most_the_headers_that_librdkafka_reads(policy, key, value) -> None:

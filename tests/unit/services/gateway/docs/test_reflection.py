@@ -26,6 +26,7 @@ async def test_several_reflection_requests_on_one_stream() -> None:
         assert await call.read() is grpc.aio.EOF
 
 
+@pytest.mark.slow
 async def test_slow_client_applies_backpressure() -> None:
     question = pb.ServerReflectionRequest(file_containing_symbol="etcdserverpb.KV").SerializeToString()
     sent = (b"\0\0\0\0" + bytes([len(question)]) + question) * 1000

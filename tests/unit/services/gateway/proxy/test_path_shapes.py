@@ -48,6 +48,7 @@ def create_proxy(table: RouteTable[RouteChain]) -> Proxy:
     return proxy
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_decisions_by_shape_match_the_route_table(seed: int) -> None:
     random = Random(seed)

@@ -86,6 +86,7 @@ async def targets_of(reader: asyncio.StreamReader, writer: asyncio.StreamWriter)
         return seen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("body", BODIES)
 async def test_no_request_is_smuggled_upstream(body: bytes) -> None:
     asked, seen = 0, list[bytes]()

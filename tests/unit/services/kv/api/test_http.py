@@ -198,6 +198,7 @@ field_values = st.recursive(
 )
 
 
+@pytest.mark.slow
 def test_arbitrary_body_causes_no_internal_error() -> None:
     """Every request body succeeds or is rejected with 400, and none causes an internal error."""
     with asyncio.Runner() as runner:
@@ -229,6 +230,7 @@ async def read_chunks(response: Response) -> list[bytes]:
     return [bytes(chunk) async for chunk in response.body]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part_bytes", [1, 40, 300, 10_000])
 async def test_a_response_in_parts_has_the_same_text(monkeypatch: pytest.MonkeyPatch, part_bytes: int) -> None:
     keys, missing = in_base64(key=b"k", range_end=b"l"), in_base64(key=b"missing")

@@ -94,6 +94,7 @@ async def test_delete_with_oversized_prev_kvs_deletes_nothing(small: LocalNode) 
     assert (await small.kv.DeleteRange(DeleteRangeRequest(key=LOW, range_end=HIGH))).deleted == 2 * KEYS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fragment", [False, True])
 @pytest.mark.parametrize("resumes", [False, True])
 async def test_large_revision_reaches_watchers(small: LocalNode, fragment: bool, resumes: bool) -> None:

@@ -4,6 +4,8 @@ import itertools
 import random
 from collections.abc import Awaitable, Callable
 
+import pytest
+
 from lab.checkers.check import check_history
 from lab.sim.histories import HistoryCollection
 from runtime.sim import World
@@ -15,6 +17,7 @@ from services.kv.simulation.recording import RecordedClient
 FaultFreeRunner = Callable[[Callable[[KvCluster, MemberChannels], Awaitable[None]]], World]
 
 
+@pytest.mark.slow
 def test_locks_are_exclusive_and_stale_writes_are_fenced(calmly: FaultFreeRunner) -> None:
     histories = HistoryCollection(lambda: 0)
     recorder = histories.new_recorder("locks", "lock")

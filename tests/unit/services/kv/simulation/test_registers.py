@@ -3,6 +3,8 @@ import collections
 import random
 from collections.abc import Awaitable, Callable
 
+import pytest
+
 from lab.checkers.check import check_history
 from lab.sim.histories import HistoryCollection
 from runtime.sim import World
@@ -29,6 +31,7 @@ def test_key_group_is_retired_after_operation_or_loss_limit() -> None:
     assert lossy in groups.all
 
 
+@pytest.mark.slow
 def test_workload_covers_all_operations_and_passes_checker(calmly: FaultFreeRunner) -> None:
     histories = HistoryCollection(lambda: 0)
     recorder = histories.new_recorder("kv", "kv")

@@ -19,7 +19,7 @@ async def _no_faults(cluster: KvCluster) -> None:
 
 
 @pytest.fixture(scope="module")
-def histories() -> HistoryCollection:
+def histories(slow_fixture: None) -> HistoryCollection:
     world = World(5, options=SwarmOptions())
     histories = HistoryCollection(lambda: int(world.virtual_s * 1e9))
 
@@ -30,7 +30,6 @@ def histories() -> HistoryCollection:
     return histories
 
 
-@pytest.mark.slow
 def test_every_checker_runs_and_passes(histories: HistoryCollection) -> None:
     verdicts = {verdict.model: verdict for verdict in histories.check_all()}
     assert set(verdicts) == {"kv", "watch", "list-append", "lock", "lease"}

@@ -61,6 +61,7 @@ def any_request(number: int, draw: random.Random) -> SessionRequest:
     return request
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_each_request_gets_one_response(service: LocalLockService, seed: int) -> None:
     draw = random.Random(seed)

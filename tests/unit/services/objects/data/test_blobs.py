@@ -177,6 +177,7 @@ async def test_hung_drive_does_not_block_reads() -> None:
         assert await harness.read(blob) == content
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["hangs", "is_full", "is_dead"])
 @pytest.mark.parametrize("size", [100, 3 * STRIPE])
 async def test_write_with_failing_drive_survives_any_node_loss(fault: str, size: int) -> None:
@@ -281,6 +282,7 @@ async def test_failed_body_leaves_no_fragments() -> None:
     await until(lambda: not harness.fragment_count() and not harness.budget.held)
 
 
+@pytest.mark.slow
 async def test_memory_is_bounded() -> None:
     harness = BlobHarness(budget_bytes=1 << 18)
     content = random_bytes(40 * STRIPE)

@@ -106,6 +106,7 @@ async def test_each_heartbeat_gets_its_own_result(one: LocalRegistryService) -> 
     assert refused.value.code() is grpc.StatusCode.INVALID_ARGUMENT
 
 
+@pytest.mark.slow
 async def test_4096_heartbeats_in_one_request(one: LocalRegistryService) -> None:
     stub = one.stub()
     await asyncio.gather(*(stub.Register(pb.RegisterRequest(instance=web(f"w{n}"))) for n in range(64)))

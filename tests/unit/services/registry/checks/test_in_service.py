@@ -1,5 +1,7 @@
 """Tests health checks in real registry processes on a kv node, probing real servers."""
 
+import pytest
+
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import LeaseRevokeRequest, RangeRequest
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
 from tests.unit.net.http.scripted_servers import reply_with, serving
@@ -50,6 +52,7 @@ async def test_probe_results_are_visible_on_all_processes(two: LocalRegistryServ
     await until(owns_all)
 
 
+@pytest.mark.slow
 async def test_a_ttl_check_expires_with_its_lease(two: LocalRegistryService) -> None:
     instance = pb.Instance(service="web", address="127.0.0.1", port=1)
     instance.checks.add(ttl=pb.TtlCheck(ttl_ms=3_000))

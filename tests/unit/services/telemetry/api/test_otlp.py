@@ -202,6 +202,7 @@ async def test_grpc_statuses():
         assert (response.status, dict(response.headers)) == (503, {"retry-after": "1"})
 
 
+@pytest.mark.slow
 async def test_fuzzed_requests_are_rejected_or_readable():
     rng, statuses = random.Random(5), set()
     spans = span_request("web", span(1, tags={"a": 1.5, "b": "c"}, events=[{"name": "e"}], links=[{}]), span(1, 2, 1))

@@ -45,6 +45,7 @@ async def convert(translator: PointTranslator, request: bytes) -> object:
     return batch.labels, batch.values.tobytes(), converter.groups
 
 
+@pytest.mark.slow
 async def test_cached_series_equal_computed_ones() -> None:
     rng, shared = random.Random(1), PointTranslator()
     for _ in range(2000):

@@ -123,6 +123,7 @@ async def seal_with_fault(model: Model, step: int, fault: str) -> bool:
     return steps >= step
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["restart", "snapshot", "second leader"])
 async def test_fault_at_every_step_of_sealing_loses_nothing(fault: str) -> None:
     for step in range(1, 100):
@@ -345,6 +346,7 @@ async def test_label_listings_span_several_steps(monkeypatch: pytest.MonkeyPatch
         assert await store.label_names([Matcher("a", "=", "")], 0, NOW_MS) == {"__name__", "b"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bytes_max", [20_000, 8000, 1500])
 async def test_a_large_directory_is_shortened_and_finds_all_series(
     monkeypatch: pytest.MonkeyPatch, bytes_max: int
