@@ -8,12 +8,9 @@ import ssl
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol, TypeAlias, TypedDict, TypeVar, Unpack
+from typing import Protocol, TypeAlias, TypedDict, TypeVar, Unpack
 
 from runtime.disk import Disk
-
-if TYPE_CHECKING:
-    from runtime.search_index import SearchIndexes
 
 JobT = TypeVar("JobT")
 ResultT = TypeVar("ResultT")
@@ -115,5 +112,3 @@ class Runtime:
     """A context manager that calls a function several times per second while the process is busy. The call interrupts
     any code except native code that holds the GIL. In the simulator, work takes no time and no calls are made.
     """
-    search_indexes: "Callable[[], SearchIndexes] | None" = None
-    """Creates the process's full-text indexes. The real implementation requires the `search` extra."""

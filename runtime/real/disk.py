@@ -72,7 +72,7 @@ class RealDisk:
         self.boot_id = boot_id()
 
     async def open(self, path: str, *, create: bool = False, private: bool = False) -> "RealFile":
-        full = self._resolve(path)
+        full = self.resolve(path)
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_EXCL if create else 0)
         descriptor = await _run_blocking(self.writers, os.open, full, flags, 0o600 if private else 0o640)
         if create:
@@ -80,50 +80,50 @@ class RealDisk:
         return RealFile(path, descriptor, self)
 
     def open_blocking(self, path: str) -> "RealFile":
-        descriptor = os.open(self._resolve(path), os.O_RDWR | os.O_CLOEXEC)
+        descriptor = os.open(self.resolve(path), os.O_RDWR | os.O_CLOEXEC)
         return RealFile(path, descriptor, self)
 
     def shared_file_path(self, path: str) -> str:
-        return self._resolve(path)
+        return self.resolve(path)
 
     def open_other_process_file(self, address: str) -> "RealFile":
         descriptor = os.open(address, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK)
         return RealFile(address, descriptor, self)
 
     async def read(self, path: str) -> bytes:
-        return await _run_blocking(self.readers, _read_all, self._resolve(path))
+        return await _run_blocking(self.readers, _read_all, self.resolve(path))
 
     async def exists(self, path: str) -> bool:
-        return await _run_blocking(self.readers, os.path.exists, self._resolve(path))
+        return await _run_blocking(self.readers, os.path.exists, self.resolve(path))
 
     async def list(self, directory: str) -> list[str]:
-        return sorted(await _run_blocking(self.readers, os.listdir, self._resolve(directory)))
+        return sorted(await _run_blocking(self.readers, os.listdir, self.resolve(directory)))
 
     async def make_directory(self, path: str) -> None:
-        await _run_blocking(self.writers, os.makedirs, self._resolve(path), 0o750, True)
+        await _run_blocking(self.writers, os.makedirs, self.resolve(path), 0o750, True)
 
     async def rename(self, source: str, target: str) -> None:
-        await _run_blocking(self.writers, os.replace, self._resolve(source), self._resolve(target))
+        await _run_blocking(self.writers, os.replace, self.resolve(source), self.resolve(target))
 
     async def link(self, source: str, target: str) -> None:
-        await _run_blocking(self.writers, os.link, self._resolve(source), self._resolve(target))
+        await _run_blocking(self.writers, os.link, self.resolve(source), self.resolve(target))
 
     async def remove(self, path: str) -> None:
-        await _run_blocking(self.writers, self._remover.remove, self._resolve(path))
+        await _run_blocking(self.writers, self._remover.remove, self.resolve(path))
 
     async def sync_directory(self, path: str) -> None:
-        await _run_blocking(self.writers, _sync_directory, self._resolve(path))
+        await _run_blocking(self.writers, _sync_directory, self.resolve(path))
 
     async def free_bytes(self, directory: str) -> int:
-        status = await _run_blocking(self.readers, os.statvfs, self._resolve(directory))
+        status = await _run_blocking(self.readers, os.statvfs, self.resolve(directory))
         return max(0, int(min(status.f_bavail * status.f_frsize, self.quota.remaining_bytes())))
 
     async def total_bytes(self, directory: str) -> int:
-        status = await _run_blocking(self.readers, os.statvfs, self._resolve(directory))
+        status = await _run_blocking(self.readers, os.statvfs, self.resolve(directory))
         return status.f_blocks * status.f_frsize
 
     async def is_mounted(self, directory: str) -> bool:
-        status = await _run_blocking(self.readers, os.stat, self._resolve(directory))
+        status = await _run_blocking(self.readers, os.stat, self.resolve(directory))
         return status.st_dev != (await _run_blocking(self.readers, os.stat, self.root)).st_dev
 
     def pending_writeback_bytes(self) -> int:
@@ -132,7 +132,7 @@ class RealDisk:
     async def lock(self, path: str) -> None:
         """Locks a file with flock, creating it if necessary, and writes the process id to it. Raises DirectoryInUse."""
         if path not in self._locks:
-            self._locks[path] = await _run_blocking(self.readers, _lock_file, self._resolve(path))
+            self._locks[path] = await _run_blocking(self.readers, _lock_file, self.resolve(path))
 
     def close(self) -> None:
         """Releases the locks and lets the threads exit when they finish. Process exit has the same effect."""
@@ -143,7 +143,7 @@ class RealDisk:
         self.writers.shutdown(wait=False)
         self.write_behind.close()
 
-    def _resolve(self, path: str) -> str:
+    def resolve(self, path: str) -> str:
         """Returns the absolute path. Raises PermissionError for a path that could escape the root.
 
         The check is lexical only, because an operator may use a symbolic link to put part of the tree on another drive.

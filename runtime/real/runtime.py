@@ -2,7 +2,6 @@
 
 import random
 import time
-from typing import TYPE_CHECKING
 
 from runtime.real.busy_timer import notify_while_busy
 from runtime.real.cut_links import PartitionableNet
@@ -10,9 +9,6 @@ from runtime.real.disk import RealDisk
 from runtime.real.net import EventLoopNet
 from runtime.real.worker import ProcessWorker
 from runtime.runtime import Runtime
-
-if TYPE_CHECKING:
-    from runtime.search_index import SearchIndexes
 
 
 class SystemClock:
@@ -43,11 +39,4 @@ def real_runtime(data_dir: str, cut_links_file: str = "", room_file: str = "") -
     """
     disk = RealDisk(data_dir, room_file)
     net = PartitionableNet(EventLoopNet(), cut_links_file) if cut_links_file else EventLoopNet()
-
-    def search_indexes() -> "SearchIndexes":
-        from runtime.real.search_index import TantivyIndexes  # tantivy is optional
-
-        return TantivyIndexes(disk._resolve)
-
-    worker = ProcessWorker(disk.root)
-    return Runtime(SystemClock(), SystemRandomness(), disk, net, worker, notify_while_busy, search_indexes)
+    return Runtime(SystemClock(), SystemRandomness(), disk, net, ProcessWorker(disk.root), notify_while_busy)

@@ -29,7 +29,6 @@ from runtime.sim.heap import isolated_heap
 from runtime.sim.incarnation import Incarnation, NetworkHost, SimTask
 from runtime.sim.loop import SimLoop
 from runtime.sim.net import SimNet
-from runtime.sim.search_index import SimulatedIndexes
 from runtime.sim.swarm import SwarmOptions
 from runtime.sim.trace import Trace
 
@@ -115,7 +114,6 @@ class SimHost(NetworkHost):
             random=SeededRandomness(self.world.random_stream("user", process.name)),
             disk=self.disk,
             net=EventLoopNet(),
-            search_indexes=lambda: SimulatedIndexes(self.disk),
         )
         self._net.resume_unblocked_pipes()
         task = self._loop.create_task(

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 
-from runtime.search_index import Entry
+from services.search.engine.interface import Entry
 from services.search.mapping.documents import Document, index_entries, may_expand
 from services.search.mapping.mapping import Mapping
 from services.search.records import Change

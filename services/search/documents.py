@@ -18,9 +18,9 @@ from cluster.replica.batching import split_batches
 from cluster.replica.shards import FixedShards
 from cluster.replica.state import QUERY_TIMEOUT_S
 from runtime import Randomness
-from runtime.search_index import IndexBusy, QueryFailed, SearchIndexes
 from services.search.catalog import Catalog, Index, choose_shard, index_not_found
 from services.search.catalog_store import ATTEMPTS_MAX, CatalogStore
+from services.search.engine.interface import IndexBusy, QueryFailed, SearchIndexes
 from services.search.errors import QUERY_SHARD, SearchError
 from services.search.feeder import Feeder
 from services.search.mapping.documents import UnmappedFields, validate_document

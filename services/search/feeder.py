@@ -18,11 +18,11 @@ from cluster.replica.shards import FixedShards, Shard
 from cluster.service.free_space import FreeSpaceMonitor
 from runtime import Runtime
 from runtime.failpoints import failpoint, register
-from runtime.search_index import RebuildRequired, SearchIndex, SearchIndexes, Snapshot
 from runtime.tasks import wait_for_event
 from services.search.batch import ChangeBatch
 from services.search.catalog import Index
 from services.search.catalog_store import CatalogStore
+from services.search.engine.interface import RebuildRequired, SearchIndex, SearchIndexes, Snapshot
 from services.search.local_shard import DIRECTORY, LocalShard
 from services.search.metrics import SearchMetrics
 from services.search.records import Change, DropShard, Header, PurgeTombstones, Records, group_of

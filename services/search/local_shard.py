@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
 
-from runtime.search_index import SearchIndex, Snapshot
+from services.search.engine.interface import SearchIndex, Snapshot
 
 DIRECTORY = "indexes"
 

@@ -10,6 +10,8 @@ from cluster.service import Process
 from cluster.service.sharded import ShardedService
 from net.http import HttpLimits
 from net.http.server import with_local_host_check
+from runtime import Disk
+from runtime.real import RealDisk
 from runtime.tasks import TaskScope
 from services.search.api.admin import AdminApi
 from services.search.api.documents import DocumentApi
@@ -20,6 +22,9 @@ from services.search.catalog import Catalog, Index
 from services.search.catalog_store import CatalogStore
 from services.search.config import SearchConfig
 from services.search.documents import DocumentStore
+from services.search.engine.interface import SearchIndexes
+from services.search.engine.real.index import TantivyIndexes
+from services.search.engine.simulated import SimulatedIndexes
 from services.search.feeder import Feeder
 from services.search.metrics import SearchMetrics
 from services.search.permissions import PERMISSIONS
@@ -41,6 +46,11 @@ ENGINE_BUDGET = LsmOptions(
 )
 
 
+def create_indexes(disk: Disk) -> SearchIndexes:
+    """Returns tantivy's indexes on a real disk. tantivy opens its own files, so any other disk gets simulated ones."""
+    return TantivyIndexes(disk.resolve) if isinstance(disk, RealDisk) else SimulatedIndexes(disk)
+
+
 class SearchService(ShardedService[SearchConfig]):
     """The service that stores documents and searches them."""
 
@@ -49,8 +59,7 @@ class SearchService(ShardedService[SearchConfig]):
 
     def __init__(self, process: Process, config: SearchConfig) -> None:
         super().__init__(process, config, ENGINE_BUDGET)
-        assert process.runtime.search_indexes is not None
-        self._indexes = process.runtime.search_indexes()
+        self._indexes = create_indexes(process.disk)
         self._metrics = SearchMetrics(process.metrics)
         self.rest = RestApi(process, self._metrics)
         http = with_local_host_check(self.rest, config.search.listen), HTTP_LIMITS

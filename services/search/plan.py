@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from runtime.search_query import Query
+from services.search.engine.query import Query
 
 SCORE = "_score"
 

@@ -18,11 +18,11 @@ from msgspec.structs import replace
 
 from cluster.service.members import ClusterIdentity
 from runtime import Runtime
-from runtime.search_index import Address, QueryFailed, SearchIndexes, Snapshot
 from services.search.aggregations.reduction import prefer_mapped
 from services.search.catalog import Index, Target, index_not_found
 from services.search.catalog_store import CatalogStore
 from services.search.documents import FAILURES, DocumentStore, to_search_error
+from services.search.engine.interface import Address, QueryFailed, SearchIndexes, Snapshot
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.execution.search import ShardSearch, advance_scroll, merge_results
 from services.search.feeder import Feeder

@@ -6,9 +6,9 @@ import random
 from unittest.mock import patch
 from urllib.parse import quote
 
-from runtime.sim.search_index import SimulatedIndexes
 from services.search import feeder
 from services.search.api import rest, searches
+from services.search.engine.simulated import SimulatedIndexes
 from services.search.permissions import Caller
 from tests.sim.test_search_requests import run_client, run_with_disk
 

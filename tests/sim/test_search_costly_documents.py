@@ -11,10 +11,10 @@ from lab.sim.cluster import SimCluster
 from lab.sim.scenario_config import poll_until
 from net.http import parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
-from runtime.search_query import All
 from runtime.sim import SwarmOptions, run
-from runtime.sim.search_index import SimulatedIndex
 from services.search import feeder
+from services.search.engine.query import All
+from services.search.engine.simulated import SimulatedIndex
 from services.search.local_shard import DIRECTORY
 
 DOCUMENTS = 12

@@ -13,8 +13,8 @@ from lab.sim.scenario_config import poll_until
 from net.http import parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime.sim import SwarmOptions, run
-from runtime.sim.search_index import SimulatedIndex, SimulatedIndexes
 from services.search import batch, feeder
+from services.search.engine.simulated import SimulatedIndex, SimulatedIndexes
 from services.search.records import group_of
 
 

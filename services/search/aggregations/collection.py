@@ -12,10 +12,10 @@ from itertools import islice, pairwise
 from operator import itemgetter
 from typing import Any
 
-from runtime import search_query as q
-from runtime.search_index import Snapshot
 from services.search.aggregations.compiler import STATISTICS
 from services.search.aggregations.intervals import BUCKETS_MAX, Intervals, too_many_buckets
+from services.search.engine import query as q
+from services.search.engine.interface import Snapshot
 from services.search.execution.hits import fetch_hits
 from services.search.execution.ranking import rank
 from services.search.mapping.fields import MARKS

@@ -5,8 +5,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from runtime import search_query as q
 from services.search.aggregations.intervals import BUCKETS_MAX
+from services.search.engine import query as q
 from services.search.errors import ILLEGAL_ARGUMENT, PARSING, SearchError, unsupported
 from services.search.mapping import dates
 from services.search.mapping.fields import NODE, ROOT, Field

@@ -4,7 +4,7 @@ import html
 from collections.abc import Iterator
 from typing import Any
 
-from runtime import search_query as q
+from services.search.engine import query as q
 from services.search.mapping.documents import values_at
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.tokenizers import Token

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from runtime.search_index import Snapshot
+from services.search.engine.interface import Snapshot
 from services.search.execution.highlighting import highlight
 from services.search.execution.ranking import BY_SCORE, Ranked, sort_items
 from services.search.execution.source_filter import SourceFilter

@@ -5,8 +5,8 @@ from typing import Any, TypeVar
 
 from msgspec import Struct
 
-from runtime import search_query as q
-from runtime.search_index import COUNT_ALL, COUNT_NONE, Address, Snapshot
+from services.search.engine import query as q
+from services.search.engine.interface import COUNT_ALL, COUNT_NONE, Address, Snapshot
 from services.search.mapping.documents import decode_stored
 from services.search.mapping.fields import MARKS, NODE
 from services.search.plan import SCORE, Page, SortKey

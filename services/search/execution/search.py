@@ -3,11 +3,11 @@
 from math import inf
 from typing import Any
 
-from runtime import search_query as q
-from runtime.search_index import COUNT_NONE, Snapshot
 from services.search.aggregations.collection import Collector, selects_most_frequent
 from services.search.aggregations.compiler import STATISTICS
 from services.search.aggregations.reduction import Reducer
+from services.search.engine import query as q
+from services.search.engine.interface import COUNT_NONE, Snapshot
 from services.search.execution.hits import fetch_hits, merge_hits, merged_order, new_hits_size
 from services.search.execution.ranking import Ranked, rank
 from services.search.mapping.mapping import Mapping

@@ -6,7 +6,7 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from runtime.search_index import lowercase
+from services.search.engine.interface import lowercase
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.token_filters import LANGUAGES, Synonyms, TokenFilter, build_filter
 from services.search.mapping.tokenizers import Token, Tokenizer, build_tokenizer, native_standard, strip_html

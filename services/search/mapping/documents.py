@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from runtime.search_index import Entry
+from services.search.engine.interface import Entry
 from services.search.errors import ILLEGAL_ARGUMENT, MAPPER_PARSING, SearchError
 from services.search.mapping.analysis import POSITION_GAP, Analyzer
 from services.search.mapping.dates import parse_date

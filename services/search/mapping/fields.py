@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from decimal import Decimal, InvalidOperation
 from typing import Any
 
-from runtime.search_query import Value
+from services.search.engine.query import Value
 from services.search.errors import MAPPER_PARSING, unsupported
 from services.search.mapping.analysis import Analysis, Analyzer
 from services.search.mapping.dates import DEFAULT_FORMAT, check_format, format_date, parse_date

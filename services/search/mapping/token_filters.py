@@ -7,7 +7,7 @@ from typing import TypeAlias
 
 import tantivy
 
-from runtime.search_index import lowercase
+from services.search.engine.interface import lowercase
 from services.search.errors import unsupported
 from services.search.mapping.tokenizers import Token, Tokenizer, gram_lengths, gram_spans
 from services.search.options import Options

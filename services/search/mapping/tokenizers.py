@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeAlias
 
 import tantivy
 
-from runtime.search_index import WORD_PATTERN
+from services.search.engine.interface import WORD_PATTERN
 from services.search.errors import unsupported
 from services.search.options import Options
 

@@ -3,7 +3,7 @@
 The constants were fitted to the resident size of tantivy 0.27 with Latin, Cyrillic and CJK terms.
 """
 
-from runtime import search_query as q
+from services.search.engine import query as q
 
 AUTOMATA_BYTES_MAX = 512 << 20
 """The limit for one request on one shard. A node runs two searches at a time."""

@@ -1,10 +1,10 @@
-"""Compiles the query DSL to the query tree of `runtime.search_query`."""
+"""Compiles the query DSL to the query tree of `services.search.engine.query`."""
 
 from typing import Any
 
 from msgspec.structs import replace
 
-from runtime import search_query as q
+from services.search.engine import query as q
 from services.search.errors import PARSING, QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.fields import MARKS, NESTED_MARK, NODE, PARENT, ROOT, Field
 from services.search.mapping.mapping import Mapping

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import msgspec
 from msgspec.structs import replace
 
-from runtime import search_query as q
+from services.search.engine import query as q
 
 ANY_FIELD = ""
 Leaf = q.Term | q.Terms | q.Wildcard | q.Fuzzy | q.Phrase

@@ -10,7 +10,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from runtime import search_query as q
+from services.search.engine import query as q
 from services.search.errors import PARSING, QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.analysis import Analyzer
 from services.search.mapping.dates import check_format, parse_date_math, time_zone

@@ -3,7 +3,7 @@
 from functools import cache
 from typing import Any
 
-from runtime.search_query import NOTHING, Query
+from services.search.engine.query import NOTHING, Query
 from services.search.errors import ILLEGAL_ARGUMENT, QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.fields import NODE, Field
 from services.search.mapping.mapping import Mapping

@@ -7,7 +7,7 @@ from typing import Any, TypeAlias
 
 from msgspec.structs import replace
 
-from runtime import search_query as q
+from services.search.engine import query as q
 from services.search.errors import QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.fields import Field
 from services.search.options import Options

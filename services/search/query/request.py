@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from runtime import search_query as q
 from services.search.aggregations.compiler import AggregationCompiler
+from services.search.engine import query as q
 from services.search.mapping.mapping import Mapping
 from services.search.options import Options
 from services.search.plan import Plan

@@ -4,7 +4,7 @@ A search ignores an option that belongs to another query type, or that limits th
 additional hits, which a write would destroy.
 """
 
-from runtime.search_query import DEFAULT_EXPANSIONS
+from services.search.engine.query import DEFAULT_EXPANSIONS
 from services.search.errors import PARSING, unsupported
 from services.search.options import Options
 

@@ -25,9 +25,9 @@ from lab.sim.scenario_config import (
 )
 from runtime import Runtime
 from runtime.sim import SimLimits, World
-from runtime.sim.search_index import SimulatedIndexes
 from services.search import feeder
 from services.search.catalog import Catalog
+from services.search.engine.simulated import SimulatedIndexes
 from services.search.local_shard import LocalShard
 from services.search.main import FIRST_DOCUMENT_GROUP
 from services.search.records import group_of, shard_key

@@ -15,7 +15,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-from runtime.real.search_index import TantivyIndexes
+from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
 from tests.unit.services.search.generator import Generator
 from tests.unit.services.search.local_index import LocalIndex

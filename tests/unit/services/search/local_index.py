@@ -4,7 +4,7 @@ from typing import Any
 
 import msgspec
 
-from runtime.search_index import SearchIndex, SearchIndexes
+from services.search.engine.interface import SearchIndex, SearchIndexes
 from services.search.execution.search import ShardSearch, merge_results
 from services.search.mapping.documents import Document, index_entries, validate_document
 from services.search.mapping.mapping import Mapping

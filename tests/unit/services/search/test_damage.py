@@ -5,10 +5,10 @@ import shutil
 
 import pytest
 
-from runtime.real import search_index
-from runtime.real.search_index import TantivyIndexes
-from runtime.search_index import Entry
-from runtime.search_query import All, Term
+from services.search.engine.interface import Entry
+from services.search.engine.query import All, Term
+from services.search.engine.real import index as search_index
+from services.search.engine.real.index import TantivyIndexes
 
 
 @pytest.fixture

@@ -2,7 +2,7 @@
 
 import pytest
 
-from runtime.real.search_index import TantivyIndexes
+from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
 from services.search.mapping.analyze_api import analyze
 from services.search.mapping.documents import validate_document

@@ -8,10 +8,10 @@ import pytest
 from msgspec.json import encode
 
 from runtime.real import RealDisk
-from runtime.real.search_index import TantivyIndexes
-from runtime.search_index import Entry, QueryFailed, RebuildRequired
-from runtime.search_query import All, Terms
-from runtime.sim.search_index import SimulatedIndexes
+from services.search.engine.interface import Entry, QueryFailed, RebuildRequired
+from services.search.engine.query import All, Terms
+from services.search.engine.real.index import TantivyIndexes
+from services.search.engine.simulated import SimulatedIndexes
 from services.search.errors import SearchError
 from services.search.execution.search import ShardSearch, advance_scroll, merge_results
 from services.search.mapping.analyze_api import analyze

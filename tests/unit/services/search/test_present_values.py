@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from runtime.real.search_index import TantivyIndexes
+from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
 from services.search.mapping.mapping import Mapping
 from tests.unit.services.search.local_index import LocalIndex

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from runtime.real import search_index
-from runtime.real.search_index import TantivyIndexes
-from runtime.real.search_snapshot import TantivySnapshot
+from services.search.engine.real import index as search_index
+from services.search.engine.real.index import TantivyIndexes
+from services.search.engine.real.snapshot import TantivySnapshot
 from tests.unit.services.search.generator import Generator
 from tests.unit.services.search.local_index import LocalIndex
 

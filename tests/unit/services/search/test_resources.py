@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from runtime.real.search_index import SEARCH_THREADS, TantivyIndexes
-from runtime.real.search_merges import has_merge, mergeable_bytes
-from runtime.search_index import Entry
-from runtime.search_query import Term
+from services.search.engine.interface import Entry
+from services.search.engine.query import Term
+from services.search.engine.real.index import SEARCH_THREADS, TantivyIndexes
+from services.search.engine.real.merges import has_merge, mergeable_bytes
 from tests.waiting import until
 
 

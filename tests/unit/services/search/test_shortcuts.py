@@ -7,10 +7,11 @@ from random import Random
 import pytest
 from msgspec.json import encode
 
-from runtime import search_query as q
-from runtime.real import search_index, search_words
-from runtime.real.search_index import TantivyIndexes
-from runtime.search_index import Entry, lowercase
+from services.search.engine import query as q
+from services.search.engine.interface import Entry, lowercase
+from services.search.engine.real import index as search_index
+from services.search.engine.real import words as search_words
+from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
 from services.search.execution.search import ShardSearch
 from services.search.mapping import fields

@@ -4,9 +4,10 @@ from contextlib import closing
 
 import pytest
 
-from runtime.real import search_joins, search_snapshot
-from runtime.real.search_index import TantivyIndexes
-from runtime.search_index import QueryFailed
+from services.search.engine.interface import QueryFailed
+from services.search.engine.real import joins as search_joins
+from services.search.engine.real import snapshot as search_snapshot
+from services.search.engine.real.index import TantivyIndexes
 from tests.unit.services.search.local_index import LocalIndex
 
 pytestmark = pytest.mark.slow

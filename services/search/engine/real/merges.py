@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from math import inf
 
-from runtime.real.search_checksums import read_metadata
+from services.search.engine.real.checksums import read_metadata
 
 MERGED_SEGMENTS_MIN = 8
 SMALL_SEGMENT_DOCUMENTS = 10_000

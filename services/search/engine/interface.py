@@ -5,7 +5,7 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
-from runtime.search_query import Query, Value
+from services.search.engine.query import Query, Value
 
 ResultT = TypeVar("ResultT")
 Address: TypeAlias = Any

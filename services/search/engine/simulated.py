@@ -8,9 +8,9 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from runtime import search_query as q
 from runtime.disk import Disk
-from runtime.search_index import COUNT_ALL, Address, Change, Entry, Snapshot
+from services.search.engine import query as q
+from services.search.engine.interface import COUNT_ALL, Address, Change, Entry, Snapshot
 
 ResultT = TypeVar("ResultT")
 _Contents = tuple[int, dict[str, list[Entry]]]

@@ -23,11 +23,17 @@ import msgspec
 import tantivy
 
 from runtime.memory import release_free_memory
-from runtime.real.search_checksums import Summary, has_intact_segments, read_metadata, verify_index, verify_metadata
-from runtime.real.search_merges import has_merge, merge_bytes_max
-from runtime.real.search_snapshot import TantivySnapshot
-from runtime.real.search_words import separate_words
-from runtime.search_index import Change, Entry, IndexBusy, QueryFailed, RebuildRequired, Snapshot
+from services.search.engine.interface import Change, Entry, IndexBusy, QueryFailed, RebuildRequired, Snapshot
+from services.search.engine.real.checksums import (
+    Summary,
+    has_intact_segments,
+    read_metadata,
+    verify_index,
+    verify_metadata,
+)
+from services.search.engine.real.merges import has_merge, merge_bytes_max
+from services.search.engine.real.snapshot import TantivySnapshot
+from services.search.engine.real.words import separate_words
 
 ResultT = TypeVar("ResultT")
 

@@ -13,9 +13,9 @@ from msgspec.structs import replace
 from tantivy import FieldType, Occur, Order
 from tantivy import Query as Native
 
-from runtime import search_query as q
-from runtime.real.search_joins import limit_scores
-from runtime.search_index import COUNT_ALL, Address, QueryFailed
+from services.search.engine import query as q
+from services.search.engine.interface import COUNT_ALL, Address, QueryFailed
+from services.search.engine.real.joins import limit_scores
 
 BM25_SCALE = 2.200000047683716  # 2.2 as a 32-bit float, so that a constant score of 1 stays exact
 """tantivy multiplies BM25 scores by k1 + 1 and Lucene does not. Constant scores are scaled up, and results down."""

@@ -2,7 +2,7 @@
 
 from math import floor, log
 
-from runtime import search_query as q
+from services.search.engine import query as q
 
 CLAUSE_BYTES = 3072
 """The memory of a clause. One with several keys also has a bit for each document."""

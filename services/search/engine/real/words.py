@@ -11,7 +11,7 @@ from functools import lru_cache
 
 import tantivy
 
-from runtime.search_index import WORD_PATTERN, lowercase
+from services.search.engine.interface import WORD_PATTERN, lowercase
 
 WINDOW_CHARACTERS = 16_384
 """The most text that one call of the tokenizer receives, because it holds the GIL. A longer word is split."""

@@ -1,18 +1,18 @@
 """The simulated full-text index."""
 
 from runtime import Runtime
-from runtime.search_index import Entry
-from runtime.search_query import All, Term
 from runtime.sim.swarm import SwarmOptions
 from runtime.sim.world import World
+from services.search.engine.interface import Entry
+from services.search.engine.query import All, Term
+from services.search.main import create_indexes
 
 
 def test_reopened_index_has_only_committed_changes() -> None:
     seen = []
 
     async def main(runtime: Runtime) -> None:
-        assert runtime.search_indexes is not None
-        indexes = runtime.search_indexes()
+        indexes = create_indexes(runtime.disk)
         index = await indexes.open("search/0")
         await index.write(lambda: [("a", [Entry({"t:body": ["Red fox"]}, b"a")]), ("b", [Entry({}, b"b")])])
         await index.commit(2)
