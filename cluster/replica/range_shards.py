@@ -178,16 +178,6 @@ class RangeShards(ShardSet[RangeStateT]):
         machine.load.record(key)
         return machine.state
 
-    async def propose_to(self, shard: Shard[RangeStateT], command: Command[RangeStateT, ResultT]) -> ResultT:
-        """Applies a command in one shard, whatever its range is by then. The command must check `state.descriptor`."""
-        result = await shard.replica.propose(shard.machine.codec.encode(command), timeout_s=PROPOSE_TIMEOUT_S)
-        return cast("ResultT", result_or_raise(result))
-
-    async def query_shard(self, shard: Shard[RangeStateT], query: Query[RangeStateT, ResultT]) -> ResultT:
-        """Runs a linearizable query in one shard, whatever its range is by then."""
-        await shard.replica.read_barrier(timeout_s=QUERY_TIMEOUT_S)
-        return await shard.machine.run_query(query)
-
     async def _wait_for_shard(self, key: bytes) -> Shard[RangeStateT]:
         while (shard := self.by_group.get(self.group_for(key))) is None:
             if not await wait_for_event(self._changed, QUERY_TIMEOUT_S):

@@ -2,12 +2,13 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
-from typing import Any, Generic, TypeAlias, cast
+from typing import Any, Generic, Self, TypeAlias, cast
 
 from cluster.jobs import run_job
 from cluster.raft.driver.startup import GroupOrigin
+from cluster.replica.commands import Command, Query, ResultT
 from cluster.replica.engine_directory import EngineDirectory
 from cluster.replica.host import ReplicaHost
 from cluster.replica.interface import DurableState
@@ -34,26 +35,26 @@ IDLE_LOG_BYTES_MAX = 2 << 20
 """The size of an idle shard's log from which freeing it is worth a flush of the memtable."""
 
 
-@dataclass(frozen=True, eq=False)
-class Shard(Generic[RecordStateT]):
-    """This process's replica of one shard."""
+class Shard(StateReplica[RecordStateT]):
+    """This process's replica of one shard on disk. Fixed shards and range shards are addressed alike through it."""
 
-    group: int
     replica: Replica[object]
+    machine: RecordStateMachine[RecordStateT]
+    group: int
     disk: RecordDisk[RecordStateT]
 
-    @property
-    def machine(self) -> RecordStateMachine[RecordStateT]:
-        return self.disk.machine
-
-    @property
-    def state(self) -> RecordStateT:
-        """The local state, which may be stale. A snapshot or a split replaces it, so do not keep it across an await."""
-        return self.disk.machine.state
+    def __new__(cls, group: int, replica: Replica[object], disk: RecordDisk[RecordStateT]) -> Self:
+        shard = tuple.__new__(cls, (replica, disk.machine))
+        shard.group = group
+        shard.disk = disk
+        return shard
 
     @property
     def engine(self) -> LsmEngine:
         return cast("LsmEngine", self.disk.throttled.engine)
+
+
+ShardWork: TypeAlias = Callable[[Shard[RecordStateT]], Coroutine[object, None, None]]
 
 
 class ShardStore:
@@ -136,7 +137,7 @@ class ShardStore:
 
 
 class ShardSet(Generic[RecordStateT]):
-    """The shards of one state, with leader balancing and leader-only tasks."""
+    """The shards of one state. Subclasses add `propose` and `query`, which differ only in how they select a shard."""
 
     def __init__(self, store: ShardStore, members: Callable[[], Sequence[int]]) -> None:
         """Creates an empty set. `members` returns the IDs of the members that have replicas, in ascending order."""
@@ -159,22 +160,26 @@ class ShardSet(Generic[RecordStateT]):
             for number, shard in enumerate(self.shards)
         ]
 
-    async def run_on_leaders(
-        self, work: Callable[[Shard[RecordStateT]], Coroutine[object, None, None]], job: str = "leader tasks"
-    ) -> None:
-        """Runs `work(shard)` while this member leads the shard, for all current and future shards.
-
-        The task starts once per term, and is cancelled when the member loses leadership. A deposed leader may notice
-        that late, so commands must tolerate two such tasks. It is a background job named `job`.
-        """
+    async def run_on_shards(self, work: ShardWork[RecordStateT]) -> None:
+        """Runs `work(shard)` as a task for each current and future shard, until it is cancelled."""
         started: set[int] = set()
-        async with TaskScope("leader tasks") as scope:
+        async with TaskScope("shard tasks") as scope:
             while True:
                 for shard in self.shards:
                     if shard.group not in started:
                         started.add(shard.group)
-                        scope.spawn(_run_while_leader(shard, work, job), name=str(shard.group))
+                        scope.spawn(work(shard), name=str(shard.group))
                 await self._changed.wait()
+
+    async def run_on_leaders(self, work: ShardWork[RecordStateT], job: str = "leader tasks") -> None:
+        """Runs `work(shard)` for each current and future shard while this member leads it; see `run_while_leader`."""
+        await self.run_on_shards(lambda each: each.run_while_leader(partial(work, each), job, f"group {each.group}"))
+
+    async def propose_to(self, shard: Shard[RecordStateT], command: Command[RecordStateT, ResultT]) -> ResultT:
+        return await shard.propose(command)  # The form in earlier releases.
+
+    async def query_shard(self, shard: Shard[RecordStateT], query: Query[RecordStateT, ResultT]) -> ResultT:
+        return await shard.query(query)  # The form in earlier releases.
 
     async def release_idle_memory(self) -> None:
         """Frees the memtables and the log entries that a burst of writes has left. Call it when the node is idle."""
@@ -203,31 +208,7 @@ class ShardSet(Generic[RecordStateT]):
         self._changed = asyncio.Event()
 
 
-class FixedShards(ShardSet[RecordStateT]):
+class FixedShards(ShardSet[RecordStateT], LocalReplicatedState[RecordStateT]):
     """A fixed number of shards, as a `ReplicatedState`. The `shard` method of a command or query selects its shard."""
 
-    def __init__(
-        self, store: ShardStore, members: Callable[[], Sequence[int]], shards: Sequence[Shard[RecordStateT]]
-    ) -> None:
-        super().__init__(store, members)
-        self.shards += shards
-        self.replicas = [StateReplica(shard.replica, shard.machine) for shard in shards]
-        state = LocalReplicatedState(self.replicas)
-        self.propose = state.propose
-        self.query = state.query
-
-
-async def _run_while_leader(
-    shard: Shard[RecordStateT], work: Callable[[Shard[RecordStateT]], Coroutine[object, None, None]], job: str
-) -> None:
-    changed = asyncio.Event()
-    shard.replica.on_leadership(lambda _: changed.set())
-    while True:
-        leadership = shard.replica.leadership
-        async with TaskScope("leader") as scope:
-            if leadership.is_self:
-                scope.spawn(run_job(job, partial(work, shard), f"group {shard.group}"), name=str(shard.group))
-            while shard.replica.leadership == leadership:
-                await changed.wait()
-                changed.clear()
-            scope.cancel()
+    shards: list[Shard[RecordStateT]]

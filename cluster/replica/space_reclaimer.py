@@ -8,66 +8,63 @@ import asyncio
 import logging
 from collections.abc import Callable
 from math import inf
-from typing import Generic, cast
 
-from cluster.replica.record_disk import RecordDisk
 from cluster.replica.record_machine import RecordStateT
+from cluster.replica.shards import Shard, ShardSet
 from runtime import Disk
 from runtime.timers import aligned_delay_s
-from storage.lsm.engine import LsmEngine
 
 CHECK_INTERVAL_S = 5.0
 REMAINING_SHARE_MAX = 0.9
-"""The fraction of its last size to which a store must shrink to be compacted again on a full disk."""
+"""The fraction of its last size to which a shard must shrink to be compacted again on a full disk."""
 FREE_SPACE_FACTOR = 1.5
 """The free space that a compaction requires, as a multiple of the size of the live records that it copies."""
 
 _log = logging.getLogger(__name__)
 
 
-class SpaceReclaimer(Generic[RecordStateT]):
-    """Reclaims the disk space of deleted records by forcing compactions of one local store."""
+class SpaceReclaimer:
+    """Forces compactions of a process's shards, one at a time, because each may need most of the free space."""
 
-    def __init__(
-        self,
-        store: RecordDisk[RecordStateT],
-        live_bytes: Callable[[RecordStateT], int],
-        disk: Disk,
-        is_full: Callable[[], bool],
-        lock: asyncio.Lock,
-        is_due: Callable[[], bool] = lambda: False,
-    ) -> None:
-        """Creates a reclaimer. `live_bytes` estimates the size of the undeleted records. All stores on a disk share
-        `lock`, because a compaction may need most of the free space. `is_due` requests a compaction while the disk is
-        not full, and must return False after one.
-        """
-        self._store = store
-        self._live_bytes = live_bytes
+    def __init__(self, disk: Disk, is_full: Callable[[], bool]) -> None:
         self._disk = disk
         self._is_full = is_full
-        self._lock = lock
-        self._is_due = is_due
+        self._lock = asyncio.Lock()
 
-    async def run(self) -> None:
-        """Reclaims storage space while the disk is full or a compaction is due. Runs forever, or raises OSError."""
-        threshold_bytes = inf
-        while True:
-            await asyncio.sleep(aligned_delay_s(CHECK_INTERVAL_S))
-            if not (is_full := self._is_full()) and not self._is_due():
-                threshold_bytes = inf
-                continue
-            async with self._lock:
-                size = self._live_bytes(self._store.machine.state)
-                is_worthwhile = size < threshold_bytes or self._is_due()
-                if is_worthwhile and size * FREE_SPACE_FACTOR < await self._disk.free_bytes("."):
-                    await self._compact()
-                    threshold_bytes = size * REMAINING_SHARE_MAX if is_full else inf
+    async def run(
+        self,
+        shards: ShardSet[RecordStateT],
+        live_bytes: Callable[[Shard[RecordStateT]], int],
+        is_due: Callable[[Shard[RecordStateT]], bool] = lambda _: False,
+    ) -> None:
+        """Reclaims the space of all current and future shards of a state. Runs forever, or raises OSError.
 
-    async def _compact(self) -> None:
-        engine = cast("LsmEngine", self._store.throttled.engine)
-        try:
-            await engine.compact()
-        except OSError as error:
-            if self._store.staging is None and engine is self._store.throttled.engine:
-                raise
-            _log.info("a snapshot interrupted a forced compaction", extra={"error": repr(error)})
+        `live_bytes` estimates the size of a shard's undeleted records. `is_due` requests a compaction while the disk is
+        not full, and must return False after one.
+        """
+
+        async def reclaim(shard: Shard[RecordStateT]) -> None:
+            threshold_bytes = inf
+            while True:
+                await asyncio.sleep(aligned_delay_s(CHECK_INTERVAL_S))
+                if not (is_full := self._is_full()) and not is_due(shard):
+                    threshold_bytes = inf
+                    continue
+                async with self._lock:
+                    size = live_bytes(shard)
+                    is_worthwhile = size < threshold_bytes or is_due(shard)
+                    if is_worthwhile and size * FREE_SPACE_FACTOR < await self._disk.free_bytes("."):
+                        await _compact(shard)
+                        threshold_bytes = size * REMAINING_SHARE_MAX if is_full else inf
+
+        await shards.run_on_shards(reclaim)
+
+
+async def _compact(shard: Shard[RecordStateT]) -> None:
+    engine = shard.engine
+    try:
+        await engine.compact()
+    except OSError as error:
+        if shard.disk.staging is None and engine is shard.engine:
+            raise
+        _log.info("a snapshot interrupted a forced compaction", extra={"error": repr(error)})

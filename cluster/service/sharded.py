@@ -19,6 +19,7 @@ from cluster.replica.range_shards import RangeShards
 from cluster.replica.range_state import RangeStateT
 from cluster.replica.record_machine import RecordStateT
 from cluster.replica.shards import FixedShards, MakeMachine, ShardStore
+from cluster.replica.space_reclaimer import SpaceReclaimer
 from cluster.replica.split_policy import SplitPolicy
 from cluster.service.framework import Process
 from cluster.service.replicated import ConfigT, ReplicatedService
@@ -47,6 +48,7 @@ class ShardedService(ReplicatedService[ConfigT]):
         super().__init__(process, config)
         self._engine_budget = engine_budget
         self._range_states: list[RangeShards[Any]] = []
+        self.space_reclaimer = SpaceReclaimer(process.runtime.disk, lambda: bool(self.free_space.reject_reason))
 
     async def open(self) -> None:
         await super().open()
@@ -57,23 +59,25 @@ class ShardedService(ReplicatedService[ConfigT]):
         first_group: int,
         directory: str,
         kind: type[RecordStateT],
-        count: int,
+        count: int | None = None,
         *,
         nodes: Collection[str] = (),
         make_machine: MakeMachine[RecordStateT] | None = None,
     ) -> FixedShards[RecordStateT]:
-        """Opens `count` shards in consecutive Raft groups. The caller must start the `run` method of the result.
+        """Opens `count` shards in consecutive Raft groups, each in a subdirectory, or by default one in `directory`.
 
-        The members in `nodes` (default: all) have replicas, and only they may call this method. Raises OSError.
+        The caller starts the `run` method of the result if there are several. The members in `nodes` (default: all)
+        have replicas, and only they may call this method. Raises OSError.
         """
-        shards = []
-        for number in range(count):
-            group, path = first_group + number, f"{directory}/{number}"
+        state: FixedShards[RecordStateT] = FixedShards(self.shard_store, partial(self._member_ids, nodes))
+        paths = [directory] if count is None else [f"{directory}/{number}" for number in range(count)]
+        for group, path in enumerate(paths, first_group):
             if nodes:
                 self.replica_nodes[group] = nodes
             voters = self._member_ids(nodes)
-            shards.append(await self.shard_store.open(group, path, kind, voters=voters, make_machine=make_machine))
-        return FixedShards(self.shard_store, partial(self._member_ids, nodes), shards)
+            shard = await self.shard_store.open(group, path, kind, voters=voters, make_machine=make_machine)
+            state.shards.append(shard)
+        return state
 
     async def replicate_ranges(
         self,

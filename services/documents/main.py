@@ -23,7 +23,7 @@ from services.documents.config import DocumentsConfig
 from services.documents.execution.batching import WriteBatcher
 from services.documents.execution.items import ItemExecutor
 from services.documents.execution.leader import LeaderTasks
-from services.documents.execution.space import ShardSpace
+from services.documents.execution.space import ShardSpace, is_mostly_garbage
 from services.documents.execution.store import Store
 from services.documents.execution.tables import TableExecutor
 from services.documents.execution.transactions import Coordinator
@@ -120,5 +120,5 @@ class DocumentsService(ShardedService[DocumentsConfig]):
         scope.spawn(store.shards.run(), name="shards")
         scope.spawn(store.shards.run_on_leaders(leader_tasks.run), name="shard leaders")
         spawn_job(scope, "table changes", TableExecutor(store).run)
-        space = ShardSpace(store, self.process.runtime.disk, lambda: bool(self.free_space.reject_reason))
-        scope.spawn(space.run(), name="shard space")
+        live_bytes = ShardSpace(store).live_bytes
+        scope.spawn(self.space_reclaimer.run(store.shards, live_bytes, is_mostly_garbage), name="shard space")

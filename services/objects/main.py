@@ -222,8 +222,8 @@ class ObjectsService(ShardedService[ObjectsConfig]):
         self._shards = await self.replicate_shards(
             FIRST_GROUP, "metadata", ShardState, section.shards, nodes=section.metadata_nodes
         )
-        ShardMetrics(self.process.metrics, self._shards.replicas, [shard.disk for shard in self._shards.shards])
-        return ReplicatedMetadata(self._shards.replicas)
+        ShardMetrics(self.process.metrics, self._shards.shards)
+        return ReplicatedMetadata(self._shards.shards)
 
     def _make_s3_server(self, metadata: Metadata) -> HttpServer:
         section, runtime = self.config.objects, self.process.runtime

@@ -7,9 +7,9 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from cluster.replica.engine_state import EngineBackedState
+from cluster.replica.shards import Shard
 from cluster.telemetry.series import Distribution, labelled_metric_family
-from services.objects.metadata.replicated import Shard
+from services.objects.metadata.interface import ShardState
 from services.objects.protection.repair_scanner import RepairScanner
 from services.objects.protection.repairs import RepairQueue
 from services.objects.protection.scrubber import Scrubber
@@ -84,11 +84,8 @@ class RepairMetrics(Collector):
 class ShardMetrics(Collector):
     """Metrics for the metadata shards and their storage engines."""
 
-    def __init__(
-        self, registry: CollectorRegistry, shards: Sequence[Shard], disks: Sequence[EngineBackedState]
-    ) -> None:
+    def __init__(self, registry: CollectorRegistry, shards: Sequence[Shard[ShardState]]) -> None:
         self._shards = shards
-        self._disks = disks
         registry.register(self)
 
     def collect(self) -> Iterator[Metric]:
@@ -100,8 +97,8 @@ class ShardMetrics(Collector):
         text = "Whether this process leads a metadata shard."
         yield labelled_metric_family(GaugeMetricFamily, "orrery_objects_metadata_leads", text, ("shard",), leads)
         families: dict[str, CounterMetricFamily | GaugeMetricFamily] = {}
-        for number, disk in enumerate(self._disks):
-            for measure in disk.metrics():
+        for number, shard in enumerate(self._shards):
+            for measure in shard.disk.metrics():
                 kind = CounterMetricFamily if measure.is_counter else GaugeMetricFamily
                 family = families.setdefault(
                     measure.name, kind(f"orrery_{measure.name}", measure.text, labels=("shard",))

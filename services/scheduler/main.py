@@ -5,13 +5,12 @@ from ipaddress import ip_network
 
 from cluster.aws.authentication import AwsAuthenticator
 from cluster.delivery import TargetSender
-from cluster.jobs import spawn_job
 from cluster.pb.orrery.scheduler.v1 import scheduler_pb2
 from cluster.replica import ReplicaError
-from cluster.replica.record_disk import RecordDisk
+from cluster.replica.shards import Shard
 from cluster.service import Process
 from cluster.service.features import Features
-from cluster.service.replicated import ReplicatedService
+from cluster.service.sharded import ShardedService
 from net.http import HttpLimits, HttpServer
 from net.rpc.factories import RpcOptions
 from runtime.tasks import TaskScope
@@ -25,7 +24,6 @@ from services.scheduler.permissions import PERMISSIONS
 from services.scheduler.state import SchedulerState
 from services.scheduler.store import ScheduleStore
 from storage.lsm.options import LsmOptions
-from storage.lsm.table_reader import BlockCache
 
 GROUP = 1
 FEATURES = Features("orrery.scheduler.v1.Features", "List", (EXPECTED_DUE_TIME, EXPECTED_GROUP))
@@ -38,14 +36,14 @@ therefore replaced early.
 ENGINE_OPTIONS = LsmOptions(memtable_bytes_max=4 << 20, block_cache_bytes=16 << 20, row_cache_bytes=2 << 20)
 
 
-class SchedulerService(ReplicatedService[SchedulerConfig]):
+class SchedulerService(ShardedService[SchedulerConfig]):
     """The service that stores schedules and delivers their runs."""
 
     name = "scheduler"
     permissions = PERMISSIONS
 
     def __init__(self, process: Process, config: SchedulerConfig) -> None:
-        super().__init__(process, config)
+        super().__init__(process, config, ENGINE_OPTIONS)
         section = config.scheduler
         self._port = process.grpc_port(
             section.listen, [scheduler_pb2.DESCRIPTOR], options=RpcOptions(message_bytes_max=REQUEST_BYTES_MAX)
@@ -59,27 +57,12 @@ class SchedulerService(ReplicatedService[SchedulerConfig]):
     async def open(self) -> None:
         await super().open()
         runtime = self.process.runtime
-        disk = await RecordDisk.open(
-            runtime,
-            "schedules",
-            SchedulerState,
-            ENGINE_OPTIONS,
-            BlockCache(ENGINE_OPTIONS.block_cache_bytes),
-            keep=self.host.raft.has_recovered_group(GROUP),
-            replaceable=self.host.may_rebuild,
-        )
-        self.durable_states.append(disk)
-        machine = disk.machine
-        replica = await self.host.open_replica(GROUP, machine, disk)
+        self.schedules = await self.replicate_shards(GROUP, "schedules", SchedulerState)
+        (shard,) = self.schedules.shards
         FEATURES.register_rpc(self.internal_port.server)
         gate = self.create_feature_gate(FEATURES)
         self.store = ScheduleStore(
-            replica,
-            machine,
-            self.retention_clock,
-            runtime.random,
-            lambda: self.full_disks.reject_reason,
-            gate.is_supported,
+            shard, self.retention_clock, runtime.random, lambda: self.full_disks.reject_reason, gate.is_supported
         )
         access = self.process.users.access if self.process.users is not None else None
         SchedulerApi(self.store, access).register(self._port.server)
@@ -97,13 +80,14 @@ class SchedulerService(ReplicatedService[SchedulerConfig]):
                 tracer=self.process.tracer,
             )
         )
-        self._metrics.schedules.set_function(lambda: len(machine.state.cursors))
-        self._metrics.pending.set_function(lambda: sum(map(len, machine.state.pending.values())))
+        self._metrics.schedules.set_function(lambda: len(shard.state.cursors))
+        self._metrics.pending.set_function(lambda: sum(map(len, shard.state.pending.values())))
         self._metrics.overdue.set_function(self._overdue_s)
 
     def start_tasks(self, scope: TaskScope) -> None:
         super().start_tasks(scope)
-        scope.spawn(self._follow_leadership(), name="leadership")
+        scope.spawn(self.schedules.run_on_leaders(self._sample_clocks, "clock sampling"), name="clock sampling")
+        scope.spawn(self.schedules.run_on_leaders(self._dispatch, "dispatcher"), name="dispatcher")
 
     async def close(self) -> None:
         await self._sender.close()
@@ -114,35 +98,25 @@ class SchedulerService(ReplicatedService[SchedulerConfig]):
         return int(self.retention_clock.majority_wall_s() * 1000)
 
     def _overdue_s(self) -> float:
-        due_ms = self.store.machine.state.due.next_deadline()
+        due_ms = self.store.shard.state.due.next_deadline()
         return 0.0 if due_ms is None else max(0.0, self.process.runtime.clock.wall_s() - due_ms / 1000)
 
-    async def _follow_leadership(self) -> None:
-        changed = asyncio.Event()
-        self.store.replica.on_leadership(lambda _: changed.set())
-        while True:
-            changed.clear()
-            async with TaskScope("term") as scope:
-                if self.store.replica.leadership.is_self:
-                    spawn_job(scope, "clock sampling", self._sample_clocks)
-                    spawn_job(scope, "dispatcher", self._dispatch)
-                await changed.wait()
-                scope.cancel()
-            self._metrics.workers.set(0)
-
-    async def _sample_clocks(self) -> None:
+    async def _sample_clocks(self, _: Shard[SchedulerState]) -> None:
         while True:
             began_s = self.retention_clock.monotonic_s()
             await self.retention_clock.responsive_members()
             is_slow = self.retention_clock.monotonic_s() - began_s > CLOCK_SAMPLE_SLOW_S
             await asyncio.sleep(CLOCK_RESAMPLE_INTERVAL_S if is_slow else CLOCK_SAMPLE_INTERVAL_S)
 
-    async def _dispatch(self) -> None:
+    async def _dispatch(self, shard: Shard[SchedulerState]) -> None:
         state = None
         while state is None:
             try:
-                state = await self.store.read()
+                state = await shard.read()
             except ReplicaError:
                 await asyncio.sleep(RETRY_PAUSE_S)
         random = self.process.runtime.random
-        await Dispatcher(self.store.replicas, state, self._sender, self.now_ms, random, self._metrics).run()
+        try:
+            await Dispatcher(shard, state, self._sender, self.now_ms, random, self._metrics).run()
+        finally:
+            self._metrics.workers.set(0)

@@ -8,9 +8,8 @@ from itertools import chain, islice
 
 from msgspec.structs import replace
 
-from cluster.replica import CommandRefused, NoLeader, Overloaded, Replicated
-from cluster.replica.record_machine import RecordStateMachine
-from cluster.replica.state import QUERY_TIMEOUT_S, LocalReplicatedState, StateReplica
+from cluster.replica import CommandRefused, NoLeader, Overloaded
+from cluster.replica.state import ReplicatedState, StateReplica
 from cluster.service.cluster_clocks import RetentionClock
 from runtime import Randomness
 from services.scheduler.commands import EXPECTED_DUE_TIME, EXPECTED_GROUP, DeleteGroup, PutSchedule, StartManualRun
@@ -26,8 +25,7 @@ class ScheduleStore:
 
     def __init__(
         self,
-        replica: Replicated[object],
-        machine: RecordStateMachine[SchedulerState],
+        shard: StateReplica[SchedulerState],
         clock: RetentionClock,
         random: Randomness,
         reject_reason: Callable[[], str],
@@ -37,14 +35,12 @@ class ScheduleStore:
         `is_supported` returns whether all members support a feature.
         """
         self._is_supported = is_supported
-        self.replica, self.machine = replica, machine
-        self.replicas = LocalReplicatedState([StateReplica(replica, machine)])
-        self._clock, self._random, self._reject_reason = clock, random, reject_reason
-
-    async def read(self) -> SchedulerState:
-        """Returns the state once it contains all acknowledged changes."""
-        await self.replica.read_barrier(timeout_s=QUERY_TIMEOUT_S)
-        return self.machine.state
+        self.shard = shard
+        self.replicas: ReplicatedState[SchedulerState] = shard
+        self.read = shard.read
+        self._clock = clock
+        self._random = random
+        self._reject_reason = reject_reason
 
     async def now_ms(self) -> int:
         """Returns the time that a majority of the members' clocks has reached."""
@@ -67,7 +63,7 @@ class ScheduleStore:
 
     async def _replace(self, schedule: Schedule, expected_revision: int | None, *, resuming: bool = False) -> int:
         """Stores a schedule. The due time depends on the schedule's runs, so it is computed again if one starts."""
-        name, state = schedule.name, self.machine.state
+        name, state = schedule.name, self.shard.state
         for attempt in range(PUT_ATTEMPTS_MAX):
             now_ms, checks_due_time = await self.now_ms(), False
             # A new schedule needs no read barrier: the revision 0 is rejected if this replica is stale.

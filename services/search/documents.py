@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from cluster.replica import ReplicaError
 from cluster.replica.batching import split_batches
 from cluster.replica.shards import FixedShards
-from cluster.replica.state import QUERY_TIMEOUT_S
 from runtime import Randomness
 from services.search.catalog import Catalog, Index, choose_shard, index_not_found
 from services.search.catalog_store import ATTEMPTS_MAX, CatalogStore
@@ -196,7 +195,7 @@ class DocumentStore:
     async def read_barrier(self, keys: Iterable[bytes]) -> None:
         """Waits until the local records of the shards include every acknowledged write. Raises ReplicaError."""
         for group in sorted(set(map(group_of, keys))):
-            await self._groups.shards[group].replica.read_barrier(timeout_s=QUERY_TIMEOUT_S)
+            await self._groups.shards[group].read()
 
     def route(self, index: Index, document_id: str, routing: str | None) -> bytes:
         """Returns the key of a document's shard. Raises SearchError if the mapping requires a routing value."""

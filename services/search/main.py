@@ -5,7 +5,6 @@ from typing import Any
 
 from cluster.jobs import spawn_job
 from cluster.pb.orrery.search.v1 import search_pb2
-from cluster.replica.space_reclaimer import SpaceReclaimer
 from cluster.service import Process
 from cluster.service.sharded import ShardedService
 from net.http import HttpLimits
@@ -103,12 +102,7 @@ class SearchService(ShardedService[SearchConfig]):
         scope.spawn(self.feeder.release_memory(), name="idle memory")
         scope.spawn(self.searches.rounds.run(), name="read rounds")
         spawn_job(scope, "index scrub", self.feeder.scrub)
-        disk, lock = self.process.runtime.disk, asyncio.Lock()
-        for group in self.groups.shards:
-            reclaimer = SpaceReclaimer(
-                group.disk, Records.live_bytes, disk, lambda: bool(self.free_space.reject_reason), lock
-            )
-            scope.spawn(reclaimer.run(), name=f"space reclaimer {group.group}")
+        scope.spawn(self.space_reclaimer.run(self.groups, lambda group: group.state.live_bytes()), name="shard space")
 
     async def close(self) -> None:
         if self.feeder is not None:

@@ -1,14 +1,9 @@
 """Assembles the telemetry process: one Raft group per signal, and client ports that all serve the same APIs."""
 
-import asyncio
-from collections.abc import Callable
 from ipaddress import ip_network
-from typing import Any
 
 from cluster.jobs import spawn_job
 from cluster.pb.orrery.telemetry.v1 import rules_pb2, telemetry_pb2
-from cluster.replica.record_machine import RecordStateMachine, RecordStateT
-from cluster.replica.space_reclaimer import SpaceReclaimer
 from cluster.replica.state import LocalReplicatedState, StateReplica
 from cluster.service import Process
 from cluster.service.json_api import http_limits_for_json
@@ -62,8 +57,6 @@ class TelemetryService(ShardedService[TelemetryConfig]):
 
     def __init__(self, process: Process, config: TelemetryConfig) -> None:
         super().__init__(process, config, ENGINE_OPTIONS)
-        self._reclaimers: dict[str, SpaceReclaimer[Any]] = {}
-        self._compaction_lock = asyncio.Lock()
         self.router = Router()
         self.client_ports = [
             process.grpc_port(
@@ -85,7 +78,7 @@ class TelemetryService(ShardedService[TelemetryConfig]):
         rules = await self.replicate(RULES_GROUP, RulesState())
         assert isinstance(rules, LocalReplicatedState), "every member has a replica"
         await self._open_metrics()
-        self._open_rules(rules, catalog)
+        self._open_rules(rules.shards[0], catalog)
         await self._open_traces_and_logs()
         receiver = OtlpReceiver(self.otlp_stores, self.process.metrics)
         receiver.add_routes(self.router)
@@ -103,8 +96,9 @@ class TelemetryService(ShardedService[TelemetryConfig]):
 
     async def _open_metrics(self) -> None:
         clock = self.retention_clock.skew_corrected
+        self._series = await self.replicate_shards(METRICS_GROUP, "metrics", TsdbState, make_machine=TsdbMachine)
         self.tsdb = TimeSeriesStore(
-            await self.open_raft_group(METRICS_GROUP, "metrics", TsdbState, TsdbState.live_bytes, TsdbMachine),
+            self._series.shards[0],
             self.config.tsdb,
             clock=clock,
             retention_clock=self.retention_clock,
@@ -130,9 +124,9 @@ class TelemetryService(ShardedService[TelemetryConfig]):
             tls=self.process.tls,
         )
 
-    def _open_rules(self, replicas: LocalReplicatedState[RulesState], catalog: RuleCatalog) -> None:
+    def _open_rules(self, shard: StateReplica[RulesState], catalog: RuleCatalog) -> None:
         self.rules = RuleManager(
-            replicas,
+            shard,
             catalog,
             self.tsdb,
             self.config.rules,
@@ -149,13 +143,15 @@ class TelemetryService(ShardedService[TelemetryConfig]):
     def start_tasks(self, scope: TaskScope) -> None:
         super().start_tasks(scope)
         self.tsdb.start_tasks(scope)
-        spawn_job(scope, "rules", self.rules.run)
+        scope.spawn(self.rules.shard.run_while_leader(self.rules.run, "rules"), name="rules")
         if self.config.scrape.enabled:
             spawn_job(scope, JOB_NAME, self._scraper.run)
         self.traces.start_tasks(scope)
         self.logs.start_tasks(scope)
-        for name, reclaimer in self._reclaimers.items():
-            scope.spawn(reclaimer.run(), name=f"{name} space reclaimer")
+        reclaim = self.space_reclaimer.run
+        scope.spawn(reclaim(self._series, lambda shard: shard.state.live_bytes()), name="series space")
+        for batches in (self._spans, self._log_records):
+            scope.spawn(reclaim(batches, lambda shard: shard.state.stored_batch_bytes()), name="batch space")
 
     async def drain(self) -> None:
         self._api.is_draining = True
@@ -163,19 +159,21 @@ class TelemetryService(ShardedService[TelemetryConfig]):
 
     async def _open_traces_and_logs(self) -> None:
         metrics, clock = StoreMetrics(self.process.metrics), self.retention_clock.skew_corrected
+        self._spans = await self.replicate_shards(TRACES_GROUP, TRACES.name, BatchStoreState)
+        self._log_records = await self.replicate_shards(LOGS_GROUP, LOGS.name, BatchStoreState)
         self.traces, self.logs = [
             RecordStore(
                 signal,
-                await self.open_raft_group(group, signal.name, BatchStoreState, BatchStoreState.stored_batch_bytes),
+                batches.shards[0],
                 section,
                 metrics,
                 clock=clock,
                 retention_clock=self.retention_clock,
                 reject_reason=lambda: self.full_disks.reject_reason,
             )
-            for signal, group, section in (
-                (TRACES, TRACES_GROUP, self.config.traces),
-                (LOGS, LOGS_GROUP, self.config.logs),
+            for signal, batches, section in (
+                (TRACES, self._spans, self.config.traces),
+                (LOGS, self._log_records, self.config.logs),
             )
         ]
         self.otlp_stores.update(traces=self.traces.ingest_otlp, logs=self.logs.ingest_otlp)
@@ -183,26 +181,3 @@ class TelemetryService(ShardedService[TelemetryConfig]):
         self._api = TelemetryApi(self.traces, self.logs, clock)
         for port in self.client_ports:
             self._api.register(port.server)
-
-    async def open_raft_group(
-        self,
-        group: int,
-        directory: str,
-        kind: type[RecordStateT],
-        live_bytes: Callable[[RecordStateT], int],
-        make_machine: Callable[[RecordStateMachine[RecordStateT]], RecordStateMachine[RecordStateT]] | None = None,
-    ) -> LocalReplicatedState[RecordStateT]:
-        """Opens the on-disk state of a Raft group. `shards[0]` of the result has the replica and the state machine.
-
-        `live_bytes` estimates the size of the state. `make_machine` receives the default state machine, and returns the
-        one that the group uses.
-        """
-        shard = await self.shard_store.open(group, directory, kind, make_machine=make_machine)
-        self._reclaimers[directory] = SpaceReclaimer(
-            shard.disk,
-            live_bytes,
-            self.process.runtime.disk,
-            lambda: bool(self.free_space.reject_reason),
-            self._compaction_lock,
-        )
-        return LocalReplicatedState([StateReplica(shard.replica, shard.machine)])

@@ -1,4 +1,4 @@
-"""The modules, classes, functions and methods that the manuals of releases d5739ede and 22bb1ed0 show still exist."""
+"""The modules, classes, functions and methods that the manuals of earlier releases show still exist."""
 
 from importlib import import_module
 from operator import attrgetter
@@ -22,6 +22,7 @@ NAMES = {
     "cluster.membership.driver.membership": "Membership.members Membership.member Membership.watch "
     "Membership.update_metadata Membership.leave Membership.stop Membership.wait_refused",
     "cluster.replica": "Command.apply CommandRefused Query.answer ReplicaError",
+    "cluster.replica.range_shards": "RangeShards.run_on_leaders RangeShards.propose_to RangeShards.query_shard",
     "cluster.replica.record_disk": "RecordDisk",
     "cluster.replica.record_state": "RecordState",
     "cluster.replica.state": "local_state",

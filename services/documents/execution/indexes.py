@@ -52,7 +52,7 @@ async def _try_deliver(store: Store, shard: Shard[ItemShard], changes: list[Inde
             changes, lambda change: change.key, lambda part: ApplyIndexChanges(shard.group, part, store.now_ms())
         )
         if all(applied):
-            await store.shards.propose_to(shard, AcknowledgeIndexChanges(changes[-1].position))
+            await shard.propose(AcknowledgeIndexChanges(changes[-1].position))
             store.metrics.index_changes.inc(len(changes))
             return True
     return False

@@ -89,11 +89,11 @@ class LeaderTasks:
         await self._delete_decisions(shard)
         await self._trim_streams(shard)
         if shard.state.obsolete_keys(summary := store.catalog.summary()):
-            await store.shards.propose_to(shard, ForgetDroppedTables(summary))
+            await shard.propose(ForgetDroppedTables(summary))
         before_ms = self._cutoff_ms(RECEIPT_RETENTION_S)
         receipts = shard.state.scan_prefix(records.RECEIPT)
         if any(decode_record(value, Receipt).time_ms < before_ms for _, value in receipts):
-            await store.shards.propose_to(shard, DeleteReceipts(before_ms))
+            await shard.propose(DeleteReceipts(before_ms))
         before_ms = self._cutoff_ms(self._settings.stream_retention_s)
         if any(0 < stream.closed_ms < before_ms for stream in store.catalog.streams.values()):
             await store.catalog_group.propose(DeleteStreams(before_ms))
@@ -107,7 +107,7 @@ class LeaderTasks:
                 # A commit follows all of its locks, so a later read finds every lock that still needs the decision.
                 holders = await self._lock_holders()
                 unused = [(key, each.id) for key, each in old.items() if each not in holders]
-                await self._store.shards.propose_to(shard, DeleteDecisions(unused))
+                await shard.propose(DeleteDecisions(unused))
 
     async def _lock_holders(self) -> set[Transaction]:
         holders: set[Transaction] = set()
@@ -123,7 +123,7 @@ class LeaderTasks:
                     break
                 last = key
             if last:
-                await self._store.shards.propose_to(shard, TrimStream(prefix[1:], int.from_bytes(last[len(prefix) :])))
+                await shard.propose(TrimStream(prefix[1:], int.from_bytes(last[len(prefix) :])))
             start = last + b"\0" if last == page[-1][0] else prefix_end(prefix)
 
 

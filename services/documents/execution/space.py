@@ -1,15 +1,10 @@
 """Returns the disk space of dropped tables and trimmed streams, and on a full disk also that of deleted items."""
 
-import asyncio
-from collections.abc import Callable
-from functools import partial
+from math import inf
 
 from cluster.replica.shards import Shard
-from cluster.replica.space_reclaimer import CHECK_INTERVAL_S, SpaceReclaimer
+from cluster.replica.space_reclaimer import CHECK_INTERVAL_S
 from cluster.replica.split_policy import sample_sizes
-from runtime import Disk
-from runtime.tasks import TaskScope
-from runtime.timers import aligned_delay_s
 from services.documents.execution.store import Store
 from services.documents.model.keys import ID_BYTES, prefix_end
 from services.documents.state import records
@@ -47,32 +42,18 @@ def is_mostly_garbage(shard: Shard[ItemShard]) -> bool:
 
 
 class ShardSpace:
-    """Runs a space reclaimer for each current and future shard of this member."""
+    """Estimates the undeleted data of this member's shards."""
 
-    def __init__(self, store: Store, disk: Disk, is_full: Callable[[], bool]) -> None:
+    def __init__(self, store: Store) -> None:
         self._store = store
-        self._disk = disk
-        self._is_full = is_full
-        self._live_share: float | None = None
-        """The undeleted share of the entries in existing tables, which is computed at most once per interval."""
+        self._live_share = 1.0
+        """The undeleted share of the entries in existing tables. All shards of one check use the same value."""
+        self._expires_s = -inf
 
-    async def run(self) -> None:
-        """Runs until it is cancelled, or raises OSError."""
-        started, lock = set[int](), asyncio.Lock()
-        async with TaskScope("shard space") as scope:
-            while True:
-                self._live_share = None
-                for shard in self._store.shards.shards:
-                    if shard.group not in started:
-                        started.add(shard.group)
-                        live_bytes, is_due = partial(self.live_bytes, shard), partial(is_mostly_garbage, shard)
-                        reclaimer = SpaceReclaimer(shard.disk, live_bytes, self._disk, self._is_full, lock, is_due)
-                        scope.spawn(reclaimer.run(), name=f"space reclaimer {shard.group}")
-                await asyncio.sleep(aligned_delay_s(CHECK_INTERVAL_S))
-
-    def live_bytes(self, shard: Shard[ItemShard], _: ItemShard) -> int:
+    def live_bytes(self, shard: Shard[ItemShard]) -> int:
         """Returns an estimate of a shard's undeleted data. Only the sum of all shards' counters is meaningful."""
-        if self._live_share is None:
+        if (now_s := self._store.clock.monotonic_s()) >= self._expires_s:
+            self._expires_s = now_s + CHECK_INTERVAL_S / 2
             shards = self._store.shards.shards
             tables = [table for table in self._store.catalog.tables.values() if table.status != "DELETING"]
             existing = {table.id for table in tables} | {index.id for table in tables for index in table.indexes}

@@ -9,7 +9,7 @@ from cluster.replica.commands import Command
 from cluster.replica.interface import NoLeader, ReplicaError
 from cluster.replica.range_shards import RangeShards
 from cluster.replica.range_state import SpansShards
-from cluster.replica.state import QUERY_TIMEOUT_S, LocalReplicatedState
+from cluster.replica.state import LocalReplicatedState
 from runtime import Clock, Randomness
 from services.documents.metrics import DocumentMetrics
 from services.documents.model.keys import ROUTING_BYTES, prefix_end
@@ -72,7 +72,7 @@ class Store:
         return self.catalog_group.shards[0].machine.state
 
     async def refresh_catalog(self) -> None:
-        await self.catalog_group.shards[0].replica.read_barrier(timeout_s=QUERY_TIMEOUT_S)
+        await self.catalog_group.shards[0].read()
 
     def now_ms(self) -> int:
         return int(self.clock.wall_s() * 1000)

@@ -10,7 +10,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta, Struct
 
-from cluster.replica.state import QUERY_TIMEOUT_S
+from cluster.replica import Query
 from cluster.spec import AWS_REGION
 from services.documents.execution.store import Store
 from services.documents.execution.stream_shards import StreamShard, stream_shards
@@ -60,8 +60,30 @@ def _stream_arn(stream: Stream) -> str:
     return f"{arn_of(stream.table)}/stream/{stream.table.stream_label}"
 
 
-def _end_index(state: ItemShard, start_index: int) -> int:
-    return next((split.index for split in state.descriptor.splits if split.index > start_index), 0)
+class ReadChanges(Query[ItemShard, tuple[list[tuple[int, bytes]], bool] | None], tag="ReadChanges"):
+    """Returns a stream shard's changes with their positions, and whether more may follow; None if they are trimmed."""
+
+    stream: Stream
+    start_index: int
+    position: int
+    limit: int
+
+    def answer(self, state: ItemShard) -> tuple[list[tuple[int, bytes]], bool] | None:
+        end_index = next((split.index for split in state.descriptor.splits if split.index > self.start_index), 0)
+        end = first_position(end_index or state.index + 1)
+        if self.position < min(end, _first_retained(state, self.stream)):
+            return None
+        prefix = records.CHANGE + records.stream_id(self.stream.table)
+        rows: list[tuple[int, bytes]] = []
+        size = 0
+        for key, value in state.scan(
+            position_key(prefix, self.position), position_key(prefix, max(self.position, end))
+        ):
+            size += len(value)
+            if len(rows) >= self.limit or (rows and size > PAGE_BYTES_MAX):
+                return rows, True
+            rows.append((int.from_bytes(key[len(prefix) :]), value))
+        return rows, not end_index and not _has_ended(state, self.stream)
 
 
 class StreamExecutor:
@@ -150,25 +172,20 @@ class StreamExecutor:
             await self._store.visit_shards(lambda _: None, fresh=True)
         if (shard := self._store.shards.by_group.get(iterator.group)) is None:
             raise not_found("Shard does not exist")
-        await shard.replica.read_barrier(timeout_s=QUERY_TIMEOUT_S)
-        state, table, position = shard.state, stream.table, iterator.position
-        end_index = _end_index(state, iterator.start_index)
-        prefix, end = records.CHANGE + records.stream_id(table), first_position(end_index or state.index + 1)
-        if position < min(end, _first_retained(state, stream)):
+        page = await shard.query(ReadChanges(stream, iterator.start_index, iterator.position, limit))
+        if page is None:
             raise RequestError("TrimmedDataAccessException", "The records at this position have been trimmed")
+        rows, has_more = page
         found: list[Response] = []
-        size, has_more = 0, not end_index and not _has_ended(state, stream)
-        for key, value in state.scan(position_key(prefix, position), position_key(prefix, max(position, end))):
-            if len(found) >= limit or (found and size + len(value) > PAGE_BYTES_MAX):
-                has_more = True
-                break
-            change, position = decode_record(value, Change), int.from_bytes(key[len(prefix) :]) + 1
-            images, number = (change.old, change.new), _sequence_number(position - 1)
+        table = stream.table
+        for position, value in rows:
+            change = decode_record(value, Change)
+            images, number = (change.old, change.new), _sequence_number(position)
             record = describe_change(table, table.stream_view or "", images, number, change.time_ms, AWS_REGION)
             record["eventID"] += f"{iterator.group:x}"
             found.append(record | _TTL_IDENTITY if change.is_expiry else record)
-            size += len(value)
-        following = msgspec.structs.replace(iterator, position=position, issued_ms=now_ms)
+        next_position = rows[-1][0] + 1 if rows else iterator.position
+        following = msgspec.structs.replace(iterator, position=next_position, issued_ms=now_ms)
         return {"Records": found} | ({"NextShardIterator": following.encode()} if has_more else {})
 
 

@@ -64,7 +64,7 @@ class Notifier(Collector):
         async with TaskScope("notifications") as scope:
             while True:
                 changed.clear()
-                for backlog in await shard.machine.run_query(ListBacklogs()):
+                for backlog in await shard.query(ListBacklogs(), fresh=False):
                     if backlog.id not in running:
                         running.add(backlog.id)
                         scope.spawn(drain(backlog), name=backlog.bucket)

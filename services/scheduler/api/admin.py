@@ -93,7 +93,7 @@ class SchedulerApi:
 
     async def list_runs(self, request: pb.ScheduleRequest) -> pb.ListRunsResponse:
         schedule, cursor = await self._store.get(request.name)
-        state, due_ms, upcoming = self._store.machine.state, cursor.due_ms, []
+        state, due_ms, upcoming = self._store.shard.state, cursor.due_ms, []
         for _ in range(UPCOMING_RUNS):
             if due_ms:
                 upcoming.append(pb.Run(due_time=format_time(due_ms), state="upcoming"))

@@ -50,7 +50,7 @@ class SchedulerCluster(SimCluster):
     async def leader(self) -> SimHost | None:
         for host in self.members:
             service = self.services.get(host.name)
-            if host.process is not None and service is not None and service.store.replica.leadership.is_self:
+            if host.process is not None and service is not None and service.store.shard.replica.leadership.is_self:
                 return host
         return None
 

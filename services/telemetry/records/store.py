@@ -11,7 +11,7 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 from cluster.jobs import spawn_job
 from cluster.replica import Overloaded, ReplicaError
 from cluster.replica.batching import split_batches
-from cluster.replica.state import LocalReplicatedState
+from cluster.replica.state import StateReplica
 from runtime import Clock
 from runtime.tasks import TaskScope
 from runtime.timers import aligned_delay_s
@@ -96,7 +96,7 @@ class RecordStore:
     def __init__(
         self,
         signal: OtelSignalSpec,
-        replicas: LocalReplicatedState[BatchStoreState],
+        shard: StateReplica[BatchStoreState],
         config: RetentionSection,
         metrics: StoreMetrics,
         *,
@@ -106,8 +106,7 @@ class RecordStore:
     ) -> None:
         """Creates the store. `reject_reason` returns why writes must be rejected (such as a full disk), or ""."""
         self._signal = signal
-        self._replicas = replicas
-        self._replica, self._machine = replicas.shards[0]
+        self._shard = shard
         self._config = config
         self._clock = clock
         self._retention_clock = retention_clock
@@ -117,8 +116,8 @@ class RecordStore:
         self._metrics = metrics
         self._accepted = metrics.accepted.labels(signal.name)
         self._query_seconds = metrics.query_seconds.labels(signal.name)
-        metrics.records.labels(signal.name).set_function(lambda: self._machine.state.totals().records)
-        metrics.bytes.labels(signal.name).set_function(lambda: self._machine.state.totals().stored_bytes)
+        metrics.records.labels(signal.name).set_function(lambda: self._shard.state.totals().records)
+        metrics.bytes.labels(signal.name).set_function(lambda: self._shard.state.totals().stored_bytes)
 
     def start_tasks(self, scope: TaskScope) -> None:
         scope.spawn(self._batcher.run(), name=f"{self._signal.name} batching")
@@ -145,21 +144,21 @@ class RecordStore:
 
     async def _commit(self, items: list[list[RecordChunk]]) -> list[None]:
         chunks = [chunk for item in items for chunk in item]
-        await self._replicas.propose(AppendBatch(*encode_batch(chunks, self._clock.wall_s())))
+        await self._shard.propose(AppendBatch(*encode_batch(chunks, self._clock.wall_s())))
         self._accepted.inc(sum(len(chunk.rows) for chunk in chunks) // ROW.itemsize)
         return [None] * len(items)
 
     async def apply_retention(self) -> None:
         """Deletes the batches that exceed the age or size limit. Raises ReplicaError."""
         command = DropBatches(self._retention_clock.wall_s() - self._config.retention_s, self._config.retention_bytes)
-        while command.would_delete_batch(self._machine.state):
-            await self._replicas.propose(command)
+        while command.would_delete_batch(self._shard.state):
+            await self._shard.propose(command)
 
     async def _run_retention(self) -> None:
         while True:
             await asyncio.sleep(aligned_delay_s(RETENTION_INTERVAL_S))
             try:
-                if self._replica.leadership.is_self:
+                if self._shard.replica.leadership.is_self:
                     await self.apply_retention()
             except ReplicaError as error:
                 _log.info("retention will be retried", extra={"signal": self._signal.name, "reason": str(error)})
@@ -169,12 +168,12 @@ class RecordStore:
         """Yields a scanner for one query, which warns if it may miss acknowledged writes. Raises QueryTimeout."""
         started_s, is_stale = self._clock.monotonic_s(), False
         try:
-            await self._replica.read_barrier(timeout_s=READ_BARRIER_TIMEOUT_S)
+            await self._shard.replica.read_barrier(timeout_s=READ_BARRIER_TIMEOUT_S)
         except ReplicaError:
             is_stale = True
         try:
             async with asyncio.timeout(QUERY_TIMEOUT_S), self._query_slots:
-                scanner = BatchScanner(self._machine, self._signal.content)
+                scanner = BatchScanner(self._shard.machine, self._signal.content)
                 if is_stale:
                     scanner.add_warning(STALE_WARNING)
                 yield scanner
@@ -187,6 +186,6 @@ class RecordStore:
         """Waits for a record after position `after`. Returns False if cancelled or if `deadline_s` is reached."""
         while (remaining_s := deadline_s - self._clock.monotonic_s()) > 0 and not is_cancelled():
             await asyncio.sleep(min(remaining_s, FOLLOW_INTERVAL_S))
-            if BatchScanner(self._machine, self._signal.content).last_position > after:
+            if BatchScanner(self._shard.machine, self._signal.content).last_position > after:
                 return True
         return False

@@ -14,7 +14,7 @@ from prometheus_client import CollectorRegistry
 
 from cluster.jobs import job_item, spawn_job
 from cluster.replica import CommandRefused, ReplicaError
-from cluster.replica.state import LocalReplicatedState
+from cluster.replica.state import StateReplica
 from cluster.telemetry.samples import COUNTER, GAUGE, Sample, ScrapeTimeCollector, counter
 from runtime import Clock, Net
 from runtime.tasks import TaskScope
@@ -53,7 +53,7 @@ class RuleManager:
 
     def __init__(
         self,
-        replicas: LocalReplicatedState[RulesState],
+        shard: StateReplica[RulesState],
         catalog: RuleCatalog,
         store: RuleStore,
         config: RulesSection,
@@ -63,18 +63,16 @@ class RuleManager:
         external_url: str,
         registry: CollectorRegistry,
     ) -> None:
-        self.replicas = replicas
-        self.replica, self._machine = replicas.shards[0]
+        self.shard = shard
+        self.replica = shard.replica
         self.catalog = catalog
-        self.notifier = Notifier(replicas, config, net, clock, external_url)
+        self.notifier = Notifier(shard, config, net, clock, external_url)
         self.counters = EvaluationCounters()
         self._store = store
         self._clock = clock
         # Rules have their own engine, so that clients' queries cannot occupy all of its slots.
         self._engine = Engine(store, clock, QueryLimits(concurrent_max=CONCURRENT_GROUPS_MAX))
         self._slots = asyncio.Semaphore(CONCURRENT_GROUPS_MAX)
-        self._leadership_changed = asyncio.Event()
-        self.replica.on_leadership(lambda _: self._leadership_changed.set())
         ScrapeTimeCollector(registry, "orrery_telemetry_rules_", self.counters)
         ScrapeTimeCollector(
             registry,
@@ -87,7 +85,7 @@ class RuleManager:
     @property
     def state(self) -> RulesState:
         """This replica's rule state. A snapshot install replaces it, so do not keep it across an `await`."""
-        return self._machine.state
+        return self.shard.state
 
     async def read_barrier(self) -> list[str]:
         """Waits until the local replica has all committed writes. Returns a warning if no quorum is reachable."""
@@ -98,16 +96,11 @@ class RuleManager:
         return []
 
     async def run(self) -> None:
-        """Evaluates rules and delivers alerts whenever this member is the leader. Never returns."""
-        while True:
-            self._leadership_changed.clear()
-            async with TaskScope("rules") as scope:
-                if self.replica.leadership.is_self:
-                    scope.spawn(self._run_as_leader(scope), name="schedule")
-                await self._leadership_changed.wait()
-                scope.cancel()
+        """Evaluates rules and delivers alerts until it is cancelled. It runs only on the leader."""
+        async with TaskScope("rules") as scope:
+            await self._schedule(scope)
 
-    async def _run_as_leader(self, scope: TaskScope) -> None:
+    async def _schedule(self, scope: TaskScope) -> None:
         while await self.read_barrier():  # noqa: ASYNC110 - a retry, not a wait for a local event
             await asyncio.sleep(POLL_S)
         for receiver in self.notifier.receivers.values():
@@ -157,7 +150,7 @@ class RuleManager:
             try:
                 status = await evaluator.evaluate(group, previous, time_ms, bytes_max)
                 receivers = tuple(self.notifier.receivers)
-                await self.replicas.propose(RecordEvaluation(group.key, previous.time_ms, status, receivers))
+                await self.shard.propose(RecordEvaluation(group.key, previous.time_ms, status, receivers))
             except (ReplicaError, CommandRefused, QueryError) as error:
                 _log.warning("cannot record a rule evaluation", extra={"rule_group": group.name, "error": str(error)})
                 return

@@ -20,7 +20,7 @@ from typing import Literal
 from msgspec.structs import replace
 
 from cluster.replica import ReplicaError
-from cluster.replica.state import LocalReplicatedState
+from cluster.replica.state import StateReplica
 from cluster.telemetry.samples import counter
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from net.http.url import parse_url, split_credentials
@@ -78,13 +78,13 @@ class Notifier:
 
     def __init__(
         self,
-        replicas: LocalReplicatedState[RulesState],
+        shard: StateReplica[RulesState],
         config: RulesSection,
         net: Net,
         clock: Clock,
         external_url: str,
     ) -> None:
-        self._replicas = replicas
+        self._shard = shard
         self._config = config
         self._net = EgressFilterNet(net, [*map(ip_network, config.networks_denied)])
         self._clock = clock
@@ -123,7 +123,7 @@ class Notifier:
 
     async def _send_next(self, receiver: Receiver) -> bool:
         """Sends one batch from the queue, or else all firing alerts if they are due. Returns whether it sent any."""
-        state = self._replicas.shards[0].machine.state
+        state = self._shard.state
         if (delivery := state.deliveries.get(receiver.id)) is None:
             return False
         position = max(delivery.position, state.queue_start)
@@ -142,7 +142,7 @@ class Notifier:
                 await self._post(receiver, batch)
                 del firing[: len(batch)]
             delivery = DeliveryProgress(position, now_ms)
-        await self._replicas.propose(RecordDelivery(receiver.id, delivery))
+        await self._shard.propose(RecordDelivery(receiver.id, delivery))
         return True
 
     async def _post(self, receiver: Receiver, alerts: Sequence[Alert]) -> None:

@@ -134,7 +134,7 @@ class Scraper:
             raise error
         statuses = [TargetStatus(each.labels, each.url, each.error) for _, each in sorted(self._targets.items())]
         if statuses != self._store.state.targets:
-            await self._store.replicas.propose(SetTargets(statuses))
+            await self._store.shard.propose(SetTargets(statuses))
 
     async def _load_targets(self, now_ms: int) -> None:
         """Restores the targets of the previous leader, and the series of its last scrapes."""

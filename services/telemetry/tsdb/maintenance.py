@@ -11,7 +11,7 @@ from itertools import takewhile
 
 from cluster.replica import CommandRefused, ReplicaError
 from cluster.replica.batching import first_batch
-from cluster.replica.state import LocalReplicatedState, StateReplica
+from cluster.replica.state import StateReplica
 from runtime import Clock
 from runtime.failpoints import failpoint, register
 from runtime.tasks import wait_for_event
@@ -56,9 +56,8 @@ class Maintenance:
 
     def __init__(self, shard: StateReplica[TsdbState], config: TsdbSection, clock: Clock, retention: Clock) -> None:
         """Creates the maintainer. `retention` is the clock for deletion by age; it reads 0 if time is uncertain."""
-        self._replica, self._machine = shard
-        self._replicas = LocalReplicatedState([shard])
-        self._reader = SeriesReader(self._machine)
+        self._shard = shard
+        self._reader = SeriesReader(self._shard.machine)
         self._config = config
         self._clock = clock
         self._retention_clock = retention
@@ -71,16 +70,16 @@ class Maintenance:
             await wait_for_event(self.wakeup, CHECK_INTERVAL_S)
             self.wakeup.clear()
             try:
-                while self._replica.leadership.is_self and await self.step():
+                while self._shard.replica.leadership.is_self and await self.step():
                     pass
             except (ReplicaError, CommandRefused, BlockDeleted) as error:
                 _log.info("time-series maintenance was interrupted and will be retried", extra={"error": repr(error)})
 
     async def step(self) -> bool:
         """Runs one due task: deletes expired blocks, seals the head, or downsamples. Returns False if none is due."""
-        state, config = self._machine.state, self._config
+        state, config = self._shard.state, self._config
         if expired := self._blocks_to_delete(state):
-            await self._replicas.propose(DeleteBlocks([block.id for block in expired]))
+            await self._shard.propose(DeleteBlocks([block.id for block in expired]))
         elif (
             state.manifest.frozen_index
             or state.head.size >= config.head_samples_max
@@ -131,8 +130,8 @@ class Maintenance:
 
     async def _write_block(self, sources: Sequence[Block]) -> None:
         """Writes a block by downsampling the blocks in `sources`, or from the frozen head if `sources` is empty."""
-        block_id = await self._replicas.propose(BeginBlock(not sources, int(self._clock.wall_s() * 1000)))
-        state = self._machine.state
+        block_id = await self._shard.propose(BeginBlock(not sources, int(self._clock.wall_s() * 1000)))
+        state = self._shard.state
         if state.manifest.pending_block != block_id:
             raise BlockDeleted
         failpoint(BLOCK_BEGUN)
@@ -158,17 +157,17 @@ class Maintenance:
                 pages.append(page)
                 size_bytes += len(page)
                 if len(batch := first_batch(pages, bytes_max=COMMAND_BYTES, size=len)) < len(pages):
-                    await self._replicas.propose(PutBlockPages(block_id, len(directory.firsts) - len(pages), batch))
+                    await self._shard.propose(PutBlockPages(block_id, len(directory.firsts) - len(pages), batch))
                     pages = pages[len(batch) :]
                 await asyncio.sleep(0)
         count = len(directory.firsts)
         if pages:
-            await self._replicas.propose(PutBlockPages(block_id, count - len(pages), pages))
+            await self._shard.propose(PutBlockPages(block_id, count - len(pages), pages))
         failpoint(PAGES_WRITTEN)
         directory_data, id_data = _encode_directory(directory), compress_series_ids(ids)
         size_bytes += len(directory_data) + len(id_data)
         block = Block(block_id, bool(sources), start_ms, end_ms, len(keys), samples, count, size_bytes)
-        await self._replicas.propose(CommitBlock(block, directory_data, id_data, [source.id for source in sources]))
+        await self._shard.propose(CommitBlock(block, directory_data, id_data, [source.id for source in sources]))
         failpoint(BLOCK_COMMITTED)
 
 

@@ -14,7 +14,7 @@ import numpy as np
 
 from cluster.replica import Overloaded
 from cluster.replica.batching import split_batches
-from cluster.replica.state import LocalReplicatedState
+from cluster.replica.state import StateReplica
 from runtime.pacing import CooperativeYielder
 from services.telemetry.promql.limits import LOOKBACK_MS
 from services.telemetry.series import Labels
@@ -83,9 +83,9 @@ class StreamPoints:
 class StreamAssigner:
     """Assigns the streams of OTLP requests to series."""
 
-    def __init__(self, replicas: LocalReplicatedState[TsdbState], reader: SeriesReader, writer: SampleWriter) -> None:
-        self._replicas = replicas
-        self._machine = replicas.shards[0].machine
+    def __init__(self, shard: StateReplica[TsdbState], reader: SeriesReader, writer: SampleWriter) -> None:
+        self._shard = shard
+        self._machine = shard.machine
         self._reader = reader
         self._writer = writer
 
@@ -110,7 +110,7 @@ class StreamAssigner:
         """Returns whether all claims were granted. If not, the local replica has the owners that prevented it."""
         is_granted = True
         for batch in split_batches(claims, items_max=CLAIMS_MAX):
-            is_granted &= await self._replicas.propose(ClaimSeries(batch, self._writer.limits.retained))
+            is_granted &= await self._shard.propose(ClaimSeries(batch, self._writer.limits.retained))
         return is_granted
 
     async def _plan(self, groups: Sequence[StreamPoints], pacer: CooperativeYielder) -> list[Claim]:

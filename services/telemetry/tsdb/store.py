@@ -10,7 +10,7 @@ from prometheus_client import CollectorRegistry
 
 from cluster.jobs import spawn_job
 from cluster.replica import ReplicaError
-from cluster.replica.state import LocalReplicatedState
+from cluster.replica.state import StateReplica
 from cluster.telemetry.samples import GAUGE, Sample, ScrapeTimeCollector, counter
 from runtime import Clock
 from runtime.tasks import TaskScope
@@ -46,7 +46,7 @@ class TimeSeriesStore:
 
     def __init__(
         self,
-        replicas: LocalReplicatedState[TsdbState],
+        shard: StateReplica[TsdbState],
         config: TsdbSection,
         *,
         clock: Clock,
@@ -63,14 +63,14 @@ class TimeSeriesStore:
         self._clock = clock
         self._supports_streams = supports_streams
         self._update_clock = update_clock
-        self.replicas = replicas
-        self.replica, self._machine = replicas.shards[0]
+        self.shard = shard
+        self.replica = shard.replica
         self._config = config
-        self._writer = SampleWriter(replicas, config, clock, reject_reason)
-        self._reader = SeriesReader(self._machine)
+        self._writer = SampleWriter(shard, config, clock, reject_reason)
+        self._reader = SeriesReader(self.shard.machine)
         self._translator = PointTranslator()
-        self._streams = StreamAssigner(replicas, self._reader, self._writer)
-        self.maintenance = Maintenance(replicas.shards[0], config, clock, retention_clock)
+        self._streams = StreamAssigner(shard, self._reader, self._writer)
+        self.maintenance = Maintenance(shard, config, clock, retention_clock)
         self.counters = TsdbCounters()
         ScrapeTimeCollector(
             registry,
@@ -86,7 +86,7 @@ class TimeSeriesStore:
     @property
     def state(self) -> TsdbState:
         """The local state. Installing a snapshot replaces it, so do not keep it across an `await`."""
-        return self._machine.state
+        return self.shard.machine.state
 
     def start_tasks(self, scope: TaskScope) -> None:
         scope.spawn(self._writer.batcher.run(), name="tsdb writes")

@@ -11,7 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from cluster.replica import CommandRefused, Overloaded
-from cluster.replica.state import LocalReplicatedState
+from cluster.replica.state import StateReplica
 from runtime import Clock
 from services.telemetry.batching import Batcher
 from services.telemetry.series import Labels
@@ -85,14 +85,14 @@ class SampleWriter:
 
     def __init__(
         self,
-        replicas: LocalReplicatedState[TsdbState],
+        shard: StateReplica[TsdbState],
         config: TsdbSection,
         clock: Clock,
         reject_reason: Callable[[], str],
     ) -> None:
         """Creates a writer. `reject_reason` returns why the disks accept no writes, or an empty string."""
-        self._replicas = replicas
-        self._machine = replicas.shards[0].machine
+        self._shard = shard
+        self._machine = shard.machine
         self._config = config
         self.limits = SeriesLimits(config.active_series_max, config.metric_series_max, config.retained_series_max)
         self._clock = clock
@@ -190,7 +190,7 @@ class SampleWriter:
         for _ in range(ATTEMPTS_MAX):
             command, references, owners = self._build_command(parts)
             try:
-                rejected = await self._replicas.propose(command)
+                rejected = await self._shard.propose(command)
             except CommandRefused:
                 continue  # The epoch was stale. This replica has now applied the deletion.
             for part, column in zip(parts, references, strict=True) if rejected else ():

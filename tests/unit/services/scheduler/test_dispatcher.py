@@ -8,7 +8,7 @@ from prometheus_client import CollectorRegistry
 from cluster.delivery import DeliveryFailed, QueueTarget
 from cluster.replica import LocalReplica
 from cluster.replica.record_machine import in_memory_state_machine
-from cluster.replica.state import LocalReplicatedState, StateReplica
+from cluster.replica.state import StateReplica
 from runtime.tasks import TaskScope
 from services.scheduler.commands import DeleteSchedule, PutSchedule
 from services.scheduler.dispatcher import MISSING_DEAD_LETTER_ATTEMPTS_MAX, Dispatcher, after_failure
@@ -54,7 +54,7 @@ class HeldSender:
 
 async def test_attempt_of_a_deleted_schedule_does_not_finish_the_run_of_a_new_one():
     machine, sender = in_memory_state_machine(SchedulerState), HeldSender()
-    replicas, state = LocalReplicatedState([StateReplica(LocalReplica(machine), machine)]), machine.state
+    replicas, state = StateReplica(LocalReplica(machine), machine), machine.state
     metrics = SchedulerMetrics(CollectorRegistry())
     async with TaskScope("test") as scope:
         scope.spawn(Dispatcher(replicas, state, sender, lambda: 1000, random.Random(1), metrics).run(), name="run")

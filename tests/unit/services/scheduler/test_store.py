@@ -1,12 +1,14 @@
 """The deletion of a schedule group, which takes several commands."""
 
 import random
+from types import SimpleNamespace
 
 import pytest
 
 from cluster.delivery import QueueTarget
 from cluster.replica import CommandRefused, LocalReplica
 from cluster.replica.record_machine import in_memory_state_machine
+from cluster.replica.state import StateReplica
 from services.scheduler.commands import DELETE_BATCH_MAX, CreateGroup, DeleteGroup, PutSchedule
 from services.scheduler.schedule import Schedule
 from services.scheduler.state import Group, SchedulerState
@@ -18,7 +20,7 @@ def new_store(*, is_upgraded):
         return is_upgraded
 
     machine = in_memory_state_machine(SchedulerState)
-    return ScheduleStore(LocalReplica(machine), machine, None, random.Random(1), str, is_supported)
+    return ScheduleStore(StateReplica(LocalReplica(machine), machine), None, random.Random(1), str, is_supported)
 
 
 async def create_group(store, created_ms, schedules):
@@ -38,16 +40,17 @@ async def test_deletion_does_not_continue_in_a_recreated_group(monkeypatch):
         await create_group(store, 2, 1)
         return result
 
-    monkeypatch.setattr(store.replicas, "propose", propose_then_recreate)
+    monkeypatch.setattr(store, "replicas", SimpleNamespace(propose=propose_then_recreate))
     with pytest.raises(CommandRefused, match="NotFound"):
         await store.delete_group("g")
-    assert list(store.machine.state.cursors) == ["g/0"]
+    assert list(store.shard.state.cursors) == ["g/0"]
 
 
 async def test_deletion_has_no_condition_while_an_older_member_would_ignore_it(monkeypatch):
     store, commands = new_store(is_upgraded=False), []
     await create_group(store, 1, DELETE_BATCH_MAX + 1)
     propose = store.replicas.propose
-    monkeypatch.setattr(store.replicas, "propose", lambda command: commands.append(command) or propose(command))
+    recorder = SimpleNamespace(propose=lambda command: commands.append(command) or propose(command))
+    monkeypatch.setattr(store, "replicas", recorder)
     await store.delete_group("g")
-    assert (commands, store.machine.state.cursors) == ([DeleteGroup("g")] * 2, {})
+    assert (commands, store.shard.state.cursors) == ([DeleteGroup("g")] * 2, {})

@@ -4,12 +4,13 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from cluster.replica import LocalReplica
 from cluster.replica.record_disk import RecordDisk
+from cluster.replica.shards import Shard
 from runtime import Runtime
 from runtime.real import EventLoopNet, SystemClock
 from runtime.sim import SeededRandomness, SimDisk
 from services.objects.metadata.buckets import CreateBucket
 from services.objects.metadata.interface import ShardState
-from services.objects.metadata.replicated import ReplicatedMetadata, Shard
+from services.objects.metadata.replicated import ReplicatedMetadata
 from services.objects.metrics import ShardMetrics
 from storage.lsm.options import LsmOptions
 from storage.lsm.table_reader import BlockCache
@@ -23,9 +24,9 @@ async def test_metrics_are_reported_per_shard() -> None:
         await RecordDisk.open(runtime, name, ShardState, LsmOptions(), cache, keep=True, replaceable=False)
         for name in "01"
     ]
-    shards = [Shard(LocalReplica(disk.machine), disk.machine) for disk in disks]
+    shards = [Shard(group, LocalReplica(disk.machine), disk) for group, disk in enumerate(disks, 1)]
     registry = CollectorRegistry()
-    ShardMetrics(registry, shards, disks)
+    ShardMetrics(registry, shards)
     await ReplicatedMetadata(shards[1:]).propose(CreateBucket(bucket="b", owner="ann", created_ms=1))
     text = generate_latest(registry).decode()
     assert 'orrery_objects_metadata_applied_total{shard="0"} 0.0' in text

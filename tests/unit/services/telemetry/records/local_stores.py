@@ -12,7 +12,7 @@ from prometheus_client import CollectorRegistry
 
 from cluster.replica import LocalReplica
 from cluster.replica.record_machine import in_memory_state_machine
-from cluster.replica.state import LocalReplicatedState, StateReplica
+from cluster.replica.state import StateReplica
 from net.http import Headers, Request, Router
 from runtime.tasks import TaskScope
 from services.telemetry.api.admin import TelemetryApi
@@ -46,7 +46,7 @@ class LocalStores:
         self.traces, self.logs = (
             RecordStore(
                 signal,
-                LocalReplicatedState([StateReplica(self.replicas[signal.name], self.machines[signal.name])]),
+                StateReplica(self.replicas[signal.name], self.machines[signal.name]),
                 retention,
                 metrics,
                 clock=self.clock,

@@ -10,7 +10,7 @@ from prometheus_client import CollectorRegistry
 
 from cluster.replica import LocalReplica
 from cluster.replica.record_machine import RecordStateMachine, in_memory_state_machine
-from cluster.replica.state import LocalReplicatedState, StateReplica
+from cluster.replica.state import StateReplica
 from services.telemetry.series import Labels, Matcher
 from services.telemetry.tsdb.config import TsdbSection
 from services.telemetry.tsdb.labels import make_labels
@@ -33,9 +33,8 @@ class LocalStore(TimeSeriesStore):
         self.disk_error = ""
         self.machine = TsdbMachine(in_memory_state_machine(TsdbState))
         self.local = LocalReplica(self.machine)
-        self.replicas = LocalReplicatedState([StateReplica(self.local, self.machine)])
         super().__init__(
-            self.replicas,
+            StateReplica(self.local, self.machine),
             TsdbSection(**settings),
             clock=self,
             retention_clock=self,

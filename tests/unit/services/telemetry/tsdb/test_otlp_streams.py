@@ -141,7 +141,7 @@ async def test_owners_exist_only_for_stored_series() -> None:
         assert [*store.state.owners] == [series("g")]
         await store.maintenance.seal_head()
         for _ in range(2):
-            await store.replicas.propose(DeleteBlocks([block.id for block in store.state.blocks]))
+            await store.shard.propose(DeleteBlocks([block.id for block in store.state.blocks]))
         store.restart()
         assert not store.state.owners
 

@@ -205,7 +205,7 @@ async def test_write_that_races_with_the_deletion_of_its_series_is_stored() -> N
         await store.append([(series("x"), NOW_MS, 1)])
         await store.maintenance.seal_head()
         store.local.block_requests()
-        deletion = asyncio.create_task(store.replicas.propose(DeleteBlocks([store.state.blocks[0].id])))
+        deletion = asyncio.create_task(store.shard.propose(DeleteBlocks([store.state.blocks[0].id])))
         write = asyncio.create_task(store.append([(series("x"), NOW_MS + 1, 2)]))
         for _ in range(10):
             await asyncio.sleep(0)
@@ -253,10 +253,10 @@ async def test_queries_run_between_the_steps_of_a_deletion() -> None:
 
 async def test_pages_of_a_superseded_block_are_rejected() -> None:
     async with local_store() as store:
-        old = await store.replicas.propose(BeginBlock(True, NOW_MS))
-        await store.replicas.propose(BeginBlock(True, NOW_MS))
+        old = await store.shard.propose(BeginBlock(True, NOW_MS))
+        await store.shard.propose(BeginBlock(True, NOW_MS))
         with pytest.raises(CommandRefused, match="another block"):
-            await store.replicas.propose(PutBlockPages(old, 0, [b"page"]))
+            await store.shard.propose(PutBlockPages(old, 0, [b"page"]))
 
 
 async def test_old_blocks_are_downsampled_and_then_deleted() -> None:

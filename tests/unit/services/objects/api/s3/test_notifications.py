@@ -198,14 +198,14 @@ async def test_a_dead_target_is_bounded_and_blocks_no_other(s3, sender, metadata
     await s3("PUT", TARGET, document(rule(f"{ARN}dead", prefix="d"), rule(prefix="j")))
     sender.dead.add("dead")
     sender.received.clear()
-    runtime, machine = SimpleNamespace(clock=SystemClock(), random=SystemRandomness()), metadata.shards[0].machine
+    runtime = SimpleNamespace(clock=SystemClock(), random=SystemRandomness())
     delivery = notifier.Notifier(metadata, sender, runtime, "us-east-1")
 
     def gauges():
         values = {metric.name: metric.samples[0].value for metric in delivery.collect()}
         return values["orrery_objects_events_pending"], values["orrery_objects_events_dropped"]
 
-    task = asyncio.create_task(delivery.run(SimpleNamespace(state=machine.state, machine=machine)))
+    task = asyncio.create_task(delivery.run(metadata.shards[0]))
     try:
         for key in ("d1", "d2", "d3", "d4", "d5", "j1"):
             await s3("PUT", f"/bkt/{key}", b"x")
@@ -224,9 +224,9 @@ async def test_events_of_deleted_bucket_are_discarded_if_the_queue_is_missing(s3
     sender.dead.add("jobs")
     await s3("PUT", "/bkt/first", b"x")
     await s3("DELETE", "/bkt/first")
-    runtime, machine = SimpleNamespace(clock=SystemClock(), random=SystemRandomness()), metadata.shards[0].machine
+    runtime = SimpleNamespace(clock=SystemClock(), random=SystemRandomness())
     delivery = notifier.Notifier(metadata, sender, runtime, "us-east-1")
-    task = asyncio.create_task(delivery.run(SimpleNamespace(state=machine.state, machine=machine)))
+    task = asyncio.create_task(delivery.run(metadata.shards[0]))
     try:
         await until(lambda: delivery._results["failed"] > 4)
         assert len(await pending(metadata)) == 2, "the events of an existing bucket wait for the queue"
@@ -254,7 +254,7 @@ async def test_rejected_events_block_no_others_and_are_retried(s3, sender, metad
         await s3("PUT", f"/bkt/{key}", b"x")
     runtime, machine = SimpleNamespace(clock=SystemClock(), random=SystemRandomness()), metadata.shards[0].machine
     delivery = notifier.Notifier(metadata, sender, runtime, "us-east-1")
-    task = asyncio.create_task(delivery.run(SimpleNamespace(state=machine.state, machine=machine)))
+    task = asyncio.create_task(delivery.run(metadata.shards[0]))
     try:
         await until(lambda: sorted(received) == [*"cefg"])
         rejected.clear()
