@@ -194,26 +194,36 @@ class RangeShards(ShardSet[RangeStateT]):
 
     def try_split(self, key: bytes) -> bool:
         """Proposes to split the shard that owns `key` at that key. Returns False if this member does not lead the shard
-        or cannot split it now. A leader change can still discard a proposed split.
+        or cannot split it now, and logs the reason at debug level. A leader change can still discard a proposed split.
         """
-        shard = self.by_group.get(self.group_for(key))
-        if shard is None or not shard.replica.leadership.is_self or key == shard.state.descriptor.low:
-            return False
+        reason = self._propose_split(key)
+        if reason:
+            _log.debug("declined a split", extra={"group": self.group_for(key), "key": key.hex(), "reason": reason})
+        return not reason
+
+    def _propose_split(self, key: bytes) -> str:
+        """Proposes a split and returns an empty string, or returns the reason that it is not possible."""
+        if (shard := self.by_group.get(self.group_for(key))) is None:
+            return "the shard is not open on this member yet"
+        if key == shard.state.descriptor.low:
+            return "the key is already the lowest key of its shard"
         core, own = shard.replica.group.core, shard.replica.member_id
-        if core.role is not Role.LEADER or core.has_pending_configuration:
-            return False
+        if not shard.replica.leadership.is_self or core.role is not Role.LEADER:
+            return "this member does not lead the shard"
+        if core.has_pending_configuration:
+            return "a membership change is pending"
         log_ids = {member: progress.log_id for member, progress in core.progress.items() if progress.counts}
         log_ids[own] = core.recovery_state.log_id
         # A voter without a known log ID could not vote in the child, which would then tolerate one failure fewer.
         if core.configuration != Configuration(frozenset(log_ids)) or not all(log_ids.values()):
-            return False
+            return "a member is joining, is recovering, or has not responded in this term"
         child = self._store.runtime.random.integer(CHILD_GROUPS.start, CHILD_GROUPS.stop)
         try:
             # A proposal that is repeated could follow a membership change, and give the child obsolete voters.
             shard.replica.append_command(encode_split(Split(key, child, log_ids, own)))
-        except ProposalDropped:
-            return False
-        return True
+        except ProposalDropped as error:
+            return f"the leader dropped the proposal: {error}"
+        return ""
 
     async def _enforce_limits(self) -> None:
         """Periodically limits the memory of the logs, and splits at most one large or hot shard."""

@@ -4,6 +4,7 @@
 """
 
 import asyncio
+import logging
 import os
 import textwrap
 from collections import Counter
@@ -435,3 +436,17 @@ def test_documented_example(monkeypatch: pytest.MonkeyPatch) -> None:
         await cluster.members[0].spawn(vote(), name="vote")
 
     run(1, main, options=SwarmOptions())
+
+
+def test_declined_split_logs_its_reason(caplog: pytest.LogCaptureFixture) -> None:
+    async def scenario(cluster: ListsCluster) -> None:
+        shards = cluster.shards_on(follower(cluster))
+        assert not shards.try_split(b"")
+        assert not shards.try_split(b"i")
+
+    with caplog.at_level(logging.DEBUG, range_shards.__name__):
+        simulate(scenario)
+    assert [vars(record)["reason"] for record in caplog.records if record.message == "declined a split"] == [
+        "the key is already the lowest key of its shard",
+        "this member does not lead the shard",
+    ]
