@@ -3,7 +3,7 @@
 A service defines a state and its commands (`commands.py`), and opens it with `ReplicatedService.replicate`:
 
     self.seats = await self.replicate(1, Seats())
-    count = await self.seats.change(Reserve("12A", "ann"))
+    count = await self.seats.propose(Reserve("12A", "ann"))
 
 A state that is too large for memory is stored as records in an engine (`record_state.py`, `record_disk.py`). The lower
 layers are a state machine that applies commands (`command_machine.py`), local and remote access to it (`state.py`,

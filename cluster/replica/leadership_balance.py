@@ -35,12 +35,15 @@ class LeadershipBalancer(Generic[ResultT]):
     """A balancer that transfers the leadership of this member's Raft groups to their preferred leaders."""
 
     def __init__(
-        self, preferences: Callable[[], Iterable[PreferredLeader[ResultT]]], clock: Clock, without_room: Collection[int]
+        self,
+        preferences: Callable[[], Iterable[PreferredLeader[ResultT]]],
+        clock: Clock,
+        disk_full_members: Collection[int],
     ) -> None:
-        """Creates a balancer for the current `preferences`. It skips members with full disks (`without_room`)."""
+        """Creates a balancer for the current `preferences`. It skips the `disk_full_members`."""
         self._preferences = preferences
         self._clock = clock
-        self._disk_full_members = without_room
+        self._disk_full_members = disk_full_members
         self._steady_since: dict[int, float] = {}
         """The time since which each group's preferred leader has been caught up, by group number."""
 

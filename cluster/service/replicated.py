@@ -5,7 +5,7 @@ In addition to the methods of `Service`, a subclass opens its groups:
     async def open(self) -> None:
         await super().open()
         self.seats = await self.replicate(1, Seats())        # see `cluster.replica.commands`
-        ...                                                  # or `self.host.replica` with a state machine of its own
+        ...                                                  # or `self.host.open_replica` with any state machine
 
 All internal traffic uses `internal_port`, which accepts only processes that have the cluster key.
 """
