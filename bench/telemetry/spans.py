@@ -19,7 +19,7 @@ from bench.telemetry.metrics import Comparison
 from bench.telemetry.systems import CpuMeter, Jaeger, Orrery, read_metric
 from cluster.telemetry.otlp_encoding import encode_export_request
 from net.tracing import FinishedSpan, SpanKind
-from services.telemetry.records.wire import encode_varint
+from structures.varint import encode_varint
 from tests.conformance.clusters import wait_for
 from tests.conformance.telemetry.prometheus import TIMEOUT_S, http_request
 

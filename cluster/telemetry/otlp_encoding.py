@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 
 from net.tracing import FinishedSpan
 from structures.memoize import memoize
+from structures.varint import encode_varint
 
 _KIND_AND_TIMES = struct.Struct("<BBBQBQ").pack
 _STATUS_ERROR = b"\x7a\x02\x18\x02"
@@ -48,7 +49,7 @@ def _encode_attribute(tag: bytes, key: str, value: str | int) -> bytes:
     any_value = (
         _encode_length_delimited(b"\x0a", value.encode())
         if isinstance(value, str)
-        else b"\x18" + _encode_varint(value % (1 << 64))
+        else b"\x18" + encode_varint(value % (1 << 64))
     )
     return _encode_length_delimited(
         tag, _encode_length_delimited(b"\x0a", key.encode()) + _encode_length_delimited(b"\x12", any_value)
@@ -56,8 +57,4 @@ def _encode_attribute(tag: bytes, key: str, value: str | int) -> bytes:
 
 
 def _encode_length_delimited(tag: bytes, payload: bytes) -> bytes:
-    return tag + _encode_varint(len(payload)) + payload
-
-
-def _encode_varint(number: int) -> bytes:
-    return b"%c" % number if number < 0x80 else b"%c%b" % (number & 0x7F | 0x80, _encode_varint(number >> 7))
+    return tag + encode_varint(len(payload)) + payload

@@ -16,6 +16,7 @@ from services.registry.domain import fold_case
 from services.registry.hidden_nodes import HiddenNodes
 from services.registry.interface import CatalogueStaleness, Endpoint, ResponseTooLarge
 from structures.lru_cache import LruCache
+from structures.varint import encode_varint
 
 LISTS_BYTES_MAX = 32 * 1024 * 1024
 LIST_BYTES_MIN = 1024
@@ -52,16 +53,6 @@ class InstanceFilter(NamedTuple):
         if self.passing_only and endpoint.health.severity:
             return False
         return not self.tags or set(self.tags).issubset(endpoint.instance.tags)
-
-
-def encode_varint(number: int) -> bytes:
-    """Encodes a protobuf varint: base 128, least significant digit first."""
-    digits = bytearray()
-    while number > 0x7F:
-        digits.append(number & 0x7F | 0x80)
-        number >>= 7
-    digits.append(number)
-    return bytes(digits)
 
 
 def _length_delimited_tag(number: int) -> bytes:

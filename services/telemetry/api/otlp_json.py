@@ -25,8 +25,8 @@ from services.telemetry.records.wire import (
     VARINT,
     InvalidPayload,
     PayloadTooLarge,
-    encode_varint,
 )
+from structures.varint import encode_varint
 
 JSON_BYTES_MAX = 4 << 20
 JSON_VALUES_MAX = 400_000
@@ -89,11 +89,11 @@ _SCALARS: dict[int, tuple[int, Callable[[Any], bytes]]] = {
     FieldDescriptor.TYPE_DOUBLE: (FIXED64, lambda value: struct.pack("<d", float(value))),
     FieldDescriptor.TYPE_INT32: (
         VARINT,
-        lambda value: encode_varint(_parse_bounded_integer(value, -(1 << 31), 1 << 31)),
+        lambda value: encode_varint(_parse_bounded_integer(value, -(1 << 31), 1 << 31) % (1 << 64)),
     ),
     FieldDescriptor.TYPE_INT64: (
         VARINT,
-        lambda value: encode_varint(_parse_bounded_integer(value, -(1 << 63), 1 << 63)),
+        lambda value: encode_varint(_parse_bounded_integer(value, -(1 << 63), 1 << 63) % (1 << 64)),
     ),
     FieldDescriptor.TYPE_UINT32: (VARINT, lambda value: encode_varint(_parse_bounded_integer(value, 0, 1 << 32))),
     FieldDescriptor.TYPE_UINT64: (VARINT, lambda value: encode_varint(_parse_bounded_integer(value, 0, 1 << 64))),

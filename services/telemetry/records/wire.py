@@ -20,17 +20,6 @@ def is_invalid_utf8(error: DecodeError) -> bool:
     return "UTF-8" in str(error)
 
 
-def encode_varint(number: int) -> bytes:
-    """Encodes an integer as a varint. A negative one takes ten bytes."""
-    number &= (1 << 64) - 1
-    encoded = bytearray()
-    while number > 0x7F:
-        encoded.append(number & 0x7F | 0x80)
-        number >>= 7
-    encoded.append(number)
-    return bytes(encoded)
-
-
 def iter_fields(data: bytes, position: int, end: int) -> Iterator[tuple[int, int, int]]:
     """Yields the number and the value's bounds of each field in `data[position:end]`. The number is 0 for a field that
     is not length-delimited. Raises InvalidPayload.

@@ -30,7 +30,6 @@ from services.telemetry.records.truncation import truncate_text
 from services.telemetry.records.wire import (
     LENGTH_DELIMITED,
     PayloadTooLarge,
-    encode_varint,
     is_invalid_utf8,
     iter_fields,
 )
@@ -49,6 +48,7 @@ from services.telemetry.tsdb.otlp_streams import StreamPoints, stable_hash
 from services.telemetry.tsdb.runs import STALE
 from services.telemetry.tsdb.state import FamilyMetadata
 from services.telemetry.tsdb.writer import SampleBatch, WriteResult
+from structures.varint import encode_varint
 
 REQUEST_SAMPLES_MAX = 200_000
 ATTRIBUTES_MAX = 256

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
 from services.registry import limits
 from services.registry.api import encoding
-from services.registry.api.encoding import InstanceFilter, ResponseEncoder, encode_varint
+from services.registry.api.encoding import InstanceFilter, ResponseEncoder
 from services.registry.api.messages import (
     checks_from_message,
     endpoint_to_message,
@@ -16,6 +16,7 @@ from services.registry.api.messages import (
 )
 from services.registry.domain import CheckDefinition, CheckKind, CheckState, Health, Instance, RegistryNode, Weights
 from services.registry.interface import CatalogueStaleness, Endpoint, HealthCheck, ResponseTooLarge
+from structures.varint import encode_varint
 
 FRESH, STALE = CatalogueStaleness(False, 0), CatalogueStaleness(True, 7000)
 

@@ -19,7 +19,7 @@ from net.rpc.factories import create_channel, create_server, listen
 from runtime.real import EventLoopNet, SystemRandomness
 from services.telemetry.api.otlp import JSON, PROTOBUF, REQUEST_BYTES_MAX
 from services.telemetry.api.otlp_json import json_to_protobuf, message_to_json
-from services.telemetry.records.wire import encode_varint
+from structures.varint import encode_varint
 from tests.unit.services.telemetry.records.local_stores import local_stores, log, log_request, span, span_request
 
 TRACE_ID = "5b8efff798038103d269b633813fc60c"
@@ -45,6 +45,15 @@ def nest(payload, *fields):
     for number in reversed(fields):
         payload = bytes([number << 3 | 2]) + encode_varint(len(payload)) + payload
     return payload
+
+
+async def test_json_keeps_negative_integers():
+    point = {"asInt": "-7", "attributes": [{"key": "k", "value": {"intValue": "-5"}}]}
+    document = {"resourceMetrics": [{"scopeMetrics": [{"metrics": [{"gauge": {"dataPoints": [point]}}]}]}]}
+    payload, _ = await json_to_protobuf(json.dumps(document).encode(), ExportMetricsServiceRequest.DESCRIPTOR)
+    (metric,) = ExportMetricsServiceRequest.FromString(payload).resource_metrics[0].scope_metrics[0].metrics
+    (decoded,) = metric.gauge.data_points
+    assert (decoded.as_int, decoded.attributes[0].value.int_value) == (-7, -5)
 
 
 async def test_json_with_gzip_is_stored():
