@@ -1,14 +1,16 @@
-"""Encodes protobuf varints. Lookup tables make it two to three times as fast as a loop, and take 1.4 MB."""
+"""Encodes protobuf varints. Every process imports this module, so it has no large lookup tables."""
 
-_VARINTS = [bytes([number]) for number in range(0x80)] + [
-    bytes([number & 0x7F | 0x80, number >> 7]) for number in range(0x80, 0x4000)
-]
-_VARINT_STARTS = [bytes([number & 0x7F | 0x80, number >> 7 | 0x80]) for number in range(0x4000)]
-"""The first two bytes of longer varints, indexed by the number's low 14 bits."""
+_ONE_BYTE_VARINTS = [bytes([number]) for number in range(0x80)]
 
 
 def encode_varint(number: int) -> bytes:
-    """Encodes a non-negative number as a base-128 varint. For a negative field value, pass `value % 2**64`."""
-    if number < 0x4000:
-        return _VARINTS[number]
-    return _VARINT_STARTS[number & 0x3FFF] + encode_varint(number >> 14)
+    """Encodes an integer as a base-128 varint. A negative one takes ten bytes, as in protobuf's `int64`."""
+    if 0 <= number < 0x80:
+        return _ONE_BYTE_VARINTS[number]
+    number &= (1 << 64) - 1
+    encoded = bytearray()
+    while number > 0x7F:
+        encoded.append(number & 0x7F | 0x80)
+        number >>= 7
+    encoded.append(number)
+    return bytes(encoded)

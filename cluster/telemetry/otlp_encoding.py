@@ -47,9 +47,7 @@ def _encode_span(span: FinishedSpan, epoch_offset_ns: int) -> bytes:
 def _encode_attribute(tag: bytes, key: str, value: str | int) -> bytes:
     """Encodes an attribute as an OTLP `KeyValue` protobuf field with the tag `tag`."""
     any_value = (
-        _encode_length_delimited(b"\x0a", value.encode())
-        if isinstance(value, str)
-        else b"\x18" + encode_varint(value % (1 << 64))
+        _encode_length_delimited(b"\x0a", value.encode()) if isinstance(value, str) else b"\x18" + encode_varint(value)
     )
     return _encode_length_delimited(
         tag, _encode_length_delimited(b"\x0a", key.encode()) + _encode_length_delimited(b"\x12", any_value)

@@ -5,8 +5,6 @@ bytes under the field's tag, and is parsed once in C. Decoding each record and a
 Python calls per record. See "Encoding" in the protobuf documentation for tags and lengths.
 """
 
-from structures.varint import encode_varint
-
 # Field tags, named by message. The value is included if only one is ever written.
 KEY_VALUE_KEY = b"\x0a"
 KEY_VALUE_CREATE_REVISION = b"\x10"
@@ -42,7 +40,21 @@ EVENT_PREV_KV = b"\x1a"
 LENGTH_DELIMITED = 2
 """The wire type of bytes and embedded messages, in the low three bits of a tag."""
 
-varint = encode_varint
+_VARINTS = [bytes([number]) for number in range(0x80)] + [
+    bytes([number & 0x7F | 0x80, number >> 7]) for number in range(0x80, 0x4000)
+]
+_VARINT_STARTS = [bytes([number & 0x7F | 0x80, number >> 7 | 0x80]) for number in range(0x4000)]
+"""The first two bytes of longer varints, indexed by the number's low 14 bits."""
+
+
+def varint(number: int) -> bytes:
+    """Encodes a non-negative number as a base-128 varint.
+
+    The tables take 1.4 MB. They make it about twice as fast as `structures.varint`, which the other services use.
+    """
+    if number < 0x4000:
+        return _VARINTS[number]
+    return _VARINT_STARTS[number & 0x3FFF] + varint(number >> 14)
 
 
 def read_varint(data: memoryview, start: int) -> tuple[int, int]:

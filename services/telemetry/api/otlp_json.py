@@ -89,11 +89,11 @@ _SCALARS: dict[int, tuple[int, Callable[[Any], bytes]]] = {
     FieldDescriptor.TYPE_DOUBLE: (FIXED64, lambda value: struct.pack("<d", float(value))),
     FieldDescriptor.TYPE_INT32: (
         VARINT,
-        lambda value: encode_varint(_parse_bounded_integer(value, -(1 << 31), 1 << 31) % (1 << 64)),
+        lambda value: encode_varint(_parse_bounded_integer(value, -(1 << 31), 1 << 31)),
     ),
     FieldDescriptor.TYPE_INT64: (
         VARINT,
-        lambda value: encode_varint(_parse_bounded_integer(value, -(1 << 63), 1 << 63) % (1 << 64)),
+        lambda value: encode_varint(_parse_bounded_integer(value, -(1 << 63), 1 << 63)),
     ),
     FieldDescriptor.TYPE_UINT32: (VARINT, lambda value: encode_varint(_parse_bounded_integer(value, 0, 1 << 32))),
     FieldDescriptor.TYPE_UINT64: (VARINT, lambda value: encode_varint(_parse_bounded_integer(value, 0, 1 << 64))),
