@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, Generic, Self, TypeAlias, cast
+from typing import Any, Generic, TypeAlias, cast
 
 from cluster.jobs import run_job
 from cluster.raft.driver.startup import GroupOrigin
@@ -40,14 +40,11 @@ class Shard(StateReplica[RecordStateT]):
 
     replica: Replica[object]
     machine: RecordStateMachine[RecordStateT]
-    group: int
-    disk: RecordDisk[RecordStateT]
 
-    def __new__(cls, group: int, replica: Replica[object], disk: RecordDisk[RecordStateT]) -> Self:
-        shard = tuple.__new__(cls, (replica, disk.machine))
-        shard.group = group
-        shard.disk = disk
-        return shard
+    def __init__(self, group: int, replica: Replica[object], disk: RecordDisk[RecordStateT]) -> None:
+        super().__init__(replica, disk.machine)
+        self.group = group
+        self.disk = disk
 
     @property
     def engine(self) -> LsmEngine:

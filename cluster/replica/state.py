@@ -6,7 +6,7 @@ free = await seats.query(FreeSeats())
 
 import asyncio
 from collections.abc import Sequence
-from typing import Generic, NamedTuple, Protocol
+from typing import Generic, Protocol
 
 from cluster.jobs import Work, run_job
 from cluster.replica.command_machine import CommandStateMachine, StructStateMachine, StructT
@@ -30,11 +30,12 @@ class ReplicatedState(Protocol[StateT]):
         """Runs a query. With `fresh` it is linearizable; otherwise it reads the replica's possibly stale state."""
 
 
-class StateReplica(NamedTuple, Generic[StateT]):
+class StateReplica(Generic[StateT]):
     """This process's replica of one shard, with its state machine. It is a `ReplicatedState` that does no routing."""
 
-    replica: Replicated[object]
-    machine: CommandStateMachine[StateT]
+    def __init__(self, replica: Replicated[object], machine: CommandStateMachine[StateT]) -> None:
+        self.replica = replica
+        self.machine = machine
 
     @property
     def state(self) -> StateT:

@@ -54,7 +54,8 @@ class TablesService(ReplicatedService[TablesConfig]):
         state = await self.replicate(GROUP, CatalogState(), name="Catalog")
         assert isinstance(state, LocalReplicatedState), "every member has a replica"
         shard: StateReplica[CatalogState] = state.shards[0]
-        self.replica, self.machine = shard
+        self.replica = shard.replica
+        self.machine = shard.machine
         self.catalog = Catalog(
             state,
             self._file_store(),

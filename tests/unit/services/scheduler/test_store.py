@@ -1,7 +1,6 @@
 """The deletion of a schedule group, which takes several commands."""
 
 import random
-from types import SimpleNamespace
 
 import pytest
 
@@ -40,7 +39,7 @@ async def test_deletion_does_not_continue_in_a_recreated_group(monkeypatch):
         await create_group(store, 2, 1)
         return result
 
-    monkeypatch.setattr(store, "replicas", SimpleNamespace(propose=propose_then_recreate))
+    monkeypatch.setattr(store.replicas, "propose", propose_then_recreate)
     with pytest.raises(CommandRefused, match="NotFound"):
         await store.delete_group("g")
     assert list(store.shard.state.cursors) == ["g/0"]
@@ -50,7 +49,6 @@ async def test_deletion_has_no_condition_while_an_older_member_would_ignore_it(m
     store, commands = new_store(is_upgraded=False), []
     await create_group(store, 1, DELETE_BATCH_MAX + 1)
     propose = store.replicas.propose
-    recorder = SimpleNamespace(propose=lambda command: commands.append(command) or propose(command))
-    monkeypatch.setattr(store, "replicas", recorder)
+    monkeypatch.setattr(store.replicas, "propose", lambda command: commands.append(command) or propose(command))
     await store.delete_group("g")
     assert (commands, store.shard.state.cursors) == ([DeleteGroup("g")] * 2, {})
