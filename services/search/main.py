@@ -23,7 +23,6 @@ from services.search.config import SearchConfig
 from services.search.documents import DocumentStore
 from services.search.engine.interface import SearchIndexes
 from services.search.engine.real.index import TantivyIndexes
-from services.search.engine.simulated import SimulatedIndexes
 from services.search.feeder import Feeder
 from services.search.metrics import SearchMetrics
 from services.search.permissions import PERMISSIONS
@@ -46,8 +45,19 @@ ENGINE_BUDGET = LsmOptions(
 
 
 def create_indexes(disk: Disk) -> SearchIndexes:
-    """Returns tantivy's indexes on a real disk. tantivy opens its own files, so any other disk gets simulated ones."""
-    return TantivyIndexes(disk.resolve) if isinstance(disk, RealDisk) else SimulatedIndexes(disk)
+    """Returns tantivy's indexes on a real disk, and simulated indexes on a simulated disk.
+
+    Raises TypeError for any other disk, such as a wrapper: tantivy opens its own files, and would bypass it.
+    """
+    if isinstance(disk, RealDisk):
+        return TantivyIndexes(disk.resolve)
+    # Imported lazily: production nodes do not load the simulator.
+    from runtime.sim import SimDisk
+    from services.search.engine.simulated import SimulatedIndexes
+
+    if not isinstance(disk, SimDisk):
+        raise TypeError(f"search indexes require a RealDisk or a SimDisk, not a {type(disk).__name__}")
+    return SimulatedIndexes(disk)
 
 
 class SearchService(ShardedService[SearchConfig]):

@@ -30,6 +30,7 @@ NEVER_NEEDED_WHILE_IDLE = {
     "pydantic",
     "pyiceberg",
     "runtime.sim",
+    "services.search.engine.simulated",
 }
 NEEDED_BY_OPTIONAL_SERVICES = {"numpy", "promql_parser", "re2", "tantivy", "yaml"}
 
