@@ -1,4 +1,4 @@
-"""The production implementations: the only code that uses the host's clock, entropy, files and threads."""
+"""The production implementations, which use the host's clock, entropy, files and threads."""
 
 from runtime.real.disk import RealDisk
 from runtime.real.net import EventLoopNet, bytes_transferred
