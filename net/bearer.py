@@ -2,6 +2,9 @@
 
 from runtime import Net
 
+INTERNAL_CLIENT = "orrery-internal"
+"""The name with which Orrery's own clients identify themselves, so that the request log can skip their requests."""
+
 
 class BearerNet:
     """A `Net` whose gRPC and HTTP clients send a token. Use it only for servers that may see the token."""

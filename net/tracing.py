@@ -51,12 +51,12 @@ class FinishedSpan(NamedTuple):
 class Span:
     """An operation in progress. It is recorded when it ends."""
 
-    __slots__ = ("_parent_id", "_start_s", "_tracer", "attributes", "context", "has_ended", "kind", "name")
+    __slots__ = ("_parent_id", "_tracer", "attributes", "context", "has_ended", "kind", "name", "start_s")
 
     def __init__(self, tracer: "Tracer", parent: TraceContext, name: str, kind: SpanKind) -> None:
         self._tracer = tracer
         self._parent_id = parent.parent_id
-        self._start_s = tracer.clock.monotonic_s()
+        self.start_s = tracer.clock.monotonic_s()
         self.context = TraceContext(parent.trace_id, tracer.random.bytes(8).hex(), parent.flags, parent.state)
         """The trace context to propagate so that other spans become children of this span."""
         self.name = name
@@ -80,7 +80,7 @@ class Span:
             tracer, context = self._tracer, self.context
             ids = context.trace_id, context.parent_id, self._parent_id
             end_s = tracer.clock.monotonic_s()
-            tracer.record_span(FinishedSpan(*ids, self.name, self.kind, self._start_s, end_s, self.attributes, error))
+            tracer.record_span(FinishedSpan(*ids, self.name, self.kind, self.start_s, end_s, self.attributes, error))
 
     def end_with_http_status(self, status: int) -> None:
         """Records the span of an HTTP request. `status` is 0 if the request was cancelled before a response."""

@@ -7,6 +7,7 @@ import msgspec
 from msgspec import Meta
 
 from cluster.membership.config import MembershipSection, membership_options
+from cluster.pipeline.config import RequestsSection
 from cluster.presence.config import RegistrationSection
 from cluster.service.free_space import DiskSection
 from cluster.service.members import ClusterIdentity, build_identity, parse_members
@@ -31,6 +32,7 @@ class ServiceConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     registration: RegistrationSection = RegistrationSection()
     tls: TlsSection = TlsSection()
     users: UsersSection = UsersSection()
+    requests: RequestsSection = RequestsSection()
 
     cut_links_file: str = ""
     """A file, written by `orrery partition`, that lists the cluster ports that this process is cut off from. For local

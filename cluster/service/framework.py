@@ -19,44 +19,36 @@ cancel the tasks. `close` always runs. Decision: docs/decisions/0034-service-fra
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, ClassVar, Generic, TypeVar
 
-from cluster.jobs import JobMonitor, spawn_job
-from cluster.membership.internal_net import wrap_with_cluster_auth
-from cluster.presence import Presence, ProcessIdentity
+from cluster.jobs import spawn_job
+from cluster.membership.config import membership_keys
+from cluster.pipeline import Pipeline
+from cluster.pipeline.grpc_calls import name_grpc_method
+from cluster.pipeline.log_entry import LOG_PATH
+from cluster.pipeline.log_page import RequestLogPage
+from cluster.pipeline.permissions import ADMIN, AUTHENTICATED, Permission
+from cluster.pipeline.rest import RestDispatcher
 from cluster.service.colocation import StartupCoordinator, StartupStatus
 from cluster.service.config import ServiceConfig
-from cluster.service.permissions import ADMIN, PUBLIC, Permission
-from cluster.service.port import GrpcPort, Port
-from cluster.service.quorum import IsolationDetector, QuorumDetector, QuorumMonitor
+from cluster.service.port import Port
+from cluster.service.process import Process
+from cluster.service.quorum import IsolationDetector, QuorumDetector
 from cluster.service.settings_page import FILES_PATH, SETTINGS_PATH, serve_file_settings, serve_settings
-from cluster.telemetry import AdminServer, Check, Info, StartProgress, process_registry
-from cluster.telemetry.span_exporter import SpanExporter
-from cluster.telemetry.traffic import TrafficCountingNet
-from net.bearer import with_token
-from net.http import Handler, HttpLimits
-from net.rpc.factories import DEFAULT_OPTIONS, RpcOptions
-from net.rpc.grpc_series import GrpcSeries
-from net.rpc.response_budget import ResponseBudget
-from net.security.generation import RestoreGeneration
-from net.security.tls import TlsFiles, TlsNet
-from net.tracing import Tracer
-from runtime import Net, Runtime
+from cluster.telemetry import AdminServer, Check, Info
+from runtime import Runtime
 from runtime.config import Retired, iter_values
 from runtime.process import StopSignal
 from runtime.real import RealDisk, real_runtime
 from runtime.real.shared_ports import SharedPortsNet
 from runtime.tasks import TaskScope
 from runtime.timers import aligned_delay_s
-from runtime.wait_for_space import WaitForSpaceDisk
 
 if TYPE_CHECKING:
-    from google.protobuf.descriptor import FileDescriptor
-
-    from cluster.users.process_users import ProcessUsers
+    pass
 
 UNREADY_POLL_S, READY_POLL_S = 0.5, 1.0
 """Seconds between readiness polls for the gRPC health service and the registry, while unready and while ready."""
@@ -69,144 +61,9 @@ SUSPECT_ACCEPT_DELAY_S = 0.01
 above 1. The score rises quickly when the process is partitioned, even if it stays ready.
 """
 
-PUBLIC_ADMIN_PATHS = ("/healthz", "/readyz", "/info", "/metrics")
-"""The pages of the admin port that need no credentials, because probes and scrapers read them."""
-
 _log = logging.getLogger(__name__)
 
 ConfigT = TypeVar("ConfigT", bound=ServiceConfig)
-
-
-class Process:
-    """The facilities that the framework provides to a service: runtime interfaces, metrics, ports and membership."""
-
-    def __init__(
-        self,
-        name: str,
-        runtime: Runtime,
-        config: ServiceConfig,
-        checks: Callable[[], list[Check]],
-        permissions: Mapping[str, Permission] | None = None,
-    ) -> None:
-        self._name = name
-        self.metrics = process_registry(name, config.node)
-        self.disk = runtime.disk
-        """A disk whose writes fail when it is full. The disk of `runtime` waits for free space instead."""
-        self.waiting_disk = WaitForSpaceDisk(runtime.disk)
-        self.runtime = runtime = replace(
-            runtime, net=TrafficCountingNet(runtime.net, self.metrics), disk=self.waiting_disk
-        )
-        self.progress = StartProgress(self.metrics, runtime.clock)
-        self.jobs = JobMonitor(runtime.clock, runtime.random)
-        self.metrics.register(self.jobs)
-        self.grpc_metrics = GrpcSeries()
-        self.metrics.register(self.grpc_metrics)
-        self.tls = TlsFiles(config.tls) if config.tls.certificate_file else None
-        self._certificates_required = config.tls.client_certificates == "required"
-        self.net = self._wrap_tls(runtime.net, certificates_required=self._certificates_required)
-        """The network for incoming clients, and for this process's own calls to other services."""
-        self.signed_request_net = self._wrap_tls(runtime.net, certificates_required=False)
-        """The network for protocols with signed requests, whose clients usually cannot present a certificate."""
-        self.generation = RestoreGeneration()
-        """The ID of the restore that produced this process's data. `inner_net` rejects peers with a different ID."""
-        self.inner_net = wrap_with_cluster_auth(
-            config.membership, self._wrap_tls(runtime.net, certificates_required=True), runtime.random, self.generation
-        )
-        """The internal network, on which both ends of a connection authenticate with the cluster key."""
-        self.users: ProcessUsers | None = None
-        """The user store and the authorization check, or None in a cluster without users."""
-        if config.users.kv_peers:
-            from cluster.users import process_users  # Imported lazily: most clusters have no users.
-
-            self.users = process_users.ProcessUsers(
-                name,
-                config,
-                permissions or {},
-                runtime,
-                net=self.inner_net,
-                disk=self.disk,
-                membership=lambda: self.presence.membership,
-            )
-        self.cluster_net = with_token(self.net, self.users.internal_token if self.users is not None else "")
-        """The network for calls to the client ports of Orrery's own services. Its clients send the internal token."""
-        self.internal_ports: list[Port] = []
-        """The internal ports, which are opened before all others and closed after them."""
-        self.budget = ResponseBudget(config.answer_budget_bytes)
-        """The memory budget for responses to clients, on all ports."""
-        self.internal_budget = ResponseBudget()
-        """The separate memory budget for internal responses, so that they never wait for clients."""
-        self.ports: list[Port] = []
-        """The client ports, opened once the service can serve. A service adds listeners for other protocols here."""
-        self.quorum = QuorumMonitor(self.ports)
-        self.redirect_reason = ""
-        """The reason that clients are redirected to other processes, set by `redirect_clients`."""
-        self.admin_pages: dict[str, Handler] = {}
-        self.tracer = Tracer(runtime.clock, runtime.random)
-        """The recorder of this process's own spans, for listeners that the service creates itself."""
-        self.span_exporter = SpanExporter(self.tracer, name, config.node, self.cluster_net, self.metrics)
-        self.presence = Presence(
-            ProcessIdentity.from_endpoints(
-                name, config.node, {**config.endpoints, "admin": config.admin.listen}, config.peer_address
-            ),
-            config.membership,
-            config.registration,
-            checks,
-            net=runtime.net,
-            registry_net=self.cluster_net,
-            clock=runtime.clock,
-            random=runtime.random,
-            registry=self.metrics,
-        )
-
-    def redirect_clients(self, reason: str) -> None:
-        """Rejects clients so that they use the service's other processes. An empty reason resumes serving."""
-        self.redirect_reason = reason
-        for port in _filter_grpc_ports(self.ports):
-            port.server.redirect_clients(reason)
-
-    def protect(self, handler: Handler) -> Handler:
-        """Returns an HTTP handler that enforces the service's `permissions`. Without users it returns `handler`."""
-        return handler if self.users is None else self.users.guard.protect_http(handler)
-
-    def _wrap_tls(self, net: Net, *, certificates_required: bool) -> Net:
-        return TlsNet(net, self.tls, certificates_required=certificates_required) if self.tls is not None else net
-
-    def grpc_port(
-        self,
-        address: str,
-        apis: "Sequence[FileDescriptor]",
-        *,
-        options: RpcOptions = DEFAULT_OPTIONS,
-        http: tuple[Handler, HttpLimits] | None = None,
-        allowed_origins: Sequence[str] = (),
-    ) -> GrpcPort:
-        """Adds a gRPC port for clients. `apis` are the proto files of the services that it serves.
-
-        Methods with a `google.api.http` path under `/v1/NAME/` (the service's name) are also served as JSON. `http`
-        handles all other HTTP/1.1 requests. Browsers may send requests only from `allowed_origins`.
-        """
-        port = GrpcPort(
-            self.net,
-            self.runtime.clock,
-            self.grpc_metrics,
-            self.budget,
-            address,
-            apis,
-            options=options,
-            json_path=f"/v1/{self._name}/",
-            http=http and (self.protect(http[0]), http[1]),
-            allowed_origins=allowed_origins,
-            tracer=self.tracer,
-        )
-        if self.users is not None:
-            port.server.protect = self.users.guard.protect_method
-        self.ports.append(port)
-        return port
-
-    def internal_port(self, address: str) -> GrpcPort:
-        port = GrpcPort(self.inner_net, self.runtime.clock, None, self.internal_budget, address, (), tracer=self.tracer)
-        self.internal_ports.append(port)
-        return port
 
 
 class Service(Generic[ConfigT]):
@@ -226,6 +83,11 @@ class Service(Generic[ConfigT]):
         """Constructs the service's components, without any I/O."""
         self.process = process
         self.config = config
+
+    @staticmethod
+    def name_grpc_method(path: str) -> tuple[str, str]:
+        """Returns the names of the protocol and the operation of the method `/package.Service/Method`."""
+        return name_grpc_method(path)
 
     async def open(self) -> None:
         """Loads stored data, before the ports open."""
@@ -311,7 +173,7 @@ async def serve(
 
     if colocation is not None:
         await colocation.wait_for_dependencies(kind.name)
-    process = Process(kind.name, runtime, config, readiness_checks, kind.permissions)
+    process = Process(kind.name, runtime, config, readiness_checks, kind.permissions, kind.name_grpc_method)
     process.jobs.install()
     service = kind(process, config)
 
@@ -333,19 +195,17 @@ async def serve(
 
     if isinstance(runtime.net, SharedPortsNet):
         runtime.net.accept_delay_s = accept_delay_s
+    # The admin port has its own pipeline, which authorizes requests but neither counts nor logs them.
+    admin_pipeline = Pipeline(runtime.clock, authenticator=process.pipeline.authenticator)
+    pages = RestDispatcher(admin_pipeline.protocol("admin"), ADMIN)
     admin = AdminServer(
-        process.net,
-        runtime.clock,
-        config.admin.listen,
-        process.metrics,
-        process_info,
-        readiness_checks,
-        partial(_protect_admin_port, process),
+        process.net, runtime.clock, config.admin.listen, process.metrics, process_info, readiness_checks, pages
     )
-    admin.router.add("GET", SETTINGS_PATH, partial(serve_settings, config))
-    admin.router.add("GET", FILES_PATH, partial(serve_file_settings, config))
+    admin.add_page(SETTINGS_PATH, partial(serve_settings, config))
+    admin.add_page(FILES_PATH, partial(serve_file_settings, config))
+    admin.add_page(LOG_PATH, RequestLogPage(process.request_log, membership_keys(config.membership)), AUTHENTICATED)
     for path, page in process.admin_pages.items():
-        admin.router.add("GET", path, page)
+        admin.add_page(path, page)
     await admin.start()
     try:
         if colocation is not None:
@@ -380,7 +240,7 @@ async def serve(
             leaving = scope.spawn(
                 process.presence.leave(remains_member=service.stays_member_after_stop()), name="leave"
             )
-            for port in _filter_grpc_ports(process.ports):
+            for port in process.grpc_ports:
                 await port.report_shutdown()
             await service.drain()
             await asyncio.gather(leaving, *(port.stop(service.drain_s) for port in process.ports))
@@ -396,13 +256,7 @@ async def serve(
             await process.users.store.kv.close()
         await process.span_exporter.close()
         await admin.stop()
-
-
-def _protect_admin_port(process: Process, handler: Handler) -> Handler:
-    if process.users is None:
-        return handler
-    permissions = {f"GET {path}": PUBLIC for path in PUBLIC_ADMIN_PATHS} | {"GET /{page...}": ADMIN}
-    return process.users.guard.protect_http(handler, permissions)
+        process.request_log.close()
 
 
 async def _stop_ports(ports: Iterable[Port]) -> None:
@@ -419,10 +273,6 @@ async def _report_health(process: Process, checks: Callable[[], list[Check]]) ->
         ready = all(check.ok for check in current)
         if ready != was_ready:
             was_ready = ready
-            for port in _filter_grpc_ports(process.ports):
+            for port in process.grpc_ports:
                 await port.report_health(ready=ready)
         await asyncio.sleep(aligned_delay_s(READY_POLL_S if ready else UNREADY_POLL_S))
-
-
-def _filter_grpc_ports(ports: Iterable[Port]) -> list[GrpcPort]:
-    return [port for port in ports if isinstance(port, GrpcPort)]

@@ -11,15 +11,14 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from net.http import Handler, HttpError, HttpLimits, Request, Response
+from net.http.connection import RejectionObserver
 from net.http.server import with_local_host_check
 from net.rpc.grpc import Server
 from net.rpc.grpc.server.metrics import CallMetrics
-from net.rpc.grpc_series import GrpcSeries
 from net.rpc.in_process import InProcessServer
 from net.rpc.transcoding import Transcoder, service_http_bindings
 from net.rpc.transcoding.errors import rejection_body
 from net.rpc.transcoding.transcoder import JSON
-from runtime import Clock
 
 if TYPE_CHECKING:
     from google.protobuf.descriptor import FileDescriptor, ServiceDescriptor
@@ -42,17 +41,17 @@ def json_handler(
     services: "Sequence[ServiceDescriptor]",
     path: str,
     server: Server,
-    series: GrpcSeries | None,
-    clock: Clock,
+    metrics: CallMetrics | None,
     listen: str,
     *,
     otherwise: Handler | None,
+    on_rejection: RejectionObserver | None = None,
 ) -> Handler:
     """Returns a handler that maps requests under `path` to the servicers of `server`, and passes others to `otherwise`.
 
     If `listen` is a loopback address, only local clients are served.
     """
-    calls = InProcessServer(CallMetrics(series, clock) if series is not None else None, server)
+    calls = InProcessServer(metrics, server)
     json = with_local_host_check(Transcoder(services, calls, plain=True), listen)
     if otherwise is None:
         return json
@@ -61,6 +60,8 @@ def json_handler(
         try:
             return await json(request)
         except HttpError as error:
+            if on_rejection is not None:
+                on_rejection(error, request.peer)
             return json_error_response(error)
 
     return lambda request: handle_json(request) if request.target.startswith(path) else otherwise(request)

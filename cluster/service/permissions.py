@@ -1,53 +1,5 @@
-"""The permission that a service declares for each gRPC method and HTTP route. `cluster/users/guard.py` enforces it."""
+"""The import path of the permissions in earlier releases."""
 
-from collections.abc import Callable
-from dataclasses import dataclass, replace
-from operator import attrgetter
-from typing import Any, TypeAlias
+from cluster.pipeline.permissions import ADMIN, AUTHENTICATED, PUBLIC, READ, READ_WRITE, WRITE, Permission, Resource
 
-Resource: TypeAlias = str | bytes | tuple[bytes, bytes] | None
-"""A name, a range [start, end) whose empty end means no upper bound, or None for all resources of the service."""
-
-
-@dataclass(frozen=True, slots=True, eq=False)
-class Permission:
-    """The actions that a client must be granted. Without `resource`, the grants must cover the whole service."""
-
-    actions: tuple[str, ...]
-    resource: Callable[[Any], Resource] | None = None
-    """Returns the resource of a request message, or of the parameters of an HTTP route."""
-    kind: str = ""
-    is_partial: bool = False
-    """Whether a grant of one of the actions on any resource admits the client. The servicer checks the resources."""
-    is_blocking: bool = False
-    """Whether the method is unary and can wait indefinitely. Like a stream, it ends when the permission is revoked."""
-
-    def blocking(self) -> "Permission":
-        """Returns this permission for a unary method that waits, and that undoes its effect when it is cancelled."""
-        return replace(self, is_blocking=True)
-
-    def checked_by_servicer(self) -> "Permission":
-        """Returns this permission for a method whose servicer checks each resource with `context.principal`."""
-        return replace(self, is_partial=True)
-
-    def on(self, resource: str | Callable[[Any], Resource], kind: str = "") -> "Permission":
-        """Returns this permission for the resource that a request field names or a function returns.
-
-        An empty field stands for all resources, because it often means that a request has no filter.
-        """
-        if not isinstance(resource, str):
-            return replace(self, resource=resource, kind=kind)
-        read = attrgetter(resource)
-        return replace(
-            self,
-            resource=lambda request: (request[resource] if type(request) is dict else read(request)) or None,
-            kind=kind,
-        )
-
-
-READ, WRITE, ADMIN = Permission(("read",)), Permission(("write",)), Permission(("admin",))
-READ_WRITE = Permission(("read", "write"))
-AUTHENTICATED = Permission(())
-"""Admits every user. The servicer can check resources itself with `context.principal`."""
-PUBLIC = Permission(())
-"""Admits every client, without examining its credentials."""
+__all__ = ["ADMIN", "AUTHENTICATED", "PUBLIC", "READ", "READ_WRITE", "WRITE", "Permission", "Resource"]

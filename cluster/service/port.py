@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol
 
+from cluster.pipeline.grpc_calls import GrpcInterceptor
 from cluster.service.json_api import http_limits_for_json, json_error_response, json_handler, services_with_json_paths
 from net.http import Handler, HttpConnections, HttpLimits, text_error_response, with_origin_check
+from net.http.connection import RejectionObserver
 from net.rpc.factories import DEFAULT_OPTIONS, RpcOptions, create_server, listen
-from net.rpc.grpc.server.metrics import CallMetrics
-from net.rpc.grpc_series import GrpcSeries
 from net.rpc.response_budget import ResponseBudget
 from net.rpc.standard_services import HealthStatus, add_standard_services
 from net.tracing import Tracer
@@ -41,7 +41,7 @@ class GrpcPort:
         self,
         net: Net,
         clock: Clock,
-        series: GrpcSeries | None,
+        interceptor: GrpcInterceptor | None,
         budget: ResponseBudget,
         address: str,
         apis: "Sequence[FileDescriptor]",
@@ -51,36 +51,48 @@ class GrpcPort:
         http: tuple[Handler, HttpLimits] | None = None,
         allowed_origins: Sequence[str] = (),
         tracer: Tracer | None = None,
+        on_rejection: RejectionObserver | None = None,
     ) -> None:
         """Creates a port. `apis` are the proto files listed by reflection and health; without any, the port has
         neither.
 
-        `series` counts the calls. `json_path` is the path prefix of annotated methods, `/v1/NAME/`; if empty, none is
-        served as JSON. `http` handles other HTTP/1.1 requests. Browsers may send requests from `allowed_origins`.
+        `interceptor` passes the calls to the pipeline. `json_path` is the path prefix of annotated methods,
+        `/v1/NAME/`; if empty, none is served as JSON. `http` handles other HTTP/1.1 requests. Browsers may send
+        requests from `allowed_origins`.
         """
         self._address = address
-        if series is not None:
-            for api in apis:
-                series.register_methods(api)
+        metrics = interceptor.metrics if interceptor is not None else None
         self._names = [service.full_name for api in apis for service in api.services_by_name.values()]
         in_json = services_with_json_paths(apis, json_path)
         self._health: HealthStatus | None = None
         self.server = create_server(
             options,
             net=net,
-            metrics=CallMetrics(series, clock) if series is not None else None,
+            metrics=metrics,
             http1=self._accept_http if in_json or http is not None else None,
             budget=budget,
             tracer=tracer,
         )
+        if interceptor is not None:
+            interceptor.attach(self.server)
+            for api in apis:
+                interceptor.series.register_methods(api)
         handler, limits = http or (None, http_limits_for_json(options.message_bytes_max))
         if in_json:
-            handler = json_handler(in_json, json_path, self.server, series, clock, address, otherwise=handler)
+            handler = json_handler(
+                in_json, json_path, self.server, metrics, address, otherwise=handler, on_rejection=on_rejection
+            )
         self._http: HttpConnections | None = None
         if handler is not None:
             refusal = json_error_response if http is None else text_error_response
             self._http = HttpConnections(
-                with_origin_check(handler, allowed_origins), clock, limits, budget, refusal=refusal, tracer=tracer
+                with_origin_check(handler, allowed_origins),
+                clock,
+                limits,
+                budget,
+                refusal=refusal,
+                tracer=tracer,
+                on_rejection=on_rejection,
             )
 
     async def start(self) -> None:

@@ -36,11 +36,12 @@ from cluster.service.cluster_clocks import RetentionClock
 from cluster.service.config import ReplicatedConfig
 from cluster.service.data_directory import claim_data_directory
 from cluster.service.features import FeatureGate, Features
-from cluster.service.framework import Process, Service
+from cluster.service.framework import Service
 from cluster.service.free_space import FreeSpaceMonitor
 from cluster.service.full_disks import FullDiskTracker
 from cluster.service.member_service import MemberService, MemberTableReconciler, member_table_service_name
 from cluster.service.members import Member
+from cluster.service.process import Process
 from cluster.service.quorum import QuorumDetector, RaftQuorumDetector
 from cluster.service.restore_generation import RestoreGenerationManager
 from cluster.telemetry import Check

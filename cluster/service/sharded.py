@@ -21,7 +21,7 @@ from cluster.replica.record_machine import RecordStateT
 from cluster.replica.shards import FixedShards, MakeMachine, ShardStore
 from cluster.replica.space_reclaimer import SpaceReclaimer
 from cluster.replica.split_policy import SplitPolicy
-from cluster.service.framework import Process
+from cluster.service.process import Process
 from cluster.service.replicated import ConfigT, ReplicatedService
 from storage.lsm.options import LsmOptions
 

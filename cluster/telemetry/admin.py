@@ -8,24 +8,29 @@ replica without a leader must not be restarted.
 import os
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
+from typing import TYPE_CHECKING
 
 import msgspec
 from prometheus_client import CollectorRegistry
 
+from cluster.pipeline.permissions import ADMIN, PUBLIC, Permission
 from cluster.telemetry.metrics import LoopLagMonitor
 from cluster.telemetry.metrics_page import MetricsPage
 from cluster.telemetry.report import Check, Info
 from cluster.version import VERSION
-from net.http import Handler, HttpLimits, HttpServer, Request, Response, Router
+from net.http import Handler, HttpLimits, HttpServer, Request, Response
 from net.http.server import with_local_host_check
 from runtime import Clock, Net
+
+if TYPE_CHECKING:
+    from cluster.pipeline.rest import RestDispatcher
 
 LIMITS = HttpLimits(body_bytes_max=64 * 1024, receive_s_max=10.0, idle_s_max=300.0, connections_max=64)
 _JSON = "application/json"
 
 
 class AdminServer:
-    """The read-only HTTP server of the admin port."""
+    """The HTTP server of the admin port."""
 
     def __init__(
         self,
@@ -35,25 +40,31 @@ class AdminServer:
         registry: CollectorRegistry,
         info: Callable[[], Info],
         ready: Callable[[], Sequence[Check]],
-        protect: Callable[[Handler], Handler] = lambda handler: handler,
+        pages: "RestDispatcher",
     ) -> None:
-        """Creates a server for `listen` (`host:port`; 0 picks a port). Requests call `info` and `ready` anew."""
+        """Creates a server for `listen` (`host:port`; 0 picks a port). Requests call `info` and `ready` anew.
+
+        `pages` is a dispatcher without routes.
+        """
         self._clock = clock
         self._info = info
         self._ready = ready
         self._started_wall_s = clock.wall_s()
         self._started_s = clock.monotonic_s()
         self._lag = LoopLagMonitor(registry)
-        self.router = Router()
-        """The router of the admin port. A service may add read-only pages to it before `start`."""
+        self._pages = pages
         for path, handler in (
             ("/metrics", MetricsPage(registry)),
             ("/healthz", self._serve_health),
             ("/readyz", self._serve_readiness),
             ("/info", self._serve_info),
         ):
-            self.router.add("GET", path, handler)
-        self._server = HttpServer(net, clock, listen, with_local_host_check(protect(self.router), listen), LIMITS)
+            self.add_page(path, handler, PUBLIC)  # Probes and scrapers have no credentials.
+        self._server = HttpServer(net, clock, listen, with_local_host_check(pages, listen), LIMITS)
+
+    def add_page(self, path: str, handler: Handler, permission: Permission = ADMIN) -> None:
+        """Adds a page that responds to GET."""
+        self._pages.add(f"GET {path}", path, lambda request: handler(request.http), permission)
 
     @property
     def address(self) -> str:

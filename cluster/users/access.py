@@ -5,7 +5,7 @@ import hmac
 import logging
 from collections.abc import Callable, Sequence
 
-from cluster.service.permissions import Resource
+from cluster.pipeline.permissions import Resource
 from cluster.users import tokens
 from cluster.users.audit import DENIED, LOGIN_FAILED, AuditLog
 from cluster.users.changes import ROOT_CERTIFICATE

@@ -22,10 +22,12 @@ class AuditLog:
         self._limiter: TokenBucketLimiter[str] = TokenBucketLimiter(ENTRIES_PER_S, 1.0, ENTRIES_BURST)
         self._omitted: Counter[str] = Counter()
 
-    def record(self, event: str, user: str, peer: str, detail: str) -> None:
+    def record(self, event: str, user: str, peer: str, detail: str, protocol: str = "", operation: str = "") -> None:
         """Logs an event, unless the rate limit is exceeded."""
         if not self._limiter.try_acquire(event, self._clock.monotonic_s()):
             self._omitted[event] += 1
             return
         fields = {"user": user, "peer": peer, "detail": detail[:DETAIL_CHARACTERS_MAX]}
+        if protocol:
+            fields |= {"protocol": protocol, "operation": operation}
         _log.warning(event, extra={"audit": event, **fields, "omitted": self._omitted.pop(event, 0)})

@@ -4,7 +4,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from cluster.service.permissions import Resource
+from cluster.pipeline.permissions import Resource
 from cluster.users.records import ALL, Grant
 
 COMPILED_MAX = 256

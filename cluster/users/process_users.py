@@ -1,6 +1,6 @@
 """Assembles the user store's components for one process."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import TypeVar
 
 from cluster.clients.kv import KvClient
@@ -8,10 +8,9 @@ from cluster.discovery.kv_peers import KvPeerSource
 from cluster.membership.config import membership_keys
 from cluster.membership.driver import Membership
 from cluster.service.config import ServiceConfig
-from cluster.service.permissions import Permission
 from cluster.telemetry import Check
 from cluster.users.access import AccessControl
-from cluster.users.guard import Guard
+from cluster.users.authenticator import Authenticator
 from cluster.users.logins import PasswordLogins
 from cluster.users.replica import UserReplica
 from cluster.users.store import Edit, UserStore
@@ -30,7 +29,6 @@ class ProcessUsers:
         self,
         service: str,
         config: ServiceConfig,
-        permissions: Mapping[str, Permission],
         runtime: Runtime,
         *,
         net: Net,
@@ -45,7 +43,7 @@ class ProcessUsers:
         self.internal_token = cluster_token(keys[0], INTERNAL)
         self.access = AccessControl(service, keys, clock, is_required=section.required)
         self.logins = PasswordLogins(self.access, random)
-        self.guard = Guard(self.access, self.logins, permissions)
+        self.authenticator = Authenticator(self.access, self.logins)
         peers = KvPeerSource(section.kv_peers, net=net, random=random)
         self.store = UserStore(
             KvClient(peers, net=net, random=random, clock=clock, within_s=KV_TIMEOUT_S), clock, random

@@ -1,5 +1,5 @@
 """A small HTTP/1.1 server (`server.py`), a pooling client (`client.py`) and a client for untrusted servers
-(`fetch.py`). `reader.py` parses messages for all of them and for the gateway. `router.py` dispatches requests by path.
+(`fetch.py`). `reader.py` parses messages for all of them and for the gateway.
 """
 
 from net.http.body import BodyStream, IncompleteBody
@@ -7,7 +7,7 @@ from net.http.client import ClientLimits, HttpClient
 from net.http.client_connection import BadResponse
 from net.http.message import Handler, Headers, HttpError, HttpLimits, Request, Response, text_error_response
 from net.http.origins import with_origin_check
-from net.http.router import PathTemplates, Router
+from net.http.path_templates import PathTemplates
 from net.http.server import HttpConnections, HttpServer
 from net.http.url import Url, parse_url
 
@@ -26,7 +26,6 @@ __all__ = [
     "PathTemplates",
     "Request",
     "Response",
-    "Router",
     "Url",
     "parse_url",
     "text_error_response",

@@ -12,7 +12,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, TypeAlias
 
 from net.draining import CALL_IDLE_S_MAX, STREAM_IDLE_S_MAX, IdleTimer
 from net.http.address import join_address
@@ -35,6 +35,9 @@ log = logging.getLogger(__name__)
 DISCARDED_BODY_BYTES_MAX = 64 * 1024
 """Maximum bytes of an unread request body that are discarded to keep the connection reusable."""
 
+RejectionObserver: TypeAlias = Callable[[HttpError, str], None]
+"""A callback for a malformed or oversized request, or an HttpError of the handler. It also gets the peer's address."""
+
 
 def new_request_header_parser() -> CachingHeaderParser[Headers]:
     """Returns a header cache to share among the connections of a listener."""
@@ -56,13 +59,15 @@ class HttpConnection(HttpProtocol):
         refusal: Callable[[HttpError], Response] = text_error_response,
         known: CachingHeaderParser[Headers] | None = None,
         tracer: Tracer | None = None,
+        on_rejection: RejectionObserver | None = None,
     ) -> None:
         """Creates a connection. With `streams`, request bodies are streamed to the handler instead of buffered."""
         self._limits = limits or HttpLimits()
         super().__init__(budget or ResponseBudget(), self._limits.write_s_max)
         self._handler = handler
         self._tracer = tracer
-        self._render_error = refusal
+        self._error_response = refusal
+        self._on_rejection = on_rejection
         self._clock = clock
         self._on_closed = on_closed
         self._streams = streams
@@ -319,7 +324,7 @@ class HttpConnection(HttpProtocol):
                     if not await (
                         self._handle_sampled_request(request, self._tracer)
                         if request.headers.may_be_sampled and self._tracer is not None and self._tracer.is_enabled
-                        else self._handle_request(request, self._handler, lives_on=self._keep_alive)
+                        else self._handle_request(request, self._handler, keep_alive=self._keep_alive)
                     ):
                         self._close_gracefully(is_sending=not request.stream.has_ended)
                         return
@@ -347,6 +352,11 @@ class HttpConnection(HttpProtocol):
             # Break the cycle: a cancelled task's frames reference the response and this connection.
             self._task = None
 
+    def _render_error(self, error: HttpError) -> Response:
+        if self._on_rejection is not None:
+            self._on_rejection(error, self._peer)
+        return self._error_response(error)
+
     def _close_gracefully(self, *, is_sending: bool) -> None:
         """Closes the connection. If the peer may still be sending, half-closes first and discards further input.
 
@@ -373,7 +383,7 @@ class HttpConnection(HttpProtocol):
         parent = parse_trace_context(",".join(headers.get_all(TRACEPARENT)), ",".join(headers.get_all(TRACESTATE)))
         span = tracer.start_http_request_span(parent, request.method) if parent is not None else None
         if span is None:
-            return await self._handle_request(request, self._handler, lives_on=self._keep_alive)
+            return await self._handle_request(request, self._handler, keep_alive=self._keep_alive)
         status = 0
 
         async def handle(request: Request) -> Response:
@@ -390,12 +400,12 @@ class HttpConnection(HttpProtocol):
 
         token = CURRENT_TRACE.set(span)
         try:
-            return await self._handle_request(request, handle, lives_on=self._keep_alive)
+            return await self._handle_request(request, handle, keep_alive=self._keep_alive)
         finally:
             CURRENT_TRACE.reset(token)
             span.end_with_http_status(status)
 
-    async def _handle_request(self, request: Request, handler: Handler, *, lives_on: bool) -> bool:
+    async def _handle_request(self, request: Request, handler: Handler, *, keep_alive: bool) -> bool:
         """Handles one request. Returns whether the connection can be reused."""
         try:
             response = await handler(request)
@@ -407,9 +417,9 @@ class HttpConnection(HttpProtocol):
             log.exception("a handler failed: %s %s", request.method, request.path)
             response = Response(500, b"internal error\n")
         if self._drain_timer is not None:
-            lives_on = False
+            keep_alive = False
         if (
-            lives_on
+            keep_alive
             and not self._closing
             and request.stream is NO_BODY
             and (request.method == "GET" or (request.method == "POST" and request.body))
@@ -428,16 +438,16 @@ class HttpConnection(HttpProtocol):
             assert self._transport is not None
             self._transport.write(CONTINUE)
         if not body.has_ended and (self._expects_continue or body.remaining_bytes > DISCARDED_BODY_BYTES_MAX):
-            lives_on = False  # without 100 Continue, the client may send the body or the next request
+            keep_alive = False  # without 100 Continue, the client may send the body or the next request
         if self._closing and not self._reader.unread:
-            lives_on = False
-        lives_on = await self._send_response(request, response, close=not lives_on)
+            keep_alive = False
+        keep_alive = await self._send_response(request, response, close=not keep_alive)
         try:
-            while lives_on and not body.has_ended:
+            while keep_alive and not body.has_ended:
                 await body.read(DISCARDED_BODY_BYTES_MAX)
         except HttpError:
             return False  # the response has already been sent
-        return lives_on
+        return keep_alive
 
     async def _send_response(self, request: Request | None, response: Response, *, close: bool) -> bool:
         """Sends a response. Returns whether the connection can be reused."""

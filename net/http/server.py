@@ -11,7 +11,7 @@ from ipaddress import ip_address
 from typing import cast
 
 from net.http.address import join_address, split_address
-from net.http.connection import HttpConnection, new_request_header_parser
+from net.http.connection import HttpConnection, RejectionObserver, new_request_header_parser
 from net.http.eviction import RejectingProtocol, pick_connection_to_evict
 from net.http.inline import InlineConnection, InlineHandler, SimplePostParser
 from net.http.message import Handler, HttpError, HttpLimits, Request, Response, text_error_response
@@ -75,6 +75,7 @@ class HttpConnections:
         inline: bool = False,
         refusal: Callable[[HttpError], Response] = text_error_response,
         tracer: Tracer | None = None,
+        on_rejection: RejectionObserver | None = None,
     ) -> None:
         """Creates a connection set.
 
@@ -84,6 +85,7 @@ class HttpConnections:
         """
         self._budget = budget or ResponseBudget()
         self._tracer = tracer
+        self._on_rejection = on_rejection
         self._clock = clock
         self._limits = limits or HttpLimits()
         self._new_connection: Callable[..., HttpConnection] = (
@@ -123,6 +125,7 @@ class HttpConnections:
             refusal=self._render_error,
             known=self._header_parser,
             tracer=self._tracer,
+            on_rejection=self._on_rejection,
         )
         self._open[connection] = self._new[connection] = None
         self._none_left.clear()
@@ -165,6 +168,7 @@ class HttpServer:
         streams: bool = False,
         inline: bool = False,
         tracer: Tracer | None = None,
+        on_rejection: RejectionObserver | None = None,
     ) -> None:
         """Creates a server. `listen` is `host:port`; port 0 selects a free one.
 
@@ -174,7 +178,7 @@ class HttpServer:
         self._net = net
         self._host, self._port = split_address(listen)
         self._connections = HttpConnections(
-            handler, clock, limits, budget, streams=streams, inline=inline, tracer=tracer
+            handler, clock, limits, budget, streams=streams, inline=inline, tracer=tracer, on_rejection=on_rejection
         )
         self._server: asyncio.Server | None = None
 

@@ -10,7 +10,7 @@ thread-safe.
 """
 
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import accumulate
 
 import grpc
@@ -53,7 +53,8 @@ class MethodSeries:
 class GrpcSeries(Collector):
     """The metric counters of all gRPC methods of a process."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_new_method: Callable[[str], object] = lambda path: None) -> None:
+        self._on_new_method = on_new_method
         self._methods: dict[str, MethodSeries] = {}
         self.get = self._methods.get
 
@@ -75,6 +76,7 @@ class GrpcSeries(Collector):
             else:
                 kind = "server_stream" if streams_responses else "unary"
             series = self._methods[path] = MethodSeries(kind, path)
+            self._on_new_method(path)
         return series
 
     def describe(self) -> Iterator[Metric]:

@@ -13,7 +13,7 @@ from cluster.oidc.cookies import find_cookie_values
 from cluster.oidc.options import COOKIE_PREFIX
 from cluster.users.access import AccessControl, LoginFailed, Principal
 from cluster.users.audit import DENIED
-from cluster.users.guard import parse_basic
+from cluster.users.authenticator import parse_basic
 from cluster.users.logins import LoginThrottled, PasswordLogins
 from cluster.users.replica import UserReplica
 from cluster.users.store import UserStore

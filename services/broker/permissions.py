@@ -1,6 +1,6 @@
 """The permissions of the broker's gRPC port. Resources are queues, topics and groups."""
 
-from cluster.service.permissions import ADMIN, AUTHENTICATED, READ, WRITE, Permission
+from cluster.pipeline.permissions import ADMIN, AUTHENTICATED, READ, WRITE, Permission
 
 PERMISSIONS: dict[str, Permission] = {
     **{f"Queues/{name}": ADMIN.on("queue", "queue") for name in ("Create", "Configure", "Delete", "Purge", "Redrive")},

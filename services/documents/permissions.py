@@ -1,6 +1,6 @@
 """The permissions of the administration API. `api/dynamodb.py` checks the grants for each table."""
 
-from cluster.service.permissions import ADMIN, READ, Permission
+from cluster.pipeline.permissions import ADMIN, READ, Permission
 
 PERMISSIONS: dict[str, Permission] = {
     "Documents/ListTables": READ.checked_by_servicer(),

@@ -7,16 +7,16 @@ from functools import partial
 from typing import TypeVar
 
 from cluster.jobs import run_job
+from cluster.pipeline.grpc_calls import name_grpc_method
 from cluster.replica.interface import DurableState, Leadership
 from cluster.replica.replica import Replica
 from cluster.service import Process
 from cluster.service.replicated import TRANSFER_TIMEOUT_S, ReplicatedService
 from cluster.telemetry import Check
 from net.rpc.factories import RpcOptions
-from net.rpc.grpc.server.metrics import CallMetrics
 from runtime.tasks import TaskScope
 from runtime.timers import aligned_delay_s
-from services.kv.api.http import APIS, HttpHandler, http_limits
+from services.kv.api.http import APIS, EtcdHttpApi, http_limits
 from services.kv.api.json_parts import GatewayServer
 from services.kv.api.peer import GrpcLessorClient
 from services.kv.backend.engines import DIRECTORY, DurableKvState, open_engine, open_state
@@ -73,6 +73,11 @@ class KvService(ReplicatedService[KvConfig]):
             observe_sync=register_sync_histogram(process.metrics, process.runtime.clock.wall_s()),
             observe_round_trip=register_round_trip_histogram(process.metrics),
         )
+
+    @staticmethod
+    def name_grpc_method(path: str) -> tuple[str, str]:
+        is_etcd = path.startswith(("/etcdserverpb.", "/v3lockpb.", "/v3electionpb."))
+        return ("etcd", path.rpartition("/")[2]) if is_etcd else name_grpc_method(path)
 
     async def open(self) -> None:
         await super().open()
@@ -237,18 +242,19 @@ class KvService(ReplicatedService[KvConfig]):
         """Adds the client port: gRPC, and HTTP/1.1 for the JSON gateway and etcd's HTTP endpoints."""
         kv, process = self.config.kv, self.process
         request_bytes_max = kv.request_bytes_max + GRPC_OVERHEAD_BYTES
-        rpcs = GatewayServer(CallMetrics(process.grpc_metrics, process.runtime.clock))
+        rpcs = GatewayServer(process.grpc_interceptor.metrics)
+        process.grpc_interceptor.attach(rpcs)
         if process.users is not None:
-            from services.kv.auth.wiring import enforce_permissions  # Imported lazily: most clusters have no users.
+            from services.kv.auth.wiring import DENIAL_STATUSES, enforce_permissions  # Most clusters have no users.
 
             enforce_permissions(node, process.users, process.runtime.random)
-            rpcs.protect = process.users.guard.protect_method
-        http = HttpHandler(node.calls, rpcs, process.metrics, kv.etcd_version)
+            process.grpc_interceptor.denial_statuses = DENIAL_STATUSES
+        http = EtcdHttpApi(process.pipeline, node.calls, rpcs, process.metrics, kv.etcd_version)
         port = process.grpc_port(
             kv.listen,
             APIS,
             options=RpcOptions(message_bytes_max=request_bytes_max),
-            http=(http, http_limits(request_bytes_max)),
+            rest=(http, http_limits(request_bytes_max)),
             allowed_origins=kv.allowed_origins,
         )
         node.add_client_servicers(rpcs)

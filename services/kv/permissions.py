@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 from cluster.clients.kv.ranges import prefix_end
 from cluster.clients.kv.recipes import queue_prefix
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest
-from cluster.service.permissions import ADMIN, AUTHENTICATED, PUBLIC, READ, READ_WRITE, WRITE, Permission, Resource
+from cluster.pipeline.permissions import ADMIN, AUTHENTICATED, PUBLIC, READ, READ_WRITE, WRITE, Permission, Resource
 from services.kv.errors import EtcdError
 
 
@@ -91,15 +91,4 @@ PERMISSIONS: dict[str, Permission] = {
     "Election/Resign": READ_WRITE.on("leader.key"),
     "Lock/Lock": READ_WRITE.on(_queue_keys).blocking(),
     "Lock/Unlock": WRITE.on("key"),
-    "GET /health": PUBLIC,
-    "GET /version": PUBLIC,
-    "GET /metrics": PUBLIC,
-    "GET /livez": PUBLIC,
-    "GET /readyz": PUBLIC,
-    "GET /livez/{check}": PUBLIC,
-    "GET /readyz/{check}": PUBLIC,
-    # The JSON gateway calls the gRPC methods above, which check the client.
-    "POST /v3/{method...}": PUBLIC,
-    "POST /v3beta/{method...}": PUBLIC,
-    "OPTIONS /v3/{method...}": PUBLIC,
 }

@@ -2,7 +2,7 @@
 
 from cluster.clients.kv.ranges import prefix_end
 from cluster.pb.orrery.lock.v1.lock_pb2 import ListRequest
-from cluster.service.permissions import ADMIN, READ, WRITE, Permission, Resource
+from cluster.pipeline.permissions import ADMIN, READ, WRITE, Permission, Resource
 
 
 def _listed_names(request: ListRequest) -> Resource:

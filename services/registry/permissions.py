@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from cluster.service.permissions import PUBLIC, READ, WRITE, Permission, Resource
+from cluster.pipeline.permissions import PUBLIC, READ, WRITE, Permission, Resource
 from services.registry.domain import fold_case
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 
-from cluster.service.permissions import ADMIN, PUBLIC, READ, Permission
+from cluster.pipeline.permissions import ADMIN, PUBLIC, READ, Permission
 from services.search.errors import SearchError
 
 PERMISSIONS: dict[str, Permission] = {

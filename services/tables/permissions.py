@@ -1,6 +1,6 @@
 """The permissions of the administration API. `api/operations.py` checks those of the Iceberg REST API."""
 
-from cluster.service.permissions import READ, WRITE, Permission
+from cluster.pipeline.permissions import READ, WRITE, Permission
 
 PERMISSIONS: dict[str, Permission] = {
     "Tables/ListTables": READ.on("namespace"),

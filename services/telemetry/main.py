@@ -4,13 +4,14 @@ from ipaddress import ip_network
 
 from cluster.jobs import spawn_job
 from cluster.pb.orrery.telemetry.v1 import rules_pb2, telemetry_pb2
+from cluster.pipeline.grpc_calls import name_grpc_method
+from cluster.pipeline.permissions import READ
+from cluster.pipeline.rest import RestDispatcher
 from cluster.replica.state import LocalReplicatedState, StateReplica
 from cluster.service import Process
 from cluster.service.json_api import http_limits_for_json
 from cluster.service.sharded import ShardedService
 from net.bearer import with_token
-from net.http import Router
-from net.http.server import with_local_host_check
 from net.rpc.factories import RpcOptions
 from net.security.egress_filter import EgressFilterNet
 from runtime.tasks import TaskScope
@@ -57,19 +58,25 @@ class TelemetryService(ShardedService[TelemetryConfig]):
 
     def __init__(self, process: Process, config: TelemetryConfig) -> None:
         super().__init__(process, config, ENGINE_OPTIONS)
-        self.router = Router()
+        self.rest = RestDispatcher(process.pipeline.protocol("prometheus"), READ)
         self.client_ports = [
             process.grpc_port(
                 address,
                 [telemetry_pb2.DESCRIPTOR, rules_pb2.DESCRIPTOR, *(service.file for service in SERVICES.values())],
                 options=RpcOptions(message_bytes_max=REQUEST_BYTES_MAX),
-                http=(with_local_host_check(self.router, address), http_limits_for_json(REQUEST_BYTES_MAX)),
+                rest=(self.rest, http_limits_for_json(REQUEST_BYTES_MAX)),
+                checks_host=True,
                 allowed_origins=config.telemetry.allowed_origins,
             )
             for address in config.telemetry.client_addresses
         ]
         self.otlp_stores: dict[str, Ingest] = {}
         """The store that ingests each OTLP signal, by signal name. It is empty until `open` runs."""
+
+    @staticmethod
+    def name_grpc_method(path: str) -> tuple[str, str]:
+        protocol, operation = name_grpc_method(path)
+        return "otlp" if path.startswith("/opentelemetry.") else protocol, operation
 
     async def open(self) -> None:
         catalog = RuleCatalog(self.config.rules)
@@ -81,10 +88,10 @@ class TelemetryService(ShardedService[TelemetryConfig]):
         self._open_rules(rules.shards[0], catalog)
         await self._open_traces_and_logs()
         receiver = OtlpReceiver(self.otlp_stores, self.process.metrics)
-        receiver.add_routes(self.router)
+        receiver.add_routes(self.rest)
         for port in self.client_ports:
             receiver.register(port.server)
-        HealthApi(self._unready_reasons).add_routes(self.router)
+        HealthApi(self._unready_reasons).add_routes(self.rest)
 
     def _unready_reasons(self) -> list[str]:
         reasons = [check.detail or check.name for check in self.checks() if not check.ok]
@@ -110,10 +117,10 @@ class TelemetryService(ShardedService[TelemetryConfig]):
         FEATURES.register_rpc(self.internal_port.server)
         self.otlp_stores["metrics"] = self.tsdb.ingest_otlp
         self.engine = Engine(self.tsdb, clock)
-        PrometheusApi(self.engine, self.tsdb, clock).add_routes(self.router)
-        RemoteWriteApi(self.tsdb).add_routes(self.router)
+        PrometheusApi(self.engine, self.tsdb, clock).add_routes(self.rest)
+        RemoteWriteApi(self.tsdb).add_routes(self.rest)
         scrape, net = self.config.scrape, self.process.runtime.net
-        TargetsApi(self.tsdb, scrape, clock).add_routes(self.router)
+        TargetsApi(self.tsdb, scrape, clock).add_routes(self.rest)
         self._scraper = Scraper(
             self.tsdb,
             scrape,
@@ -136,7 +143,7 @@ class TelemetryService(ShardedService[TelemetryConfig]):
             registry=self.process.metrics,
         )
         api = RulesApi(self.rules)
-        api.add_routes(self.router)
+        api.add_routes(self.rest)
         for port in self.client_ports:
             api.register(port.server)
 
@@ -177,7 +184,7 @@ class TelemetryService(ShardedService[TelemetryConfig]):
             )
         ]
         self.otlp_stores.update(traces=self.traces.ingest_otlp, logs=self.logs.ingest_otlp)
-        JaegerApi(self.traces, clock).add_routes(self.router)
+        JaegerApi(self.traces, clock).add_routes(self.rest)
         self._api = TelemetryApi(self.traces, self.logs, clock)
         for port in self.client_ports:
             self._api.register(port.server)

@@ -15,7 +15,7 @@ import botocore.session
 import grpc
 import pytest
 
-from cluster.service.permissions import PUBLIC, Permission
+from cluster.pipeline.permissions import PUBLIC, Permission
 from cluster.service.port import GrpcPort
 from lab.sim.cluster import SimCluster
 from net.http import HttpClient, PathTemplates, parse_url

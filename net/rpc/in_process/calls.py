@@ -120,6 +120,14 @@ class InProcessServer(MethodTable):
     ) -> ResponseStream:
         return ResponseStream(self._resolve_method, self._metrics, path, request, metadata, timeout_s, peer)
 
+    def report_rejection(self, path: str, code: grpc.StatusCode, details: str, *, peer: str) -> None:
+        """Records a call that its caller has rejected, because the request could not be decoded."""
+        if (method := self._find(path, ())) is not None:
+            context = InProcessContext(path, (), None, peer=peer)
+            context.start_call(method, self._metrics)
+            context.fail(code, details)
+            context.finish()
+
     async def _invoke_servicer(self, path: str, metadata: Pairs, context: InProcessContext, request: object) -> object:
         method = await self._resolve_method(path, metadata, context)
         context.start_call(method, self._metrics)

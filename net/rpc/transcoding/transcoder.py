@@ -67,6 +67,7 @@ class Transcoder:
             # grpc-gateway returns UNKNOWN for an invalid first stream message, and etcd's users check the code.
             is_stream = binding.streams_requests and isinstance(error, DecodeError) and not self._is_plain
             code = grpc.StatusCode.UNKNOWN if is_stream else grpc.StatusCode.INVALID_ARGUMENT
+            self._calls.report_rejection(binding.path, code, str(error), peer=peer)
             return self._error_response(code, str(error))
         if binding.streams_responses:
             stream = self._calls.call_streaming(

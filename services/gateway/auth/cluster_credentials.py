@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import unquote_plus
 
 from cluster.users.access import LoginFailed
-from cluster.users.guard import parse_basic
+from cluster.users.authenticator import parse_basic
 from cluster.users.logins import LoginThrottled
 from cluster.users.tokens import TOKEN_PREFIXES
 from services.gateway.auth.browser_tokens import is_unsafe_cross_origin, trusted_origins

@@ -8,7 +8,7 @@ from cluster.oidc.issuers import Issuer
 from cluster.oidc.refreshed_document import RefreshedDocument
 from cluster.users.access import LoginFailed, Principal
 from cluster.users.audit import DENIED
-from cluster.users.guard import parse_basic
+from cluster.users.authenticator import parse_basic
 from cluster.users.logins import LoginThrottled
 from cluster.users.tokens import TOKEN_PREFIXES
 from runtime import Clock

@@ -4,7 +4,7 @@ Paths, bodies and status codes match etcd 3.4 (compared request by request in `t
 `/readyz` were added in 3.5.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TypeAlias
 from urllib.parse import parse_qs
@@ -16,8 +16,13 @@ from prometheus_client import CollectorRegistry
 from cluster.pb.etcd.etcdserverpb import rpc_pb2
 from cluster.pb.etcd.v3electionpb import v3election_pb2
 from cluster.pb.etcd.v3lockpb import v3lock_pb2
+from cluster.pipeline import Pipeline
+from cluster.pipeline.http_api import HttpRequest
+from cluster.pipeline.operation import HEALTH, UNKNOWN
+from cluster.pipeline.permissions import PUBLIC
+from cluster.pipeline.rest import RestDispatcher, Route, plain_route
 from cluster.telemetry.metrics_page import MetricsPage
-from net.http import HttpError, HttpLimits, Request, Response
+from net.http import Handler, HttpError, HttpLimits, Request, Response
 from net.rpc.transcoding import Transcoder
 from services.kv.api.json_parts import GatewayServer, LargeResponse, stream_json
 from services.kv.api.request_context import RequestContext
@@ -33,7 +38,6 @@ _NO_SNIFF = (("x-content-type-options", "nosniff"),)
 
 Check: TypeAlias = Callable[[], Awaitable[None]]
 """A health check. Raises RequestRejected if it fails."""
-Page: TypeAlias = Callable[[Request], Awaitable[Response]]
 
 
 def http_limits(request_bytes_max: int) -> HttpLimits:
@@ -46,21 +50,26 @@ def http_limits(request_bytes_max: int) -> HttpLimits:
     )
 
 
-class HttpHandler:
+class EtcdHttpApi(RestDispatcher):
     """Serves etcd's JSON gateway and its health, version and metrics endpoints."""
 
     def __init__(
-        self, calls: RequestContext, rpcs: GatewayServer, registry: CollectorRegistry, etcd_version: str
+        self,
+        pipeline: Pipeline,
+        calls: RequestContext,
+        rpcs: GatewayServer,
+        registry: CollectorRegistry,
+        etcd_version: str,
     ) -> None:
         """Creates the handler. `rpcs` holds the member's servicers; methods without one return UNIMPLEMENTED."""
+        super().__init__(pipeline.protocol(HEALTH))
+        self.unknown = pipeline.protocol("etcd").operation(UNKNOWN)
         self._calls = calls
         self._etcd_version = etcd_version
         self._gateway = Transcoder([service for api in APIS for service in api.services_by_name.values()], rpcs)
-        self._pages: dict[str, Page] = {
-            "/health": self._serve_health,
-            "/version": self._serve_version,
-            "/metrics": MetricsPage(registry),
-        }
+        self._add_page("/health", self._serve_health)
+        self._add_page("/version", self._serve_version)
+        self._add_page("/metrics", MetricsPage(registry))
         self._add_health_endpoints("/livez", {"serializable_read": self._check_local_read})
         self._add_health_endpoints(
             "/readyz",
@@ -72,27 +81,30 @@ class HttpHandler:
             },
         )
 
-    async def __call__(self, request: Request) -> Response:
-        """Routes a request to kv's HTTP endpoints, such as the `/v3/` JSON API. Raises HttpError."""
-        if request.method == "OPTIONS":
+    def _add_page(self, path: str, page: Handler) -> None:
+        self.add(f"GET {path}", path[1:], plain_route(page), PUBLIC)
+        self.add(f"HEAD {path}", path[1:], partial(self.serve_unknown, routes=self.match(path)[0]), PUBLIC)
+
+    async def __call__(self, http: Request) -> Response:
+        """Passes requests under `/v3/` to the gRPC methods, whose calls pass the pipeline."""
+        if http.method == "OPTIONS":
             return Response(200, b"")
-        target = request.target
-        if target.startswith("/v3beta/"):
+        if http.target.startswith("/v3beta/"):
             # etcd 3.3 served the gateway there, and later versions still accept it.
-            request = replace(request, target="/v3/" + target.removeprefix("/v3beta/"))
-        if request.target.startswith("/v3/"):
-            try:
-                return await self._gateway(request)
-            except LargeResponse as large:
-                return Response(200, stream_json(large.kind, large.serialized, self._calls.budget), JSON)
-            except HttpError as error:
-                return Response(error.status, f"{error.message}\n".encode(), headers=(*error.headers, *_NO_SNIFF))
-        page = self._pages.get(request.path)
-        if page is None:
-            return Response(404, b"404 page not found\n", headers=_NO_SNIFF)
-        if request.method != "GET":
-            return Response(405, b"Method Not Allowed\n", headers=(("allow", "GET"), *_NO_SNIFF))
-        return await page(request)
+            http = replace(http, target="/v3/" + http.target.removeprefix("/v3beta/"))
+        if not http.target.startswith("/v3/"):
+            return await super().__call__(http)
+        try:
+            return await self._gateway(http)
+        except LargeResponse as large:
+            return Response(200, stream_json(large.kind, large.serialized, self._calls.budget), JSON)
+        except HttpError as error:
+            raise HttpError(error.status, error.message, (*error.headers, *_NO_SNIFF)) from None
+
+    async def serve_unknown(self, request: HttpRequest, routes: Mapping[str, Route]) -> Response:
+        if routes:
+            raise HttpError(405, "Method Not Allowed", (("allow", "GET"), *_NO_SNIFF))
+        raise HttpError(404, "404 page not found", _NO_SNIFF)
 
     async def _serve_version(self, request: Request) -> Response:
         version = self._etcd_version
@@ -115,9 +127,9 @@ class HttpHandler:
         return Response(200, b'{"health":"true"}')
 
     def _add_health_endpoints(self, path: str, checks: dict[str, Check]) -> None:
-        self._pages[path] = partial(_run_health_checks, checks)
+        self._add_page(path, partial(_run_health_checks, checks))
         for name, check in checks.items():
-            self._pages[f"{path}/{name}"] = partial(_run_health_checks, {name: check})
+            self._add_page(f"{path}/{name}", partial(_run_health_checks, {name: check}))
 
     async def _check_local_read(self) -> None:
         """Implements the local read health check. It always passes, since a responding member can read its state."""

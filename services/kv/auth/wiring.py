@@ -2,6 +2,7 @@
 
 from functools import partial
 
+from cluster.pipeline import DenialReason
 from cluster.users.process_users import ProcessUsers
 from runtime import Randomness
 from services.kv import errors
@@ -11,13 +12,20 @@ from services.kv.auth.snapshot_buckets import write_auth_buckets
 from services.kv.node import UserKeysRaftGroup
 from services.kv.permissions import KeyAccess
 
+DENIAL_STATUSES = {
+    reason: (error.code, error.message)
+    for reason, error in (
+        (DenialReason.MISSING_CREDENTIALS, errors.USER_EMPTY),
+        (DenialReason.INVALID_CREDENTIALS, errors.INVALID_AUTH_TOKEN),
+        (DenialReason.MISSING_GRANT, errors.PERMISSION_DENIED),
+    )
+}
+"""etcd's errors for denied requests."""
+
 
 def enforce_permissions(node: UserKeysRaftGroup, users: ProcessUsers, random: Randomness) -> None:
     """Makes `node` check its clients' keys and serve the Auth API. Call it before the servicers are registered."""
-    guard, access = users.guard, users.access
-    guard.missing_error = errors.USER_EMPTY.code, errors.USER_EMPTY.message
-    guard.invalid_error = errors.INVALID_AUTH_TOKEN.code, errors.INVALID_AUTH_TOKEN.message
-    guard.denied_error = errors.PERMISSION_DENIED.code, errors.PERMISSION_DENIED.message
+    access = users.access
 
     def auth_buckets() -> dict[bytes, list[tuple[bytes, bytes]]]:
         if access.directory is None:

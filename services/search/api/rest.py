@@ -185,7 +185,9 @@ class RestApi:
         from cluster.users.logins import LoginThrottled
 
         try:
-            principal = await users.guard.authenticate_request(request)
+            principal = await users.authenticator.authenticate(
+                request.headers.get("authorization", ""), request.client_name, request.peer
+            )
         except LoginThrottled as error:
             raise SearchError("security_exception", str(error), 429) from None
         except LoginFailed:

@@ -79,7 +79,9 @@ class RestApi:
         from cluster.users.logins import LoginThrottled
 
         try:
-            principal = await self._users.guard.authenticate_request(request)
+            principal = await self._users.authenticator.authenticate(
+                request.headers.get("authorization", ""), request.client_name, request.peer
+            )
         except LoginThrottled as error:
             raise CatalogError(errors.THROTTLED, str(error)) from None
         except LoginFailed:

@@ -2,7 +2,11 @@
 
 from collections.abc import Callable, Sequence
 
-from net.http import Request, Response, Router
+from cluster.pipeline.http_api import HttpRequest
+from cluster.pipeline.operation import HEALTH
+from cluster.pipeline.permissions import PUBLIC
+from cluster.pipeline.rest import RestDispatcher
+from net.http import Response
 
 
 class HealthApi:
@@ -12,14 +16,15 @@ class HealthApi:
         """Creates the API. `unready_reasons` returns why this member is not ready, or nothing if it is."""
         self._unready_reasons = unready_reasons
 
-    def add_routes(self, router: Router) -> None:
-        router.add("GET", "/-/healthy", self._serve_health)
-        router.add("GET", "/-/ready", self._serve_readiness)
+    def add_routes(self, rest: RestDispatcher) -> None:
+        health = rest.protocol.pipeline.protocol(HEALTH)
+        rest.add("GET /-/healthy", "healthy", self._serve_health, PUBLIC, protocol=health)
+        rest.add("GET /-/ready", "ready", self._serve_readiness, PUBLIC, protocol=health)
 
-    async def _serve_health(self, _: Request) -> Response:
+    async def _serve_health(self, _: HttpRequest) -> Response:
         return Response(200, b"Orrery telemetry is Healthy.\n")
 
-    async def _serve_readiness(self, _: Request) -> Response:
+    async def _serve_readiness(self, _: HttpRequest) -> Response:
         if reasons := self._unready_reasons():
             return Response(503, f"Orrery telemetry is not ready: {'; '.join(reasons)}\n".encode())
         return Response(200, b"Orrery telemetry is Ready.\n")

@@ -9,7 +9,10 @@ from urllib.parse import parse_qsl
 
 import msgspec
 
-from net.http import HttpError, Request, Response, Router
+from cluster.pipeline.http_api import HttpRequest
+from cluster.pipeline.permissions import READ
+from cluster.pipeline.rest import RestDispatcher
+from net.http import HttpError, Request, Response
 from runtime import Clock
 from runtime.decode_errors import DECODE_ERRORS
 from runtime.durations import parse_duration
@@ -92,31 +95,34 @@ class JaegerApi:
         self._traces = traces
         self._clock = clock
 
-    def add_routes(self, router: Router) -> None:
-        handlers: dict[str, Callable[..., Awaitable[object]]] = {
-            "/api/services": self._services,
-            "/api/services/{service}/operations": self._operation_names,
-            "/api/operations": self._find_operations,
-            "/api/traces": self._search,
-            "/api/traces/{trace_id}": self._get_trace,
-            "/api/dependencies": self._list_dependencies,
-            "/api/v3/services": self._services_v3,
-            "/api/v3/operations": self._operations_v3,
-            "/api/v3/traces": self._search_v3,
-            "/api/v3/traces/{trace_id}": self._get_trace_v3,
+    def add_routes(self, rest: RestDispatcher) -> None:
+        handlers: dict[str, tuple[str, Callable[..., Awaitable[object]]]] = {
+            "/api/services": ("GetServices", self._services),
+            "/api/services/{service}/operations": ("GetOperations", self._operation_names),
+            "/api/operations": ("GetOperations", self._find_operations),
+            "/api/traces": ("FindTraces", self._search),
+            "/api/traces/{trace_id}": ("GetTrace", self._get_trace),
+            "/api/dependencies": ("GetDependencies", self._list_dependencies),
+            "/api/v3/services": ("GetServices", self._services_v3),
+            "/api/v3/operations": ("GetOperations", self._operations_v3),
+            "/api/v3/traces": ("FindTraces", self._search_v3),
+            "/api/v3/traces/{trace_id}": ("GetTrace", self._get_trace_v3),
         }
-        for path, handler in handlers.items():
-            router.add("GET", path, partial(self._serve, handler, path.startswith("/api/v3/")))
+        jaeger = rest.protocol.pipeline.protocol("jaeger")
+        for path, (name, handler) in handlers.items():
+            serve = partial(self._serve, handler, path.startswith("/api/v3/"))
+            rest.add(f"GET {path}", name, serve, READ, protocol=jaeger)
 
     async def _serve(
-        self, handler: Callable[..., Awaitable[Any]], is_v3: bool, request: Request, **path: str
+        self, handler: Callable[..., Awaitable[Any]], is_v3: bool, request: HttpRequest, **path: str
     ) -> Response:
         try:
-            parameters = _Parameters(request)
+            parameters = _Parameters(request.http)
             async with self._traces.query() as scanner:
                 result = await handler(scanner, parameters, **path)
         except (InvalidQuery, QueryTimeout, HttpError) as error:
             status = error.status if isinstance(error, HttpError) else 400 if isinstance(error, InvalidQuery) else 503
+            request.set_error("", str(error))
             if is_v3:
                 return _json_response({"error": {"httpCode": status, "message": str(error)}}, status)
             return _json_response(_classic_api_response(None, [{"code": status, "msg": str(error)}]), status)

@@ -30,8 +30,12 @@ from opentelemetry.proto.collector.metrics.v1 import metrics_service_pb2
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2
 from prometheus_client import CollectorRegistry, Counter
 
+from cluster.pipeline import ClientRequest
+from cluster.pipeline.http_api import HttpRequest
+from cluster.pipeline.permissions import WRITE
+from cluster.pipeline.rest import RestDispatcher
 from cluster.replica import Overloaded, ReplicaError
-from net.http import Request, Response, Router
+from net.http import Request, Response
 from services.telemetry.api.otlp_json import JSON_BYTES_MAX, json_to_protobuf, message_to_json
 from services.telemetry.records.wire import InvalidPayload, PayloadTooLarge
 
@@ -102,41 +106,44 @@ class OtlpReceiver:
                 (grpc.method_handlers_generic_handler(SERVICES[signal].full_name, {"Export": export}),)
             )
 
-    def add_routes(self, router: Router) -> None:
+    def add_routes(self, rest: RestDispatcher) -> None:
+        otlp = rest.protocol.pipeline.protocol("otlp")
         for signal in self._stores:
-            router.add("POST", f"/v1/{signal}", partial(self._export_http, signal))
+            name = f"{SERVICES[signal].name}/Export"
+            rest.add(f"POST /v1/{signal}", name, partial(self._export_http, signal), WRITE, protocol=otlp)
 
     async def _export_grpc(self, signal: str, payload: bytes, context: Any) -> bytes:
         try:
             with self._memory_reservation() as reserve:
                 reserve(len(payload))
-                return (await self._export(signal, bytes(payload))).SerializeToString()
+                return (await self._export(signal, bytes(payload), context.client_request)).SerializeToString()
         except _ERRORS as error:
             failure, status = self._record_failure(signal, error)
         await context.abort(failure.code, status.message, [("grpc-status-details-bin", status.SerializeToString())])
         raise AssertionError("abort raises")
 
-    async def _export_http(self, signal: str, request: Request) -> Response:
-        media_type = request.headers.get("content-type", "").partition(";")[0].strip().lower()
+    async def _export_http(self, signal: str, request: HttpRequest) -> Response:
+        media_type = request.http.headers.get("content-type", "").partition(";")[0].strip().lower()
         is_json = media_type == JSON
         try:
             if media_type not in (PROTOBUF, JSON):
                 raise _UnsupportedMedia(f"the Content-Type must be {PROTOBUF} or {JSON}")
             with self._memory_reservation() as reserve:
-                payload = await _read_body(request, JSON_BYTES_MAX if is_json else REQUEST_BYTES_MAX, reserve)
+                payload = await _read_body(request.http, JSON_BYTES_MAX if is_json else REQUEST_BYTES_MAX, reserve)
                 warning = ""
                 if is_json:
                     reserve(3 * len(payload))  # The parsed document is several times larger than its text.
                     payload, warning = await json_to_protobuf(payload, SERVICES[signal].methods[0].input_type)
-                result = await self._export(signal, payload, warning)
+                result = await self._export(signal, payload, request, warning)
         except _ERRORS as error:
             failure, status = self._record_failure(signal, error)
             headers = [("retry-after", str(RETRY_AFTER_S))] if failure is _UNAVAILABLE else []
             status.ClearField("details")
+            request.set_error(failure.code.name, status.message)
             return _http_response(failure.http_status, status, headers, is_json=is_json)
         return _http_response(200, result, [], is_json=is_json)
 
-    async def _export(self, signal: str, payload: bytes, warning: str = "") -> Message:
+    async def _export(self, signal: str, payload: bytes, request: ClientRequest | None, warning: str = "") -> Message:
         rejected, reason = await self._stores[signal](payload)
         response: Any = GetMessageClass(SERVICES[signal].methods[0].output_type)()
         if rejected or reason or warning:
@@ -144,6 +151,8 @@ class OtlpReceiver:
             setattr(response.partial_success, response.partial_success.DESCRIPTOR.fields_by_number[1].name, rejected)
             response.partial_success.error_message = reason or warning
             self._rejected.labels(signal).inc(rejected)
+        if rejected and request is not None:
+            request.set_error("rejected_records", reason)
         self._requests.labels(signal, "partial" if rejected else "ok").inc()
         return response  # type: ignore[no-any-return]
 

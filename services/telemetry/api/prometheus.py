@@ -12,8 +12,10 @@ from urllib.parse import parse_qsl
 
 import msgspec
 
+from cluster.pipeline.http_api import HttpRequest
+from cluster.pipeline.permissions import READ
+from cluster.pipeline.rest import RestDispatcher
 from net.http.message import Request, Response
-from net.http.router import Router
 from runtime.runtime import Clock
 from services.telemetry.promql import Engine, Matrix, QueryError, QueryResult, Vector, parse_duration, parse_selector
 from services.telemetry.promql.encoding import PIECE_SERIES, encode_value
@@ -144,7 +146,7 @@ class PrometheusApi:
         self._sending_samples = 0
         """The number of samples in query results that are still being sent, which slow clients keep in memory."""
 
-    def add_routes(self, router: Router) -> None:
+    def add_routes(self, rest: RestDispatcher) -> None:
         endpoints: dict[str, Callable[..., Awaitable[Response]]] = {
             "query": self._query,
             "query_range": self._handle_query_range,
@@ -156,12 +158,14 @@ class PrometheusApi:
         }
         for path, endpoint in endpoints.items():
             for method in ("GET", "POST"):
-                router.add(method, f"/api/v1/{path}", partial(self._serve, endpoint))
+                name = path.replace("/{name}/", "_").replace("status/", "")
+                rest.add(f"{method} /api/v1/{path}", name, partial(self._serve, endpoint), READ, is_write=False)
 
-    async def _serve(self, endpoint: Callable[..., Awaitable[Response]], request: Request, **path: str) -> Response:
+    async def _serve(self, endpoint: Callable[..., Awaitable[Response]], request: HttpRequest, **path: str) -> Response:
         try:
-            return await endpoint(_Parameters(request), **path)
+            return await endpoint(_Parameters(request.http), **path)
         except QueryError as error:
+            request.set_error(error.error_type, error.message)
             body = {"status": "error", "errorType": error.error_type, "error": error.message}
             return Response(_STATUSES[error.error_type], msgspec.json.encode(body), _JSON)
 

@@ -15,8 +15,10 @@ from cramjam import DecompressionError, snappy
 from google.protobuf.message import DecodeError
 
 from cluster.pb.orrery.telemetry.v1 import remote_write_pb2 as pb
+from cluster.pipeline.permissions import WRITE
+from cluster.pipeline.rest import RestDispatcher, plain_route
 from cluster.replica import ReplicaError
-from net.http import HttpError, Request, Response, Router
+from net.http import HttpError, Request, Response
 from services.telemetry.records.wire import InvalidPayload, iter_fields
 from services.telemetry.series import Labels
 from services.telemetry.tsdb.labels import LABEL_BYTES_MAX, LABELS_MAX, LabelCache, make_labels
@@ -54,8 +56,8 @@ class RemoteWriteApi:
         self._cache = LabelCache(_parse_label_prefix)
         self._in_flight_bytes = 0
 
-    def add_routes(self, router: Router) -> None:
-        router.add("POST", PATH, self.write)
+    def add_routes(self, rest: RestDispatcher) -> None:
+        rest.add(f"POST {PATH}", "write", plain_route(self.write), WRITE)
 
     async def write(self, request: Request) -> Response:
         """Stores the samples of a request. Raises HttpError: 503 if a retry can succeed, and otherwise 4xx."""

@@ -11,8 +11,10 @@ import grpc.aio
 import msgspec
 
 from cluster.pb.orrery.telemetry.v1 import rules_pb2 as pb
+from cluster.pipeline.permissions import READ
+from cluster.pipeline.rest import RestDispatcher, plain_route
 from cluster.replica import CommandRefused, ReplicaError
-from net.http import Request, Response, Router
+from net.http import Request, Response
 from net.rpc.servicers import Behavior, Unary, add_servicer
 from services.telemetry.promql import format_value
 from services.telemetry.rules.alertmanager_payloads import format_time
@@ -49,9 +51,9 @@ class RulesApi:
         self._parsing = asyncio.Lock()
         """The lock that lets only one uploaded rule file be parsed at a time, to limit memory and CPU use."""
 
-    def add_routes(self, router: Router) -> None:
-        router.add("GET", "/api/v1/rules", self._handle_rules)
-        router.add("GET", "/api/v1/alerts", self._alerts)
+    def add_routes(self, rest: RestDispatcher) -> None:
+        rest.add("GET /api/v1/rules", "rules", plain_route(self._handle_rules), READ)
+        rest.add("GET /api/v1/alerts", "alerts", plain_route(self._alerts), READ)
 
     def register(self, server: grpc.aio.Server) -> None:
         add_servicer(server, pb.DESCRIPTOR.services_by_name["Rules"], self, _map_errors_to_grpc_status)

@@ -5,7 +5,9 @@ from urllib.parse import parse_qs
 
 import msgspec
 
-from net.http import Request, Response, Router
+from cluster.pipeline.permissions import READ
+from cluster.pipeline.rest import RestDispatcher, plain_route
+from net.http import Request, Response
 from runtime import Clock
 from services.telemetry.promql.limits import LOOKBACK_MS
 from services.telemetry.scrape.config import ScrapeSection
@@ -23,8 +25,8 @@ class TargetsApi:
     def __init__(self, store: TimeSeriesStore, config: ScrapeSection, clock: Clock) -> None:
         self._store, self._config, self._clock = store, config, clock
 
-    def add_routes(self, router: Router) -> None:
-        router.add("GET", "/api/v1/targets", self.targets)
+    def add_routes(self, rest: RestDispatcher) -> None:
+        rest.add("GET /api/v1/targets", "targets", plain_route(self.targets), READ)
 
     async def targets(self, request: Request) -> Response:
         """Lists the targets that the parameters `state` and `scrapePool` select."""

@@ -342,10 +342,13 @@ class ServerCall(NetworkCall):
         if self._credit and self._message_bytes <= READ_AHEAD_BYTES:
             self._return_flow_credit()
         try:
-            return self.method.deserialize(message)
+            request = self.method.deserialize(message)
         except Exception:
             log.exception("%s: cannot deserialize a request", self.method.path)
             raise CallDataError(grpc.StatusCode.INTERNAL, "Exception deserializing request!") from None
+        if self.method.on_message is not None:
+            self.method.on_message(self, request)
+        return request
 
     async def read(self) -> object:
         """Returns the next request, or `grpc.aio.EOF`. Raises CancelledError once the call has ended."""
@@ -503,6 +506,7 @@ class ServerCall(NetworkCall):
             log.warning("%s: trailing metadata dropped: %s", self.method.path, error)
         self._connection.http2.send_headers(self._stream, encode_headers(fields), ends=True)
         self._connection.schedule_flush(0)
+        self._details = details
         self._close(code)
 
     def _on_deadline(self) -> None:

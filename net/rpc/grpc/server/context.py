@@ -24,6 +24,8 @@ class CallContext(grpc.aio.ServicerContext):  # type: ignore[type-arg]  # the ru
     """The parsed request headers, or None for an in-process call."""
     principal: Any = None
     """The client as the authorization check has identified it, or None if the server has no such check."""
+    client_request: Any = None
+    """An interceptor's description of this call, or None."""
     observed_s = 0.0
     """The monotonic time in seconds at which the call started, for latency metrics."""
     _code: grpc.StatusCode | None = None

@@ -27,9 +27,13 @@ class Method:
         self.handler = handler
         self.streams_requests = bool(handler.request_streaming)
         self.streams_responses = bool(handler.response_streaming)
-        self.behavior = cast(
+        self.servicer = cast(
             Behavior, handler.unary_unary or handler.unary_stream or handler.stream_unary or handler.stream_stream
         )
+        self.behavior = self.servicer
+        """The function that a call runs: `servicer`, or an interceptor's wrapper for it."""
+        self.on_message: Callable[[Any, object], None] | None = None
+        """An interceptor's callback, which gets the context and each message of a request stream."""
         self.deserialize: Callable[[bytes], object] = handler.request_deserializer or _identity
         self.serialize: Callable[[object], bytes] = handler.response_serializer or cast(
             Callable[[object], bytes], _identity
@@ -124,8 +128,13 @@ class MethodTable(grpc.aio.Server):
         self._registered: dict[str, Handler] = {}
         self._generic: list[grpc.GenericRpcHandler] = []
         self._methods: dict[str, Method] = {}
-        self.protect: Callable[[Method], Behavior] | None = None
-        """Returns a method's behavior with an authorization check. It must be set before the first call."""
+        self._intercept: Callable[[Method], None] | None = None
+
+    def set_interceptor(self, intercept: Callable[[Method], None]) -> None:
+        """Lets `intercept` set the `behavior` and `on_message` of every method, including those already in use."""
+        self._intercept = intercept
+        for method in self._methods.values():
+            intercept(method)
 
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]) -> None:
         self._generic.extend(generic_rpc_handlers)
@@ -148,8 +157,8 @@ class MethodTable(grpc.aio.Server):
             if handler is None:
                 return None
         method = Method(path, handler)
-        if self.protect is not None:
-            method.behavior = self.protect(method)
+        if self._intercept is not None:
+            self._intercept(method)
         if len(self._methods) < CACHED_METHODS_MAX:
             self._methods[path] = method
         return method

@@ -1,5 +1,6 @@
 """Metrics for gRPC calls, both over the network and in process. They cost two clock reads per call."""
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import grpc
@@ -18,9 +19,13 @@ class CallMetrics:
         self._series = series
         self._known = series.get
         self._now_s = clock.monotonic_s
+        self.on_start: Callable[[CallContext], None] | None = None
+        """An interceptor's callback for every call, including those that are rejected before they reach a method."""
 
     def on_call_started(self, call: CallContext) -> None:
         """Counts a call to a known method. Counting unknown ones would let callers create arbitrary series."""
+        if self.on_start is not None:
+            self.on_start(call)
         method = call.method
         series = self._known(method.path)
         if series is None and method.path:

@@ -13,7 +13,6 @@ from typing import TypeAlias
 from net.draining import STREAM_IDLE_S_MAX
 from net.http import HttpError, PathTemplates, Request, Response
 from net.rpc.response_budget import ResponseBudget
-from net.rpc.trace_context import current_trace
 from runtime import Clock, Randomness
 from services.registry import interface
 from services.registry.api.consul.agent import AgentHandler
@@ -216,8 +215,6 @@ class ConsulHandler:
         if found is None:
             raise _unsupported_path_error(path)
         methods, parameters = found
-        if current_trace() is not None:
-            self._routes.set_current_span_name(path)
         route, rest = methods.get(request.method), parameters.get("name", "")
         if route is None:
             allow = ",".join(("OPTIONS", *methods))

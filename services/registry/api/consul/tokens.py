@@ -43,11 +43,9 @@ class TokenAuthenticator:
             # Authentication may have become required during a blocking query.
             return _DENIED if access.is_required else response
         token = ConsulQuery(request.query).get("token") or request.headers.get("x-consul-token", "")
-        guard = self._users.guard
+        authorization = f"Bearer {token}" if token else request.headers.get("authorization", "")
         try:
-            principal = await (
-                guard.authenticate(f"Bearer {token}", request.peer) if token else guard.authenticate_request(request)
-            )
+            principal = await self._users.authenticator.authenticate(authorization, request.client_name, request.peer)
         except LoginThrottled as error:
             return Response(429, str(error).encode(), headers=(("retry-after", "2"),))
         except LoginFailed:

@@ -11,7 +11,7 @@ from typing import TypeVar
 import grpc
 import pytest
 
-from cluster.service.permissions import PUBLIC, READ
+from cluster.pipeline.permissions import PUBLIC, READ
 from cluster.users.access import AccessControl, LoginFailed
 from cluster.users.changes import Change, ChangeRejected
 from cluster.users.directory import Directory

@@ -6,7 +6,7 @@ import random
 import grpc
 import pytest
 
-from cluster.service.permissions import WRITE
+from cluster.pipeline.permissions import WRITE
 from cluster.users.guard import Guard
 from cluster.users.policy import Policy
 from cluster.users.records import Grant

@@ -5,7 +5,7 @@ import asyncio
 import grpc
 import pytest
 
-from cluster.service.permissions import AUTHENTICATED
+from cluster.pipeline.permissions import AUTHENTICATED
 from cluster.users import guard
 from net.rpc.in_process import InProcessServer
 from runtime.real import SystemClock

@@ -6,11 +6,11 @@ from urllib.parse import urlencode
 import pytest
 
 from net.http.message import Headers, Request, Response
-from net.http.router import Router
 from runtime.real.runtime import SystemClock
 from services.telemetry.api import prometheus
 from services.telemetry.api.prometheus import MetricMetadata, PrometheusApi
 from services.telemetry.promql import Engine, QueryLimits
+from tests.unit.cluster.pipeline.standalone import new_dispatcher
 from tests.unit.services.telemetry.promql.memory_source import MemorySource
 
 KV = {"__name__": "up", "job": "kv"}
@@ -27,7 +27,7 @@ class Client:
 
     def __init__(self, method: str = "GET", samples_max: int = 1_000_000) -> None:
         self.source = MemorySource().load("1m", 'up{job="kv"} 1 0.5 1\nup{job="cache"} _ 0\nlate{"a.b"="c"} _x60 1')
-        self._method, self._router, clock = method, Router(), FixedClock()
+        self._method, self._router, clock = method, new_dispatcher("prometheus"), FixedClock()
         engine = Engine(self.source, clock, QueryLimits(samples_max=samples_max))
         PrometheusApi(engine, self.source, clock).add_routes(self._router)
 

@@ -13,7 +13,7 @@ from prometheus_client import CollectorRegistry
 from cluster.replica import LocalReplica
 from cluster.replica.record_machine import in_memory_state_machine
 from cluster.replica.state import StateReplica
-from net.http import Headers, Request, Router
+from net.http import Headers, Request
 from runtime.tasks import TaskScope
 from services.telemetry.api.admin import TelemetryApi
 from services.telemetry.api.jaeger import JaegerApi
@@ -21,6 +21,7 @@ from services.telemetry.api.otlp import PROTOBUF, OtlpReceiver
 from services.telemetry.records.config import RetentionSection
 from services.telemetry.records.state import BatchStoreState
 from services.telemetry.records.store import LOGS, TRACES, RecordStore, StoreMetrics
+from tests.unit.cluster.pipeline.standalone import new_dispatcher
 
 NOW_S = 1_800_000_000
 NOW_NS = NOW_S * 10**9
@@ -38,7 +39,7 @@ class ManualClock:
 
 class LocalStores:
     def __init__(self, retention):
-        self.clock, self.registry, self.router = ManualClock(), CollectorRegistry(), Router()
+        self.clock, self.registry, self.router = ManualClock(), CollectorRegistry(), new_dispatcher("prometheus")
         self.reject_reason = ""
         self.machines = {signal.name: in_memory_state_machine(BatchStoreState) for signal in (TRACES, LOGS)}
         self.replicas = {name: LocalReplica(machine) for name, machine in self.machines.items()}

@@ -1,6 +1,6 @@
-"""An HTTP router with path templates, built on radix tries.
+"""URL path templates, built on radix tries.
 
-    router.add("GET", "/v1/users/{name}/keys/{key...}", get_key)      # calls get_key(request, name=..., key=...)
+    templates.add("GET", "/v1/users/{name}/keys/{key...}", target)
 
 | template segment | matches |
 |---|---|
@@ -21,18 +21,13 @@ Source: the template syntax is that of Go's `http.ServeMux`.
 """
 
 import re
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Generic, NamedTuple, TypeAlias, TypeVar
+from collections.abc import Mapping
+from typing import Generic, NamedTuple, TypeVar
 from urllib.parse import unquote
 
-from net.http.message import HttpError, Request, Response
-from net.rpc.trace_context import current_trace
-from net.tracing import current_span, set_http_route
 from structures.radix_trie import RadixTrie
 
 TargetT = TypeVar("TargetT")
-RouteHandler: TypeAlias = Callable[..., Awaitable[Response]]
-"""A handler that takes the request, and the template's parameters as keyword arguments."""
 _PARAMETER = re.compile(r"(?<=/)\{([A-Za-z_][A-Za-z0-9_]*)(\.\.\.)?\}(?=/|\Z)")
 
 
@@ -98,36 +93,6 @@ class PathTemplates(Generic[TargetT]):
             return None
         resource, values = found
         return resource.methods, dict(zip(resource.names, map(unquote, values) if is_encoded else values, strict=True))
-
-    def set_current_span_name(self, path: str) -> None:
-        """Names the current span, if any, after the template that matches `path`; the path may reveal user keys."""
-        found = _find_resource(self._branches, path)
-        if found is not None:
-            set_http_route(current_span(), found[0].template)
-
-
-class Router:
-    """A handler that dispatches by path and method. An unknown path gets 404, and an unknown method 405 with Allow."""
-
-    def __init__(self) -> None:
-        self._routes: PathTemplates[RouteHandler] = PathTemplates()
-
-    def add(self, method: str, template: str, handler: RouteHandler) -> None:
-        """Adds a handler. A GET handler also serves HEAD. Raises ValueError for an invalid or conflicting template."""
-        self._routes.add(method, template, handler)
-
-    async def __call__(self, request: Request) -> Response:
-        found = self._routes.match(request.target.partition("?")[0])
-        if found is None:
-            raise HttpError(404, "no such path; there are: " + ", ".join(sorted(self._routes.templates)))
-        methods, parameters = found
-        if current_trace() is not None:
-            self._routes.set_current_span_name(request.target.partition("?")[0])
-        handler = methods.get(request.method) or (methods.get("GET") if request.method == "HEAD" else None)
-        if handler is None:
-            allowed = sorted({*methods, "HEAD"} if "GET" in methods else methods)
-            return Response(405, b"method not allowed\n", headers=(("allow", ", ".join(allowed)),))
-        return await handler(request, **parameters)
 
 
 def _parse_template(template: str) -> tuple[list[str], list[str], bool]:

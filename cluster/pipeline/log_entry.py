@@ -1,0 +1,52 @@
+"""The format of the request log, which nodes write and `orrery requests` reads."""
+
+import msgspec
+
+from cluster.pipeline.outcomes import Outcome
+
+LOG_PATH = "/requests"
+"""The page of the admin port that returns the log."""
+RECORD_S_MAX = 86_400.0
+
+
+class LogEntry(msgspec.Struct, kw_only=True):
+    """One request. It contains no values, bodies or credentials, except that `message` can quote a value."""
+
+    time: float
+    """The Unix time at which the request arrived."""
+    node: str
+    connection: str
+    """The client's `host:port`."""
+    user: str
+    protocol: str
+    operation: str
+    access: str
+    """`read` or `write`."""
+    resources: list[str]
+    has_more_resources: bool
+    outcome: Outcome
+    status: int
+    """The HTTP status, or 0 without one."""
+    code: str
+    """The protocol's name for the error, or empty."""
+    denial: str
+    """The missing grant, or the reason for a failed login."""
+    message: str
+    """The error message, if messages were being recorded."""
+    duration_s: float
+    trace_id: str
+
+
+class LogPage(msgspec.Struct, kw_only=True):
+    """A response of LOG_PATH. Entries are numbered consecutively from 0, in the order in which they finished."""
+
+    incarnation: str
+    """A value that changes when the process restarts, and with it the numbering."""
+    protocols: dict[str, list[str]]
+    """The names of the node's operations, by protocol."""
+    is_recording: bool
+    first: int
+    """The number of the first entry. It is above the requested one if entries have been overwritten."""
+    end: int
+    """The number that the log's next entry will get."""
+    entries: list[msgspec.Raw]

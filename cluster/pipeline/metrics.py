@@ -1,0 +1,135 @@
+"""The request metrics, which have the same names and labels in all protocols.
+
+Requests are counted in plain numbers, which become samples at scrape time. The metrics that a protocol had under its
+own names are aliases, which are computed from the same numbers.
+"""
+
+from bisect import bisect_left
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import NamedTuple, TypeAlias
+
+from prometheus_client.metrics_core import CounterMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from cluster.pipeline.chain import Interceptor, Pipeline
+from cluster.pipeline.operation import ClientProtocol, Operation, OperationCounts, Result
+from cluster.pipeline.request import ClientRequest
+from cluster.telemetry.series import Distribution, labelled_metric_family
+
+BUCKETS_S = (
+    0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
+    30.0, 60.0,
+)  # fmt: skip
+RESULTS_MAX = 64
+"""The maximum number of distinct results of one operation. Further error codes are counted as `other`."""
+
+Label: TypeAlias = Callable[[Operation, Result], object]
+
+
+class RequestMetrics(Interceptor, Collector):
+    """Counts requests and their durations by protocol, operation and result."""
+
+    def __init__(self, pipeline: Pipeline) -> None:
+        self._pipeline = pipeline
+
+    def on_finish(self, request: ClientRequest) -> None:
+        operation = request.operation
+        key = request.outcome, request.status, request.code, request.is_long_poll
+        durations = operation.durations.get(key)
+        if durations is None:
+            if operation.has_own_counts:
+                return
+            if len(operation.durations) >= RESULTS_MAX and request.code:
+                key = request.outcome, request.status, "other", request.is_long_poll
+            durations = operation.durations.setdefault(key, Distribution(BUCKETS_S))
+        durations.add(request.duration_s)
+
+    def collect(self) -> Iterator[Metric]:
+        totals = Counter[tuple[object, ...]]()
+        latencies = defaultdict[tuple[str, ...], Distribution](lambda: Distribution(BUCKETS_S))
+        for protocol in self._pipeline.protocols.values():
+            for counts in (*protocol.own_counts(), *_pipeline_counts(protocol)):
+                for outcome, code, count in counts.results:
+                    if count:
+                        totals[protocol.name, counts.operation, outcome, code] += count
+                if any(counts.bucket_counts):
+                    latency = latencies[protocol.name, counts.operation]
+                    _add_buckets(latency, BUCKETS_S, counts.bounds_s, counts.bucket_counts, counts.sum_s)
+        text = "Finished client requests. The code is the protocol's name for the error."
+        labels = ("protocol", "operation", "outcome", "code")
+        yield labelled_metric_family(CounterMetricFamily, "orrery_requests", text, labels, totals.items())
+        text = "Latency of client requests in seconds, except for long polls and streams."
+        yield _histogram_family("orrery_request_seconds", text, labels[:2], latencies)
+
+
+class MetricAlias(NamedTuple):
+    """A metric of one protocol that is computed from the pipeline's numbers. Register it in `Process.metrics`."""
+
+    protocol: ClientProtocol
+    name: str
+    text: str
+    labels: Mapping[str, Label]
+    bounds_s: Sequence[float] = ()
+    """The bounds of a histogram, which must be among BUCKETS_S. Empty for a counter."""
+    includes: Callable[[Operation, Result], bool] = lambda _, result: bool(result.status)
+    """Returns whether the metric counts these requests. By default, it counts those with an HTTP response."""
+
+    def collect(self) -> Iterator[Metric]:
+        series = defaultdict[tuple[str, ...], Distribution](lambda: Distribution(self.bounds_s))
+        for operation in self.protocol.operations:
+            for key, durations in operation.durations.items():
+                if self.includes(operation, result := Result(*key)):
+                    values = tuple(str(label(operation, result)) for label in self.labels.values())
+                    _add_buckets(series[values], self.bounds_s, BUCKETS_S, durations.counts, durations.sum_s)
+        if self.bounds_s:
+            yield _histogram_family(self.name, self.text, list(self.labels), series)
+        else:
+            totals = ((values, durations.counts[0]) for values, durations in series.items())
+            yield labelled_metric_family(CounterMetricFamily, self.name, self.text, list(self.labels), totals)
+
+
+def operation_label(operation: Operation, _: Result) -> str:
+    """Returns the operation's name, as a label of a `MetricAlias`."""
+    return operation.name
+
+
+def status_label(_: Operation, result: Result) -> int:
+    """Returns the HTTP status, as a label of a `MetricAlias`."""
+    return result.status
+
+
+def code_label(_: Operation, result: Result) -> str:
+    """Returns the error code, as a label of a `MetricAlias`."""
+    return result.code
+
+
+def _pipeline_counts(protocol: ClientProtocol) -> Iterator[OperationCounts]:
+    for operation in protocol.operations:
+        for (outcome, status, code, is_long_poll), durations in operation.durations.items():
+            results = [(outcome, code or (str(status) if status >= 400 else ""), sum(durations.counts))]
+            bucket_counts = () if is_long_poll else durations.counts
+            yield OperationCounts(operation.name, results, BUCKETS_S, bucket_counts, durations.sum_s)
+
+
+def _add_buckets(
+    target: Distribution,
+    target_bounds_s: Sequence[float],
+    bounds_s: Sequence[float],
+    counts: Sequence[int],
+    sum_s: float,
+) -> None:
+    """Adds a histogram with other bounds. Each of its buckets is counted at its upper bound."""
+    for bound_s, count in zip((*bounds_s, float("inf")), counts, strict=True):
+        if count:
+            target.counts[bisect_left(target_bounds_s, bound_s)] += count
+    target.sum_s += sum_s
+
+
+def _histogram_family(
+    name: str, text: str, labels: Sequence[str], series: Mapping[tuple[str, ...], Distribution]
+) -> HistogramMetricFamily:
+    family = HistogramMetricFamily(name, text, labels=labels)
+    for values, durations in series.items():
+        family.add_metric(values, durations.buckets(), durations.sum_s)
+    return family

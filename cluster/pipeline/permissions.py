@@ -1,0 +1,73 @@
+"""The permission that a service declares for each operation. `authorization.py` enforces it."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from operator import attrgetter
+from typing import Any, TypeAlias
+
+Resource: TypeAlias = str | bytes | tuple[bytes, bytes] | None
+"""A name, a range [start, end) whose empty end means no upper bound, or None for all resources of the service."""
+ResourceFinder: TypeAlias = Callable[[Any], Resource | list[Resource]]
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Permission:
+    """The actions that a client must be granted. Without `resource`, the grants must cover the whole service."""
+
+    actions: tuple[str, ...]
+    resource: ResourceFinder | None = None
+    """Returns the resource of a request message, or of the parameters of an HTTP route. If the servicer checks the
+    resources itself, it serves only the request log, may return a list, and applies to each message of a stream.
+    """
+    kind: str = ""
+    is_partial: bool = False
+    """Whether a grant of one of the actions on any resource admits the client. The servicer checks the resources."""
+    is_blocking: bool = False
+    """Whether the method is unary and can wait indefinitely. Like a stream, it ends when the permission is revoked."""
+    is_public: bool = False
+    changes_data: bool | None = None
+    """Whether the operation is a write, if its actions suggest otherwise."""
+
+    @property
+    def is_write(self) -> bool:
+        return any(action != "read" for action in self.actions) if self.changes_data is None else self.changes_data
+
+    def as_read(self) -> "Permission":
+        """Returns this permission for an operation that changes nothing, although it needs more than `read`."""
+        return replace(self, changes_data=False)
+
+    def as_write(self) -> "Permission":
+        """Returns this permission for an operation that changes data, although it declares no such action."""
+        return replace(self, changes_data=True)
+
+    def blocking(self) -> "Permission":
+        """Returns this permission for a unary method that waits, and that undoes its effect when it is cancelled."""
+        return replace(self, is_blocking=True)
+
+    def checked_by_servicer(self) -> "Permission":
+        """Returns this permission for a method whose servicer checks each resource with `context.principal`."""
+        return replace(self, is_partial=True)
+
+    def on(self, resource: str | ResourceFinder, kind: str = "") -> "Permission":
+        """Returns this permission for the resource that a request field names or a function returns.
+
+        An empty field stands for all resources, because it often means that a request has no filter.
+        """
+        if not isinstance(resource, str):
+            return replace(self, resource=resource, kind=kind)
+        read = attrgetter(resource)
+        return replace(
+            self,
+            resource=lambda request: (request[resource] if type(request) is dict else read(request)) or None,
+            kind=kind,
+        )
+
+
+READ, WRITE, ADMIN = Permission(("read",)), Permission(("write",)), Permission(("admin",))
+READ_WRITE = Permission(("read", "write"))
+AUTHENTICATED = Permission(())
+"""Admits every user. The servicer can check resources itself with `context.principal`."""
+ANY_CLIENT = Permission((), is_partial=True)
+"""Admits every user, and also anonymous clients if they have any grant. The handler checks the resources."""
+PUBLIC = Permission((), is_public=True)
+"""Admits every client, without examining its credentials."""

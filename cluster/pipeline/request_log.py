@@ -1,0 +1,160 @@
+"""The request log: a bounded buffer of recent requests. It records only while a reader or a setting asks for it."""
+
+import asyncio
+from collections import deque
+from itertools import islice
+from typing import Literal, TypeAlias
+
+import msgspec
+
+from cluster.pipeline.chain import Interceptor, Pipeline
+from cluster.pipeline.config import RequestsSection
+from cluster.pipeline.log_entry import LogEntry, LogPage
+from cluster.pipeline.outcomes import DENIED
+from cluster.pipeline.permissions import Resource
+from cluster.pipeline.request import ClientRequest
+from cluster.pipeline.spans import SpanNames
+from cluster.users.tokens import INTERNAL, ROOT
+from runtime import Clock
+
+BUFFER_BYTES_MAX = 8 << 20
+"""The maximum size of the encoded entries, which holds about 25,000 typical ones. The oldest are overwritten."""
+PAGE_BYTES_MAX = 1 << 20
+NAME_CHARACTERS_MAX = 256
+MESSAGE_CHARACTERS_MAX = 500
+LEASES_MAX = 256
+
+Detail: TypeAlias = Literal["messages", "traces"]
+_encode = msgspec.json.Encoder().encode
+
+
+class RequestLog(Interceptor):
+    """The request log of one process. It is installed in the pipeline only while it records."""
+
+    needs_every_request = True
+
+    def __init__(self, pipeline: Pipeline, spans: SpanNames, clock: Clock, node: str, section: RequestsSection) -> None:
+        self._pipeline = pipeline
+        self._spans = spans
+        self._clock = clock
+        self._node = node
+        self._section = section
+        self._incarnation = f"{clock.wall_s():.6f}"
+        self._entries: deque[bytes] = deque()
+        self._bytes = 0
+        self._end = 0
+        self._leases: dict[str, tuple[asyncio.TimerHandle, frozenset[Detail]]] = {}
+        """The expiry timer and the requested details of each reader that keeps the log recording."""
+        self._details: set[Detail] = set()
+        self._update_recording()
+
+    @property
+    def is_recording(self) -> bool:
+        return self._section.record or bool(self._leases)
+
+    def record_for(self, reader: str, duration_s: float, details: frozenset[Detail] = frozenset()) -> None:
+        """Records for `duration_s` from now on behalf of a reader. It replaces the reader's earlier lease."""
+        self._end_lease(reader)
+        if duration_s > 0:
+            if len(self._leases) >= LEASES_MAX:
+                self._end_lease(next(iter(self._leases)))
+            timer = asyncio.get_running_loop().call_later(duration_s, self.record_for, reader, 0.0)
+            self._leases[reader] = timer, details
+        self._update_recording()
+
+    def close(self) -> None:
+        for reader in tuple(self._leases):
+            self._end_lease(reader)
+
+    def _end_lease(self, reader: str) -> None:
+        if (lease := self._leases.pop(reader, None)) is not None:
+            lease[0].cancel()
+
+    def _update_recording(self) -> None:
+        self._details = {detail for _, details in self._leases.values() for detail in details}
+        if self._section.record_messages:
+            self._details.add("messages")
+        (self._pipeline.install if self.is_recording else self._pipeline.remove)(self)
+
+    def on_finish(self, request: ClientRequest) -> None:
+        if self._is_internal(request):
+            return
+        if "traces" in self._details:
+            self._spans.record_root_span(request)
+        operation = request.operation
+        is_write = operation.is_write if request.is_write is None else request.is_write
+        entry = LogEntry(
+            time=round(self._clock.wall_s() - request.duration_s, 6),
+            node=self._node,
+            connection=request.connection,
+            user=_clip(request.user),
+            protocol=operation.protocol.name,
+            operation=operation.name,
+            access="write" if is_write else "read",
+            resources=[format_resource(each) for each in request.resources],
+            has_more_resources=request.has_more_resources,
+            outcome=request.outcome,
+            status=request.status,
+            code=_clip(request.code),
+            denial=_clip(request.denial),
+            message=_clip(request.message, MESSAGE_CHARACTERS_MAX) if "messages" in self._details else "",
+            duration_s=round(request.duration_s, 6),
+            trace_id="" if request.span is None else request.span.context.trace_id,
+        )
+        self._entries.append(encoded := _encode(entry))
+        self._end += 1
+        self._bytes += len(encoded)
+        while self._bytes > BUFFER_BYTES_MAX:
+            self._bytes -= len(self._entries.popleft())
+
+    def _is_internal(self, request: ClientRequest) -> bool:
+        """Returns whether a request is Orrery's own. A user with limited grants cannot hide by claiming so."""
+        if request.outcome == DENIED:
+            return False
+        return request.user == INTERNAL or (request.user in ("", ROOT) and request.claims_internal)
+
+    def read(self, start: int | None) -> LogPage:
+        """Returns the entries from the number `start`, as many as fit in a page. None returns no entries."""
+        oldest = self._end - len(self._entries)
+        first = self._end if start is None else min(max(start, oldest), self._end)
+        entries, size = [], 0
+        for encoded in islice(self._entries, first - oldest, None) if first < self._end else ():
+            entries.append(msgspec.Raw(encoded))
+            if (size := size + len(encoded)) >= PAGE_BYTES_MAX:
+                break
+        protocols = {
+            name: sorted({each.name for each in protocol.operations}) if start is None else []
+            for name, protocol in self._pipeline.protocols.items()
+        }
+        return LogPage(
+            incarnation=self._incarnation,
+            protocols=protocols,
+            is_recording=self.is_recording,
+            first=first,
+            end=self._end,
+            entries=entries,
+        )
+
+
+def format_resource(resource: Resource) -> str:
+    """Returns a resource as text. A prefix is `PREFIX*`, and another range is `START..END`."""
+    if not isinstance(resource, tuple):
+        return _clip(resource or "")
+    start, end = resource
+    if end == start + b"\0":
+        return _clip(start)
+    if start in (b"", b"\0") and not end:
+        return "*"
+    if start and end and start[:-1] == end[:-1] and start[-1] + 1 == end[-1]:
+        return f"{_clip(start)}*"
+    return f"{_clip(start)}..{_clip(end)}"
+
+
+def _clip(name: str | bytes, characters_max: int = NAME_CHARACTERS_MAX) -> str:
+    """Returns a name as valid Unicode of limited length. Other bytes and lone surrogates become backslash escapes."""
+    head = name[:characters_max]
+    if isinstance(head, bytes):
+        head = head.decode(errors="backslashreplace")
+    elif not head.isascii():
+        head = head.encode(errors="backslashreplace").decode()
+    return head if len(name) <= characters_max else f"{head}…"

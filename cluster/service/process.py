@@ -1,0 +1,216 @@
+"""The facilities of one process: its networks, metrics, request pipeline, ports and membership."""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from cluster.jobs import JobMonitor
+from cluster.membership.internal_net import wrap_with_cluster_auth
+from cluster.pipeline import Pipeline
+from cluster.pipeline.grpc_calls import GrpcInterceptor, name_grpc_method
+from cluster.pipeline.http_api import HttpApi, report_rejection
+from cluster.pipeline.metrics import RequestMetrics
+from cluster.pipeline.permissions import Permission
+from cluster.pipeline.request_log import RequestLog
+from cluster.pipeline.rest import ProtectedHandler, RestDispatcher
+from cluster.pipeline.spans import SpanNames
+from cluster.presence import Presence, ProcessIdentity
+from cluster.service.config import ServiceConfig
+from cluster.service.port import GrpcPort, Port
+from cluster.service.quorum import QuorumMonitor
+from cluster.telemetry import Check, StartProgress, process_registry
+from cluster.telemetry.span_exporter import SpanExporter
+from cluster.telemetry.traffic import TrafficCountingNet
+from net.bearer import with_token
+from net.http import Handler, HttpLimits, HttpServer
+from net.http.inline import InlineHandler
+from net.http.server import with_local_host_check
+from net.rpc.factories import DEFAULT_OPTIONS, RpcOptions
+from net.rpc.response_budget import ResponseBudget
+from net.security.generation import RestoreGeneration
+from net.security.tls import TlsFiles, TlsNet
+from net.tracing import Tracer
+from runtime import Net, Runtime
+from runtime.wait_for_space import WaitForSpaceDisk
+
+if TYPE_CHECKING:
+    from google.protobuf.descriptor import FileDescriptor
+
+    from cluster.users.process_users import ProcessUsers
+
+
+class Process:
+    """The facilities that the framework provides to a service: runtime interfaces, metrics, ports and membership."""
+
+    def __init__(
+        self,
+        name: str,
+        runtime: Runtime,
+        config: ServiceConfig,
+        checks: Callable[[], list[Check]],
+        permissions: Mapping[str, Permission] | None = None,
+        name_method: Callable[[str], tuple[str, str]] = name_grpc_method,
+    ) -> None:
+        self._name = name
+        self.metrics = process_registry(name, config.node)
+        self.disk = runtime.disk
+        """A disk whose writes fail when it is full. The disk of `runtime` waits for free space instead."""
+        self.waiting_disk = WaitForSpaceDisk(runtime.disk)
+        self.runtime = runtime = replace(
+            runtime, net=TrafficCountingNet(runtime.net, self.metrics), disk=self.waiting_disk
+        )
+        self.progress = StartProgress(self.metrics, runtime.clock)
+        self.jobs = JobMonitor(runtime.clock, runtime.random)
+        self.metrics.register(self.jobs)
+        self.tls = TlsFiles(config.tls) if config.tls.certificate_file else None
+        self._certificates_required = config.tls.client_certificates == "required"
+        self.net = self._wrap_tls(runtime.net, certificates_required=self._certificates_required)
+        """The network for incoming clients, and for this process's own calls to other services."""
+        self.signed_request_net = self._wrap_tls(runtime.net, certificates_required=False)
+        """The network for protocols with signed requests, whose clients usually cannot present a certificate."""
+        self.generation = RestoreGeneration()
+        """The ID of the restore that produced this process's data. `inner_net` rejects peers with a different ID."""
+        self.inner_net = wrap_with_cluster_auth(
+            config.membership, self._wrap_tls(runtime.net, certificates_required=True), runtime.random, self.generation
+        )
+        """The internal network, on which both ends of a connection authenticate with the cluster key."""
+        self.users: ProcessUsers | None = None
+        """The user store, or None in a cluster without users."""
+        if config.users.kv_peers:
+            from cluster.users import process_users  # Imported lazily: most clusters have no users.
+
+            self.users = process_users.ProcessUsers(
+                name,
+                config,
+                runtime,
+                net=self.inner_net,
+                disk=self.disk,
+                membership=lambda: self.presence.membership,
+            )
+        self.cluster_net = with_token(self.net, self.users.internal_token if self.users is not None else "")
+        """The network for calls to the client ports of Orrery's own services. Its clients send the internal token."""
+        self.internal_ports: list[Port] = []
+        """The internal ports, which are opened before all others and closed after them."""
+        self.budget = ResponseBudget(config.answer_budget_bytes)
+        """The memory budget for responses to clients, on all ports."""
+        self.internal_budget = ResponseBudget()
+        """The separate memory budget for internal responses, so that they never wait for clients."""
+        self.ports: list[Port] = []
+        """The client ports, opened once the service can serve. A service adds listeners for other protocols here."""
+        self.quorum = QuorumMonitor(self.ports)
+        self.redirect_reason = ""
+        """The reason that clients are redirected to other processes, set by `redirect_clients`."""
+        self.admin_pages: dict[str, Handler] = {}
+        self.tracer = Tracer(runtime.clock, runtime.random)
+        """The recorder of this process's own spans, for listeners that the service creates itself."""
+        self.span_exporter = SpanExporter(self.tracer, name, config.node, self.cluster_net, self.metrics)
+        authenticator = self.users.authenticator if self.users is not None else None
+        self.pipeline = Pipeline(runtime.clock, permissions, authenticator)
+        """The interceptors that every client request passes."""
+        request_metrics, span_names = RequestMetrics(self.pipeline), SpanNames(self.tracer)
+        self.pipeline.install(request_metrics)
+        self.pipeline.install(span_names)
+        self.request_log = RequestLog(self.pipeline, span_names, runtime.clock, config.node, config.requests)
+        self.grpc_interceptor = GrpcInterceptor(self.pipeline, runtime.clock, name_method)
+        self.metrics.register(request_metrics)
+        self.metrics.register(self.grpc_interceptor.series)
+        self.presence = Presence(
+            ProcessIdentity.from_endpoints(
+                name, config.node, {**config.endpoints, "admin": config.admin.listen}, config.peer_address
+            ),
+            config.membership,
+            config.registration,
+            checks,
+            net=runtime.net,
+            registry_net=self.cluster_net,
+            clock=runtime.clock,
+            random=runtime.random,
+            registry=self.metrics,
+        )
+
+    @property
+    def grpc_ports(self) -> list[GrpcPort]:
+        return [port for port in self.ports if isinstance(port, GrpcPort)]
+
+    def redirect_clients(self, reason: str) -> None:
+        """Rejects clients so that they use the service's other processes. An empty reason resumes serving."""
+        self.redirect_reason = reason
+        for port in self.grpc_ports:
+            port.server.redirect_clients(reason)
+
+    def protect(self, handler: Handler) -> Handler:
+        """Puts the pipeline in front of a plain HTTP handler, whose routes the service's `permissions` list."""
+        return ProtectedHandler(self.pipeline.protocol(self._name), handler)
+
+    def http_port(
+        self,
+        net: Net,
+        address: str,
+        api: HttpApi[Any],
+        limits: HttpLimits,
+        *,
+        handler: Handler | InlineHandler | None = None,
+        streams: bool = False,
+        inline: bool = False,
+    ) -> HttpServer:
+        """Adds a port for a REST or AWS API. `handler` is a wrapper of `api` that the server calls instead."""
+        port = HttpServer(
+            net,
+            self.runtime.clock,
+            address,
+            handler or api,
+            limits,
+            budget=self.budget,
+            streams=streams,
+            inline=inline,
+            tracer=self.tracer,
+            on_rejection=api.report_rejection,
+        )
+        self.ports.append(port)
+        return port
+
+    def _wrap_tls(self, net: Net, *, certificates_required: bool) -> Net:
+        return TlsNet(net, self.tls, certificates_required=certificates_required) if self.tls is not None else net
+
+    def grpc_port(
+        self,
+        address: str,
+        apis: "Sequence[FileDescriptor]",
+        *,
+        options: RpcOptions = DEFAULT_OPTIONS,
+        rest: tuple[RestDispatcher, HttpLimits] | None = None,
+        checks_host: bool = False,
+        http: tuple[Handler, HttpLimits] | None = None,
+        allowed_origins: Sequence[str] = (),
+    ) -> GrpcPort:
+        """Adds a gRPC port for clients. `apis` are the proto files of the services that it serves.
+
+        Methods with a `google.api.http` path under `/v1/NAME/` (the service's name) are also served as JSON. `rest`
+        handles all other HTTP/1.1 requests, or the plain handler `http` does. With `checks_host`, a loopback port
+        rejects those that name a public host. Browsers may send requests only from `allowed_origins`.
+        """
+        if http is not None:
+            rest = ProtectedHandler(self.pipeline.protocol(self._name), http[0]), http[1]
+        unknown = rest[0].unknown if rest is not None else self.grpc_interceptor.operation_of("")
+        port = GrpcPort(
+            self.net,
+            self.runtime.clock,
+            self.grpc_interceptor,
+            self.budget,
+            address,
+            apis,
+            options=options,
+            json_path=f"/v1/{self._name}/",
+            http=rest and (with_local_host_check(rest[0], address) if checks_host else rest[0], rest[1]),
+            allowed_origins=allowed_origins,
+            tracer=self.tracer,
+            on_rejection=partial(report_rejection, unknown),
+        )
+        self.ports.append(port)
+        return port
+
+    def internal_port(self, address: str) -> GrpcPort:
+        port = GrpcPort(self.inner_net, self.runtime.clock, None, self.internal_budget, address, (), tracer=self.tracer)
+        self.internal_ports.append(port)
+        return port
