@@ -29,9 +29,10 @@ from bench.gateway import ROUTES, run_server, run_wrk
 from bench.report import print_table
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from cluster.pb.orrery.broker.v1.broker_pb2_grpc import QueuesServicer, QueuesStub, add_QueuesServicer_to_server
+from cluster.pipeline import Pipeline
+from cluster.pipeline.grpc_calls import GrpcInterceptor
 from cluster.service.port import GrpcPort
 from net.http import HttpServer, Request, Response
-from net.rpc.grpc_series import GrpcSeries
 from net.rpc.response_budget import ResponseBudget
 from runtime.process import run_process
 from runtime.real import EventLoopNet, SystemClock
@@ -51,7 +52,7 @@ async def service(port: int) -> None:
     grpc_port = GrpcPort(
         EventLoopNet(),
         SystemClock(),
-        GrpcSeries(),
+        GrpcInterceptor(Pipeline(SystemClock()), SystemClock()),
         ResponseBudget(),
         f"127.0.0.1:{port}",
         [pb.DESCRIPTOR],

@@ -1,4 +1,4 @@
-"""Attaches a bearer token to the gRPC channels and HTTP clients that are created on a network."""
+"""Attaches a bearer token or the internal user agent to the gRPC channels and HTTP clients of a network."""
 
 from runtime import Net
 
@@ -7,16 +7,27 @@ INTERNAL_CLIENT = "orrery-internal"
 
 
 class BearerNet:
-    """A `Net` whose gRPC and HTTP clients send a token. Use it only for servers that may see the token."""
+    """A `Net` whose gRPC and HTTP clients identify themselves. Use it only for servers that may see the token."""
 
-    def __init__(self, net: Net, token: str) -> None:
-        self.authorization = f"Bearer {token}"
+    def __init__(self, net: Net, authorization: str, *, is_internal: bool) -> None:
+        self.authorization = authorization
+        self.is_internal = is_internal
         self.connect, self.listen, self.datagram = net.connect, net.listen, net.datagram
 
 
 def with_token(net: Net, token: str) -> Net:
     """Returns a network whose clients send `token`, or `net` itself if the token is empty."""
-    return BearerNet(net, token) if token else net
+    return BearerNet(net, f"Bearer {token}", is_internal=is_internal(net)) if token else net
+
+
+def as_internal(net: Net) -> Net:
+    """Returns a network whose clients send INTERNAL_CLIENT as their user agent."""
+    return BearerNet(net, authorization_of(net), is_internal=True)
+
+
+def is_internal(net: Net) -> bool:
+    """Returns whether the clients on `net` are Orrery's own."""
+    return isinstance(net, BearerNet) and net.is_internal
 
 
 def authorization_of(net: Net) -> str:
@@ -27,3 +38,9 @@ def authorization_of(net: Net) -> str:
 def token_of(net: Net) -> str:
     """Returns the token for clients on `net` whose protocol has its own login, or an empty string."""
     return authorization_of(net).removeprefix("Bearer ")
+
+
+def default_headers(net: Net) -> list[tuple[str, str]]:
+    """Returns the header fields with which HTTP clients on `net` identify themselves."""
+    fields = ("authorization", authorization_of(net)), ("user-agent", INTERNAL_CLIENT if is_internal(net) else "")
+    return [field for field in fields if field[1]]

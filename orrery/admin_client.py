@@ -33,7 +33,7 @@ def admin_get(
     """Sends a GET request and returns the response. Raises Unreachable. The timeout applies per socket operation."""
     authorization = f"authorization: Bearer {token}\r\n" if token else ""
     request = f"GET {path} HTTP/1.1\r\nhost: {host}:{port}\r\naccept: {accept}\r\nconnection: close\r\n"
-    request += f"{authorization}\r\n"
+    request += f"user-agent: orrery-internal\r\n{authorization}\r\n"  # Importing `net.bearer` would load asyncio.
     response = bytearray()
     try:
         with _connect(host, port, timeout_s, tls) as connection:

@@ -15,6 +15,7 @@ from services.deployment.catalogue import SERVICES
 
 COMMANDS = {
     "users": ("orrery.users.command", "manage users, roles and credentials, and read the audit log"),
+    "requests": ("orrery.requests.command", "print the requests that clients send, and why they fail"),
     "backup": ("orrery.backup.command", "back up a running cluster; list and verify backups"),
     "recover": ("orrery.recover", "rebuild a service from one member after most of its disks are lost"),
     "restore": ("orrery.backup.restore_command", "create a new cluster from a backup"),
@@ -28,11 +29,11 @@ COMMANDS = {
     "completion": ("orrery.completion", "print the completion script for bash, zsh or fish"),
 }
 """Commands whose own module declares their arguments and runs them, with their summaries."""
-OPERATOR_COMMANDS = ("users", "backup", "restore", "recover", "chaos", "add", "remove")
+OPERATOR_COMMANDS = ("users", "requests", "backup", "restore", "recover", "chaos", "add", "remove")
 """The commands that read or change a cluster's data with its key, regardless of ORRERY_TOKEN."""
 SERVICE_GROUP = "Use the services"
 GROUPS = {
-    "Run a local cluster": ("up", "env", "status", "logs", "down", "reset"),
+    "Run a local cluster": ("up", "env", "status", "logs", "requests", "down", "reset"),
     SERVICE_GROUP: (),
     "Inject faults": ("kill", "stop", "start", "pause", "resume", "partition", "heal", "chaos"),
     "Operate a cluster": ("restart", "add", "remove", "users", "backup", "restore", "recover", "doctor", "console"),

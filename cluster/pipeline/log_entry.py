@@ -43,8 +43,9 @@ class LogPage(msgspec.Struct, kw_only=True):
     incarnation: str
     """A value that changes when the process restarts, and with it the numbering."""
     protocols: dict[str, list[str]]
-    """The names of the node's operations, by protocol."""
+    """The names of the node's operations, by protocol. The lists are empty in a page that has a start."""
     is_recording: bool
+    """Whether the node was recording before this request."""
     first: int
     """The number of the first entry. It is above the requested one if entries have been overwritten."""
     end: int

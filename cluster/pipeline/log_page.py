@@ -45,7 +45,8 @@ class RequestLogPage:
             query = msgspec.convert(fields, _Query, strict=False)
         except (ValueError, msgspec.ValidationError) as error:
             raise HttpError(400, str(error)) from error
+        page = self._log.read(query.start)
         if query.record_s is not None:
             details = cast("frozenset[Detail]", frozenset(filter(None, query.details.split(","))))
             self._log.record_for(query.reader, query.record_s, details)
-        return Response(200, msgspec.json.encode(self._log.read(query.start)), "application/json")
+        return Response(200, msgspec.json.encode(page), "application/json")

@@ -7,7 +7,8 @@ own names are aliases, which are computed from the same numbers.
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import NamedTuple, TypeAlias
+from dataclasses import dataclass
+from typing import TypeAlias
 
 from prometheus_client.metrics_core import CounterMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
@@ -63,7 +64,8 @@ class RequestMetrics(Interceptor, Collector):
         yield _histogram_family("orrery_request_seconds", text, labels[:2], latencies)
 
 
-class MetricAlias(NamedTuple):
+@dataclass(frozen=True, eq=False)
+class MetricAlias(Collector):
     """A metric of one protocol that is computed from the pipeline's numbers. Register it in `Process.metrics`."""
 
     protocol: ClientProtocol

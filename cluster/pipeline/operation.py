@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 UNKNOWN = "unknown"
 """The name for requests that match no operation. Clients therefore cannot create metric series."""
 HEALTH = "health"
-"""The protocol of health checks, which the console does not count as load."""
+"""The protocol of health checks, which are not counted as load, and are logged only if they fail."""
 
 
 class Result(NamedTuple):

@@ -22,7 +22,7 @@ from cluster.service.quorum import QuorumMonitor
 from cluster.telemetry import Check, StartProgress, process_registry
 from cluster.telemetry.span_exporter import SpanExporter
 from cluster.telemetry.traffic import TrafficCountingNet
-from net.bearer import with_token
+from net.bearer import as_internal, with_token
 from net.http import Handler, HttpLimits, HttpServer
 from net.http.inline import InlineHandler
 from net.http.server import with_local_host_check
@@ -88,8 +88,10 @@ class Process:
                 disk=self.disk,
                 membership=lambda: self.presence.membership,
             )
-        self.cluster_net = with_token(self.net, self.users.internal_token if self.users is not None else "")
-        """The network for calls to the client ports of Orrery's own services. Its clients send the internal token."""
+        self.cluster_net = with_token(
+            as_internal(self.net), self.users.internal_token if self.users is not None else ""
+        )
+        """The network for calls to the client ports of Orrery's own services. The request log skips them."""
         self.internal_ports: list[Port] = []
         """The internal ports, which are opened before all others and closed after them."""
         self.budget = ResponseBudget(config.answer_budget_bytes)

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import cast
 
-from net.bearer import authorization_of
+from net.bearer import default_headers
 from net.http.client_connection import HttpClientConnection, NoResponse, StreamedResponse, new_response_header_parser
 from net.http.message import HttpLimits
 from net.http.url import Url
@@ -54,7 +54,7 @@ class HttpClient:
     def __init__(self, net: Net, limits: ClientLimits | None = None, *, tls: ssl.SSLContext | None = None) -> None:
         """Creates a client. `tls` is the TLS context for https URLs."""
         self._net = net
-        self._authorization = authorization_of(net)
+        self._default_headers = default_headers(net)
         self._limits = limits or ClientLimits()
         self._tls = tls
         self._budget = ResponseBudget()
@@ -84,8 +84,9 @@ class HttpClient:
         """
         if isinstance(body, bytes):
             length = len(body)
-        if self._authorization and all(name.lower() != "authorization" for name, _ in headers):
-            headers = [*headers, ("authorization", self._authorization)]
+        for default in self._default_headers:
+            if all(name.lower() != default[0] for name, _ in headers):
+                headers = [*headers, default]
         head = encode_request_head(method, url, headers, length=length, close=False)
         reply_s_max = self._limits.reply_s_max
         connection = await self._acquire_connection(url)

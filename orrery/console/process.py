@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 
 from cluster.users.tokens import read_root_token
-from net.bearer import with_token
+from net.bearer import as_internal, with_token
 from net.http import ClientLimits, HttpClient, HttpConnections
 from net.security.tls import TlsFiles, TlsSection
 from orrery.console.access_control import AccessControl
@@ -72,7 +72,8 @@ async def serve(
     state = cluster.directory.load()
     token = read_root_token(state.users_keys_file) if state is not None else token_from_environment()
     http, page_http = (
-        HttpClient(with_token(EventLoopNet(), token), limits, tls=tls) for limits in (CLIENT_LIMITS, PAGE_CLIENT_LIMITS)
+        HttpClient(with_token(as_internal(EventLoopNet()), token), limits, tls=tls)
+        for limits in (CLIENT_LIMITS, PAGE_CLIENT_LIMITS)
     )
     console = Console(cluster, access, http, page_http)
     connections = HttpConnections(console, SystemClock(), LIMITS)

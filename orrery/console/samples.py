@@ -7,40 +7,18 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from cluster.pipeline import FAILED
+from cluster.pipeline.operation import HEALTH
 from orrery.admin_client import Unreachable, admin_get
 
 if TYPE_CHECKING:
     from services.deployment.topology import ClientCertificate
 
-REQUESTS = (
-    "grpc_server_handling_seconds",
-    "orrery_gateway_request_seconds",
-    "orrery_objects_s3_request_seconds",
-    "orrery_broker_request_seconds",
-    "orrery_registry_dns_seconds",
-)
-"""The names of the latency histograms that together count every answered client request."""
-_NOT_REQUESTS = ('grpc_type="bidi_stream"', 'grpc_type="server_stream"', 'grpc_type="client_stream"', "grpc.health")
-"""Label patterns of the series that are excluded from request statistics: streams and health checks."""
-_WAITS = 'request="Fetch"'
-"""The label of Fetch requests, which are excluded from latency because they wait for new records."""
-_CACHE_REQUESTS, _CACHE_LATENCY = "redis_commands_processed_total", "redis_commands_latencies_usec_bucket"
-_CACHE_BOUNDS_S = (*(2**power / 1e6 for power in range(27)), float("inf"))
-"""The fixed bucket bounds in seconds into which the cache's sparse per-command histograms are summed."""
-ERRORS = {
-    "grpc_server_handled_total": re.compile(
-        'grpc_code="(Unknown|DeadlineExceeded|ResourceExhausted|Internal|Unavailable)"'
-    ),
-    "orrery_gateway_requests_total": re.compile('status="5'),
-    "orrery_objects_s3_requests_total": re.compile('status="5'),
-    "orrery_broker_produce_errors_total": re.compile(""),
-    "redis_commands_failed_calls_total": re.compile(""),
-}
-"""Counters of failed requests, each with the labels that mark a failure."""
+_REQUESTS, _LATENCY = "orrery_requests_total", "orrery_request_seconds_bucket"
 _SENT, _RECEIVED = "orrery_peer_sent_bytes_total", "orrery_peer_received_bytes_total"
 _GROUPS, _CPU, _MEMORY = "orrery_raft_groups{", "process_cpu_seconds_total ", "process_resident_memory_bytes "
 _DISK = "orrery_disk_"
-_WANTED = (*REQUESTS, *ERRORS, _CACHE_REQUESTS, _CACHE_LATENCY, _SENT, _RECEIVED, _GROUPS, _CPU, _MEMORY, _DISK)
+_WANTED = (_REQUESTS, _LATENCY, _SENT, _RECEIVED, _GROUPS, _CPU, _MEMORY, _DISK)
 ANSWER_S_MAX = 1.0
 TAIL_QUANTILE = 0.95
 _LABEL = re.compile(r'(?<!\w)(\w+)="((?:[^"\\]|\\.)*)"')
@@ -80,7 +58,6 @@ def scrape_metrics(host: str, port: int, tls: "ClientCertificate | None") -> Met
 def parse_metrics(text: str, at_s: float) -> MetricsSample:
     """Parses the Prometheus text format as Orrery's processes write it. Raises ValueError for an invalid number."""
     sample = MetricsSample(at_s)
-    cache_counts: dict[str, float] = {}
     for line in text.splitlines():
         if not line.startswith(_WANTED):
             continue
@@ -100,18 +77,12 @@ def parse_metrics(text: str, at_s: float) -> MetricsSample:
             sample.memory_bytes = value
         elif name.startswith(_DISK):
             sample.disk[name.removeprefix(_DISK).removesuffix("_bytes")] = value
-        elif any(kind in rest for kind in _NOT_REQUESTS):
+        elif labels.get("protocol") == HEALTH:
             continue
-        elif name in ERRORS:
-            sample.errors += value if ERRORS[name].search(rest) else 0.0
-        elif name == _CACHE_LATENCY:
-            command, limit_s = labels.get("cmd", ""), float(labels.get("le", "inf")) / 1e6
-            added, cache_counts[command] = value - cache_counts.get(command, 0.0), value
-            for bound_s in _CACHE_BOUNDS_S:
-                sample.took[bound_s] = sample.took.get(bound_s, 0.0) + (added if bound_s >= limit_s else 0.0)
-        elif name.endswith("_count") or name == _CACHE_REQUESTS:
+        elif name == _REQUESTS:
             sample.requests += value
-        elif name.endswith("_bucket") and _WAITS not in rest:
+            sample.errors += value if labels.get("outcome") == FAILED else 0.0
+        elif name == _LATENCY:
             bound_s = float(labels.get("le", "inf"))
             sample.took[bound_s] = sample.took.get(bound_s, 0.0) + value
     return sample

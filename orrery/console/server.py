@@ -2,7 +2,7 @@
 
 import html
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path
@@ -10,7 +10,10 @@ from urllib.parse import parse_qsl, unquote
 
 import msgspec
 
-from net.http import HttpClient, HttpError, HttpLimits, Request, Response
+from cluster.pipeline import Pipeline
+from cluster.pipeline.http_api import HttpRequest
+from cluster.pipeline.rest import Parameters, RestDispatcher, Route, RouteHandler
+from net.http import Handler, HttpClient, HttpError, HttpLimits, Request, Response
 from orrery.console.access_control import HEADERS, AccessControl, cookie_header
 from orrery.console.actions import ActionRunner
 from orrery.console.clusters import LocalCluster
@@ -21,6 +24,7 @@ from orrery.console.pages import pages_by_service
 from orrery.console.views import View, ViewQuery
 from orrery.errors import OperatorError
 from orrery.service_api import ServiceApiClient
+from runtime.real import SystemClock
 from services.deployment.catalogue import import_service_module, services_with_module
 
 LIMITS = HttpLimits(body_bytes_max=64 * 1024, connections_max=128)
@@ -34,36 +38,73 @@ _SERVICE_APIS = "/api/services/"
 _SERVICE_FILES = "/pages/"
 
 
-class Console:
-    """The HTTP handler for all requests to the console."""
+class Console(RestDispatcher):
+    """The console's HTTP API. It checks access itself, because its clients are browsers with keys and sessions."""
 
     def __init__(self, cluster: LocalCluster, access: AccessControl, http: HttpClient, page_http: HttpClient) -> None:
         """Creates the console. `http` fetches the services' views; `page_http` sends the requests of their pages."""
+        super().__init__(Pipeline(SystemClock()).protocol("console"))
         self._cluster = cluster
         self._access = access
         self.observer = ClusterObserver(cluster)
         self._actions = ActionRunner(cluster.directory)
         self._http = http
         self._page_http = page_http
+        self._add_routes()
 
-    async def __call__(self, request: Request) -> Response:
-        try:
-            self._access.require_same_origin(request)
-            if (users := self._access.users) is not None:
-                await users.wait_until_loaded(request)
-            response = await self._dispatch(request)
-            if users is not None and not isinstance(response.body, bytes):
-                body = _stream_while(partial(self._is_still_allowed, request), response.body)
-                response = msgspec.structs.replace(response, body=body)
-            session = None if self._access.has_valid_key(request) else self._access.find_session(request)
-            if session is not None and not isinstance(response.body, bytes):
-                body = _stream_while(lambda: time.time() < session.expires_s, response.body)
-                response = msgspec.structs.replace(response, body=body)
-        except HttpError as error:
-            response = Response(error.status, f"{error.message}\n".encode())
-        except OperatorError as error:
-            response = Response(503, f"{error}\n".encode())
+    def _add_routes(self) -> None:
+        routes: dict[str, Handler] = {
+            "GET /{path...}": self._serve_file,
+            "POST /api/actions": self._run_action,
+            "GET /api/picture": self._for_readers(self._serve_snapshot),
+            "GET /api/pictures": self._for_readers(self._serve_snapshots),
+            "GET /api/pages": self._for_readers(self._list_pages),
+            f"GET {_LOGS}{{node...}}": self._for_readers(self._serve_log),
+            f"GET {_VIEWS}{{view...}}": self._for_readers(self._serve_view),
+            f"GET {_SERVICE_APIS}{{path...}}": self._for_readers(self._forward_page_request),
+        }
+        if (users := self._access.users) is not None:
+            routes |= {"POST /api/login": users.log_in, "POST /api/logout": users.log_out}
+        for route, handler in routes.items():
+            self.add(route, route.partition(" ")[2], handler)
+
+    async def __call__(self, http: Request) -> Response:
+        response = await super().__call__(http)
         return msgspec.structs.replace(response, headers=(*response.headers, *HEADERS))
+
+    async def serve(self, request: HttpRequest) -> Response:
+        http, users, party = request.http, self._access.users, self._access.relying_party
+        self._access.require_same_origin(http)
+        if users is not None:
+            await users.wait_until_loaded(http)
+        if party is not None and http.path in party.paths:
+            status, text, headers = await party.handle(http.method, http.path, http.query, cookie_header(http))
+            return Response(status, f"{text}\n".encode(), headers=[each for each in headers if each not in HEADERS])
+        response = await super().serve(request)
+        if isinstance(body := response.body, bytes):
+            return response
+        if users is not None:
+            body = _stream_while(partial(self._is_still_allowed, http), body)
+        if (session := None if self._access.has_valid_key(http) else self._access.find_session(http)) is not None:
+            body = _stream_while(lambda: time.time() < session.expires_s, body)
+        return msgspec.structs.replace(response, body=body)
+
+    def invoke(self, request: HttpRequest, handler: RouteHandler, parameters: Parameters) -> Awaitable[Response]:
+        return handler(request.http)
+
+    async def serve_unknown(self, request: HttpRequest, routes: Mapping[str, Route]) -> Response:
+        self._access.require_read_access(request.http)
+        raise HttpError(404, "not found")
+
+    def render_error(self, request: HttpRequest, error: Exception) -> Response | None:
+        return super().render_error(request, HttpError(503, str(error)) if isinstance(error, OperatorError) else error)
+
+    def _for_readers(self, handler: Handler) -> Handler:
+        def check_and_handle(request: Request) -> Awaitable[Response]:
+            self._access.require_read_access(request)
+            return handler(request)
+
+        return check_and_handle
 
     def _is_still_allowed(self, request: Request) -> bool:
         try:
@@ -82,50 +123,40 @@ class Console:
         if self._access.find_user(request) is not None:
             self._access.require_grant(request, "admin", *self._cluster.directory.require_state().services)
 
-    async def _dispatch(self, request: Request) -> Response:
-        path = request.path
-        if (users := self._access.users) is not None and request.method == "POST":
-            if path == "/api/login":
-                return await users.log_in(request)
-            if path == "/api/logout":
-                return users.log_out()
-        party = self._access.relying_party
-        if party is not None and path in party.paths:
-            status, text, headers = await party.handle(request.method, path, request.query, cookie_header(request))
-            return Response(status, f"{text}\n".encode(), headers=[each for each in headers if each not in HEADERS])
-        if request.method in ("GET", "HEAD"):
-            file = _find_file(path)
-            if file is not None and file.suffix in _TYPES:
-                content = file.read_bytes()
-                if file.suffix == ".html":
-                    content = content.replace(b"<body>", self._body_tag(request).encode())
-                return Response(200, content, content_type=f"{_TYPES[file.suffix]}; charset=utf-8")
-            if path == "/readyz":
-                return Response(200, b"ready\n")
-        if path == "/api/actions" and request.method == "POST":
-            self._access.require_operator_key(request, "write")
-            self._require_cluster_admin(request)
-            outcome = await self._actions.run(request.body)
-            self.observer.poll_now()
-            return _json_response(outcome)
+    async def _serve_file(self, request: Request) -> Response:
+        file = _find_file(request.path)
+        if file is not None and file.suffix in _TYPES:
+            content = file.read_bytes()
+            if file.suffix == ".html":
+                content = content.replace(b"<body>", self._body_tag(request).encode())
+            return Response(200, content, content_type=f"{_TYPES[file.suffix]}; charset=utf-8")
+        if request.path == "/readyz":
+            return Response(200, b"ready\n")
         self._access.require_read_access(request)
-        if path == "/api/picture" and request.method == "GET":
-            return _json_response(await self.observer.next_snapshot())
-        if path == "/api/pictures" and request.method == "GET":
-            return Response(200, self._stream_snapshots(), content_type="text/event-stream")
-        if path.startswith(_LOGS) and request.method == "GET":
-            self._require_log_access(request)
-            level = dict(parse_qsl(request.query)).get("level", "info")
-            lines = follow_log(self._cluster.directory, unquote(path.removeprefix(_LOGS)), level)
-            first = await anext(lines)
-            return Response(200, _event_stream("lines", first, lines), content_type="text/event-stream")
-        if path.startswith(_VIEWS) and request.method == "GET":
-            return await self._serve_view(request)
-        if path == "/api/pages" and request.method == "GET":
-            return _json_response({service: dict(pages.titles) for service, pages in pages_by_service().items()})
-        if path.startswith(_SERVICE_APIS) and request.method == "GET":
-            return await self._forward_page_request(request)
         raise HttpError(404, "not found")
+
+    async def _run_action(self, request: Request) -> Response:
+        self._access.require_operator_key(request, "write")
+        self._require_cluster_admin(request)
+        outcome = await self._actions.run(request.body)
+        self.observer.poll_now()
+        return _json_response(outcome)
+
+    async def _serve_snapshot(self, _: Request) -> Response:
+        return _json_response(await self.observer.next_snapshot())
+
+    async def _serve_snapshots(self, _: Request) -> Response:
+        return Response(200, self._stream_snapshots(), content_type="text/event-stream")
+
+    async def _list_pages(self, _: Request) -> Response:
+        return _json_response({service: dict(pages.titles) for service, pages in pages_by_service().items()})
+
+    async def _serve_log(self, request: Request) -> Response:
+        self._require_log_access(request)
+        level = dict(parse_qsl(request.query)).get("level", "info")
+        lines = follow_log(self._cluster.directory, unquote(request.path.removeprefix(_LOGS)), level)
+        first = await anext(lines)
+        return Response(200, _event_stream("lines", first, lines), content_type="text/event-stream")
 
     def _body_tag(self, request: Request) -> str:
         """Returns the page's body tag, whose attributes describe the console's mode and the user's session."""
@@ -166,8 +197,8 @@ class Console:
         if not self._access.has_operator_key:
             views = [view for view in views if not view.needs_key]
         if not number:
-            told = ("title", "heads", "none", "has_details", "filter_label")
-            return _json_response([{name: getattr(view, name) for name in told} for view in views])
+            fields = ("title", "heads", "none", "has_details", "filter_label")
+            return _json_response([{name: getattr(view, name) for name in fields} for view in views])
         if number not in map(str, range(len(views))):
             raise HttpError(404, f"{service} has no list {number}")
         view = views[int(number)]

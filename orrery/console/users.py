@@ -113,7 +113,7 @@ class ConsoleUsers:
             raise HttpError(401, str(error)) from None
         return self._cookie_response(self._access.sign_token(principal, SESSION_S), SESSION_S)
 
-    def log_out(self) -> Response:
+    async def log_out(self, _: Request) -> Response:
         """Deletes the session cookie."""
         return self._cookie_response("", 0)
 

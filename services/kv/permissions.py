@@ -1,13 +1,26 @@
 """The permissions of kv's client port. Resources are keys. `auth/keys.py` checks requests with several resources."""
 
 from collections.abc import Awaitable, Callable
+from itertools import chain
 from typing import Any, NamedTuple
 
 from cluster.clients.kv.ranges import prefix_end
 from cluster.clients.kv.recipes import queue_prefix
-from cluster.pb.etcd.etcdserverpb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest
+from cluster.pb.etcd.etcdserverpb.rpc_pb2 import (
+    Compare,
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+    TxnRequest,
+    WatchCreateRequest,
+    WatchRequest,
+)
 from cluster.pipeline.permissions import ADMIN, AUTHENTICATED, PUBLIC, READ, READ_WRITE, WRITE, Permission, Resource
+from cluster.pipeline.request import RESOURCES_MAX
 from services.kv.errors import EtcdError
+
+_NAMED_KEYS_MAX, _NAMED_DEPTH_MAX = 256, 2
+"""The limits of the search for the keys that the request log shows for a transaction."""
 
 
 class KeyAccess(NamedTuple):
@@ -29,7 +42,7 @@ def key_interval(key: bytes, range_end: bytes = b"") -> tuple[bytes, bytes]:
     return key, b"" if range_end == b"\0" else range_end or key + b"\0"
 
 
-def key_range(request: RangeRequest | DeleteRangeRequest) -> Resource:
+def key_range(request: RangeRequest | DeleteRangeRequest | Compare | WatchCreateRequest) -> Resource:
     """Returns the keys of a request."""
     return key_interval(request.key, request.range_end) if request.range_end else request.key
 
@@ -43,42 +56,64 @@ def _queue_keys(request: Any) -> Resource:
     return prefix, prefix_end(prefix)
 
 
+def _transaction_keys(request: TxnRequest, depth: int = 0) -> list[Resource]:
+    """Returns the first keys of a transaction, from its comparisons and both branches."""
+    keys = [key_range(each) for each in request.compare[:RESOURCES_MAX]]
+    for operation in chain(request.success, request.failure):
+        if len(set(keys)) > RESOURCES_MAX or len(keys) > _NAMED_KEYS_MAX:
+            break
+        match getattr(operation, operation.WhichOneof("request") or "request_put"):
+            case TxnRequest() as nested:
+                keys += _transaction_keys(nested, depth + 1) if depth < _NAMED_DEPTH_MAX else ()
+            case PutRequest() as put:
+                keys.append(put.key)
+            case ranged:
+                keys.append(key_range(ranged))
+    return keys
+
+
+def _watched_keys(request: WatchRequest) -> Resource:
+    return key_range(request.create_request) if request.HasField("create_request") else None
+
+
+def _lease(request: Any) -> Resource:
+    return f"lease/{request.ID:x}" if request.ID else None
+
+
 PERMISSIONS: dict[str, Permission] = {
     "KV/Range": READ.on(key_range),
     "KV/RangeStream": READ.on(key_range),
     "KV/Put": WRITE.on(_put_key),
     "KV/DeleteRange": WRITE.on(key_range),
-    "KV/Txn": READ_WRITE.checked_by_servicer(),
+    "KV/Txn": READ_WRITE.checked_by_servicer().on(_transaction_keys),
     "KV/Compact": ADMIN,
-    "Watch/Watch": READ_WRITE.checked_by_servicer(),
+    "Watch/Watch": READ_WRITE.checked_by_servicer().on(_watched_keys).as_read(),
     "Lease/LeaseGrant": WRITE.checked_by_servicer(),
-    "Lease/LeaseRevoke": WRITE.checked_by_servicer(),
-    "Lease/LeaseKeepAlive": WRITE.checked_by_servicer(),
-    "Lease/LeaseTimeToLive": READ_WRITE.checked_by_servicer(),
+    "Lease/LeaseRevoke": WRITE.checked_by_servicer().on(_lease),
+    "Lease/LeaseKeepAlive": WRITE.checked_by_servicer().on(_lease),
+    "Lease/LeaseTimeToLive": READ_WRITE.checked_by_servicer().on(_lease).as_read(),
     "Lease/LeaseLeases": READ.on(lambda _: key_interval(b"\0", b"\0")),
     "Cluster/MemberList": AUTHENTICATED,
     **{f"Cluster/{name}": ADMIN for name in ("MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote")},
     "Maintenance/Status": AUTHENTICATED,
     # `etcdctl endpoint health` lists the alarms. No request can raise or clear one.
     "Maintenance/Alarm": AUTHENTICATED,
-    **{
-        f"Maintenance/{name}": ADMIN for name in ("Defragment", "Hash", "HashKV", "Snapshot", "MoveLeader", "Downgrade")
-    },
+    **{f"Maintenance/{name}": ADMIN for name in ("Defragment", "MoveLeader", "Downgrade")},
+    **{f"Maintenance/{name}": ADMIN.as_read() for name in ("Hash", "HashKV", "Snapshot")},
     "Auth/Authenticate": PUBLIC,
     **{f"Auth/{name}": AUTHENTICATED for name in ("AuthStatus", "UserGet", "RoleGet")},
+    **{f"Auth/{name}": ADMIN.as_read() for name in ("UserList", "RoleList")},
     **{
         f"Auth/{name}": ADMIN
         for name in (
             "AuthEnable",
             "AuthDisable",
             "UserAdd",
-            "UserList",
             "UserDelete",
             "UserChangePassword",
             "UserGrantRole",
             "UserRevokeRole",
             "RoleAdd",
-            "RoleList",
             "RoleDelete",
             "RoleGrantPermission",
             "RoleRevokePermission",

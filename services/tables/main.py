@@ -8,6 +8,7 @@ from cluster.pb.orrery.tables.v1 import mirrors_pb2, tables_pb2
 from cluster.replica.state import LocalReplicatedState, StateReplica
 from cluster.service import Process
 from cluster.service.replicated import ReplicatedService
+from net.bearer import as_internal
 from net.http import ClientLimits, HttpClient, HttpLimits, HttpServer, parse_url, with_origin_check
 from net.security.tls import TlsNet
 from runtime.tasks import TaskScope
@@ -46,7 +47,7 @@ class TablesService(ReplicatedService[TablesConfig]):
         net = process.runtime.net
         if process.tls is not None:
             net = TlsNet(net, process.tls, certificates_required=False, protocol="http/1.1")
-        self._http = HttpClient(net, S3_LIMITS)
+        self._http = HttpClient(as_internal(net), S3_LIMITS)
 
     async def open(self) -> None:
         await super().open()

@@ -11,7 +11,7 @@ from cluster.replica.state import LocalReplicatedState, StateReplica
 from cluster.service import Process
 from cluster.service.json_api import http_limits_for_json
 from cluster.service.sharded import ShardedService
-from net.bearer import with_token
+from net.bearer import as_internal, with_token
 from net.rpc.factories import RpcOptions
 from net.security.egress_filter import EgressFilterNet
 from runtime.tasks import TaskScope
@@ -126,7 +126,7 @@ class TelemetryService(ShardedService[TelemetryConfig]):
             scrape,
             clock=clock,
             registries=self.process.presence.registry_addresses,
-            registry_net=with_token(net, users.internal_token if (users := self.process.users) else ""),
+            registry_net=with_token(as_internal(net), users.internal_token if (users := self.process.users) else ""),
             target_net=EgressFilterNet(net, [*map(ip_network, scrape.networks_denied)]),
             tls=self.process.tls,
         )

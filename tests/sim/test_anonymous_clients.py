@@ -15,7 +15,8 @@ import botocore.session
 import grpc
 import pytest
 
-from cluster.pipeline.permissions import PUBLIC, Permission
+from cluster.pipeline.permissions import PUBLIC
+from cluster.pipeline.rest import Route
 from cluster.service.port import GrpcPort
 from lab.sim.cluster import SimCluster
 from net.http import HttpClient, PathTemplates, parse_url
@@ -77,8 +78,9 @@ class Survey:
         add, create = PathTemplates.add, Transcoder.__init__
 
         def record_route(router: PathTemplates[Any], method: str, template: str, target: object) -> None:
-            if not isinstance(target, Permission):
-                self._routers.setdefault(router, []).append(f"{method} {template}")
+            self._routers.setdefault(router, []).append(f"{method} {template}")
+            if isinstance(target, Route) and target.operation.permission is None:
+                self.faults.append(f"{method} {template} declares no permission")
             add(router, method, template, target)
 
         def record_bindings(transcoder: Transcoder, services: Any, *arguments: Any, **options: Any) -> None:
@@ -98,7 +100,7 @@ class Survey:
             for name, spec in SERVICES[self.service].ports.items():
                 address = cluster.address(self.node, name)
                 if port := grpc_ports.pop(address.rpartition(":")[2], None):
-                    await self._check_grpc_port(runtime, address, port, process.users.guard)
+                    await self._check_grpc_port(runtime, address, port, process.grpc_interceptor)
                 elif name == "admin":
                     await self._check_routes(address, self._routes(is_admin=True) - PUBLIC_ADMIN_ROUTES)
                 elif name == "iceberg":
@@ -113,11 +115,11 @@ class Survey:
     def _routes(self, *, is_admin: bool) -> set[str]:
         return {route for each in self._routers.values() if ("GET /healthz" in each) == is_admin for route in each}
 
-    async def _check_grpc_port(self, runtime: Runtime, address: str, port: GrpcPort, guard: Any) -> None:
+    async def _check_grpc_port(self, runtime: Runtime, address: str, port: GrpcPort, interceptor: Any) -> None:
         paths = {*port.server._registered, *(path for each in port.server._generic for path in each._method_handlers)}
         async with create_channel(address, net=runtime.net, random=runtime.random) as channel:
             for path in sorted(paths):
-                if guard.permission_of(path) is None:
+                if interceptor.permission_of(path) is None:
                     self.faults.append(f"{path} declares no permission")
                 if path.rpartition(".")[2] in PUBLIC_METHODS:
                     continue
@@ -130,19 +132,8 @@ class Survey:
             if binding.path in paths and binding.path.rpartition(".")[2] not in PUBLIC_METHODS:
                 body = b"{}" if binding.body == "*" else b""
                 await self._check_request(address, binding.http_method, example_path(binding.template.text), [], body)
-        declared: PathTemplates[Permission] = PathTemplates()
-        for route, permission in service_class(SERVICES[self.service]).permissions.items():
-            if " " in route:
-                declared.add(*route.split(), permission)
-        if declared.templates:
-            routes = self._routes(is_admin=False)
-            for method, template in sorted(map(str.split, routes)):
-                found = declared.match(example_path(template))
-                if found is None or method.replace("HEAD", "GET") not in found[0]:
-                    self.faults.append(f"{method} {template} declares no permission")
+        if (routes := self._routes(is_admin=False)) and self.service != "tables":
             await self._check_routes(address, routes - PUBLIC_ROUTES.get(self.service, set()) | {"GET /unknown"})
-        elif self._routes(is_admin=False) and self.service not in (*PORTS_TESTED_ELSEWHERE, "tables"):
-            self.faults.append("the HTTP routes declare no permissions")
 
     async def _check_routes(self, address: str, routes: set[str]) -> None:
         for method, template in sorted(map(str.split, routes)):

@@ -15,8 +15,8 @@ from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import KVStub, WatchStub
 from cluster.pb.orrery.lock.v1 import lock_pb2
 from cluster.pb.orrery.lock.v1.lock_pb2_grpc import LocksStub
+from cluster.pipeline.grpc_calls import GrpcInterceptor
 from cluster.users.changes import Change
-from cluster.users.guard import Guard
 from cluster.users.records import Grant
 from cluster.users.replica import UserReplica
 from cluster.users.store import UserStore
@@ -197,7 +197,10 @@ def test_detects_confirmation_before_save(monkeypatch: pytest.MonkeyPatch) -> No
 
 @pytest.mark.parametrize(
     ("owner", "safeguard", "message"),
-    [(WatchStream, "cancel_denied_watchers", "a watcher kept"), (Guard, "_end_when_revoked", "a stream kept")],
+    [
+        (WatchStream, "cancel_denied_watchers", "a watcher kept"),
+        (GrpcInterceptor, "_end_when_revoked", "a stream kept"),
+    ],
 )
 def test_detects_missing_recheck(monkeypatch: pytest.MonkeyPatch, owner: type, safeguard: str, message: str) -> None:
     monkeypatch.setattr(owner, safeguard, lambda *_: None)

@@ -99,7 +99,7 @@ class EtcdHttpApi(RestDispatcher):
         except LargeResponse as large:
             return Response(200, stream_json(large.kind, large.serialized, self._calls.budget), JSON)
         except HttpError as error:
-            raise HttpError(error.status, error.message, (*error.headers, *_NO_SNIFF)) from None
+            return self.fail(self.begin(http), HttpError(error.status, error.message, (*error.headers, *_NO_SNIFF)))
 
     async def serve_unknown(self, request: HttpRequest, routes: Mapping[str, Route]) -> Response:
         if routes:

@@ -66,8 +66,8 @@ def call_authorized(
 
     `principal` is None for the calls that servicers make to each other.
     """
-    is_checked_by_guard = type(request) is pb.PutRequest and not (request.lease or request.prev_kv)
-    if is_checked_by_guard or principal is None or (principal.allows("write") and principal.allows("read")):
+    is_checked_by_pipeline = type(request) is pb.PutRequest and not (request.lease or request.prev_kv)
+    if is_checked_by_pipeline or principal is None or (principal.allows("write") and principal.allows("read")):
         return method(request)
     return _authorize_and_call(calls, principal, method, request)
 

@@ -12,6 +12,7 @@ from pyiceberg.typedef import EMPTY_DICT, Properties
 from requests import Response, Session
 from requests.adapters import HTTPAdapter
 
+from net.bearer import INTERNAL_CLIENT
 from services.tables.client.connection import Connection
 
 CONNECT_TIMEOUT_S, REQUEST_TIMEOUT_S = 5.0, 30.0
@@ -53,8 +54,14 @@ class _TimeoutAdapter(HTTPAdapter):
 class CatalogClient(RestCatalog):
     """A client of the cluster's catalog."""
 
-    def __init__(self, connection: Connection, attempt: int = 0) -> None:
-        """Connects to the catalog. Consecutive values of `attempt` select different nodes of the object store."""
+    def __init__(self, connection: Connection, attempt: int = 0, *, is_internal: bool = False) -> None:
+        """Connects to the catalog. Consecutive values of `attempt` select different nodes of the object store.
+
+        The request log skips the requests of an internal client.
+        """
+        self._is_internal = is_internal
+        if is_internal:
+            os.environ["AWS_EXECUTION_ENV"] = INTERNAL_CLIENT  # The AWS SDK adds it to its user agent.
         # The AWS SDK in pyarrow would otherwise ask the EC2 metadata service for a region.
         os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
         scheme, _, endpoint = connection.s3_urls[attempt % len(connection.s3_urls)].partition("://")
@@ -79,6 +86,8 @@ class CatalogClient(RestCatalog):
         session, tls = Session(), self._connection.tls
         session.trust_env = False  # Proxies and CA bundles in the environment do not apply to the cluster.
         session.headers["Content-Type"] = "application/json"
+        if self._is_internal:
+            session.headers["User-Agent"] = INTERNAL_CLIENT
         if self._connection.token:
             session.headers["Authorization"] = f"Bearer {self._connection.token}"
         if tls.ca_file:

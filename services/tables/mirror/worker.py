@@ -90,7 +90,7 @@ class MirrorTask:
         if self._session is None:
             self._begin_loading()
             self._connections += 1
-            catalog = CatalogClient(self.assignment.connection, self._connections)
+            catalog = CatalogClient(self.assignment.connection, self._connections, is_internal=True)
             self._session = catalog, Copier(self._mirror, catalog, self._reader, self._clock)
         catalog, copier = self._session
         copier.poll_topic(partial(self._begin, COPYING))

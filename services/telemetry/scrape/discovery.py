@@ -15,7 +15,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from net.bearer import authorization_of
+from net.bearer import default_headers
 from net.http.fetch import FetchFailed, FetchLimits, FetchResponse, fetch, prepare_request
 from net.http.url import parse_url
 from runtime import Net
@@ -82,7 +82,7 @@ async def _fetch_target_groups(
     net: Net, url: str, port: str, tls: ssl.SSLContext | None
 ) -> tuple[list[_TargetGroup], bool]:
     """Returns the target groups within the first RESPONSE_BYTES_MAX bytes of a response, and whether that is all."""
-    headers = [("authorization", token)] if (token := authorization_of(net)) else []
+    headers = default_headers(net)
     limits = FetchLimits(body_bytes_max=RESPONSE_BYTES_MAX)
 
     async def get(labels: Sequence[str]) -> FetchResponse:

@@ -8,12 +8,13 @@ import asyncio
 import ssl
 from collections import deque
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Self, cast
 
 import grpc
 import grpc.aio
 
-from net.bearer import authorization_of
+from net.bearer import INTERNAL_CLIENT, authorization_of, is_internal
 from net.http.address import join_address, split_address
 from net.rpc.grpc.client.call import ClientCall
 from net.rpc.grpc.client.call_types import StreamStreamCall, StreamUnaryCall, UnaryStreamCall, UnaryUnaryCall
@@ -58,6 +59,8 @@ class Channel(grpc.aio.Channel):
         """Creates a channel that connects on first use. Raises ValueError unless `target` is `host:port`."""
         self.loop = asyncio.get_running_loop()
         self.options = options or ChannelOptions()
+        if is_internal(net):
+            self.options = replace(self.options, user_agent=INTERNAL_CLIENT)
         self._host, self._port = split_address(target)
         self._net = net
         self._random = random

@@ -3,8 +3,11 @@
 from prometheus_client import CollectorRegistry
 
 from cluster.pipeline import Interceptor, Pipeline
+from cluster.pipeline.grpc_calls import GrpcInterceptor
 from cluster.pipeline.metrics import RequestMetrics
 from cluster.pipeline.rest import RestDispatcher
+from cluster.users.authenticator import Authenticator
+from net.rpc.in_process import InProcessServer
 from runtime.real import SystemClock
 
 
@@ -33,3 +36,16 @@ def new_pipeline(registry=None, *, clock=None, permissions=None, authenticator=N
 
 def new_dispatcher(protocol="test"):
     return RestDispatcher(new_pipeline().protocol(protocol))
+
+
+def pipeline_with_users(users, permissions=None):
+    """Returns a pipeline that authorizes against `users`, which has the attributes `access` and `logins`."""
+    return new_pipeline(permissions=permissions, authenticator=Authenticator(users.access, users.logins))
+
+
+def intercepted_server(pipeline):
+    """Returns an in-process gRPC server whose calls pass the pipeline."""
+    interceptor = GrpcInterceptor(pipeline, SystemClock())
+    server = InProcessServer(interceptor.metrics)
+    interceptor.attach(server)
+    return server

@@ -13,13 +13,14 @@ import cluster.pb.orrery as apis
 from cluster.pb.orrery.rpctest.v1 import transcoding_pb2
 from cluster.pb.orrery.rpctest.v1.transcoding_pb2 import Every
 from cluster.pb.orrery.rpctest.v1.transcoding_pb2_grpc import TranscodingServicer, add_TranscodingServicer_to_server
+from cluster.pipeline.grpc_calls import GrpcInterceptor
 from cluster.service.port import GrpcPort
 from net.http import HttpLimits, Request, Response
 from net.rpc.factories import RpcOptions
-from net.rpc.grpc_series import GrpcSeries
 from net.rpc.response_budget import ResponseBudget
 from net.rpc.transcoding import service_http_bindings
 from runtime.real import EventLoopNet, SystemClock
+from tests.unit.cluster.pipeline.standalone import new_pipeline
 from tests.unit.free_ports import free_port
 
 
@@ -36,11 +37,11 @@ async def page(request: Request) -> Response:
 
 @pytest.fixture
 async def port() -> AsyncIterator[str]:
-    address, series = f"127.0.0.1:{free_port()}", GrpcSeries()
+    address, interceptor = f"127.0.0.1:{free_port()}", GrpcInterceptor(new_pipeline(), SystemClock())
     served = GrpcPort(
         EventLoopNet(),
         SystemClock(),
-        series,
+        interceptor,
         ResponseBudget(),
         address,
         [transcoding_pb2.DESCRIPTOR],
@@ -51,7 +52,7 @@ async def port() -> AsyncIterator[str]:
     await served.start()
     yield address
     await served.stop(0)
-    counted = series.get("/orrery.rpctest.v1.Transcoding/Whole")
+    counted = interceptor.series.get("/orrery.rpctest.v1.Transcoding/Whole")
     assert counted is not None
     assert counted.started == counted.succeeded + sum(counted.failed.values())
 

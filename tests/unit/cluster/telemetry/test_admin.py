@@ -9,6 +9,7 @@ from prometheus_client import CollectorRegistry
 from cluster.telemetry import AdminServer, Check, Info, process_registry
 from cluster.version import VERSION
 from runtime.real import EventLoopNet, SystemClock
+from tests.unit.cluster.pipeline.standalone import new_dispatcher
 
 
 async def http_get(address: str, path: str, headers: str = "") -> tuple[int, str, bytes]:
@@ -33,7 +34,13 @@ class Process:
         self.role = "follower"
         self.registry: CollectorRegistry = process_registry("kv", "kv-1")
         self.server = AdminServer(
-            EventLoopNet(), SystemClock(), "127.0.0.1:0", self.registry, self.info, lambda: self.checks
+            EventLoopNet(),
+            SystemClock(),
+            "127.0.0.1:0",
+            self.registry,
+            self.info,
+            lambda: self.checks,
+            new_dispatcher(),
         )
 
     def info(self) -> Info:

@@ -12,18 +12,18 @@ import grpc
 import pytest
 
 from cluster.pipeline.permissions import PUBLIC, READ
+from cluster.pipeline.rest import ProtectedHandler
 from cluster.users.access import AccessControl, LoginFailed
 from cluster.users.changes import Change, ChangeRejected
 from cluster.users.directory import Directory
-from cluster.users.guard import Guard
 from cluster.users.logins import PENDING_PER_ADDRESS_MAX, LoginThrottled, PasswordLogins
 from cluster.users.passwords import make_verifier
 from cluster.users.policy import Policy
 from cluster.users.records import Grant, User, decode_record, encode_record
 from cluster.users.tokens import ROOT, cluster_token
-from net.http import Headers, HttpError, Request, Response
-from net.rpc.in_process import InProcessServer
+from net.http import Headers, Request, Response
 from runtime.real import SystemClock, SystemRandomness
+from tests.unit.cluster.pipeline.standalone import intercepted_server, pipeline_with_users
 
 T = TypeVar("T")
 KEY, PEER = b"k" * 32, "127.0.0.1:1"
@@ -172,9 +172,9 @@ def test_grpc_check_denies_by_default_and_ends_revoked_streams() -> None:
         await asyncio.Event().wait()
 
     async def check() -> None:
-        store, server = Store(), InProcessServer()
+        store = Store()
         named = READ.on(lambda request: str(request))
-        server.protect = Guard(store.access, store.logins, {"S/Get": named, "S/Follow": named}).protect_method
+        server = intercepted_server(pipeline_with_users(store, {"S/Get": named, "S/Follow": named}))
         unary: grpc.RpcMethodHandler[object, object] = grpc.unary_unary_rpc_method_handler(echo)
         handlers = {"Get": unary, "New": unary, "Follow": grpc.unary_stream_rpc_method_handler(follow)}
         server.add_registered_method_handlers("p.S", handlers)
@@ -220,10 +220,7 @@ def test_http_check(target: str, has_token: bool, expected: int) -> None:
         store = Store()
         permissions = {"GET /open/{page}": PUBLIC, "GET /open/x/y": READ, "GET /n/{name}": READ.on("name")}
         headers = Headers([("authorization", f"Bearer {store.token}")] if has_token else [])
-        protected = Guard(store.access, store.logins, permissions).protect_http(handler)
-        try:
-            return (await protected(Request("GET", target, headers, b"", "1.1"))).status
-        except HttpError as error:
-            return error.status
+        protected = ProtectedHandler(pipeline_with_users(store, permissions).protocol("test"), handler)
+        return (await protected(Request("GET", target, headers, b"", "1.1"))).status
 
     assert asyncio.run(status()) == expected

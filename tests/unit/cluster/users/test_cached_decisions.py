@@ -7,12 +7,12 @@ import grpc
 import pytest
 
 from cluster.pipeline.permissions import WRITE
-from cluster.users.guard import Guard
 from cluster.users.policy import Policy
 from cluster.users.records import Grant
-from net.rpc.grpc.server.method import Method, RequestHead
+from net.rpc.grpc.server.method import RequestHead
 from net.rpc.http2 import HeaderBlock
 from services.objects.access.shared_users import SharedUsers
+from tests.unit.cluster.pipeline.standalone import intercepted_server, pipeline_with_users
 from tests.unit.cluster.users.local_users import LocalUsers
 from tests.unit.cluster.users.test_stream_expiry import ManualWallClock
 
@@ -38,6 +38,8 @@ def test_compiled_checks_agree_with_allows() -> None:
 class RepeatedCall:
     """The context of calls that share one header block."""
 
+    principal = client_request = None
+
     def __init__(self, token: str) -> None:
         fields = (b"content-type", b"application/grpc"), (b"token", token.encode())
         self.head = RequestHead(HeaderBlock(fields), lambda *_: None)
@@ -61,8 +63,10 @@ async def test_repeated_headers_lose_access(event: str) -> None:
     users = LocalUsers("kv", clock)
     users.set_user("ann", Grant("kv", ("write",)).for_prefix(b"a"))
     call = RepeatedCall(users.commit(lambda change: change.add_token("ann", expires_s=2000))[1])
-    guard = Guard(users.access, users.logins, {"S/Put": WRITE.on(bytes)})
-    put = guard.protect_method(Method("/p.S/Put", grpc.unary_unary_rpc_method_handler(echo)))
+    server = intercepted_server(pipeline_with_users(users, {"S/Put": WRITE.on(bytes)}))
+    server.add_registered_method_handlers("p.S", {"Put": grpc.unary_unary_rpc_method_handler(echo)})
+    call.method = server.find("/p.S/Put", ())
+    put = call.method.behavior
     assert [await put(b"a", call), await put(b"ab", call)] == [b"a", b"ab"]
     assert call.head.admission is not None
     if event == "grant revoked":

@@ -7,10 +7,9 @@ import pytest
 
 from cluster.aws.protocols import AwsError
 from cluster.aws.sts import sts_result
+from cluster.users.authenticator import Authenticator
 from cluster.users.directory import Directory
-from cluster.users.guard import Guard
 from cluster.users.records import Grant
-from net.http import Headers, Request
 from tests.unit.cluster.users.test_access import Store
 
 ASSUME = {"Action": "AssumeRole", "RoleArn": "arn:aws:iam::000000000000:role/writer"}
@@ -72,7 +71,6 @@ def test_role_without_generation_keeps_its_sessions() -> None:
 async def test_certificate_identifies_an_http_client() -> None:
     store = Store()
     store.commit(lambda change: change.update_user("ann", certificates=("laptop",)))
-    guard = Guard(store.access, store.logins, {})
+    authenticator = Authenticator(store.access, store.logins)
     for common_name, user in ("laptop", "ann"), ("client", "root"), ("gateway-1", "anonymous"):
-        request = Request("GET", "/", Headers(), b"", "1.1", client_name=common_name)
-        assert (await guard.authenticate_request(request)).name == user
+        assert (await authenticator.authenticate("", common_name, "")).name == user

@@ -5,10 +5,10 @@ import asyncio
 import grpc
 import pytest
 
+from cluster.pipeline import grpc_calls
 from cluster.pipeline.permissions import AUTHENTICATED
-from cluster.users import guard
-from net.rpc.in_process import InProcessServer
 from runtime.real import SystemClock
+from tests.unit.cluster.pipeline.standalone import intercepted_server, pipeline_with_users
 from tests.unit.cluster.users.local_users import LocalUsers
 
 
@@ -24,12 +24,12 @@ async def test_a_stream_ends_when_its_token_expires(monkeypatch):
         await context.write(request)
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(guard, "EXPIRY_CHECK_S_MAX", 0.001)
-    clock, server = ManualWallClock(), InProcessServer()
+    monkeypatch.setattr(grpc_calls, "EXPIRY_CHECK_S_MAX", 0.001)
+    clock = ManualWallClock()
     users = LocalUsers("lock", clock)
     users.set_user("ann")
     token = users.commit(lambda change: change.add_token("ann", expires_s=2000))[1]
-    server.protect = guard.Guard(users.access, users.logins, {"S/Follow": AUTHENTICATED}).protect_method
+    server = intercepted_server(pipeline_with_users(users, {"S/Follow": AUTHENTICATED}))
     server.add_registered_method_handlers("p.S", {"Follow": grpc.unary_stream_rpc_method_handler(follow)})
     stream = server.call_streaming("/p.S/Follow", "a", metadata=(("authorization", f"Bearer {token}"),))
     assert await anext(stream) == "a"

@@ -9,13 +9,15 @@ from hypothesis import strategies as st
 from orrery.console.samples import MetricsSample, compute_rates, parse_metrics, quantile
 
 PAGE = """\
-# TYPE grpc_server_handling_seconds histogram
-grpc_server_handling_seconds_bucket{grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary",le="0.001"} 6
-grpc_server_handling_seconds_bucket{grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary",le="+Inf"} 8
+# TYPE orrery_request_seconds histogram
+orrery_request_seconds_bucket{le="0.001",operation="Range",protocol="etcd"} 6
+orrery_request_seconds_bucket{le="+Inf",operation="Range",protocol="etcd"} 8
+orrery_request_seconds_count{operation="Range",protocol="etcd"} 8
+orrery_request_seconds_bucket{le="+Inf",operation="Health/Check",protocol="health"} 9
+orrery_requests_total{code="",operation="Range",outcome="ok",protocol="etcd"} 8
+orrery_requests_total{code="",operation="Watch",outcome="cancelled",protocol="etcd"} 2
+orrery_requests_total{code="",operation="Health/Check",outcome="ok",protocol="health"} 9
 grpc_server_handling_seconds_count{grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"} 8
-grpc_server_handling_seconds_count{grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 2
-grpc_server_handling_seconds_count{grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"} 9
-grpc_server_handling_seconds_count{grpc_method="Check",grpc_service="grpc.health.v1.Health",grpc_type="unary"} 9
 orrery_peer_sent_bytes_total{peer="127.0.0.1:1"} 500
 orrery_peer_received_bytes_total{peer="127.0.0.1:1"} 70
 orrery_raft_groups{role="leader"} 2
@@ -25,7 +27,7 @@ process_resident_memory_bytes 5e+07
 """
 
 
-def test_requests_are_counted_but_not_streams_and_health_checks() -> None:
+def test_requests_are_counted_but_not_health_checks() -> None:
     sample = parse_metrics(PAGE, 7.0)
     assert sample.requests == 10
     assert sample.took == {0.001: 6.0, math.inf: 8.0}
@@ -71,37 +73,16 @@ def test_latency_quantile_interpolates_within_buckets(took: dict[float, float], 
     assert quantile(took, 0.95) == (None if within_s is None else pytest.approx(within_s))
 
 
-def test_cache_commands_count_as_requests():
+def test_server_errors_of_any_protocol_are_counted():
     sample = parse_metrics(
         """\
-redis_commands_total{cmd="get"} 90
-redis_commands_total{cmd="set"} 10
-redis_commands_processed_total 100
-redis_commands_latencies_usec_bucket{cmd="get",le="4.0"} 9
-redis_commands_latencies_usec_bucket{cmd="get",le="+Inf"} 9
-redis_commands_latencies_usec_count{cmd="get"} 9
-redis_commands_latencies_usec_bucket{cmd="set",le="1024.0"} 1
-redis_commands_latencies_usec_bucket{cmd="set",le="+Inf"} 1
-""",
-        0.0,
-    )
-    assert sample.requests == 100
-    assert quantile(sample.took, 0.5) < 4e-6
-    assert 512e-6 < quantile(sample.took, 0.95) <= 1024e-6
-
-
-def test_errors_of_every_protocol_are_counted():
-    sample = parse_metrics(
-        """\
-grpc_server_handled_total{grpc_code="OK",grpc_type="unary"} 100
-grpc_server_handled_total{grpc_code="Unavailable",grpc_type="unary"} 1
-orrery_gateway_requests_total{status="404"} 100
-orrery_gateway_requests_total{status="502"} 2
-orrery_objects_s3_requests_total{operation="PutObject",status="503"} 4
-orrery_broker_produce_errors_total{error="NOT_LEADER_OR_FOLLOWER"} 8
-redis_commands_failed_calls_total{cmd="incr"} 16
+orrery_requests_total{code="UNAVAILABLE",operation="Put",outcome="failed",protocol="etcd"} 1
+orrery_requests_total{code="502",operation="GET",outcome="failed",protocol="http"} 2
+orrery_requests_total{code="Jammed",operation="Print",outcome="failed",protocol="new"} 4
+orrery_requests_total{code="NoSuchKey",operation="GetObject",outcome="rejected",protocol="s3"} 100
+orrery_requests_total{code="503",operation="readyz",outcome="failed",protocol="health"} 1000
 """,
         2.0,
     )
-    assert (sample.requests, sample.errors) == (0, 31)
-    assert compute_rates(MetricsSample(0.0, errors=1), sample).errors == 15
+    assert (sample.requests, sample.errors) == (107, 7)
+    assert compute_rates(MetricsSample(0.0, errors=1), sample).errors == 3

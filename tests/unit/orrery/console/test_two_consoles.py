@@ -32,5 +32,5 @@ async def test_sessions_are_independent(tmp_path: Path) -> None:
     assert consoles[1].find_principal(request("authorization", f"Bearer {token}")) is None
     jar.store((await consoles[1].log_in(login)).headers)
     assert has_sessions() == [True, True]
-    jar.store(consoles[0].log_out().headers)
+    jar.store((await consoles[0].log_out(login)).headers)
     assert has_sessions() == [False, True]

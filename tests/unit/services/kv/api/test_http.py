@@ -13,15 +13,16 @@ from hypothesis import strategies as st
 from prometheus_client import CollectorRegistry, Counter
 
 from cluster.pb.etcd.etcdserverpb import rpc_pb2
-from net.http import Headers, HttpError, Request, Response
+from net.http import Headers, Request, Response
 from net.http.outbound import close_body
 from net.rpc.transcoding.encoding import descriptor_of
 from runtime.real import SystemClock, SystemRandomness
 from services.kv.api import json_parts
-from services.kv.api.http import HttpHandler, http_limits
+from services.kv.api.http import EtcdHttpApi, http_limits
 from services.kv.api.json_parts import GatewayServer
 from services.kv.config import KvSection
 from tests.local_kv import LocalNode
+from tests.unit.cluster.pipeline.standalone import new_pipeline
 
 KEY_A_BASE64 = "YQ=="
 
@@ -34,26 +35,26 @@ async def node() -> AsyncIterator[LocalNode]:
 
 
 @pytest.fixture
-def http(node: LocalNode) -> HttpHandler:
+def http(node: LocalNode) -> EtcdHttpApi:
     return handler(node)
 
 
-def handler(node: LocalNode) -> HttpHandler:
+def handler(node: LocalNode) -> EtcdHttpApi:
     registry = CollectorRegistry()
     Counter("asked", "A metric.", registry=registry).inc()
     rpcs = GatewayServer()
     node.node.add_client_servicers(rpcs)
-    return HttpHandler(node.node.calls, rpcs, registry, "3.6.0")
+    return EtcdHttpApi(new_pipeline(), node.node.calls, rpcs, registry, "3.6.0")
 
 
 async def send_request(
-    http: HttpHandler, method: str, target: str, body: object = None, *fields: tuple[str, str]
+    http: EtcdHttpApi, method: str, target: str, body: object = None, *fields: tuple[str, str]
 ) -> Response:
     raw = b"" if body is None else json.dumps(body).encode()
     return await http(Request(method, target, Headers(fields), raw, "1.1", "127.0.0.1:9"))
 
 
-async def post(http: HttpHandler, path: str, body: object = None) -> Any:
+async def post(http: EtcdHttpApi, path: str, body: object = None) -> Any:
     response = await send_request(http, "POST", path, body)
     assert response.content_type == "application/json"
     assert isinstance(response.body, bytes)
@@ -65,7 +66,7 @@ def text(response: Response) -> tuple[int, str]:
     return response.status, response.body.decode()
 
 
-async def test_put_and_range_over_json(http: HttpHandler, node: LocalNode) -> None:
+async def test_put_and_range_over_json(http: EtcdHttpApi, node: LocalNode) -> None:
     status, put = await post(http, "/v3/kv/put", {"key": KEY_A_BASE64, "value": "MQ=="})
     assert (status, put["header"]["revision"]) == (200, "2")
     assert put["header"]["member_id"] == str(node.node.identity.member.id)
@@ -77,7 +78,7 @@ async def test_put_and_range_over_json(http: HttpHandler, node: LocalNode) -> No
         assert found["count"] == "1"
 
 
-async def test_errors_match_etcd(http: HttpHandler, node: LocalNode) -> None:
+async def test_errors_match_etcd(http: EtcdHttpApi, node: LocalNode) -> None:
     message = "etcdserver: key is not provided"
     assert await post(http, "/v3/kv/put", {}) == (400, {"error": message, "message": message, "code": 3})
     status, error = await post(http, "/v3/lease/revoke", {"ID": "7"})
@@ -87,7 +88,7 @@ async def test_errors_match_etcd(http: HttpHandler, node: LocalNode) -> None:
     assert (status, error["message"], error["code"]) == (503, "etcdserver: request timed out", 14)
 
 
-async def test_watch_streams_json_lines_until_member_stops(http: HttpHandler, node: LocalNode) -> None:
+async def test_watch_streams_json_lines_until_member_stops(http: EtcdHttpApi, node: LocalNode) -> None:
     await post(http, "/v3/kv/put", {"key": KEY_A_BASE64, "value": "MQ=="})
     response = await send_request(
         http, "POST", "/v3/watch", {"create_request": {"key": KEY_A_BASE64, "start_revision": "2"}}
@@ -106,19 +107,19 @@ async def test_watch_streams_json_lines_until_member_stops(http: HttpHandler, no
     assert json.loads(bytes(last))["error"]["message"] == "etcdserver: server stopped"
 
 
-async def test_version(http: HttpHandler) -> None:
+async def test_version(http: EtcdHttpApi) -> None:
     response = await send_request(http, "GET", "/version")
     assert response.content_type == "application/json"
     assert json.loads(text(response)[1]) == {"etcdserver": "3.6.0", "etcdcluster": "3.6.0", "storage": "3.6.0"}
 
 
-async def test_metrics(http: HttpHandler) -> None:
+async def test_metrics(http: EtcdHttpApi) -> None:
     response = await send_request(http, "GET", "/metrics")
     assert "asked_total 1.0" in text(response)[1]
     assert response.content_type.startswith("text/plain; version=0.0.4")
 
 
-async def test_health_requires_quorum_unless_serializable(http: HttpHandler, node: LocalNode) -> None:
+async def test_health_requires_quorum_unless_serializable(http: EtcdHttpApi, node: LocalNode) -> None:
     assert text(await send_request(http, "GET", "/health")) == (200, '{"health":"true"}')
     assert text(await send_request(http, "GET", "/readyz")) == (200, "ok\n")
     assert text(await send_request(http, "GET", "/readyz/linearizable_read?verbose")) == (
@@ -158,14 +159,14 @@ async def test_health_requires_quorum_unless_serializable(http: HttpHandler, nod
     ],
 )
 async def test_unknown_paths_and_methods_are_rejected(
-    http: HttpHandler, method: str, target: str, status: int, body: str
+    http: EtcdHttpApi, method: str, target: str, status: int, body: str
 ) -> None:
     assert text(await send_request(http, method, target)) == (status, body)
 
 
-async def test_too_many_query_parameters_are_refused(http: HttpHandler) -> None:
-    with pytest.raises(HttpError, match="query parameters"):
-        await send_request(http, "GET", "/health?" + "&".join("a=b" for _ in range(100)))
+async def test_too_many_query_parameters_are_refused(http: EtcdHttpApi) -> None:
+    response = await send_request(http, "GET", "/health?" + "&".join("a=b" for _ in range(100)))
+    assert (response.status, response.body) == (400, b"more than 32 query parameters\n")
 
 
 def test_the_largest_request_fits_as_json() -> None:
@@ -258,7 +259,7 @@ async def test_a_response_in_parts_has_the_same_text(monkeypatch: pytest.MonkeyP
     assert [b"".join(await read_chunks(response)) async for response in send_all()] == whole
 
 
-async def test_a_large_response_is_sent_in_parts_within_the_budget(http: HttpHandler, node: LocalNode) -> None:
+async def test_a_large_response_is_sent_in_parts_within_the_budget(http: EtcdHttpApi, node: LocalNode) -> None:
     for key in range(20):
         await node.kv.Put(rpc_pb2.PutRequest(key=b"k%d" % key, value=bytes(30_000)))
     txn = {"success": [{"request_range": in_base64(key=b"k", range_end=b"l")}] * 5}

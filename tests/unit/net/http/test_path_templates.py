@@ -1,6 +1,5 @@
-"""Tests the router against a model that tries every template."""
+"""Tests path templates against a model that tries every template."""
 
-import json
 import random
 from urllib.parse import quote
 
@@ -8,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from net.http import Headers, HttpError, PathTemplates, Request, Response, Router
+from net.http import PathTemplates
 
 TEMPLATES = st.tuples(st.lists(st.sampled_from(["a", "ab", "", "%", "{}"]), max_size=3), st.booleans())
 PATHS = st.lists(st.sampled_from(["a", "ab", "abc", "", "%", "a/b", "%2F", "é"]), min_size=1, max_size=4)
@@ -45,47 +44,6 @@ def test_the_most_specific_template_wins(shapes: list[tuple[list[str], bool]], p
         assert routes.match("/" + "/".join(quote(each, safe="") for each in path)) == expected
 
 
-async def echo(request: Request, **parameters: str) -> Response:
-    return Response(200, json.dumps(parameters).encode())
-
-
-async def send(method: str, target: str) -> Response:
-    router = Router()
-    router.add("GET", "/v1/kv/{key...}", echo)
-    router.add("PUT", "/v1/kv/{key...}", echo)
-    router.add("POST", "/v1/kv/compact", echo)
-    router.add("GET", "/v1/users/{name}/keys", echo)
-    return await router(Request(method, target, Headers(), b"", "1.1"))
-
-
-@pytest.mark.parametrize(
-    ("target", "parameters"),
-    [
-        ("/v1/kv/a/b?c=/d", {"key": "a/b"}),
-        ("/v1/kv/", {"key": ""}),
-        ("/v1/kv/compacted", {"key": "compacted"}),
-        ("/v1/%6bv/%2541%zz%ff", {"key": "%41%zz\ufffd"}),
-        ("/v1/users/a%2fb%20c/keys", {"name": "a/b c"}),
-    ],
-)
-async def test_handlers_receive_decoded_parameters(target: str, parameters: dict[str, str]) -> None:
-    for method in ("GET", "HEAD"):
-        assert (await send(method, target)).body == json.dumps(parameters).encode()
-
-
-@pytest.mark.parametrize("target", ["/v1/kv", "/v1%2Fkv/a", "/v1/users//keys", "/v1/users/a/keys/", "*", ""])
-async def test_an_unknown_path_gets_404(target: str) -> None:
-    with pytest.raises(HttpError) as raised:
-        await send("GET", target)
-    assert raised.value.status == 404
-
-
-@pytest.mark.parametrize(("target", "allow"), [("/v1/kv/a", "GET, HEAD, PUT"), ("/v1/kv/compact", "POST")])
-async def test_an_unknown_method_gets_405(target: str, allow: str) -> None:
-    response = await send("DELETE", target)
-    assert (response.status, dict(response.headers)) == (405, {"allow": allow})
-
-
 @pytest.mark.parametrize(
     ("method", "template", "message"),
     [
@@ -101,10 +59,10 @@ async def test_an_unknown_method_gets_405(target: str, allow: str) -> None:
     ],
 )
 def test_conflicting_and_malformed_templates_are_rejected(method: str, template: str, message: str) -> None:
-    router = Router()
-    router.add("GET", "/a/{x}", echo)
+    routes = PathTemplates()
+    routes.add("GET", "/a/{x}", None)
     with pytest.raises(ValueError, match=message):
-        router.add(method, template, echo)
+        routes.add(method, template, None)
 
 
 def test_fuzzed_templates_and_paths() -> None:

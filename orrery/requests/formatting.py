@@ -1,0 +1,37 @@
+"""The text form of request log entries."""
+
+import shlex
+import sys
+from datetime import datetime
+
+from cluster.pipeline.log_entry import LogEntry
+from runtime.terminal import colourize, escape_unprintable
+
+_COLOURS = {"ok": "green", "received": "dim", "cancelled": "dim", "denied": "red", "failed": "red"}
+
+
+def format_entry(entry: LogEntry, node_width: int, *, shows_traces: bool = False) -> str:
+    """Returns an entry as one line: time, node, outcome, duration, operation, resources, user and cause."""
+    clock = datetime.fromtimestamp(entry.time).astimezone().strftime("%H:%M:%S.%f")[:-3]
+    outcome = colourize(f"{entry.outcome:<9}", _COLOURS.get(entry.outcome, "yellow"), sys.stdout)
+    words = [f"{entry.protocol}:{entry.operation}", *map(_quote, entry.resources)]
+    if entry.has_more_resources:
+        words.append("…")
+    parts = [" ".join(words), f"user {entry.user}" if entry.user else "", _cause(entry)]
+    if shows_traces and entry.trace_id:
+        parts.append(f"trace {entry.trace_id}")
+    request = escape_unprintable("  ".join(filter(None, parts)))
+    return f"{clock}  {entry.node:<{node_width}}  {outcome} {_format_duration(entry.duration_s):>8}  {request}"
+
+
+def _cause(entry: LogEntry) -> str:
+    code = entry.code or (f"status {entry.status}" if entry.status >= 400 else "")
+    return ": ".join(dict.fromkeys(filter(None, (code, entry.denial, entry.message))))
+
+
+def _quote(name: str) -> str:
+    return shlex.quote(name) if any(letter.isspace() or letter in "'\"" for letter in name) else name
+
+
+def _format_duration(seconds: float) -> str:
+    return f"{seconds * 1000:.1f} ms" if seconds < 1 else f"{seconds:.1f} s"

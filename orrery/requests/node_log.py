@@ -1,0 +1,90 @@
+"""Reads the request log of one node through its admin port."""
+
+from dataclasses import dataclass, field
+from typing import NamedTuple
+from urllib.parse import urlencode
+
+import msgspec
+
+from cluster.pipeline.log_entry import LOG_PATH, LogEntry, LogPage
+from orrery.admin_client import Unreachable, admin_get
+from services.deployment.topology import ClientCertificate
+
+TIMEOUT_S = 3.0
+PAGES_PER_READ_MAX = 16
+"""The number of pages after which a read returns, so that it ends even if the node logs faster than it is read."""
+
+_decode_page, _decode_entry = msgspec.json.Decoder(LogPage).decode, msgspec.json.Decoder(LogEntry).decode
+
+
+class Lease(NamedTuple):
+    """A reader's request that a node records. The fields are the parameters of the admin page."""
+
+    reader: str
+    record_s: float
+    details: str = ""
+
+
+@dataclass(slots=True)
+class NodeLog:
+    """A reader's position in one node's log."""
+
+    name: str
+    host: str
+    port: int
+    certificate: ClientCertificate | None
+    token: str
+    operations: dict[str, list[str]] = field(default_factory=dict)
+    """The names of the node's operations, by protocol. It is empty until the node has responded."""
+    was_recording: bool = False
+    """Whether the node was recording when the last read began."""
+    overwritten: int = 0
+    """The number of entries that the node overwrote between the last two reads."""
+    _incarnation: str = ""
+    _next: int = 0
+
+    def open(self) -> None:
+        """Learns the node's operations. Raises Unreachable."""
+        page = self._fetch({})
+        self.operations, self.was_recording = page.protocols, page.is_recording
+
+    def read(self, lease: Lease | None = None) -> list[LogEntry]:
+        """Returns the entries that have not been read yet, and takes or renews a lease. Raises Unreachable."""
+        entries: list[LogEntry] = []
+        self.overwritten = 0
+        for number in range(PAGES_PER_READ_MAX):
+            try:
+                page = self._fetch({"start": self._next, **(lease._asdict() if lease and not number else {})})
+            except Unreachable:
+                if not entries:
+                    raise
+                break
+            if not number:
+                self.was_recording = page.is_recording
+            is_new = page.incarnation != self._incarnation
+            self._incarnation = page.incarnation
+            if is_new and self._next:  # The process has restarted, and numbers its entries from 0 again.
+                self._next = 0
+                continue
+            self.overwritten += 0 if is_new else page.first - self._next
+            entries += map(_decode_entry, page.entries)
+            self._next = page.first + len(page.entries)
+            if self._next >= page.end:
+                break
+        return entries
+
+    def renew(self, lease: Lease) -> None:
+        """Takes, renews or ends a lease without reading. Raises Unreachable."""
+        self._fetch(lease._asdict())
+
+    def _fetch(self, parameters: dict[str, object]) -> LogPage:
+        target = f"{LOG_PATH}?{urlencode(parameters)}"
+        status, body, _ = admin_get(self.host, self.port, target, TIMEOUT_S, tls=self.certificate, token=self.token)
+        if status == 404:
+            raise Unreachable("it runs a release without a request log")
+        if status != 200:
+            raise Unreachable(f"status {status}: {body[:200].decode(errors='replace').strip()}")
+        try:
+            return _decode_page(body)
+        except msgspec.DecodeError as error:
+            raise Unreachable(f"the response is not a request log: {error}") from error

@@ -1,0 +1,73 @@
+"""Tests the shared request metrics and their aliases."""
+
+from prometheus_client import CollectorRegistry
+
+from cluster.pipeline import FAILED, OK, REJECTED, ClientRequest, OperationCounts
+from cluster.pipeline.metrics import RESULTS_MAX, MetricAlias, operation_label, status_label
+from tests.unit.cluster.pipeline.standalone import new_pipeline
+
+
+class ManualClock:
+    now_s = 0.0
+
+    def monotonic_s(self):
+        return self.now_s
+
+
+class Api:
+    def __init__(self):
+        self.registry, self.clock = CollectorRegistry(), ManualClock()
+        self.protocol = new_pipeline(self.registry, clock=self.clock).protocol("seats")
+        self.get = self.protocol.operation("Get")
+
+    def send(self, duration_s=0.0, outcome=OK, status=200, code="", *, is_long_poll=False):
+        request = ClientRequest(self.get, "")
+        request.is_long_poll = is_long_poll
+        request.set_error(code)
+        self.clock.now_s += duration_s
+        request.finish(outcome, status)
+
+    def value(self, name, **labels):
+        return self.registry.get_sample_value(name, {"protocol": "seats", "operation": "Get", **labels})
+
+
+def test_long_polls_are_counted_but_not_timed():
+    api = Api()
+    api.send(0.002)
+    api.send(20, is_long_poll=True)
+    api.send(0.2, REJECTED, 404)
+    api.send(0.2, OK, 200, "ItemFailed")
+    assert api.value("orrery_requests_total", outcome="ok", code="") == 2
+    assert api.value("orrery_requests_total", outcome="rejected", code="404") == 1
+    assert api.value("orrery_requests_total", outcome="partial", code="ItemFailed") == 1
+    assert api.value("orrery_request_seconds_bucket", le="0.0025") == 1
+    assert api.value("orrery_request_seconds_count") == 3
+
+
+def test_error_codes_create_a_bounded_number_of_series():
+    api = Api()
+    for number in range(1000):
+        api.send(0, FAILED, 500, f"code{number}")
+    assert api.value("orrery_requests_total", outcome="failed", code="other") == 1000 - RESULTS_MAX
+
+
+def test_an_alias_has_its_own_labels_and_bounds():
+    api = Api()
+    api.registry.register(MetricAlias(api.protocol, "old", "Old.", {"status": status_label}))
+    api.registry.register(MetricAlias(api.protocol, "old_seconds", "Old.", {"name": operation_label}, (0.01, 1.0)))
+    for duration_s in 0.002, 0.02, 0.5, 2:
+        api.send(duration_s)
+    assert api.registry.get_sample_value("old_total", {"status": "200"}) == 4
+    buckets = [
+        api.registry.get_sample_value("old_seconds_bucket", {"name": "Get", "le": le}) for le in ("0.01", "1.0", "+Inf")
+    ]
+    assert buckets == [1, 3, 4]
+
+
+def test_a_fast_path_is_counted_once():
+    api = Api()
+    api.get.has_own_counts = True
+    api.protocol.own_counts = lambda: [OperationCounts("Get", [(OK, "", 5)], (0.0003,), (4, 1), 0.5)]
+    api.send()
+    assert api.value("orrery_requests_total", outcome="ok", code="") == 5
+    assert [api.value("orrery_request_seconds_bucket", le=le) for le in ("0.00025", "0.0005", "+Inf")] == [0, 4, 5]
