@@ -47,7 +47,6 @@ class SpanExporter:
     def __init__(self, tracer: Tracer, service: str, node: str, net: Net, registry: CollectorRegistry) -> None:
         """Creates an exporter that sends spans over `net`, which carries the process's TLS settings."""
         self._tracer = tracer
-        self._service = service
         self._resource = {"service.name": f"orrery-{service}", "service.instance.id": node, "service.version": VERSION}
         self._net = net
         self._addresses: list[str] = []
@@ -86,8 +85,7 @@ class SpanExporter:
             if view.metadata.service == TELEMETRY_SERVICE_NAME:
                 with contextlib.suppress(ValueError):
                     self._addresses.append(check_address(next(iter(view.metadata.endpoints.values()), "")))
-        # The telemetry service records no spans, because tracing an export would cause another export.
-        self._tracer.is_enabled = bool(self._addresses) and self._service != TELEMETRY_SERVICE_NAME
+        self._tracer.is_enabled = bool(self._addresses)
 
     async def flush(self) -> None:
         """Exports the remaining spans at shutdown, for at most SHUTDOWN_S_MAX seconds."""
@@ -115,7 +113,8 @@ class SpanExporter:
             self._task.add_done_callback(report_task_failure)
 
     async def _run(self) -> None:
-        CURRENT_TRACE.set(None)  # The task inherits the context of a traced request.
+        # The task inherits the context of a traced request. A traced export would cause another export.
+        CURRENT_TRACE.set(None)
         failed_rounds = 0
         while self._batch or self._tracer.finished:
             await asyncio.sleep(aligned_delay_s(EXPORT_INTERVAL_S))
