@@ -6,10 +6,14 @@
 An API with its own conventions overrides the methods for paths, credentials, unknown routes and errors.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from functools import lru_cache
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, ClassVar, NamedTuple, TypeAlias
 
+import msgspec
+
+from cluster.pipeline.caller import AccessDenied
 from cluster.pipeline.http_api import HttpApi, HttpRequest
 from cluster.pipeline.operation import UNKNOWN, ClientProtocol, Operation
 from cluster.pipeline.permissions import Permission
@@ -22,6 +26,8 @@ _SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 RouteHandler: TypeAlias = Callable[..., Awaitable[Any]]
 """A handler of one route. By default it takes the `HttpRequest` and the path parameters, and returns a `Response`."""
 Parameters: TypeAlias = Mapping[str, str]
+NameFinder: TypeAlias = Callable[[Request, Parameters], Iterable[str]]
+"""Returns the resources in a request's path and body. It runs before authentication, so its work must be bounded."""
 
 
 class Route(NamedTuple):
@@ -29,10 +35,15 @@ class Route(NamedTuple):
 
     operation: Operation
     handler: RouteHandler
+    find_names: NameFinder | None = None
 
 
 class RestDispatcher(HttpApi[HttpRequest]):
     """A REST API. A GET route also serves HEAD, unless the path has a route for HEAD."""
+
+    serves_head_as_get: ClassVar[bool] = True
+    client_methods: ClassVar[Collection[str] | None] = None
+    """The methods that clients use, or None for all. With users, any other method needs the cluster key."""
 
     def __init__(self, protocol: ClientProtocol, unknown_permission: Permission | None = None) -> None:
         """Creates an API without routes. `unknown_permission` is needed to learn that a path does not exist."""
@@ -51,11 +62,13 @@ class RestDispatcher(HttpApi[HttpRequest]):
         *,
         is_write: bool | None = None,
         protocol: ClientProtocol | None = None,
+        find_names: NameFinder | None = None,
     ) -> Operation:
         """Adds the operation `name` at a route such as `GET /plans/{name}`. Raises ValueError for a conflict.
 
         The default permission is the one that the service declares for the route; without any, the route needs the
-        cluster key. By default, every method but GET, HEAD and OPTIONS is a write.
+        cluster key. By default, every method but GET, HEAD and OPTIONS is a write. `find_names` is called only while
+        the pipeline is active, for resources that the permission does not name.
         """
         method, _, template = route.partition(" ")
         protocol = protocol or self.protocol
@@ -66,7 +79,7 @@ class RestDispatcher(HttpApi[HttpRequest]):
             span_name=route,
             route=template,
         )
-        self._routes.add(method, template, Route(operation, handler))
+        self._routes.add(method, template, Route(operation, handler, find_names))
         self._match_cached.cache_clear()
         return operation
 
@@ -76,15 +89,39 @@ class RestDispatcher(HttpApi[HttpRequest]):
     async def serve(self, request: HttpRequest) -> Response:
         routes, parameters = self.match(self.path_of(request.http))
         method = request.http.method
-        route = routes.get(method) or (routes.get("GET") if method == "HEAD" else None)
+        route = routes.get(method) or (routes.get("GET") if method == "HEAD" and self.serves_head_as_get else None)
         if route is None:
-            await self.admit(request, {})
-            return await self.serve_unknown(request, routes)
-        request.operation = route.operation
-        if self._authenticator is not None and not route.operation.is_public:
+            return await self.serve_unrouted(request, routes)
+        request.operation = operation = route.operation
+        if operation.pipeline.is_active:
+            self.describe(request, route, parameters)
+        if self._authenticator is not None and not operation.is_public:
             await self.authenticate(request)
         request.admit(parameters)
         return await self.invoke(request, route.handler, parameters)
+
+    async def serve_unrouted(self, request: HttpRequest, routes: Mapping[str, Route]) -> Response:
+        """Admits a request without a route, and passes it to `serve_unknown`."""
+        method, methods = request.http.method, self.client_methods
+        if self._authenticator is not None and methods is not None and method not in methods:
+            try:
+                await RestDispatcher.authenticate(self, request)
+                assert request.principal is not None
+                if self._authenticator.access.is_required and not request.principal.holds_cluster_key:
+                    raise request.deny("this HTTP method needs the cluster key")
+            except AccessDenied as error:
+                return HttpApi.render_error(self, request, error) or self.render_internal_error(request)
+        await self.admit(request, {})
+        return await self.serve_unknown(request, routes)
+
+    def describe(self, request: HttpRequest, route: Route, parameters: Parameters) -> None:
+        """Records a request's resources, so that they are also known if its login fails."""
+        request.describe(parameters)
+        if route.find_names is not None:
+            # The handler rejects invalid input, as it does while the pipeline is inactive.
+            with suppress(ValueError, RecursionError, msgspec.DecodeError, HttpError):
+                for name in route.find_names(request.http, parameters):
+                    request.add_resource(name)
 
     def match(self, path: str) -> tuple[Mapping[str, Route], Parameters]:
         """Returns the routes of a percent-encoded path by method, and its parameters. Requests may share both."""
