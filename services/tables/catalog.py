@@ -12,12 +12,13 @@ from hashlib import sha256
 from typing import NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
+from cluster.pipeline import Caller
 from cluster.replica import Command, ReplicaError, ReplicatedState
 from runtime import Clock, Randomness
 from services.tables import errors
-from services.tables.caller import Caller
 from services.tables.errors import CatalogError, require
 from services.tables.files import FileStore, decompress_file
+from services.tables.grants import require_namespace
 from services.tables.location_grants import (
     reject_denied_locations,
     reject_denied_uuid,
@@ -54,7 +55,11 @@ class MetadataFile(NamedTuple):
 
 
 class Catalog:
-    """Loads and changes tables and views. All methods raise CatalogError. Callers check the grant on the namespace."""
+    """Loads and changes tables and views. Callers check the grant on the namespace.
+
+    All methods raise CatalogError, and those with a `caller` also AccessDenied. `request_key` is the digest of the
+    request's idempotency key, or empty.
+    """
 
     def __init__(
         self,
@@ -68,9 +73,13 @@ class Catalog:
         reject_reason: Callable[[], str] = str,
     ) -> None:
         """Creates the catalog. `reject_reason` returns a message while the members' disks are full."""
-        self.files, self.warehouse = files, warehouse
-        self._state, self._clock, self._random = state, clock, random
-        self._purge_delay_s, self._reject_reason = purge_delay_s, reject_reason
+        self.files = files
+        self.warehouse = warehouse
+        self._state = state
+        self._clock = clock
+        self._random = random
+        self._purge_delay_s = purge_delay_s
+        self._reject_reason = reject_reason
         self._cache: LruCache[str, bytes] = LruCache(CACHE_BYTES)
         self._queues: WeakValueDictionary[Identifier, asyncio.Lock] = WeakValueDictionary()
 
@@ -90,13 +99,13 @@ class Catalog:
             raise CatalogError(errors.STATE_UNKNOWN, f"The change may or may not be applied: {error}") from error
 
     async def reject_denied_creation(self, caller: Caller, namespace: Levels) -> None:
-        """Raises CatalogError if `admin` is denied on a namespace, or on one of its ancestors, that does not exist."""
+        """Raises AccessDenied if `admin` is denied on a namespace, or on one of its ancestors, that does not exist."""
         if caller.principal is None:
             return
         existing = (await self.read()).namespaces
         for levels in (namespace[: depth + 1] for depth in range(len(namespace))):
-            if SEPARATOR.join(levels) not in existing and caller.principal.denies("admin", ".".join(levels)):
-                caller.require("admin", levels, " to create it")
+            if SEPARATOR.join(levels) not in existing and caller.denies("admin", ".".join(levels)):
+                require_namespace(caller, "admin", levels, " to create it")
 
     def require_free_space(self) -> None:
         reason = self._reject_reason()
@@ -119,7 +128,9 @@ class Catalog:
         _, content = await self._prepare(caller, identifier, commit, None)
         return content
 
-    async def commit(self, caller: Caller, commits: Mapping[Identifier, Commit]) -> list[MetadataFile]:
+    async def commit(
+        self, caller: Caller, commits: Mapping[Identifier, Commit], request_key: bytes
+    ) -> list[MetadataFile]:
         """Applies all commits atomically, and returns the resulting metadata files in the same order."""
         self.require_free_space()
         async with AsyncExitStack() as stack:
@@ -132,13 +143,15 @@ class Catalog:
                 raise CatalogError(errors.UNAVAILABLE, "Too many commits are waiting for the table") from None
             for _ in range(COMMIT_ATTEMPTS_MAX):
                 try:
-                    return await self._commit_once(caller, commits)
+                    return await self._commit_once(caller, commits, request_key)
                 except CatalogError as error:
                     if error.code != errors.POINTER_MOVED:
                         raise
         raise CatalogError(errors.COMMIT_FAILED, "Cannot commit: other commits keep changing the table")
 
-    async def _commit_once(self, caller: Caller, commits: Mapping[Identifier, Commit]) -> list[MetadataFile]:
+    async def _commit_once(
+        self, caller: Caller, commits: Mapping[Identifier, Commit], request_key: bytes
+    ) -> list[MetadataFile]:
         state, bases = await self.read(), dict[Identifier, Entry]()
         current = {identifier: state.find(identifier) for identifier in commits}
         try:
@@ -147,9 +160,9 @@ class Catalog:
                     state.require_vacant(commit.kind, identifier)
                 else:
                     bases[identifier] = state.entry(commit.kind, identifier)
-            return await self._commit_on(caller, commits, bases)
+            return await self._commit_on(caller, commits, request_key, bases)
         except CatalogError as error:
-            if error.status in (400, 409) and not caller.request_key:
+            if error.status in (400, 409) and not request_key:
                 for identifier, commit in commits.items():
                     await self._check_repetition(identifier, commit, current[identifier])
             raise
@@ -174,7 +187,11 @@ class Catalog:
         require(not is_repeated, message, errors.STATE_UNKNOWN)
 
     async def _commit_on(
-        self, caller: Caller, commits: Mapping[Identifier, Commit], bases: Mapping[Identifier, Entry]
+        self,
+        caller: Caller,
+        commits: Mapping[Identifier, Commit],
+        request_key: bytes,
+        bases: Mapping[Identifier, Entry],
     ) -> list[MetadataFile]:
         swaps, files, size = [], [], 0
         for identifier, commit in commits.items():
@@ -186,7 +203,7 @@ class Catalog:
             require(size <= TRANSACTION_BYTES_MAX, f"A transaction may write at most {TRANSACTION_BYTES_MAX} bytes")
             if len(commits) > 1:
                 await asyncio.sleep(0)
-        await self._write_and_swap(SwapPointers(caller.request_key, swaps), files)
+        await self._write_and_swap(SwapPointers(request_key, swaps), files)
         for base in bases.values():
             self._cache.pop(base.digest)
         for file in files:
@@ -254,7 +271,7 @@ class Catalog:
             reject_protected_locations(caller, self.warehouse, await self.read(), namespace, added)
 
     async def register(
-        self, caller: Caller, kind: Kind, identifier: Identifier, location: str, *, overwrite: bool = False
+        self, caller: Caller, kind: Kind, identifier: Identifier, location: str, request_key: bytes, *, overwrite: bool
     ) -> MetadataFile:
         """Creates a table or view from an existing metadata file, or with `overwrite` replaces its pointer."""
         identifier.validate()
@@ -283,23 +300,23 @@ class Catalog:
         entry = Entry(kind, builder.uuid, directory, location, _digest(content), len(content), shared)
         swap = PointerSwap(identifier, old.metadata_location if old else "", entry)
         try:
-            await self.propose(SwapPointers(caller.request_key, [swap]))
+            await self.propose(SwapPointers(request_key, [swap]))
         except CatalogError as error:
             require(error.code != errors.POINTER_MOVED, error.message, errors.COMMIT_FAILED)
             raise
         return MetadataFile(location, content, entry.digest)
 
-    async def drop(self, caller: Caller, kind: Kind, identifier: Identifier, *, purge: bool = False) -> None:
+    async def drop(self, kind: Kind, identifier: Identifier, request_key: bytes, *, purge: bool = False) -> None:
         """Drops a table or view. With `purge`, its directory is deleted after the purge delay."""
         if not purge:
-            return await self.propose(DropEntry(caller.request_key, kind, identifier))
+            return await self.propose(DropEntry(request_key, kind, identifier))
         entry = (await self.read()).entry(kind, identifier)
         # The catalog does not read manifests, so it cannot tell which files in another directory belong to the table.
         is_exclusive = self.warehouse.holds(entry.location) and is_assigned_directory(entry.location, entry.uuid)
         require(is_exclusive, f"Cannot purge {identifier}, which has a custom location; drop it and delete its files")
         require(await self._allows_deletion(entry), f"Cannot purge {identifier}, whose property gc.enabled is false")
         due_ms = self._now_ms() + int(self._purge_delay_s * 1000)
-        return await self.propose(DropEntry(caller.request_key, kind, identifier, entry.location, due_ms))
+        return await self.propose(DropEntry(request_key, kind, identifier, entry.location, due_ms))
 
     async def _allows_deletion(self, entry: Entry) -> bool:
         """Returns whether the files of a table may be deleted. A table with lost or damaged metadata allows it."""

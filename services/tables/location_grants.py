@@ -6,35 +6,33 @@ another namespace, nor those of a table that the caller may not use.
 
 from bisect import bisect_left
 from collections.abc import Collection, Iterator
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
 
-from services.tables.caller import Caller
-from services.tables.errors import FORBIDDEN, CatalogError
+from cluster.pipeline import Caller
+from services.tables.grants import forbid, require_namespace
 from services.tables.names import SEPARATOR, Identifier, Levels
 from services.tables.state import CatalogState, Entry
 from services.tables.warehouse import Warehouse, assigned_table_names, contains, split_location
-
-if TYPE_CHECKING:
-    from cluster.users.access import Principal
 
 _ACTIONS = ("read", "write")
 
 
 def require_namespace_location(caller: Caller, warehouse: Warehouse, namespace: Levels, location: str) -> None:
-    """Raises CatalogError unless a location is in the namespace's directory, or the caller may use any location."""
+    """Raises AccessDenied unless a location is in the namespace's directory, or the caller may use any location."""
     directory = warehouse.namespace_directory(namespace)
     if not contains(directory, location):
-        caller.require("admin", None, f" to use a location outside {directory}/")
+        require_namespace(caller, "admin", None, f" to use a location outside {directory}/")
 
 
 def reject_protected_locations(
     caller: Caller, warehouse: Warehouse, state: CatalogState, namespace: Levels, locations: Collection[str]
 ) -> None:
-    """Raises CatalogError if a location lies in, or contains, a directory of a table that the caller may not use."""
+    """Raises AccessDenied if a location lies in, or contains, a directory of a table that the caller may not use."""
     principal = caller.principal
     if principal is None or not locations or all(map(principal.allows, _ACTIONS)):
         return
-    by_path, home = {_path(each): each for each in locations}, _path(warehouse.namespace_directory(namespace))
+    by_path = {_path(each): each for each in locations}
+    home = _path(warehouse.namespace_directory(namespace))
     # A table whose directory contains the namespace's must not prevent the creation of all others.
     directories = (each for entry in _protected_entries(caller, state) for each in entry.directories)
     protected = {path for path in map(_path, directories) if not home.startswith(path)}
@@ -42,11 +40,11 @@ def reject_protected_locations(
     for path, location in by_path.items():
         following = ordered[bisect_left(ordered, path, hi=len(protected))]
         if following.startswith(path) or not protected.isdisjoint(_prefixes(path)):
-            _deny(principal, location)
+            _deny(caller, location)
 
 
 def reject_denied_locations(caller: Caller, locations: Collection[str]) -> None:
-    """Raises CatalogError if a denial applies to a location itself, which can hold the files of a dropped table.
+    """Raises AccessDenied if a denial applies to a location itself, which can hold the files of a dropped table.
 
     These are the caller's denials in the object store, and those of the table after which a directory is named.
     """
@@ -61,26 +59,26 @@ def reject_denied_locations(caller: Caller, locations: Collection[str]) -> None:
         names = assigned_table_names(location)
         for action in _ACTIONS:
             if objects is not None and any(objects.denies(action, each) for each in keys):
-                principal.audit_denial(f"use location {location!r}")
-                raise CatalogError(FORBIDDEN, f"User {principal.name} is denied {action} on the objects in {location}")
+                message = f"User {caller.user} is denied {action} on the objects in {location}"
+                raise forbid(caller, f"use location {location!r}", message)
             if names is not None and principal.denies(action, names):
-                _deny(principal, location)
+                _deny(caller, location)
 
 
 def reject_denied_uuid(caller: Caller, state: CatalogState, namespace: Levels, uuid: str, location: str) -> None:
-    """Raises CatalogError if the metadata file at `location` is of a table that the caller is denied to read.
+    """Raises AccessDenied if the metadata file at `location` is of a table that the caller is denied to read.
 
     Only the tables of `namespace` count, because the writers of any namespace can choose the UUIDs of its tables.
     """
-    if (principal := caller.principal) is not None:
+    if caller.principal is not None:
         for name, entry in state.namespace(namespace).entries.items():
-            if entry.uuid.lower() == uuid.lower() and caller.denies("read", Identifier(namespace, name)):
-                _deny(principal, location)
+            if entry.uuid.lower() == uuid.lower() and caller.denies("read", str(Identifier(namespace, name))):
+                _deny(caller, location)
 
 
-def _deny(principal: "Principal", location: str) -> NoReturn:
-    principal.audit_denial(f"use location {location!r}")
-    raise CatalogError(FORBIDDEN, f"Location {location} has files of a table that {principal.name} may not use")
+def _deny(caller: Caller, location: str) -> NoReturn:
+    message = f"Location {location} has files of a table that {caller.user} may not use"
+    raise forbid(caller, f"use location {location!r}", message)
 
 
 def _protected_entries(caller: Caller, state: CatalogState) -> Iterator[Entry]:
@@ -97,7 +95,7 @@ def _protected_entries(caller: Caller, state: CatalogState) -> Iterator[Entry]:
             for action in _ACTIONS
         )
         for table, entry in namespace.entries.items():
-            if is_protected or any(caller.denies(action, Identifier(levels, table)) for action in _ACTIONS):
+            if is_protected or any(caller.denies(action, f"{name}.{table}") for action in _ACTIONS):
                 yield entry
 
 

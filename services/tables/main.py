@@ -9,7 +9,7 @@ from cluster.replica.state import LocalReplicatedState, StateReplica
 from cluster.service import Process
 from cluster.service.replicated import ReplicatedService
 from net.bearer import as_internal
-from net.http import ClientLimits, HttpClient, HttpLimits, HttpServer, parse_url, with_origin_check
+from net.http import ClientLimits, HttpClient, HttpLimits, parse_url, with_origin_check
 from net.security.tls import TlsNet
 from runtime.tasks import TaskScope
 from services.tables.api.admin import TablesApi
@@ -43,7 +43,7 @@ class TablesService(ReplicatedService[TablesConfig]):
     def __init__(self, process: Process, config: TablesConfig) -> None:
         super().__init__(process, config)
         self._port = process.grpc_port(config.tables.listen, [tables_pb2.DESCRIPTOR, mirrors_pb2.DESCRIPTOR])
-        self._metrics = CatalogMetrics(process.metrics)
+        self._metrics = CatalogMetrics(process.metrics, process.pipeline.protocol("iceberg"))
         net = process.runtime.net
         if process.tls is not None:
             net = TlsNet(net, process.tls, certificates_required=False, protocol="http/1.1")
@@ -70,18 +70,8 @@ class TablesService(ReplicatedService[TablesConfig]):
         self._access = process.users.access if process.users is not None else None
         MirrorsApi(self.catalog, self._access, process.runtime.random).register(self._port.server)
         operations = Operations(self.catalog, self._client_defaults(), process.budget)
-        rest = RestApi(self.catalog, operations, self._metrics, clock, process.users)
-        process.ports.append(
-            HttpServer(
-                process.net,
-                clock,
-                section.iceberg_listen,
-                with_origin_check(rest.handle, ()),
-                REST_LIMITS,
-                budget=process.budget,
-                tracer=process.tracer,
-            )
-        )
+        rest = RestApi(process.pipeline, self.catalog, operations)
+        process.http_port(process.net, section.iceberg_listen, rest, REST_LIMITS, handler=with_origin_check(rest, ()))
         self._metrics.namespaces.set_function(lambda: len(self.machine.state.namespaces))
         self._metrics.entries.set_function(self._entry_count)
         self._metrics.purges.set_function(lambda: len(self.machine.state.purges))

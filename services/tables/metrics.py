@@ -1,27 +1,35 @@
 """The metrics of the catalog."""
 
-from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
+import re
+
+from prometheus_client import CollectorRegistry, Gauge
+
+from cluster.pipeline import ClientProtocol, Operation, Result
+from cluster.pipeline.metrics import MetricAlias, status_label
 
 _DURATION_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
+_IRREGULAR_LABELS = {
+    "loadNamespaceMetadata": "load_namespace",
+    "updateProperties": "update_namespace",
+    "updateTable": "commit_table",
+    "replaceView": "commit_view",
+}
+
+
+def _operation_label(operation: Operation, _: Result) -> str:
+    """Returns an operation's name in the `orrery_tables` metrics, which is usually its ID in snake case."""
+    return _IRREGULAR_LABELS.get(operation.name) or re.sub("(?=[A-Z])", "_", operation.name).lower()
 
 
 class CatalogMetrics:
     """The metrics of one catalog process."""
 
-    def __init__(self, registry: CollectorRegistry) -> None:
-        self.requests = Counter(
-            "orrery_tables_requests",
-            "Iceberg REST requests, by operation and HTTP status.",
-            ("operation", "status"),
-            registry=registry,
-        )
-        self.duration = Histogram(
-            "orrery_tables_request_seconds",
-            "Duration of Iceberg REST requests in seconds.",
-            ("operation",),
-            buckets=_DURATION_BUCKETS_S,
-            registry=registry,
-        )
+    def __init__(self, registry: CollectorRegistry, iceberg: ClientProtocol) -> None:
+        labels = {"operation": _operation_label}
+        text = "Iceberg REST requests, by operation and HTTP status."
+        registry.register(MetricAlias(iceberg, "orrery_tables_requests", text, {**labels, "status": status_label}))
+        text = "Duration of Iceberg REST requests in seconds."
+        registry.register(MetricAlias(iceberg, "orrery_tables_request_seconds", text, labels, _DURATION_BUCKETS_S))
         self.namespaces = Gauge("orrery_tables_namespaces", "Number of namespaces.", registry=registry)
         self.entries = Gauge("orrery_tables_entries", "Number of tables and views.", registry=registry)
         self.mirrors = Gauge("orrery_tables_mirrors", "Number of mirrors, by state.", ("state",), registry=registry)

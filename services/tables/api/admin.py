@@ -1,24 +1,21 @@
 """The gRPC and JSON API, `orrery.tables.v1.Tables`."""
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import grpc
 import grpc.aio
 
 from cluster.pb.orrery.tables.v1 import tables_pb2 as pb
+from cluster.pipeline import AccessDenied, Caller
 from net.rpc.servicers import Behavior, add_servicer
 from services.tables.catalog import Catalog
 from services.tables.errors import CatalogError
 from services.tables.names import SEPARATOR
 
-if TYPE_CHECKING:
-    from cluster.users.access import Principal
-
 PAGE_ENTRIES_MAX = 1000
 _STATUS_CODES = {
     400: grpc.StatusCode.INVALID_ARGUMENT,
-    403: grpc.StatusCode.PERMISSION_DENIED,
     404: grpc.StatusCode.NOT_FOUND,
     409: grpc.StatusCode.ABORTED,
 }
@@ -33,9 +30,7 @@ class TablesApi:
     def register(self, server: grpc.aio.Server) -> None:
         add_servicer(server, pb.DESCRIPTOR.services_by_name["Tables"], self, make_behavior)
 
-    async def list_tables(
-        self, request: pb.ListTablesRequest, principal: "Principal | None" = None
-    ) -> pb.ListTablesResponse:
+    async def list_tables(self, request: pb.ListTablesRequest, caller: Caller) -> pb.ListTablesResponse:
         state, limit = await self._catalog.read(), min(request.limit or PAGE_ENTRIES_MAX, PAGE_ENTRIES_MAX)
         rows = sorted(
             (token, key.replace(SEPARATOR, "."), name, entry)
@@ -43,7 +38,7 @@ class TablesApi:
             if request.namespace in ("", key.replace(SEPARATOR, "."))
             for name, entry in namespace.entries.items()
             if (token := f"{key}\x01{name}") >= request.page_token
-            and (principal is None or not principal.denies("read", f"{key.replace(SEPARATOR, '.')}.{name}"))
+            and not caller.denies("read", f"{key.replace(SEPARATOR, '.')}.{name}")
         )
         tables = [
             pb.Table(
@@ -59,7 +54,7 @@ class TablesApi:
         return pb.ListTablesResponse(tables=tables, next_page_token=rows[limit][0] if len(rows) > limit else "")
 
     async def list_metadata_locations(
-        self, _request: pb.ListMetadataLocationsRequest, _principal: "Principal | None"
+        self, _request: pb.ListMetadataLocationsRequest, _caller: Caller
     ) -> pb.ListMetadataLocationsResponse:
         namespaces = (await self._catalog.read()).namespaces.values()
         locations = [entry.metadata_location for namespace in namespaces for entry in namespace.entries.values()]
@@ -67,11 +62,13 @@ class TablesApi:
 
 
 def make_behavior(method: Callable[..., Awaitable[object]]) -> Behavior:
-    """Returns a gRPC behavior that passes the request and the client, and converts CatalogError to a status."""
+    """Returns a gRPC behavior that passes the request and the caller, and converts errors to statuses."""
 
     async def call(request: Any, context: Any) -> object:
         try:
-            return await method(request, context.principal)
+            return await method(request, context.client_request or Caller(context.principal))
+        except AccessDenied as error:
+            return await context.abort(grpc.StatusCode.PERMISSION_DENIED, str(error))
         except CatalogError as error:
             return await context.abort(_STATUS_CODES.get(error.status, grpc.StatusCode.UNAVAILABLE), error.message)
 

@@ -1,4 +1,4 @@
-"""The operations of the Iceberg REST API. Each checks the caller's grants, and raises CatalogError."""
+"""The operations of the Iceberg REST API. Each checks the caller's grants. They raise CatalogError or AccessDenied."""
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
@@ -9,12 +9,13 @@ from urllib.parse import parse_qsl, unquote
 import msgspec
 from msgspec import Meta, Raw
 
+from cluster.pipeline import Caller
 from net.http import Request, Response
 from net.rpc.response_budget import ResponseBudget
 from services.tables import errors
-from services.tables.caller import Caller
 from services.tables.catalog import Catalog, MetadataFile
 from services.tables.errors import CatalogError, require
+from services.tables.grants import require_entry, require_namespace
 from services.tables.metadata.commits import Commit, CreateTable, CreateView, TableCommit, ViewCommit
 from services.tables.metadata.documents import REQUEST_VALUES_MAX, Document, check_limits, decode
 from services.tables.names import SEPARATOR, Identifier, Kind, Levels, validate_namespace
@@ -60,6 +61,8 @@ class Call(NamedTuple):
     caller: Caller
     namespace: Levels
     name: str
+    request_key: bytes = b""
+    """The digest of the idempotency key, or empty."""
     is_replay: bool = False
     """Whether a request with the same idempotency key has succeeded. The operation then only builds its response."""
 
@@ -113,33 +116,37 @@ class Operations:
 
     def __init__(self, catalog: Catalog, client_defaults: Mapping[str, str], budget: ResponseBudget) -> None:
         """Creates the operations. Clients receive `client_defaults` as the defaults of their catalog properties."""
-        self._catalog, self._client_defaults, self._budget = catalog, client_defaults, budget
+        self._catalog = catalog
+        self._client_defaults = client_defaults
+        self._budget = budget
         namespace = "/namespaces/{namespace}"
         self.routes: dict[str, tuple[str, Operation]] = {
-            "GET /config": ("get_config", self._get_config),
-            "GET /namespaces": ("list_namespaces", self._list_namespaces),
-            "POST /namespaces": ("create_namespace", self._create_namespace),
-            f"GET {namespace}": ("load_namespace", self._load_namespace),
-            f"HEAD {namespace}": ("namespace_exists", self._namespace_exists),
-            f"DELETE {namespace}": ("drop_namespace", self._drop_namespace),
-            f"POST {namespace}/properties": ("update_namespace", self._update_namespace),
-            f"POST {namespace}/register": ("register_table", partial(self._register, "table")),
-            f"POST {namespace}/register-view": ("register_view", partial(self._register, "view")),
-            f"POST {namespace}/tables/{{table}}/metrics": ("report_metrics", partial(self._exists, "table")),
-            "POST /transactions/commit": ("commit_transaction", self._commit_transaction),
+            "GET /config": ("getConfig", self._get_config),
+            "GET /namespaces": ("listNamespaces", self._list_namespaces),
+            "POST /namespaces": ("createNamespace", self._create_namespace),
+            f"GET {namespace}": ("loadNamespaceMetadata", self._load_namespace),
+            f"HEAD {namespace}": ("namespaceExists", self._namespace_exists),
+            f"DELETE {namespace}": ("dropNamespace", self._drop_namespace),
+            f"POST {namespace}/properties": ("updateProperties", self._update_namespace),
+            f"POST {namespace}/register": ("registerTable", partial(self._register, "table")),
+            f"POST {namespace}/register-view": ("registerView", partial(self._register, "view")),
+            f"POST {namespace}/tables/{{table}}/metrics": ("reportMetrics", partial(self._exists, "table")),
+            "POST /transactions/commit": ("commitTransaction", self._commit_transaction),
         }
-        """The name and function of each operation, by its method and its path below /v1."""
+        """The OpenAPI operation ID and the function of each operation, by its method and its path below /v1."""
         kinds: tuple[Kind, ...] = ("table", "view")
         for kind in kinds:
             entry = f"{namespace}/{kind}s/{{{kind}}}"
+            title = kind.title()
+            commit_name = "updateTable" if kind == "table" else "replaceView"
             self.routes |= {
-                f"GET {namespace}/{kind}s": (f"list_{kind}s", partial(self._list, kind)),
-                f"POST {namespace}/{kind}s": (f"create_{kind}", partial(self._create, kind)),
-                f"GET {entry}": (f"load_{kind}", partial(self._load, kind)),
-                f"HEAD {entry}": (f"{kind}_exists", partial(self._exists, kind)),
-                f"POST {entry}": (f"commit_{kind}", partial(self._commit, kind)),
-                f"DELETE {entry}": (f"drop_{kind}", partial(self._drop, kind)),
-                f"POST /{kind}s/rename": (f"rename_{kind}", partial(self._rename, kind)),
+                f"GET {namespace}/{kind}s": (f"list{title}s", partial(self._list, kind)),
+                f"POST {namespace}/{kind}s": (f"create{title}", partial(self._create, kind)),
+                f"GET {entry}": (f"load{title}", partial(self._load, kind)),
+                f"HEAD {entry}": (f"{kind}Exists", partial(self._exists, kind)),
+                f"POST {entry}": (commit_name, partial(self._commit, kind)),
+                f"DELETE {entry}": (f"drop{title}", partial(self._drop, kind)),
+                f"POST /{kind}s/rename": (f"rename{title}", partial(self._rename, kind)),
             }
 
     async def _get_config(self, call: Call) -> Response:
@@ -153,10 +160,11 @@ class Operations:
             text = unquote(text)  # pyiceberg encodes this parameter twice.
         parent = tuple(text.split(SEPARATOR)) if text else ()
         # A namespace is listed if the caller may read it or a namespace below it.
-        readable = [levels for key in state.namespaces if call.caller.may_read(levels := tuple(key.split(SEPARATOR)))]
+        namespaces = (tuple(key.split(SEPARATOR)) for key in state.namespaces)
+        readable = [levels for levels in namespaces if call.caller.allows("read", ".".join(levels))]
         names = {each[len(parent)] for each in readable if len(each) > len(parent) and each[: len(parent)] == parent}
         if parent and not names:
-            call.caller.require("read", parent)
+            require_namespace(call.caller, "read", parent)
             state.namespace(parent)
         return _page(call, "namespaces", names, lambda name: (*parent, name))
 
@@ -168,15 +176,15 @@ class Operations:
     async def _create_namespace(self, call: Call) -> Response:
         body = self._namespace_body(call, _CreateNamespace)
         validate_namespace(body.namespace)
-        call.caller.require("admin", body.namespace)
+        require_namespace(call.caller, "admin", body.namespace)
         if not call.is_replay:
             await self._catalog.reject_denied_creation(call.caller, body.namespace)
             self._catalog.require_free_space()
-            await self._catalog.propose(CreateNamespace(call.caller.request_key, body.namespace, body.properties or {}))
+            await self._catalog.propose(CreateNamespace(call.request_key, body.namespace, body.properties or {}))
         return json_response({"namespace": body.namespace, "properties": body.properties or {}})
 
     async def _load_namespace(self, call: Call) -> Response:
-        call.caller.require("read", call.namespace)
+        require_namespace(call.caller, "read", call.namespace)
         properties = (await self._catalog.read()).namespace(call.namespace).properties
         return json_response({"namespace": call.namespace, "properties": properties})
 
@@ -185,38 +193,39 @@ class Operations:
         return NO_CONTENT
 
     async def _drop_namespace(self, call: Call) -> Response:
-        call.caller.require("admin", call.namespace)
+        require_namespace(call.caller, "admin", call.namespace)
         if not call.is_replay:
-            await self._catalog.propose(DropNamespace(call.caller.request_key, call.namespace))
+            await self._catalog.propose(DropNamespace(call.request_key, call.namespace))
         return NO_CONTENT
 
     async def _update_namespace(self, call: Call) -> Response:
-        call.caller.require("admin", call.namespace)
+        require_namespace(call.caller, "admin", call.namespace)
         body, missing = self._namespace_body(call, _UpdateProperties), set[str]()
         updates, removals = body.updates or {}, sorted({*(body.removals or ())})
         both = [name for name in removals if name in updates]
         require(not both, f"Cannot remove and update the same keys: {both}", errors.UNPROCESSABLE)
         if not call.is_replay:
             self._catalog.require_free_space()
-            command = UpdateNamespace(call.caller.request_key, call.namespace, updates, removals)
+            command = UpdateNamespace(call.request_key, call.namespace, updates, removals)
             missing.update(await self._catalog.propose(command))
         removed = [name for name in removals if name not in missing]
         return json_response({"updated": list(updates), "removed": removed, "missing": sorted(missing)})
 
     async def _list(self, kind: Kind, call: Call) -> Response:
-        call.caller.require("read", call.namespace)
+        require_namespace(call.caller, "read", call.namespace)
         entries = (await self._catalog.read()).namespace(call.namespace).entries
         names = (name for name, entry in entries.items() if entry.kind == kind)
-        names = (name for name in names if not call.caller.denies("read", Identifier(call.namespace, name)))
+        namespace = ".".join(call.namespace)
+        names = (name for name in names if not call.caller.denies("read", f"{namespace}.{name}"))
         return _page(call, "identifiers", names, partial(Identifier, call.namespace))
 
     async def _exists(self, kind: Kind, call: Call) -> Response:
-        call.caller.require_entry(call.identifier, "read")
+        require_entry(call.caller, call.identifier, "read")
         (await self._catalog.read()).entry(kind, call.identifier)
         return NO_CONTENT
 
     async def _load(self, kind: Kind, call: Call) -> Response:
-        call.caller.require_entry(call.identifier, "read")
+        require_entry(call.caller, call.identifier, "read")
         if call.request.query:
             require(call.query.get("snapshots", "all").lower() in ("all", "refs"), "snapshots must be all or refs")
         return await self._respond_with_entry(kind, call.identifier, call.request.headers.get("if-none-match"))
@@ -234,17 +243,17 @@ class Operations:
             return _metadata_response(file)
 
     async def _create(self, kind: Kind, call: Call) -> Response:
-        call.caller.require("write", call.namespace)
+        require_namespace(call.caller, "write", call.namespace)
         body = call.body(CreateTable) if kind == "table" else call.body(CreateView)
         identifier = Identifier(call.namespace, body.name)
-        call.caller.require_entry(identifier, "write")
+        require_entry(call.caller, identifier, "write")
         if isinstance(body, CreateTable) and body.stage_create:
             content = await self._catalog.stage(call.caller, identifier, body.as_commit())
             return json_response({"metadata": Raw(content), "config": {}})
         return await self._commit_one(call, identifier, body.as_commit())
 
     async def _commit(self, kind: Kind, call: Call) -> Response:
-        call.caller.require_entry(call.identifier, "write", "read")  # The response contains the table's metadata.
+        require_entry(call.caller, call.identifier, "write", "read")  # The response contains the table's metadata.
         commit = call.body(TableCommit) if kind == "table" else call.body(ViewCommit)
         try:
             return await self._commit_one(call, call.identifier, commit)
@@ -257,9 +266,9 @@ class Operations:
     async def _commit_one(self, call: Call, identifier: Identifier, commit: Commit) -> Response:
         if call.is_replay:
             # The key may have been used for another table, and the table may have changed since its creation.
-            call.caller.require_entry(identifier, "read")
+            require_entry(call.caller, identifier, "read")
             return await self._respond_with_entry(commit.kind, identifier)
-        (file,) = await self._catalog.commit(call.caller, {identifier: commit})
+        (file,) = await self._catalog.commit(call.caller, {identifier: commit}, call.request_key)
         return await self._respond_with_file(file)
 
     async def _commit_transaction(self, call: Call) -> Response:
@@ -268,35 +277,37 @@ class Operations:
         require(len(commits) == len(changes), "Each change of a transaction needs the identifier of a different table")
         for identifier in commits:
             identifier.validate()
-            call.caller.require_entry(identifier, "write", "read")
+            require_entry(call.caller, identifier, "write", "read")
         if not call.is_replay:
-            await self._catalog.commit(call.caller, commits)
+            await self._catalog.commit(call.caller, commits, call.request_key)
         return NO_CONTENT
 
     async def _register(self, kind: Kind, call: Call) -> Response:
-        call.caller.require("write", call.namespace)
+        require_namespace(call.caller, "write", call.namespace)
         body = call.body(_Register)
         identifier, location = Identifier(call.namespace, body.name), body.metadata_location
-        call.caller.require_entry(identifier, "write", "read")
+        require_entry(call.caller, identifier, "write", "read")
         if call.is_replay:
             return await self._respond_with_entry(kind, identifier)
-        file = await self._catalog.register(call.caller, kind, identifier, location, overwrite=body.overwrite)
+        file = await self._catalog.register(
+            call.caller, kind, identifier, location, call.request_key, overwrite=body.overwrite
+        )
         return await self._respond_with_file(file)
 
     async def _rename(self, kind: Kind, call: Call) -> Response:
         body = call.body(_Rename)
         for identifier in (body.source, body.destination):
             identifier.validate()
-            call.caller.require_entry(identifier, "write")
-        call.caller.require_entry(body.source, "read")  # The client may be able to read the destination.
+            require_entry(call.caller, identifier, "write")
+        require_entry(call.caller, body.source, "read")  # The client may be able to read the destination.
         if not call.is_replay:
-            await self._catalog.propose(RenameEntry(call.caller.request_key, kind, body.source, body.destination))
+            await self._catalog.propose(RenameEntry(call.request_key, kind, body.source, body.destination))
         return NO_CONTENT
 
     async def _drop(self, kind: Kind, call: Call) -> Response:
-        call.caller.require_entry(call.identifier, "write")
+        require_entry(call.caller, call.identifier, "write")
         purge = call.query.get("purgeRequested", "false").lower()
         require(purge in ("true", "false"), "purgeRequested must be true or false")
         if not call.is_replay:
-            await self._catalog.drop(call.caller, kind, call.identifier, purge=purge == "true")
+            await self._catalog.drop(kind, call.identifier, call.request_key, purge=purge == "true")
         return NO_CONTENT

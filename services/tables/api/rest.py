@@ -1,25 +1,24 @@
-"""The HTTP handler of the Iceberg REST API: routing, authentication, idempotency keys and error responses."""
+"""The dispatcher of the Iceberg REST API: routes, resource names, idempotency keys and error responses."""
 
-import logging
+from collections.abc import Iterator, Mapping
 from hashlib import sha256
-from typing import TYPE_CHECKING
+from typing import NoReturn, cast
+from urllib.parse import parse_qs
 
 import msgspec
 
-from net.http import PathTemplates, Request, Response
-from runtime import Clock
+from cluster.pipeline import AccessDenied, Caller, DenialReason, Pipeline
+from cluster.pipeline.http_api import HttpRequest
+from cluster.pipeline.permissions import ANY_CLIENT
+from cluster.pipeline.rest import Parameters, RestDispatcher, Route, RouteHandler
+from net.http import Request, Response
 from services.tables import errors
-from services.tables.api.operations import Call, Operation, Operations, json_response
-from services.tables.caller import Caller
+from services.tables.api.operations import TRANSACTION_TABLES_MAX, Call, Operation, Operations, json_response
 from services.tables.catalog import Catalog
 from services.tables.errors import CatalogError, require
-from services.tables.metadata.documents import REQUEST_BYTES_MAX
-from services.tables.metrics import CatalogMetrics
-from services.tables.names import SEPARATOR
+from services.tables.metadata.documents import REQUEST_BYTES_MAX, Document
+from services.tables.names import SEPARATOR, Identifier, Levels
 from services.tables.state import Failure, RecordFailure
-
-if TYPE_CHECKING:
-    from cluster.users.process_users import ProcessUsers
 
 IDEMPOTENCY_KEY_CHARACTERS = 36
 MESSAGE_CHARACTERS_MAX = 2000
@@ -27,79 +26,84 @@ STORED_MESSAGE_CHARACTERS_MAX = 200
 _FINAL_STATUSES = (400, 404, 409, 422)
 """The error statuses that are stored for an idempotency key."""
 
-_log = logging.getLogger(__name__)
+
+class _TableChange(Document):
+    identifier: Identifier | None = None
 
 
-class RestApi:
+class _Names(Document):
+    """The fields of all request bodies that name a namespace, a table or a view."""
+
+    namespace: Levels = ()
+    name: str = ""
+    source: Identifier | None = None
+    destination: Identifier | None = None
+    table_changes: tuple[_TableChange, ...] = ()
+
+
+def _find_names(http: Request, parameters: Parameters) -> Iterator[str]:
+    """Yields the namespaces, and the tables and views as `NAMESPACE.NAME`, that a request is about."""
+    namespace = parameters.get("namespace", "").replace(SEPARATOR, ".")
+    if name := parameters.get("table") or parameters.get("view"):
+        yield f"{namespace}.{name}"
+    elif http.method != "POST" or len(http.body) > REQUEST_BYTES_MAX:
+        yield namespace or parse_qs(http.query).get("parent", [""])[0].replace(SEPARATOR, ".")
+    else:
+        try:
+            body = msgspec.json.decode(http.body, type=_Names)
+        except msgspec.DecodeError:
+            body = _Names()
+        if namespace:
+            yield f"{namespace}.{body.name}" if body.name else namespace
+            return
+        yield ".".join(body.namespace)
+        changed = (each.identifier for each in body.table_changes[:TRANSACTION_TABLES_MAX])
+        yield from (str(each) for each in (body.source, body.destination, *changed) if each is not None)
+
+
+class RestApi(RestDispatcher):
     """Serves the Iceberg REST API."""
 
-    def __init__(
-        self,
-        catalog: Catalog,
-        operations: Operations,
-        metrics: CatalogMetrics,
-        clock: Clock,
-        users: "ProcessUsers | None" = None,
-    ) -> None:
-        self._catalog, self._metrics, self._clock, self._users = catalog, metrics, clock, users
-        self._routes: PathTemplates[tuple[str, Operation]] = PathTemplates()
-        for route, operation in operations.routes.items():
-            method, _, path = route.partition(" ")
-            self._routes.add(method, f"/v1{path}", operation)
+    serves_head_as_get = False
 
-    async def handle(self, request: Request) -> Response:
-        name, started_s = "unknown", self._clock.monotonic_s()
-        try:
-            caller = await self._authenticate(request)
-            # Java clients encode a space in a path as a plus sign, and all clients escape a plus sign.
-            path = request.target.partition("?")[0].replace("+", "%20")
-            methods, parameters = self._routes.match(path) or ({}, {})
-            require(request.method in methods, f"{request.method} {path} is not supported", errors.UNSUPPORTED)
-            name, operation = methods[request.method]
-            require(len(request.body) <= REQUEST_BYTES_MAX, f"A request may have at most {REQUEST_BYTES_MAX} bytes")
-            namespace = tuple(parameters.pop("namespace", "").split(SEPARATOR))
-            call = Call(request, caller, namespace, next(iter(parameters.values()), ""))
-            if request.method in ("POST", "DELETE") and (key := request.headers.get("idempotency-key")):
-                response = await self._run_once(operation, call, key)
-            else:
-                response = await operation(call)
-        except CatalogError as error:
-            response = _error_response(error)
-        except Exception:  # noqa: BLE001 - the client must learn that the outcome is unknown
-            _log.exception("an Iceberg REST request failed", extra={"operation": name})
-            response = _error_response(CatalogError(errors.SERVICE_FAILURE, "Internal error; see the catalog's log"))
-        self._metrics.requests.labels(name, response.status).inc()
-        self._metrics.duration.labels(name).observe(self._clock.monotonic_s() - started_s)
-        return response
+    def __init__(self, pipeline: Pipeline, catalog: Catalog, operations: Operations) -> None:
+        super().__init__(pipeline.protocol("iceberg"), ANY_CLIENT)
+        self._catalog = catalog
+        for route, (name, operation) in operations.routes.items():
+            is_write = False if name == "reportMetrics" else None  # The report is discarded.
+            self.add(route.replace(" ", " /v1"), name, operation, ANY_CLIENT, is_write=is_write, find_names=_find_names)
 
-    async def _authenticate(self, request: Request) -> Caller:
-        if self._users is None:
-            return Caller()
-        from cluster.users.access import LoginFailed  # Imported lazily: most clusters have no users.
-        from cluster.users.logins import LoginThrottled
+    def path_of(self, http: Request) -> str:
+        # Java clients encode a space in a path as a plus sign, and all clients escape a plus sign.
+        return http.target.partition("?")[0].replace("+", "%20")
 
-        try:
-            principal = await self._users.authenticator.authenticate(
-                request.headers.get("authorization", ""), request.client_name, request.peer
-            )
-        except LoginThrottled as error:
-            raise CatalogError(errors.THROTTLED, str(error)) from None
-        except LoginFailed:
-            raise CatalogError(errors.NOT_AUTHORIZED, "Authentication failed") from None
-        is_anonymous, policy = principal is self._users.access.anonymous, principal.policy
-        is_admitted = policy is not None and (policy.granted_actions or not is_anonymous)
-        if not is_admitted:
-            principal.audit_denial(f"{request.method} {request.path}", request.peer)
-        require(is_admitted, "Credentials are required", errors.NOT_AUTHORIZED)
-        return Caller(principal, is_anonymous)
+    async def invoke(self, request: HttpRequest, handler: RouteHandler, parameters: Parameters) -> Response:
+        http, operation = request.http, cast(Operation, handler)
+        if len(http.body) > REQUEST_BYTES_MAX:
+            raise CatalogError(errors.BAD_REQUEST, f"A request may have at most {REQUEST_BYTES_MAX} bytes")
+        namespace = tuple(parameters.get("namespace", "").split(SEPARATOR))
+        call = Call(http, request, namespace, parameters.get("table") or parameters.get("view", ""))
+        if http.method in ("POST", "DELETE") and (key := http.headers.get("idempotency-key")):
+            return await self._run_once(operation, call, key)
+        return await operation(call)
+
+    async def serve_unknown(self, request: HttpRequest, routes: Mapping[str, Route]) -> NoReturn:
+        raise CatalogError(errors.UNSUPPORTED, f"{request.http.method} {self.path_of(request.http)} is not supported")
+
+    def render_error(self, request: HttpRequest, error: Exception) -> Response | None:
+        if not isinstance(error, CatalogError | AccessDenied):
+            return None
+        return _error_response(request, _to_catalog_error(error))
+
+    def render_internal_error(self, request: HttpRequest) -> Response:
+        return _error_response(request, CatalogError(errors.SERVICE_FAILURE, "Internal error; see the catalog's log"))
 
     async def _run_once(self, operation: Operation, call: Call, key: str) -> Response:
         """Runs an operation that has an idempotency key. All requests with that key receive the first outcome."""
         require(len(key) == IDEMPOTENCY_KEY_CHARACTERS, "Idempotency-Key must be a UUID")
-        request, principal = call.request, call.caller.principal
-        scope = (principal.name if principal else "", request.method, request.target, key.lower())
+        scope = (call.caller.user, call.request.method, call.request.target, key.lower())
         request_key = sha256(msgspec.msgpack.encode(scope)).digest()[:16]
-        call = call._replace(caller=call.caller._replace(request_key=request_key))
+        call = call._replace(request_key=request_key)
         try:
             return await operation(call)
         except CatalogError as error:
@@ -111,8 +115,10 @@ class RestApi:
                 raise error if stored == failure else CatalogError(stored.code, stored.message) from None
         try:
             return await operation(call._replace(is_replay=True))
-        except CatalogError as error:
-            message = f"The request succeeded earlier, but its response is unavailable: {error.message}"
+        except (CatalogError, AccessDenied) as error:
+            message = (
+                f"The request succeeded earlier, but its response is unavailable: {_to_catalog_error(error).message}"
+            )
             raise CatalogError(errors.STATE_UNKNOWN, message) from error
 
 
@@ -122,6 +128,17 @@ def _may_change_state(caller: Caller) -> bool:
     return policy is None or bool(policy.granted_actions - {"read"})
 
 
-def _error_response(error: CatalogError) -> Response:
+def _to_catalog_error(error: CatalogError | AccessDenied) -> CatalogError:
+    if isinstance(error, CatalogError):
+        return error
+    if error.reason is DenialReason.MISSING_CREDENTIALS:
+        return CatalogError(errors.NOT_AUTHORIZED, "Credentials are required")
+    if error.reason is DenialReason.INVALID_CREDENTIALS and not error.action:
+        return CatalogError(errors.NOT_AUTHORIZED, "Authentication failed")
+    return CatalogError(errors.THROTTLED if error.reason is DenialReason.THROTTLED else errors.FORBIDDEN, str(error))
+
+
+def _error_response(request: HttpRequest, error: CatalogError) -> Response:
+    request.set_error(error.code, error.message)
     document = {"message": error.message[:MESSAGE_CHARACTERS_MAX], "type": error.code, "code": error.status}
     return json_response({"error": document}, error.status)

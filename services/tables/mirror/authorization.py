@@ -2,29 +2,30 @@
 
 from typing import TYPE_CHECKING
 
+from cluster.pipeline import AccessDenied, Caller, DenialReason
+from services.tables.grants import forbid
 from services.tables.mirror.definition import Mirror, Owner
 
 if TYPE_CHECKING:
     from cluster.users.access import AccessControl, Principal
 
 
-def find_missing_grant(access: "AccessControl", principal: "Principal", mirror: Mirror) -> str:
-    """Returns a description of a grant that a client lacks to run a mirror, or an empty string."""
-    if not principal.authorize("write", mirror.namespace):
-        return f"user {principal.name} needs the write grant on namespace {mirror.namespace}"
-    if denial := find_table_denial(principal, mirror.table):
-        return denial
-    if not access.allows_in_service("broker", principal, "read", mirror.topic, "topic"):
-        return f"user {principal.name} needs the broker's read grant on topic {mirror.topic}"
-    return ""
+def require_mirror_grants(access: "AccessControl", caller: Caller, mirror: Mirror) -> None:
+    """Raises AccessDenied unless a client has the grants to run a mirror."""
+    assert caller.principal is not None
+    if not caller.allows("write", mirror.namespace):
+        message = f"user {caller.user} needs the write grant on namespace {mirror.namespace}"
+        raise forbid(caller, f"write resource {mirror.namespace!r}", message)
+    reject_denied_table(caller, mirror.table)
+    if not access.allows_in_service("broker", caller.principal, "read", mirror.topic, "topic"):  # It audits a denial.
+        message = f"user {caller.user} needs the broker's read grant on topic {mirror.topic}"
+        raise AccessDenied(DenialReason.MISSING_GRANT, caller.user, "read", mirror.topic, message)
 
 
-def find_table_denial(principal: "Principal", table: str) -> str:
-    """Returns a description of a denial of `write` on a mirror's table, or an empty string."""
-    if not principal.denies("write", table):
-        return ""
-    principal.audit_denial(f"write resource {table!r}")
-    return f"user {principal.name} is denied write on {table}"
+def reject_denied_table(caller: Caller, table: str) -> None:
+    """Raises AccessDenied if `write` is denied on a mirror's table."""
+    if caller.denies("write", table):
+        raise forbid(caller, f"write resource {table!r}", f"user {caller.user} is denied write on {table}")
 
 
 def owner_of(principal: "Principal") -> Owner | None:
@@ -44,4 +45,8 @@ def check_owner(access: "AccessControl", mirror: Mirror) -> str:
         principal = access.assume_role(principal if owner.user_id else access.root, owner.role)
     if principal is None:
         return f"user {owner.name}, who started the mirror, was removed or has lost the role"
-    return find_missing_grant(access, principal, mirror)
+    try:
+        require_mirror_grants(access, Caller(principal), mirror)
+    except AccessDenied as error:
+        return str(error)
+    return ""

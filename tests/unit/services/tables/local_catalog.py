@@ -7,6 +7,7 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 
 from cluster.replica import local_state
+from cluster.users.authenticator import Authenticator
 from net.http import Headers, Request
 from net.rpc.response_budget import ResponseBudget
 from runtime.sim import SeededRandomness
@@ -17,6 +18,7 @@ from services.tables.catalog import Catalog
 from services.tables.metrics import CatalogMetrics
 from services.tables.state import CatalogState
 from services.tables.warehouse import Warehouse
+from tests.unit.cluster.pipeline.standalone import new_pipeline
 
 SCHEMA = {"type": "struct", "fields": [{"id": 1, "name": "id", "type": "long", "required": True}]}
 TABLES = "namespaces/db/tables"
@@ -53,20 +55,30 @@ class MemoryFileStore:
 class LocalCatalog:
     """Sends requests directly to the REST handler."""
 
-    def __init__(self, users: Any = None) -> None:
+    def __init__(self) -> None:
         self.state, self.store, clock = local_state(CatalogState()), MemoryFileStore(), FixedClock()
         self.catalog = Catalog(
             self.state, self.store, Warehouse(["warehouse"]), clock, SeededRandomness(random.Random(1))
         )
         self.budget = ResponseBudget()
-        self.api = RestApi(
-            self.catalog, Operations(self.catalog, {}, self.budget), CatalogMetrics(CollectorRegistry()), clock, users
-        )
+        self.users: Any = None
+        self.token = ""
+        """The bearer token of requests that have no Authorization header."""
+        self.start_api()
+
+    def start_api(self, authenticator: Authenticator | None = None) -> None:
+        """Replaces the API, its pipeline and its metrics."""
+        self.metrics = CollectorRegistry()
+        self.pipeline = new_pipeline(self.metrics, clock=FixedClock(), authenticator=authenticator)
+        self.api = RestApi(self.pipeline, self.catalog, Operations(self.catalog, {}, self.budget))
+        CatalogMetrics(self.metrics, self.api.protocol)
 
     async def call(self, method: str, path: str, body: object = b"", **headers: str) -> tuple[int, Any]:
+        if self.token:
+            headers.setdefault("authorization", f"Bearer {self.token}")
         fields = Headers([(name.replace("_", "-"), value) for name, value in headers.items()])
         data = body if isinstance(body, bytes) else json.dumps(body).encode()
-        response = await self.api.handle(Request(method, f"/v1/{path}", fields, data, "1.1"))
+        response = await self.api(Request(method, f"/v1/{path}", fields, data, "1.1"))
         assert isinstance(response.body, bytes)
         return response.status, json.loads(response.body or b"null")
 

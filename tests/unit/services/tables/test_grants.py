@@ -7,12 +7,12 @@ import pytest
 
 from cluster.pb.orrery.tables.v1 import mirrors_pb2
 from cluster.pb.orrery.tables.v1.tables_pb2 import ListTablesRequest
+from cluster.pipeline import AccessDenied, Caller
 from cluster.users.records import Grant
 from runtime.real import SystemRandomness
 from services.tables.api.admin import TablesApi
 from services.tables.api.mirrors import MirrorsApi
 from services.tables.api.operations import Operations
-from services.tables.errors import CatalogError
 from services.tables.mirror.commands import SetMirrorStatus, StartMirror
 from services.tables.mirror.definition import Mirror, MirrorStatus
 from tests.unit.services.tables.local_catalog import SCHEMA, TABLES, LocalCatalog, append, commit
@@ -22,27 +22,29 @@ ALL, IN_DB = Grant("*", ("*",)), Grant("tables", ("read", "write")).for_name(b"d
 SECRET, OTHER = {"namespace": ["db"], "name": "secret"}, {"namespace": ["db"], "name": "other"}
 REGISTRATION = {"name": "secret", "metadata-location": "s3://warehouse/db.db/file"}
 ENTRY_OPERATIONS = {
-    "create_table": ("write", {"name": "secret", "schema": SCHEMA}),
-    "create_view": ("write", {"name": "secret", "schema": SCHEMA, "view-version": VERSION}),
-    "commit_transaction": ("read write", {"table-changes": [commit() | {"identifier": SECRET}]}),
-    "report_metrics": ("read", {}),
+    "createTable": ("write", {"name": "secret", "schema": SCHEMA}),
+    "createView": ("write", {"name": "secret", "schema": SCHEMA, "view-version": VERSION}),
+    "commitTransaction": ("read write", {"table-changes": [commit() | {"identifier": SECRET}]}),
+    "updateTable": ("read write", commit()),
+    "replaceView": ("read write", commit()),
+    "tableExists": ("read", b""),
+    "viewExists": ("read", b""),
+    "reportMetrics": ("read", {}),
     **{
         name.format(kind): value
-        for kind in ("table", "view")
+        for kind in ("Table", "View")
         for name, value in {
-            "load_{}": ("read", b""),
-            "{}_exists": ("read", b""),
-            "commit_{}": ("read write", commit()),
-            "drop_{}": ("write", b""),
-            "register_{}": ("read write", REGISTRATION),
-            "rename_{}": ("read write", {"source": SECRET, "destination": OTHER}),
+            "load{}": ("read", b""),
+            "drop{}": ("write", b""),
+            "register{}": ("read write", REGISTRATION),
+            "rename{}": ("read write", {"source": SECRET, "destination": OTHER}),
         }.items()
     },
 }
 """The actions that each operation needs on `db.secret`, and its request."""
 OTHER_OPERATIONS = {
-    "get_config", "list_namespaces", "create_namespace", "load_namespace", "namespace_exists", "drop_namespace",
-    "update_namespace", "list_tables", "list_views",
+    "getConfig", "listNamespaces", "createNamespace", "loadNamespaceMetadata", "namespaceExists", "dropNamespace",
+    "updateProperties", "listTables", "listViews",
 }  # fmt: skip
 
 
@@ -50,9 +52,9 @@ def denial(name, *actions):
     return Grant("tables", actions or ("*",), deny=True).for_name(name.encode())
 
 
-def principal_of(rest):
-    users = rest.api._users
-    return users.access.principal(users.directory.users["ann"])
+def caller_of(rest):
+    users = rest.users
+    return Caller(users.access.principal(users.directory.users["ann"]))
 
 
 async def test_every_operation_on_a_table_or_view_applies_its_denials():
@@ -72,7 +74,7 @@ async def test_the_administration_api_omits_a_denied_table():
     for name in "a", "secret":
         await rest.create(name)
     log_in(rest, IN_DB, denial("db.secret"))
-    page = await TablesApi(rest.catalog).list_tables(ListTablesRequest(namespace="db", limit=1), principal_of(rest))
+    page = await TablesApi(rest.catalog).list_tables(ListTablesRequest(namespace="db", limit=1), caller_of(rest))
     assert ([each.name for each in page.tables], page.next_page_token) == (["a"], "")
 
 
@@ -188,9 +190,9 @@ async def test_a_denied_namespace_is_not_created_implicitly():
     log_in(rest, ALL, denial("hr", "admin"), denial("db", "admin"))
     assert (await rest.call("POST", "namespaces", {"namespace": ["hr", "inner"]}))[0] == 403
     await rest.ok("POST", "namespaces", {"namespace": ["db", "inner"]})
-    api = MirrorsApi(rest.catalog, rest.api._users.access, SystemRandomness())
-    with pytest.raises(CatalogError, match="admin grant on namespace hr"):
-        await api.start_mirror(mirrors_pb2.Mirror(topic="orders", table="hr.orders"), principal_of(rest))
+    api = MirrorsApi(rest.catalog, rest.users.access, SystemRandomness())
+    with pytest.raises(AccessDenied, match="admin grant on namespace hr"):
+        await api.start_mirror(mirrors_pb2.Mirror(topic="orders", table="hr.orders"), caller_of(rest))
 
 
 async def test_a_maintenance_error_does_not_name_the_files_of_other_tables():
@@ -200,7 +202,7 @@ async def test_a_maintenance_error_does_not_name_the_files_of_other_tables():
     await rest.catalog.propose(SetMirrorStatus("db.orders", "", status))
     for grant, is_shown in (ALL, True), (IN_DB, False):
         log_in(rest, grant)
-        api = MirrorsApi(rest.catalog, rest.api._users.access, SystemRandomness())
-        (mirror,) = (await api.list_mirrors(mirrors_pb2.ListMirrorsRequest(), principal_of(rest))).mirrors
+        api = MirrorsApi(rest.catalog, rest.users.access, SystemRandomness())
+        (mirror,) = (await api.list_mirrors(mirrors_pb2.ListMirrorsRequest(), caller_of(rest))).mirrors
         assert mirror.maintenance_error
         assert ("secret" in mirror.maintenance_error) == is_shown

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from cluster.pb.orrery.tables.v1 import mirrors_pb2 as pb
+from cluster.pipeline import AccessDenied, Caller
 from cluster.replica.state import local_state
 from cluster.users.records import Grant
 from orrery.errors import OperatorError
@@ -57,7 +58,7 @@ class Service:
 
     def login(self, *grants):
         self.users.set_user("ann", *grants)
-        return self.users.access.principal(self.users.directory.users["ann"])
+        return Caller(self.users.access.principal(self.users.directory.users["ann"]))
 
     async def wait_for_status(self, condition) -> MirrorStatus:
         while not condition(status := self.state.mirrors["topics.orders"][1]):
@@ -118,30 +119,31 @@ def workers(monkeypatch):
     ],
 )
 async def test_a_mirror_needs_a_valid_definition_and_both_grants(service, fields, status):
-    with pytest.raises(CatalogError) as caught:
+    with pytest.raises(AccessDenied if status == 403 else CatalogError) as caught:
         await service.api.start_mirror(
             pb.Mirror(**{"topic": "orders"} | fields), service.login(WRITE_TABLES, READ_ORDERS)
         )
-    assert (caught.value.status, service.state.mirrors) == (status, {})
+    error = caught.value
+    assert (error.http_status if status == 403 else error.status, service.state.mirrors) == (status, {})
 
 
 async def test_a_mirror_cannot_write_to_a_denied_table(service):
     denial = Grant("tables", ("write",), deny=True).for_name(b"topics.orders")
-    with pytest.raises(CatalogError, match="is denied write"):
+    with pytest.raises(AccessDenied, match="is denied write"):
         await service.api.start_mirror(pb.Mirror(topic="orders"), service.login(WRITE_TABLES, READ_ORDERS, denial))
 
 
 async def test_the_mirror_of_a_denied_table_is_neither_listed_nor_stopped(service):
-    await service.api.start_mirror(pb.Mirror(topic="orders"), service.users.access.root)
+    await service.api.start_mirror(pb.Mirror(topic="orders"), Caller(service.users.access.root))
     ann = service.login(WRITE_TABLES, Grant("tables", ("read", "write"), deny=True).for_name(b"topics.orders"))
     assert not (await service.api.list_mirrors(pb.ListMirrorsRequest(), ann)).mirrors
-    with pytest.raises(CatalogError, match="is denied write"):
+    with pytest.raises(AccessDenied, match="is denied write"):
         await service.api.stop_mirror(pb.StopMirrorRequest(table="topics.orders"), ann)
     assert "topics.orders" in service.state.mirrors
 
 
 async def test_a_table_has_one_mirror_and_ignores_reports_of_an_earlier_one(service):
-    root = service.users.access.root
+    root = Caller(service.users.access.root)
     await service.api.start_mirror(pb.Mirror(topic="orders"), root)
     earlier = service.state.mirrors["topics.orders"][0]
     await service.api.start_mirror(pb.Mirror(topic="orders"), root)
@@ -173,7 +175,7 @@ async def test_a_worker_is_replaced_and_runs_only_on_the_leader_for_an_authorize
 )
 async def test_an_action_is_skipped_after_exceeding_the_memory_limit(service, workers, tmp_path, action, first_mirrors):
     for topic in ("other", "orders"):
-        await service.api.start_mirror(pb.Mirror(topic=topic), service.users.access.root)
+        await service.api.start_mirror(pb.Mirror(topic=topic), Caller(service.users.access.root))
     async with service.supervising(f"LOG, ACTION = {str(tmp_path / 'log')!r}, {action!r}{GREEDY_WORKER}"):
         await service.wait_for_status(lambda status: status.state == "running")
     for process in workers.values():

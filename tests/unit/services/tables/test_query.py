@@ -17,6 +17,7 @@ from pyiceberg.transforms import VoidTransform
 from pyiceberg.types import DecimalType, LongType, NestedField, StringType
 
 from cluster.pb.orrery.tables.v1.tables_pb2 import ListTablesRequest
+from cluster.pipeline import Caller
 from services.tables.api.admin import TablesApi
 from services.tables.operations import table_commands
 from services.tables.operations.views import _find_metadata_location
@@ -160,7 +161,7 @@ async def test_the_console_finds_a_table_with_dots_in_its_names():
 
     async def request(target):
         token = dict(parse_qsl(target.partition("?")[2]))["page_token"]
-        page = await TablesApi(rest.catalog).list_tables(ListTablesRequest(page_token=token, limit=1))
+        page = await TablesApi(rest.catalog).list_tables(ListTablesRequest(page_token=token, limit=1), Caller())
         return {"tables": [MessageToDict(each, preserving_proto_field_name=True) for each in page.tables]}
 
     found = [await _find_metadata_location(SimpleNamespace(request=request), name) for name in ("a.b.c.d", "a.b.c")]

@@ -7,14 +7,15 @@ import json
 import random
 import subprocess
 import sys
-from types import SimpleNamespace
 
 import msgspec
 import pytest
 
 from cluster.pb.orrery.tables.v1 import mirrors_pb2
 from cluster.pb.orrery.tables.v1.tables_pb2 import DESCRIPTOR, ListTablesRequest
+from cluster.pipeline import Caller
 from cluster.replica import NoLeader, ProposalTimeout
+from cluster.users.authenticator import Authenticator
 from cluster.users.records import Grant
 from orrery.backup.create import _stateful_services
 from runtime.real import SystemClock
@@ -147,8 +148,10 @@ async def test_listings_are_paged(rest):
     assert last["next-page-token"] is None
     assert len((await rest.ok("GET", f"{TABLES}?pageSize=3"))["identifiers"]) == 4
     admin = TablesApi(rest.catalog)
-    token = (await admin.list_tables(ListTablesRequest(limit=3))).next_page_token
-    assert [each.name for each in (await admin.list_tables(ListTablesRequest(page_token=token))).tables] == ["ä"]
+    token = (await admin.list_tables(ListTablesRequest(limit=3), Caller())).next_page_token
+    assert [each.name for each in (await admin.list_tables(ListTablesRequest(page_token=token), Caller())).tables] == [
+        "ä"
+    ]
 
 
 @pytest.mark.parametrize(
@@ -309,12 +312,9 @@ async def test_metadata_that_clients_cannot_use_is_rejected(rest):
 def log_in(rest, *grants):
     users = LocalUsers("tables", SystemClock())
     users.set_user("ann", *grants)
-
-    async def authenticate_request(request):
-        return users.access.principal(users.directory.users["ann"])
-
-    users.guard = SimpleNamespace(authenticate_request=authenticate_request)
-    rest.api._users = users
+    rest.users = users
+    rest.token = users.commit(lambda change: change.add_token("ann"))[1]
+    rest.start_api(Authenticator(users.access, users.logins))
 
 
 async def test_a_denial_can_name_a_table(rest):
