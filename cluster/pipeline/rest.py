@@ -51,7 +51,7 @@ class RestDispatcher(HttpApi[HttpRequest]):
         self.unknown = protocol.operation(UNKNOWN, unknown_permission, is_write=False)
         self._authenticator = protocol.pipeline.authenticator
         self._routes: PathTemplates[Route] = PathTemplates()
-        self._match_cached = lru_cache(CACHED_PATHS_MAX)(self._routes.match)
+        self._match_cached = lru_cache(CACHED_PATHS_MAX)(self.match_uncached)
 
     def add(
         self,
@@ -125,8 +125,11 @@ class RestDispatcher(HttpApi[HttpRequest]):
 
     def match(self, path: str) -> tuple[Mapping[str, Route], Parameters]:
         """Returns the routes of a percent-encoded path by method, and its parameters. Requests may share both."""
-        match = self._match_cached if len(path) <= CACHED_PATH_CHARACTERS_MAX else self._routes.match
-        return match(path) or ({}, {})
+        return self._match_cached(path) if len(path) <= CACHED_PATH_CHARACTERS_MAX else self.match_uncached(path)
+
+    def match_uncached(self, path: str) -> tuple[Mapping[str, Route], Parameters]:
+        """Computes the result of `match`, which must depend only on the path."""
+        return self._routes.match(path) or ({}, {})
 
     async def admit(self, request: HttpRequest, parameters: Parameters) -> None:
         """Authenticates and admits a request for its current operation. Raises AccessDenied."""

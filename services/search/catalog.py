@@ -9,11 +9,12 @@ from msgspec import Meta, Raw, Struct
 from msgspec.msgpack import Decoder, encode
 from msgspec.structs import replace
 
+from cluster.pipeline import Caller
 from cluster.replica import Command, CommandRefused, Query, Steps
 from runtime.decode_errors import DECODE_ERRORS
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.options import glob_matches
-from services.search.permissions import Caller
+from services.search.permissions import reject_denied_alias
 from services.search.records import shard_key
 
 EXPRESSION_PARTS_MAX = 1000
@@ -138,7 +139,8 @@ class Catalog(Struct):
     def resolve(self, expression: str, caller: Caller, action: str, expansion: Expansion) -> list[Target]:
         """Returns the indexes of a comma-separated list of names, aliases, patterns and `-` exclusions.
 
-        A pattern matches only indexes on which the caller may perform the action. Raises SearchError.
+        A pattern matches only indexes on which the caller may perform the action. Raises SearchError and
+        AccessDenied.
         """
         if expression in self.indexes:
             caller.require(action, expression)
@@ -171,7 +173,7 @@ class Catalog(Struct):
                     if literal in name and comparisons.matches(part, name)
                 ]
             else:
-                caller.reject_denied_alias(action, part)
+                reject_denied_alias(caller, action, part)
                 targets = self.named(part)
                 for name in [target.entry.name for target in targets] or [part]:
                     caller.require(action, name)
@@ -223,8 +225,11 @@ class Catalog(Struct):
         return [pattern] if pattern in selected else []
 
     def single(self, name: str, caller: Caller, action: str) -> Index | None:
-        """Returns the open index for a document operation, or None if the name is unknown. Raises SearchError."""
-        caller.reject_denied_alias(action, name)
+        """Returns the open index for a document operation, or None if the name is unknown.
+
+        Raises SearchError and AccessDenied.
+        """
+        reject_denied_alias(caller, action, name)
         indexes = [target.entry for target in self.named(name)]
         if action == "write" and indexes and name not in self.indexes:
             flags = [(each, each.aliases[name].get("is_write_index", len(indexes) == 1)) for each in indexes]

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from cluster.pipeline import Caller
 from cluster.replica import NoLeader, ReplicaError
 from cluster.replica.state import ReplicatedState
 from runtime import Runtime
@@ -17,7 +18,6 @@ from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import merge_settings
 from services.search.options import Options, as_list, glob_matches
-from services.search.permissions import Caller
 from services.search.query.request import compile_search
 from services.search.work_budget import WorkBudget
 

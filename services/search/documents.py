@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from cluster.pipeline import AccessDenied, Caller
 from cluster.replica import ReplicaError
 from cluster.replica.batching import split_batches
 from cluster.replica.shards import FixedShards
@@ -24,7 +25,7 @@ from services.search.errors import QUERY_SHARD, SearchError
 from services.search.feeder import Feeder
 from services.search.mapping.documents import UnmappedFields, validate_document
 from services.search.mapping.mapping import Mapping, requires_routing
-from services.search.permissions import Caller
+from services.search.permissions import reject_denied_alias, to_security_exception
 from services.search.records import Change, Outcome, Records, Write, WriteDocuments, group_of
 from services.search.result_size import ResultSize
 from services.search.work_budget import WorkBudget
@@ -37,7 +38,7 @@ MERGED_BYTES_MAX = 16 << 20
 RETURNED_BYTES_MAX = 100 << 20
 """The maximum size of the updated documents that one request keeps for the option `_source`."""
 INLINE_VALIDATION_BYTES_MAX = 16 << 10
-FAILURES = (SearchError, ReplicaError, IndexBusy, QueryFailed)
+FAILURES = (SearchError, AccessDenied, ReplicaError, IndexBusy, QueryFailed)
 """The exceptions that `to_search_error` converts."""
 CONFLICT = "version_conflict_engine_exception"
 UNAVAILABLE = "unavailable_shards_exception"
@@ -51,6 +52,8 @@ def to_search_error(error: Exception, *, is_write: bool = False) -> SearchError:
     """Returns the client's error. A write gets 429 if it was certainly not applied, and 503 if that is unknown."""
     if isinstance(error, SearchError):
         return error
+    if isinstance(error, AccessDenied):
+        return to_security_exception(error)
     if isinstance(error, QueryFailed):
         return SearchError(QUERY_SHARD, str(error))
     if isinstance(error, ReplicaError) and not (is_write and error.definite):
@@ -144,10 +147,10 @@ def _restrict_to_writing(operation: Operation, caller: Caller, name: str) -> Non
     operation.update = dataclasses.replace(operation.update, detect_noop=False)
     if operation.update.returned is not False:
         try:
-            caller.reject_denied_alias("read", name)
+            reject_denied_alias(caller, "read", name)
             caller.require("read", operation.index)
-        except SearchError as error:
-            operation.error = error
+        except AccessDenied as denial:
+            operation.error = to_security_exception(denial)
 
 
 def _routing_missing(index: Index, document_id: str) -> SearchError:

@@ -8,7 +8,6 @@ from cluster.pb.orrery.search.v1 import search_pb2
 from cluster.service import Process
 from cluster.service.sharded import ShardedService
 from net.http import HttpLimits
-from net.http.server import with_local_host_check
 from runtime import Disk
 from runtime.real import RealDisk
 from runtime.tasks import TaskScope
@@ -24,7 +23,7 @@ from services.search.documents import DocumentStore
 from services.search.engine.interface import SearchIndexes
 from services.search.engine.real.index import TantivyIndexes
 from services.search.feeder import Feeder
-from services.search.metrics import SearchMetrics
+from services.search.metrics import SearchMetrics, register_request_metrics
 from services.search.permissions import PERMISSIONS
 from services.search.records import GROUPS, Records, group_of
 from services.search.searches import Searches
@@ -70,9 +69,11 @@ class SearchService(ShardedService[SearchConfig]):
         super().__init__(process, config, ENGINE_BUDGET)
         self._indexes = create_indexes(process.disk)
         self._metrics = SearchMetrics(process.metrics)
-        self.rest = RestApi(process, self._metrics)
-        http = with_local_host_check(self.rest, config.search.listen), HTTP_LIMITS
-        self._port = process.grpc_port(config.search.listen, [search_pb2.DESCRIPTOR], http=http)
+        self.rest = RestApi(process.pipeline)
+        register_request_metrics(process.metrics, self.rest.protocol, self.rest.operation_label)
+        self._port = process.grpc_port(
+            config.search.listen, [search_pb2.DESCRIPTOR], rest=(self.rest, HTTP_LIMITS), checks_host=True
+        )
         self.feeder: Feeder | None = None
 
     async def open(self) -> None:

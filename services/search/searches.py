@@ -16,6 +16,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from cluster.pipeline import AccessDenied, Caller
 from cluster.service.members import ClusterIdentity
 from runtime import Runtime
 from services.search.aggregations.reduction import prefer_mapped
@@ -28,7 +29,7 @@ from services.search.execution.search import ShardSearch, advance_scroll, merge_
 from services.search.feeder import Feeder
 from services.search.mapping.mapping import Mapping
 from services.search.metrics import SearchMetrics
-from services.search.permissions import Caller
+from services.search.permissions import require_scroll
 from services.search.plan import Plan, ShardResult
 from services.search.query.request import compile_search
 from services.search.read_rounds import ReadRound, ReadRounds
@@ -396,8 +397,8 @@ class Searches:
         if response.error is not None:
             raise SearchError(*response.error)
         try:
-            caller.require_scroll(response.indexes, response.aliases)
-        except SearchError:
+            require_scroll(caller, response.indexes, response.aliases)
+        except AccessDenied:
             # The scroll has advanced, so a later request would omit this page.
             await self.scroll(ScrollRequest(request.id, request.user, clear=True), caller)
             raise

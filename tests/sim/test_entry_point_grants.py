@@ -40,11 +40,11 @@ async def create_index(session: Session) -> None:
 
 @pytest.mark.parametrize("name", ["pay-1", "current"])
 def test_every_search_route_applies_a_denial(name: str) -> None:
-    routes, add = [], RestApi.add
+    routes, add = [], RestApi.add_operation
 
-    def record(api: RestApi, methods: str, templates: str, *arguments: object) -> None:
+    def record(api: RestApi, operation: str, methods: str, templates: str, *arguments: object, **options: bool) -> None:
         routes.extend((method, template) for method in methods.split() for template in templates.split())
-        add(api, methods, templates, *arguments)
+        add(api, operation, methods, templates, *arguments, **options)
 
     async def script(session: Session) -> None:
         await create_index(session)
@@ -59,7 +59,7 @@ def test_every_search_route_applies_a_denial(name: str) -> None:
                 assert "security_exception" in text, (method, path, text)
             assert name not in text or endpoint in ("_mget", "_bulk"), (method, path, text)
 
-    with patch.object(RestApi, "add", record):
+    with patch.object(RestApi, "add_operation", record):
         simulate("search", script)
 
 

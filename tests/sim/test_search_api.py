@@ -6,10 +6,10 @@ import random
 from unittest.mock import patch
 from urllib.parse import quote
 
+from cluster.pipeline import ClientRequest
 from services.search import feeder
-from services.search.api import rest, searches
+from services.search.api import searches
 from services.search.engine.simulated import SimulatedIndexes
-from services.search.permissions import Caller
 from tests.sim.test_search_requests import run_client, run_with_disk
 
 EVERYTHING = {"query": {"match_all": {}}}
@@ -209,11 +209,15 @@ def test_an_aggregation_has_the_type_of_the_index_that_maps_its_field():
 
 
 def test_a_scroll_requires_the_permission_for_every_page():
+    def deny_books(request, action, index):
+        if index == "books":
+            raise request.deny("denied", action, index)
+
     async def steps(call):
         await succeed(call, "POST", "/books/_bulk?refresh", *[{"index": {}}, {}] * 3)
         path = "/_search/scroll/" + (await succeed(call, "GET", "/books/_search?scroll=1d&size=1"))["_scroll_id"]
         assert (await call("GET", path))[0] == 200
-        with patch.object(rest, "UNRESTRICTED", Caller(authorize=lambda action, index: index != "books")):
+        with patch.object(ClientRequest, "require", deny_books):
             assert (await call("GET", path))[0] == 403
 
     run_client(steps)

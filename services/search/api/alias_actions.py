@@ -13,6 +13,7 @@ from services.search.catalog import Catalog, Expansion, Index
 from services.search.catalog_store import ALIASES_MAX, CatalogStore, alias_definition, validate_name
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.options import Options, glob_matches
+from services.search.permissions import reject_denied_alias
 
 WORK_MAX = 1_000_000
 """The maximum work of one request. Comparing a short pattern with a name is one unit, or about a microsecond."""
@@ -54,15 +55,18 @@ class AliasActions:
     """Applies the actions of a request. They select indexes and aliases in the catalog as it was before the first."""
 
     def __init__(self, call: Call, store: CatalogStore, catalog: Catalog) -> None:
-        self._caller, self._store, self._catalog = call.caller, store, catalog
+        self._caller = call.caller
+        self._store = store
+        self._catalog = catalog
         self._before = replace(catalog, indexes=dict(catalog.indexes))
         self._removable: dict[str, Index] = {}
         """The earlier entry of an index, with only the aliases that the client may remove."""
         self._work = 0
-        self._budget, self._yielder = store.budget(), CooperativeYielder()
+        self._budget = store.budget()
+        self._yielder = CooperativeYielder()
 
     async def apply(self, actions: list[Any]) -> None:
-        """Changes the catalog. Raises SearchError."""
+        """Changes the catalog. Raises SearchError and AccessDenied."""
         if not sum([await self._apply_action(each) for each in actions]):
             raise _aliases_not_found("none of the aliases to remove exists")
 
@@ -80,7 +84,7 @@ class AliasActions:
             options.finish()
             for name in names:
                 if not (_is_pattern(name) or name.startswith("-")):
-                    self._caller.reject_denied_alias("admin", name)
+                    reject_denied_alias(self._caller, "admin", name)
         pattern_work = _pattern_work(names)
         for index in await self._resolve(expression):
             await self._add_work(_NAME_WORK * len(names) + pattern_work * len(index.aliases))

@@ -6,11 +6,12 @@ from typing import Annotated, Any
 
 import msgspec
 
+from cluster.pipeline import AccessDenied
 from runtime.pacing import SLICE_US, CooperativeYielder
 from services.search.api.rest import Call, RestApi, decode_object
 from services.search.catalog import Catalog, index_not_found
 from services.search.catalog_store import CatalogStore
-from services.search.documents import DocumentStore, Operation, Update
+from services.search.documents import DocumentStore, Operation, Update, to_search_error
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.execution.hits import HITS_BYTES_MAX
 from services.search.execution.source_filter import SourceFilter
@@ -168,16 +169,18 @@ class DocumentApi:
         self._filter_thread = asyncio.Lock()
         self._yielder = CooperativeYielder()
         write = "routing refresh if_seq_no if_primary_term version version_type"
-        rest.add("POST", "/{index}/_doc", self.index, f"{write} op_type")
-        rest.add("PUT POST", "/{index}/_doc/{name}", self.index, f"{write} op_type")
-        rest.add("PUT POST", "/{index}/_create/{name}", self.create, f"{write} op_type")
-        rest.add("POST", "/{index}/_update/{name}", self.update, f"{write} {SOURCE_PARAMETERS} retry_on_conflict")
-        rest.add("DELETE", "/{index}/_doc/{name}", self.delete, write)
+        rest.add_operation("index", "POST", "/{index}/_doc", self.index, f"{write} op_type")
+        rest.add_operation("index", "PUT POST", "/{index}/_doc/{name}", self.index, f"{write} op_type")
+        rest.add_operation("create", "PUT POST", "/{index}/_create/{name}", self.create, f"{write} op_type")
+        rest.add_operation(
+            "update", "POST", "/{index}/_update/{name}", self.update, f"{write} {SOURCE_PARAMETERS} retry_on_conflict"
+        )
+        rest.add_operation("delete", "DELETE", "/{index}/_doc/{name}", self.delete, write)
         read = f"{SOURCE_PARAMETERS} refresh stored_fields"
-        rest.add("GET", "/{index}/_doc/{name}", self.get, read)
-        rest.add("GET", "/{index}/_source/{name}", self.get_source, read)
-        rest.add("GET POST", "/_mget /{index}/_mget", self.mget, read)
-        rest.add("PUT POST", "/_bulk /{index}/_bulk", self.bulk, f"{SOURCE_PARAMETERS} refresh")
+        rest.add_operation("get", "GET", "/{index}/_doc/{name}", self.get, read)
+        rest.add_operation("get_source", "GET", "/{index}/_source/{name}", self.get_source, read)
+        rest.add_operation("mget", "GET POST", "/_mget /{index}/_mget", self.mget, read)
+        rest.add_operation("bulk", "PUT POST", "/_bulk /{index}/_bulk", self.bulk, f"{SOURCE_PARAMETERS} refresh")
 
     async def index(self, call: Call, index: str, name: str = "") -> Any:
         action = call.options.choice("op_type", ("index", "create"), "index")
@@ -235,7 +238,8 @@ class DocumentApi:
         await self._store.execute(operations, call.caller, refresh=call.flag("refresh"))
         selection = _Selection()
         items = [{each.action: await self._result_with_source(each, selection)} for each in operations]
-        return {"took": call.elapsed_ms(), "errors": any(each.error for each in operations), "items": items}
+        call.failure = next((each.error.cause() for each in operations if each.error), None)
+        return {"took": call.elapsed_ms(), "errors": call.failure is not None, "items": items}
 
     async def _result_with_source(self, operation: Operation, selection: _Selection) -> dict[str, Any]:
         item = _result(operation)
@@ -283,7 +287,9 @@ class DocumentApi:
             selection.option = each.get("_source", default)
             try:
                 found = await self._read(call, catalog, address, selection, current)
-            except SearchError as error:
+            except (SearchError, AccessDenied) as failure:
+                error = to_search_error(failure)
+                call.failure = call.failure or error.cause()
                 found = {"_index": address[0], "_id": address[1], "error": error.body()["error"]}
             documents.append(encoded := msgspec.Raw(msgspec.json.encode(found)))
             await self._yielder.record_work(READ_US + len(encoded) // 500)

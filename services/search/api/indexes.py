@@ -52,29 +52,34 @@ class IndexApi:
         self._feeder = feeder
         self._health = health
         alias = "/{index}/_alias/{name} /{index}/_aliases/{name}"
-        for methods, templates, operation in (
-            ("GET", "/", self.info),
-            ("GET", "/_cluster/health /_cluster/health/{index}", self.health),
-            ("GET", "/_cluster/state/metadata /_cluster/state/metadata/{index}", self.metadata),
-            ("GET", "/_stats /_stats/{name} /{index}/_stats /{index}/_stats/{name}", self.stats),
-            ("PUT", "/{index}", self.create_index),
-            ("GET", "/{index}", self.get_index),
-            ("GET POST", "/_refresh /{index}/_refresh", self.refresh),
-            ("GET POST", "/_analyze /{index}/_analyze", self.analyze),
-            ("GET", "/_mapping /{index}/_mapping", self.get_mapping),
-            ("GET", "/_settings /{index}/_settings", self.get_settings),
-            ("GET", "/_alias /_aliases /_alias/{name} /{index}/_alias /{index}/_alias/{name}", self.get_alias),
-            ("PUT POST", alias, self.put_alias),
-            ("DELETE", alias, self.delete_alias),
-            ("POST", "/_aliases", self.update_aliases),
+        aliases = "/_alias /_aliases /_alias/{name} /{index}/_alias /{index}/_alias/{name}"
+        for name, methods, templates, handler in (
+            ("info", "GET", "/", self.info),
+            ("cluster.health", "GET", "/_cluster/health /_cluster/health/{index}", self.health),
+            ("cluster.state", "GET", "/_cluster/state/metadata /_cluster/state/metadata/{index}", self.metadata),
+            ("indices.stats", "GET", "/_stats /_stats/{name} /{index}/_stats /{index}/_stats/{name}", self.stats),
+            ("indices.create", "PUT", "/{index}", self.create_index),
+            ("indices.get", "GET", "/{index}", self.get_index),
+            ("indices.analyze", "GET POST", "/_analyze /{index}/_analyze", self.analyze),
+            ("indices.get_mapping", "GET", "/_mapping /{index}/_mapping", self.get_mapping),
+            ("indices.get_settings", "GET", "/_settings /{index}/_settings", self.get_settings),
+            ("indices.get_alias", "GET", aliases, self.get_alias),
+            ("indices.put_alias", "PUT POST", alias, self.put_alias),
+            ("indices.delete_alias", "DELETE", alias, self.delete_alias),
+            ("indices.update_aliases", "POST", "/_aliases", self.update_aliases),
         ):
-            rest.add(methods, templates, operation)
-        rest.add("DELETE", "/{index}", self.delete_index, EXPANSION_PARAMETERS)
-        rest.add("POST", "/{index}/_close", self.close_index, EXPANSION_PARAMETERS)
-        rest.add("POST", "/{index}/_open", self.open_index, EXPANSION_PARAMETERS)
-        rest.add("PUT POST", "/{index}/_mapping", self.put_mapping, EXPANSION_PARAMETERS)
-        rest.add("PUT", "/_settings /{index}/_settings", self.put_settings, EXPANSION_PARAMETERS)
-        rest.add("GET", "/_cat/indices /_cat/indices/{index}", self.cat_indices, "h v")
+            rest.add_operation(name, methods, templates, handler)
+        rest.add_operation("indices.refresh", "GET POST", "/_refresh /{index}/_refresh", self.refresh, is_write=True)
+        rest.add_operation("indices.delete", "DELETE", "/{index}", self.delete_index, EXPANSION_PARAMETERS)
+        rest.add_operation("indices.close", "POST", "/{index}/_close", self.close_index, EXPANSION_PARAMETERS)
+        rest.add_operation("indices.open", "POST", "/{index}/_open", self.open_index, EXPANSION_PARAMETERS)
+        rest.add_operation(
+            "indices.put_mapping", "PUT POST", "/{index}/_mapping", self.put_mapping, EXPANSION_PARAMETERS
+        )
+        rest.add_operation(
+            "indices.put_settings", "PUT", "/_settings /{index}/_settings", self.put_settings, EXPANSION_PARAMETERS
+        )
+        rest.add_operation("cat.indices", "GET", "/_cat/indices /_cat/indices/{index}", self.cat_indices, "h v")
         for kind in ("_template", "_index_template"):
             _TemplateApi(rest, catalog, kind)
 
@@ -268,9 +273,9 @@ class _TemplateApi:
         self._catalog = catalog
         self._prefix = f"{kind}/"
         self._is_legacy = kind == "_template"
-        rest.add("GET", f"/{kind} /{kind}/{{name}}", self.get_template)
-        rest.add("PUT POST", f"/{kind}/{{name}}", self.put_template, "create")
-        rest.add("DELETE", f"/{kind}/{{name}}", self.delete_template)
+        rest.add_operation(f"indices.get{kind}", "GET", f"/{kind} /{kind}/{{name}}", self.get_template)
+        rest.add_operation(f"indices.put{kind}", "PUT POST", f"/{kind}/{{name}}", self.put_template, "create")
+        rest.add_operation(f"indices.delete{kind}", "DELETE", f"/{kind}/{{name}}", self.delete_template)
 
     def _find(self, catalog: Catalog, name: str) -> dict[str, Any]:
         found = {

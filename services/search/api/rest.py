@@ -1,28 +1,31 @@
-"""The envelope of the REST API: routing, authentication, decompression and errors."""
+"""The dispatcher of the REST API: routes, URL parameters, decompression and errors."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Mapping
 from functools import lru_cache
-from typing import Any, NamedTuple
-from urllib.parse import parse_qsl, unquote
+from typing import Any, NoReturn
+from urllib.parse import parse_qsl
 
 import msgspec
 
-from cluster.service import Process
-from net.http import PathTemplates, Request, Response
+from cluster.pipeline import Caller, Operation, Pipeline, Result
+from cluster.pipeline.http_api import HttpRequest
+from cluster.pipeline.operation import UNKNOWN
+from cluster.pipeline.permissions import ANY_CLIENT
+from cluster.pipeline.rest import Parameters, RestDispatcher, Route, RouteHandler
+from net.http import Request, Response
 from net.rpc.grpc.framing import CallDataError, decompress_in_steps
 from runtime.durations import parse_duration
+from services.search.api.index_names import name_finder
 from services.search.catalog import Expansion
 from services.search.documents import FAILURES, to_search_error
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
-from services.search.metrics import SearchMetrics
 from services.search.options import Options, decode_json, reject_duplicate_keys
-from services.search.permissions import UNRESTRICTED, Caller
 
 BODY_BYTES_MAX = 100 << 20
 JSON_BYTES_MAX = 9 << 20
-CACHED_TARGETS_MAX = 128
-CACHED_TARGET_LENGTH_MAX = 256
+CACHED_QUERIES_MAX = 128
+CACHED_QUERY_CHARACTERS_MAX = 256
 _DEFAULT_EXPANSION = Expansion()
 ACKNOWLEDGED = {"acknowledged": True}
 EXPANSION_OPTIONS = ("allow_no_indices", "expand_wildcards", "ignore_unavailable")
@@ -45,6 +48,17 @@ _DEFAULTS = {"pipeline": "_none", "s": "index"} | dict.fromkeys(
     ("flat_settings", "include_defaults", "lenient", "require_alias", "rest_total_hits_as_int"), "false"
 )
 """The URL parameters of which only the default value is supported."""
+_HEAD_OPERATIONS = {
+    "info": "ping",
+    "get": "exists",
+    "get_source": "exists_source",
+    "indices.get": "indices.exists",
+    "indices.get_alias": "indices.exists_alias",
+    "indices.get_template": "indices.exists_template",
+    "indices.get_index_template": "indices.exists_index_template",
+}
+"""The operations whose HEAD requests have a name of their own in the API specification."""
+_CHALLENGE = (("www-authenticate", 'Basic realm="orrery"'),)
 
 
 class Call(msgspec.Struct):
@@ -56,6 +70,8 @@ class Call(msgspec.Struct):
     now_s: Callable[[], float]
     started_s: float
     status: int = 200
+    failure: dict[str, Any] | None = None
+    """The `type` and `reason` of an item or a shard that failed, if the operation still returns a result."""
 
     def elapsed_ms(self) -> int:
         return 1 + int((self.now_s() - self.started_s) * 1000)
@@ -104,105 +120,109 @@ def parse_seconds(text: str) -> float:
         raise SearchError(ILLEGAL_ARGUMENT, f"failed to parse the duration [{text}]") from None
 
 
-class _Route(NamedTuple):
-    """The operation and the parameters of a request. `problem` names the part that is not supported, if any."""
+class RestApi(RestDispatcher):
+    """The REST API. A handler takes a `Call` and the path parameters, and returns a JSON value or text."""
 
-    operation: Callable[..., Awaitable[Any]] | None
-    parameters: dict[str, str]
-    query: dict[str, str]
-    problem: str
+    client_methods = ("GET", "HEAD", "PUT", "POST", "DELETE")
 
+    def __init__(self, pipeline: Pipeline) -> None:
+        # Operations on all indexes skip those that the client may not use, so they would succeed without any grant.
+        super().__init__(pipeline.protocol("opensearch"), ANY_CLIENT)
+        self._now_s = pipeline.now_s
+        self._url_parameters: dict[Operation, frozenset[str]] = {}
+        self._labels = {self.unknown: UNKNOWN}
 
-class RestApi:
-    """The HTTP handler. An operation takes a `Call` and the path parameters, and returns a JSON value or text."""
+    def add_operation(
+        self,
+        name: str,
+        methods: str,
+        templates: str,
+        handler: RouteHandler,
+        parameters: str = "",
+        *,
+        is_write: bool | None = None,
+    ) -> None:
+        """Adds an operation of the API specification. Spaces separate its methods, paths and own URL parameters.
 
-    def __init__(self, process: Process, metrics: SearchMetrics) -> None:
-        self._process = process
-        self._metrics = metrics
-        self._routes: PathTemplates[tuple[Callable[..., Awaitable[Any]], frozenset[str]]] = PathTemplates()
-        self._cached_route = lru_cache(CACHED_TARGETS_MAX)(self._route)
-
-    def add(self, methods: str, templates: str, operation: Callable[..., Awaitable[Any]], parameters: str = "") -> None:
-        """Adds an operation. Its methods, path templates and own URL parameters are separated by spaces.
-
-        An operation without the method GET is a write. It must declare even the parameters that it ignores, because a
-        parameter that is harmless in one operation can restrict another.
+        By default, an operation without the method GET is a write. It must declare even the parameters that it ignores,
+        because a parameter that is harmless in one operation can restrict another.
         """
-        accepted = _COMMON_PARAMETERS.union(parameters.split())
-        if "GET" in methods.split():
+        accepted, names = _COMMON_PARAMETERS.union(parameters.split()), dict.fromkeys(methods.split(), name)
+        if "GET" in names:
             accepted = accepted.union(HINTS, EXPANSION_OPTIONS)
+            names["HEAD"] = _HEAD_OPERATIONS.get(name, name)
+        is_write = "GET" not in names if is_write is None else is_write
         for template in templates.split():
-            for method in methods.split():
-                self._routes.add(method, template, (operation, accepted))
-        self._cached_route.cache_clear()
+            for method, own_name in names.items():
+                route = f"{method} {template}"
+                operation = self.add(
+                    route, own_name, handler, ANY_CLIENT, is_write=is_write, find_names=name_finder(name)
+                )
+                self._url_parameters[operation] = accepted
+                self._labels[operation] = handler.__name__
 
-    def _route(self, method: str, target: str) -> _Route:
-        path, _, query_string = target.partition("?")
-        query = dict(parse_qsl(query_string, keep_blank_values=True))
-        methods, parameters = self._routes.match(path.rstrip("/") or "/") or ({}, {})
-        operation, accepted = methods.get("GET" if method == "HEAD" else method, (None, HINTS))
-        index = parameters.get("index")
-        if operation is None or (index and index[0] == "_" and index.partition(",")[0] != "_all"):
-            return _Route(None, parameters, query, f"the request [{method} {unquote(path)}]")
+    def operation_label(self, operation: Operation, _: Result) -> str:
+        """Returns an operation's name in the `orrery_search` metrics, which is that of its handler."""
+        return self._labels[operation]
+
+    def path_of(self, http: Request) -> str:
+        return http.target.partition("?")[0].rstrip("/") or "/"
+
+    def match_uncached(self, path: str) -> tuple[Mapping[str, Route], Parameters]:
+        routes, parameters = super().match_uncached(path)
+        index = parameters.get("index", "")
+        is_other_endpoint = index.startswith("_") and index.partition(",")[0] != "_all"
+        return ({}, {}) if is_other_endpoint else (routes, parameters)
+
+    async def invoke(self, request: HttpRequest, handler: RouteHandler, parameters: Parameters) -> Response:
+        http = request.http
+        query = _query_of(http)
         for key, value in query.items():
-            if key not in accepted and value != _DEFAULTS.get(key):
-                return _Route(None, parameters, query, f"the parameter [{key}]")
-        return _Route(operation, parameters, query, "")
-
-    async def __call__(self, request: Request) -> Response:
-        now_s, name = self._process.runtime.clock.monotonic_s, "unknown"
-        started_s = now_s()
-        route = self._route if len(request.target) > CACHED_TARGET_LENGTH_MAX else self._cached_route
-        operation, parameters, query, problem = route(request.method, request.target)
-        try:
-            caller = UNRESTRICTED if self._process.users is None else await self._authenticate(request)
-            if operation is None:
-                raise unsupported(problem)
-            name, options = operation.__name__, Options("parameters", query, ILLEGAL_ARGUMENT)
-            encoding = request.headers.get("content-encoding", "identity")
-            content = request.body if encoding == "identity" else await _decompress(request.body, encoding)
-            # As in OpenSearch, the `source` parameter replaces the body for clients that cannot send one with GET.
-            if content and query.get("source"):
+            if key not in self._url_parameters[request.operation] and value != _DEFAULTS.get(key):
+                raise unsupported(f"the parameter [{key}]")
+        encoding = http.headers.get("content-encoding", "identity")
+        content = http.body if encoding == "identity" else await _decompress(http.body, encoding)
+        # As in OpenSearch, the `source` parameter replaces the body for clients that cannot send one with GET.
+        if source := query.get("source"):
+            if content:
                 raise SearchError(ILLEGAL_ARGUMENT, "a request cannot have both a body and the parameter [source]")
-            content = content or query.get("source", "").encode()
-            call = Call(caller, options, content, now_s, started_s)
-            result = await operation(call, **parameters)
-            status = call.status
-        except FAILURES as failure:
-            error = to_search_error(failure)
-            status, result = error.status, error.body()
-        self._metrics.requests[name, status].add(now_s() - started_s)
-        if isinstance(result, str):
-            return Response(status, result.encode())
-        body = msgspec.json.encode(result)
-        headers = [("www-authenticate", 'Basic realm="orrery"')] if status == 401 else []
-        return Response(status, msgspec.json.format(body) if "pretty" in query else body, "application/json", headers)
+            content = source.encode()
+        call = Call(request, Options("parameters", query, ILLEGAL_ARGUMENT), content, self._now_s, request.started_s)
+        result = await handler(call, **parameters)
+        if call.failure is not None:
+            request.set_error(call.failure["type"], call.failure["reason"])
+        return _response(call.status, result, query)
 
-    async def _authenticate(self, request: Request) -> Caller:
-        users = self._process.users
-        assert users is not None
-        from cluster.users.access import LoginFailed  # Imported lazily: most clusters have no users.
-        from cluster.users.logins import LoginThrottled
+    async def serve_unknown(self, request: HttpRequest, routes: Mapping[str, Route]) -> NoReturn:
+        raise unsupported(f"the request [{request.http.method} {request.http.path}]")
 
-        try:
-            principal = await users.authenticator.authenticate(
-                request.headers.get("authorization", ""), request.client_name, request.peer
-            )
-        except LoginThrottled as error:
-            raise SearchError("security_exception", str(error), 429) from None
-        except LoginFailed:
-            raise SearchError("security_exception", "authentication failed", 401) from None
-        if principal is users.access.anonymous and not (principal.policy and principal.policy.granted_actions):
-            # Operations on all indexes skip those that the client may not use, so they would otherwise succeed.
-            principal.audit_denial(f"{request.method} {request.path}", request.peer)
-            raise SearchError("security_exception", "credentials are required", 401)
-        return Caller(
-            principal.name,
-            principal.allows,
-            lambda action, index: principal.authorize(action, index, peer=request.peer),
-            401 if principal is users.access.anonymous else 403,
-            principal.denies,
-        )
+    def render_error(self, request: HttpRequest, error: Exception) -> Response | None:
+        if not isinstance(error, FAILURES):
+            return None
+        failure = to_search_error(error)
+        request.set_error(failure.error_type, failure.reason)
+        return _response(failure.status, failure.body(), _query_of(request.http))
+
+
+def _parse_query(text: str) -> dict[str, str]:
+    return dict(parse_qsl(text, keep_blank_values=True))
+
+
+_parse_cached_query = lru_cache(CACHED_QUERIES_MAX)(_parse_query)
+
+
+def _query_of(http: Request) -> dict[str, str]:
+    """Returns a request's URL parameters. Requests share the result, so it must not be changed."""
+    text = http.target.partition("?")[2]
+    return _parse_cached_query(text) if len(text) <= CACHED_QUERY_CHARACTERS_MAX else _parse_query(text)
+
+
+def _response(status: int, result: Any, query: dict[str, str]) -> Response:
+    if isinstance(result, str):
+        return Response(status, result.encode())
+    body = msgspec.json.encode(result)
+    headers = _CHALLENGE if status == 401 else ()
+    return Response(status, msgspec.json.format(body) if "pretty" in query else body, "application/json", headers)
 
 
 async def _decompress(body: bytes, encoding: str) -> bytes:

@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from cluster.pipeline import AccessDenied
 from services.search.api.documents import INVALID, SOURCE_PARAMETERS, source_filter
 from services.search.api.rest import (
     EXPANSION_OPTIONS,
@@ -22,6 +23,7 @@ from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.execution.hits import HITS_BYTES_MAX
 from services.search.mapping.settings import SHARDS_MAX
 from services.search.options import Options, as_text
+from services.search.permissions import WritingCaller, require_scroll
 from services.search.records import Write
 from services.search.searches import KEEP_ALIVE_S_MAX, SCROLLS_MAX, Scroll, ScrollRequest, Searches, ShardSelection
 
@@ -121,15 +123,26 @@ class SearchApi:
         self._searches = searches
         query = f"{SOURCE_PARAMETERS} q df analyze_wildcard default_operator allow_partial_search_results"
         hits = "from size sort docvalue_fields stored_fields explain seq_no_primary_term version track_total_hits"
-        rest.add("GET POST", "/_search /{index}/_search", self.search, f"{query} {hits} scroll typed_keys")
-        rest.add("GET POST", "/_msearch /{index}/_msearch", self.msearch, "typed_keys")
-        rest.add("GET POST", "/_count /{index}/_count", self.count, query)
-        rest.add("GET POST", "/_search/scroll /_search/scroll/{name}", self.scroll, "scroll scroll_id")
-        rest.add("DELETE", "/_search/scroll /_search/scroll/{name}", self.clear_scroll, "scroll_id")
+        rest.add_operation(
+            "search", "GET POST", "/_search /{index}/_search", self.search, f"{query} {hits} scroll typed_keys"
+        )
+        rest.add_operation("msearch", "GET POST", "/_msearch /{index}/_msearch", self.msearch, "typed_keys")
+        rest.add_operation("count", "GET POST", "/_count /{index}/_count", self.count, query)
+        rest.add_operation(
+            "scroll", "GET POST", "/_search/scroll /_search/scroll/{name}", self.scroll, "scroll scroll_id"
+        )
+        rest.add_operation(
+            "clear_scroll",
+            "DELETE",
+            "/_search/scroll /_search/scroll/{name}",
+            self.clear_scroll,
+            "scroll_id",
+            is_write=False,
+        )
         change = f"{query} {EXPANSION_PARAMETERS} conflicts max_docs preference refresh scroll_size wait_for_completion"
         change += f" {_CHANGE_HINTS}"
-        rest.add("POST", "/{index}/_delete_by_query", self.delete_by_query, change)
-        rest.add("POST", "/{index}/_update_by_query", self.update_by_query, change)
+        rest.add_operation("delete_by_query", "POST", "/{index}/_delete_by_query", self.delete_by_query, change)
+        rest.add_operation("update_by_query", "POST", "/{index}/_update_by_query", self.update_by_query, change)
 
     async def _start(
         self,
@@ -172,6 +185,8 @@ class SearchApi:
             typed_keys=call.flag("typed_keys"),
             partial_results=options.flag("allow_partial_search_results", True),
         )
+        if failures := page["_shards"].get("failures"):
+            call.failure = call.failure or failures[0]["reason"]
         return search, {"took": call.elapsed_ms(), **page}
 
     async def search(self, call: Call, index: str = "") -> Any:
@@ -180,7 +195,7 @@ class SearchApi:
             return (await self._start(call, index, body, call.options))[1]
         seconds = _keep_alive_s(keep_alive)
         scroll, page = await self._start(call, index, body | {"track_total_hits": True}, call.options, is_scroll=True)
-        return {"_scroll_id": self._searches.keep(scroll, call.caller.name, seconds), **page}
+        return {"_scroll_id": self._searches.keep(scroll, call.caller.user, seconds), **page}
 
     async def count(self, call: Call, index: str = "") -> Any:
         _, page = await self._start(call, index, _body(call) | {"size": 0, "track_total_hits": True}, call.options)
@@ -203,6 +218,7 @@ class SearchApi:
                     page["status"] = 200
                 except FAILURES as error:
                     page = to_search_error(error).body()
+                    call.failure = call.failure or page["error"]
                 unavailable = _unavailability(page)
             responses.append(encoded := msgspec.Raw(msgspec.json.encode(page)))
             if (size := size + len(encoded)) > HITS_BYTES_MAX:
@@ -214,11 +230,11 @@ class SearchApi:
         seconds = _keep_alive_s(text) if (text := options.text("scroll", "")) else None
         if (name := name or options.text("scroll_id")) == "_all":
             raise SearchError(ILLEGAL_ARGUMENT, "Cannot parse scroll id")
-        return msgspec.Raw(await self._searches.scroll(ScrollRequest(name, call.caller.name, seconds), call.caller))
+        return msgspec.Raw(await self._searches.scroll(ScrollRequest(name, call.caller.user, seconds), call.caller))
 
     async def clear_scroll(self, call: Call, name: str = "") -> Any:
         names = name.split(",") if name else Options("scroll", call.options.unread | call.json()).texts("scroll_id")
-        requests = [ScrollRequest(each, call.caller.name, clear=True) for each in dict.fromkeys(names[:SCROLLS_MAX])]
+        requests = [ScrollRequest(each, call.caller.user, clear=True) for each in dict.fromkeys(names[:SCROLLS_MAX])]
         freed = sum(map(int, await asyncio.gather(*(self._searches.scroll(each, call.caller) for each in requests))))
         call.status = 200 if freed or "_all" in names else 404
         return {"succeeded": True, "num_freed": freed}
@@ -256,7 +272,7 @@ class SearchApi:
         call.options.unread["allow_partial_search_results"] = False
         request |= {"seq_no_primary_term": True, "track_total_hits": True}
         # The writes would check each index only after changing others, and cannot apply the denial of an alias.
-        search = replace(call, caller=call.caller.also_performing("write"))
+        search = replace(call, caller=WritingCaller(call.caller))
         scroll, page = await self._start(
             search, index, request, call.options, _CHANGE, is_scroll=True, page_bytes_max=BATCH_BYTES
         )
@@ -271,10 +287,10 @@ class SearchApi:
         while hits := page["hits"]["hits"][:remaining]:
             operations = [msgspec.json.decode(each, type=_Match).operation(action, scroll.index_ids) for each in hits]
             try:
-                search.caller.require_scroll(scroll.index_ids, scroll.aliases)
-            except SearchError as denial:
+                require_scroll(search.caller, scroll.index_ids, scroll.aliases)
+            except AccessDenied as denial:
                 for each in operations:
-                    each.error = denial
+                    each.error = to_search_error(denial)
             else:
                 await self._documents.execute(operations, call.caller, refresh=call.flag("refresh"))
             counts["batches"] += 1
@@ -282,6 +298,7 @@ class SearchApi:
                 if each.error is None:
                     counts["deleted" if action == "delete" else "updated"] += 1
                     continue
+                call.failure = each.error.cause()
                 counts["version_conflicts"] += each.error.error_type == CONFLICT
                 if each.error.error_type != CONFLICT or not proceeds:
                     call.status = each.error.status

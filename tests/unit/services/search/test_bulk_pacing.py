@@ -7,13 +7,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from cluster.pipeline import Caller
 from services.search.api import documents as document_api
 from services.search.api.documents import DocumentApi
 from services.search.api.rest import Call
 from services.search.catalog import Catalog
 from services.search.documents import DocumentStore
 from services.search.options import Options
-from services.search.permissions import UNRESTRICTED
 
 ITEMS = 10_000
 
@@ -61,9 +61,11 @@ async def send_bulk(lines):
         return Catalog(1, {})
 
     catalog = SimpleNamespace(read=read_catalog, create=read_catalog, budget=lambda: None)
-    api = DocumentApi(SimpleNamespace(add=lambda *_: None), catalog, DocumentStore(catalog, None, None, None, None))
+    api = DocumentApi(
+        SimpleNamespace(add_operation=lambda *_: None), catalog, DocumentStore(catalog, None, None, None, None)
+    )
     body = "".join(f"{json.dumps(line)}\n" for line in lines).encode()
-    return await api.bulk(Call(UNRESTRICTED, Options("parameters", {}), body, lambda: 0.0, 0.0))
+    return await api.bulk(Call(Caller(), Options("parameters", {}), body, lambda: 0.0, 0.0))
 
 
 @pytest.mark.slow

@@ -1,23 +1,34 @@
 """The request metrics of the search service."""
 
+from types import SimpleNamespace
+
 from prometheus_client import CollectorRegistry
 
-from services.search.metrics import SearchMetrics
+from net.http import Headers, Request
+from services.search.api.rest import RestApi
+from services.search.metrics import register_request_metrics
+from tests.unit.cluster.pipeline.standalone import new_pipeline
 
 
-def test_requests_are_counted_by_status_and_timed_by_operation():
-    registry = CollectorRegistry()
-    metrics = SearchMetrics(registry)
-    for operation, status, seconds in [
-        ("search", 200, 0.001),
-        ("search", 200, 2),
-        ("search", 429, 64),
-        ("bulk", 200, 1),
-    ]:
-        metrics.requests[operation, status].add(seconds)
+async def test_requests_are_counted_by_status_and_timed_by_operation():
+    registry, times_s = CollectorRegistry(), []
+    rest = RestApi(new_pipeline(registry, clock=SimpleNamespace(monotonic_s=lambda: times_s.pop())))
+    register_request_metrics(registry, rest.protocol, rest.operation_label)
+
+    async def get_index(call):
+        call.status = int(call.body)
+
+    async def bulk(call):
+        pass
+
+    rest.add_operation("indices.get", "GET", "/a", get_index)
+    rest.add_operation("bulk", "POST", "/a", bulk)
+    for method, status, seconds in [("GET", 200, 0.001), ("HEAD", 200, 2), ("GET", 429, 64), ("POST", 200, 1)]:
+        times_s += seconds, 0
+        await rest(Request(method, "/a", Headers(), b"%d" % status, "1.1"))
 
     def sample(name, **labels):
-        return registry.get_sample_value(f"orrery_search_{name}", {"operation": "search", **labels})
+        return registry.get_sample_value(f"orrery_search_{name}", {"operation": "get_index", **labels})
 
     assert [sample("requests_total", status=status) for status in ("200", "429", "503")] == [2, 1, None]
     assert [sample("request_seconds_bucket", le=bound) for bound in ("0.001", "1.0", "30.0", "+Inf")] == [1, 1, 2, 3]

@@ -6,12 +6,12 @@ from unittest.mock import Mock
 
 import pytest
 
+from cluster.pipeline import Caller
 from services.search.api.documents import DocumentApi
 from services.search.api.rest import Call
 from services.search.execution import source_filter
 from services.search.execution.source_filter import SourceFilter
 from services.search.options import Options, glob_matches
-from services.search.permissions import UNRESTRICTED
 
 SOURCE = {"a": {"b": 0, "c": [{"d": 1}, {"e": 2}]}, "a.x": 3, "ab": None}
 
@@ -52,9 +52,9 @@ async def mget(documents, **parameters):
 
     document = SimpleNamespace(version=1, sequence=1, routing=None, source=json.dumps(SOURCE).encode())
     store = SimpleNamespace(route=lambda *_: b"", read_barrier=read_barrier, local_document=lambda *_: document)
-    api = DocumentApi(SimpleNamespace(add=lambda *_: None), SimpleNamespace(read=read_catalog), store)
+    api = DocumentApi(SimpleNamespace(add_operation=lambda *_: None), SimpleNamespace(read=read_catalog), store)
     body = json.dumps({"docs": documents}).encode()
-    response = await api.mget(Call(UNRESTRICTED, Options("parameters", parameters), body, lambda: 0.0, 0.0), "books")
+    response = await api.mget(Call(Caller(), Options("parameters", parameters), body, lambda: 0.0, 0.0), "books")
     return [json.loads(bytes(each)).get("_source") for each in response["docs"]]
 
 

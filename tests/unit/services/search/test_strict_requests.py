@@ -2,14 +2,15 @@
 
 import json
 import random
+from types import SimpleNamespace
 
 import pytest
 
+from cluster.pipeline import Caller
 from services.search.api.rest import decode_object
 from services.search.catalog import Catalog, Expansion, Index
 from services.search.errors import SearchError
 from services.search.mapping.mapping import Mapping
-from services.search.permissions import Caller
 from services.search.query.request import compile_search
 
 ANALYSIS = {
@@ -125,9 +126,15 @@ def test_duplicate_keys_are_found_exactly():
         decode_object(b'{"a":"%s","a":1}' % (b"x" * 100_000))
 
 
+def caller_allowing(is_allowed):
+    return Caller(
+        SimpleNamespace(name="ann", allows=lambda _action, index, _kind: is_allowed(index), denies=lambda *_: False)
+    )
+
+
 def test_an_exclusion_does_not_reveal_the_names_of_other_users():
     indexes = {name: Index(name, 1, 0, {}, {}, {f"{name}-alias": {}}) for name in ("own", "other")}
-    caller = Caller(allows=lambda action, index: index.startswith("own"))
+    caller = caller_allowing(lambda index: index.startswith("own"))
     for name in ("other", "other-alias", "other-missing"):
         targets = Catalog(0, indexes).resolve(f"*,-{name}", caller, "admin", Expansion(is_strict=True))
         assert [each.entry.name for each in targets] == ["own"]
@@ -136,7 +143,7 @@ def test_an_exclusion_does_not_reveal_the_names_of_other_users():
 def test_exclusions_authorize_each_index_once():
     indexes = {name: Index(name, 1, 0, {}, {}) for name in (*(f"other-{at}" for at in range(50)), "own-1", "own-2")}
     checked = []
-    caller = Caller(allows=lambda action, index: checked.append(index) or index.startswith("own"))
+    caller = caller_allowing(lambda index: checked.append(index) or index.startswith("own"))
     expansion = Expansion(allow_none=False, is_strict=True)
     targets = Catalog(0, indexes).resolve("*" + ",-own-2*" * 20, caller, "admin", expansion)
     assert ([each.entry.name for each in targets], checked) == (["own-1"], [*indexes])

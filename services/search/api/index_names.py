@@ -1,0 +1,82 @@
+"""Finds the index and alias names in a request for the request pipeline, before the request is validated.
+
+Only the start of a large body is examined. An operation records further indexes when it authorizes them.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from cluster.pipeline.rest import NameFinder, Parameters
+from net.http import Request
+from net.rpc.grpc.framing import CallDataError, decompress_in_steps
+from services.search.options import as_list
+
+EXAMINED_BYTES_MAX = 64 << 10
+_decode = msgspec.json.Decoder().decode
+
+
+def name_finder(operation: str) -> NameFinder:
+    """Returns the function that finds the names in the requests of an operation."""
+    find_in_body, names_alias = _BODY_FINDERS.get(operation), operation.endswith("_alias")
+
+    def find(http: Request, parameters: Parameters) -> Iterator[str]:
+        yield from _split([parameters.get("index"), parameters.get("name") if names_alias else None])
+        if find_in_body is not None:
+            for names in find_in_body(_start_of_body(http)):
+                yield from _split(as_list(names))
+
+    return find
+
+
+def _split(expressions: list[Any]) -> Iterator[str]:
+    return (name for each in expressions if isinstance(each, str) for name in each.split(","))
+
+
+def _start_of_body(http: Request) -> bytes:
+    if (encoding := http.headers.get("content-encoding", "identity")) == "identity":
+        return http.body[:EXAMINED_BYTES_MAX]
+    start = b""
+    with suppress(CallDataError):
+        for part in decompress_in_steps(http.body[:EXAMINED_BYTES_MAX], encoding.encode(), 1 << 30):
+            if len(start := start + part) >= EXAMINED_BYTES_MAX:
+                break
+    return start[:EXAMINED_BYTES_MAX]
+
+
+def _fields(value: Any) -> dict[str, Any]:
+    return value if isinstance(value, dict) else {}
+
+
+def _in_bulk(body: bytes) -> Iterator[Any]:
+    for line in (lines := iter(body.split(b"\n"))):
+        if line.strip():
+            action = _fields(_decode(line))
+            yield from (_fields(metadata).get("_index") for metadata in action.values())
+            if "delete" not in action:
+                next(lines, None)  # A document can look like an action.
+
+
+def _in_msearch(body: bytes) -> Iterator[Any]:
+    for line in body.split(b"\n")[::2]:
+        yield from map(_fields(_decode(line.strip() or b"{}")).get, ("index", "indices"))
+
+
+def _in_mget(body: bytes) -> Iterator[Any]:
+    return (_fields(each).get("_index") for each in as_list(_fields(_decode(body)).get("docs")))
+
+
+def _in_alias_actions(body: bytes) -> Iterator[Any]:
+    for action in as_list(_fields(_decode(body)).get("actions")):
+        for options in _fields(action).values():
+            yield from map(_fields(options).get, ("index", "indices", "alias", "aliases"))
+
+
+_BODY_FINDERS: dict[str, Callable[[bytes], Iterator[Any]]] = {
+    "bulk": _in_bulk,
+    "msearch": _in_msearch,
+    "mget": _in_mget,
+    "indices.update_aliases": _in_alias_actions,
+}
