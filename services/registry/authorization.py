@@ -9,6 +9,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
 
+from cluster.pipeline import Caller
 from services.deployment.catalogue import SERVICES
 from services.registry.catalogue import MemoryCatalogue
 from services.registry.domain import Instance, fold_case
@@ -31,9 +32,9 @@ def visible_catalogue(catalogue: MemoryCatalogue, principal: "Principal") -> Mem
     return cast(MemoryCatalogue, _VisibleCatalogue(catalogue, principal))
 
 
-def authorized_registrar(registrar: CatalogueRegistrar, principal: "Principal") -> CatalogueRegistrar:
+def authorized_registrar(registrar: CatalogueRegistrar, caller: Caller) -> CatalogueRegistrar:
     """Returns a registrar whose writes raise PermissionDenied unless the client may make them."""
-    return replace(registrar, authorize=_WriteAuthorizer(registrar, principal).authorize)
+    return replace(registrar, authorize=_WriteAuthorizer(registrar, caller).authorize)
 
 
 class _VisibleCatalogue:
@@ -102,18 +103,18 @@ class _VisibleCatalogue:
 class _WriteAuthorizer:
     """Checks write plans. A plan commits only if its records are unchanged, so a stale replica cannot admit a write."""
 
-    def __init__(self, registrar: CatalogueRegistrar, principal: "Principal") -> None:
+    def __init__(self, registrar: CatalogueRegistrar, caller: Caller) -> None:
         self._catalogue = registrar.copy
         self._shared = registrar.shared
-        self._principal = principal
+        self._caller = caller
 
     def authorize(self, plan: WritePlan) -> None:
         """Requires write access to the stored and the new owner of each record. Raises PermissionDenied.
 
         Adds the guards and writes on which the ownership of routes depends to `plan`.
         """
-        serialize_route_changes(self._principal, plan, self._catalogue)
-        if self._principal.holds_cluster_key:
+        serialize_route_changes(self._caller, plan, self._catalogue)
+        if (principal := self._caller.principal) is None or principal.holds_cluster_key:
             return
         planned_tags: set[tuple[str, str]] = set()
         for key in {**plan.guards, **plan.writes}:
@@ -125,7 +126,7 @@ class _WriteAuthorizer:
                 elif isinstance(record, CheckRecord):
                     self._require_owner(key.name, record.definition.instance_id)
             if isinstance(records[1], Instance):
-                authorize_route_tags(self._principal, records[1], self._catalogue.services, planned_tags)
+                authorize_route_tags(self._caller, records[1], self._catalogue.services, planned_tags)
             # The first registration creates the shared node.
             if key.kind is KeyKind.NODE and write is not None and records != (None, self._shared):
                 self._require_node(key.name)
@@ -144,13 +145,14 @@ class _WriteAuthorizer:
         self._require(NODE, name, is_reserved=not RESERVED_SERVICES.isdisjoint(services))
 
     def _require(self, kind: str, name: str, *, is_reserved: bool) -> None:
-        if not self._principal.authorize("write", fold_case(name), kind):
-            user = self._principal.name
+        if not self._caller.allows("write", fold_case(name), kind):
+            self._caller.deny(f"write {kind} {fold_case(name)!r}")
+            user = self._caller.user
             raise PermissionDenied(
                 f"Permission denied: token of '{user}' lacks permission '{kind}:write' on \"{name}\""
             )
         if is_reserved:
-            self._principal.audit_denial(f"write reserved {kind} {name!r}")
+            self._caller.deny(f"write reserved {kind} {name!r}")
             raise PermissionDenied(
                 f'Permission denied: the {kind} "{name}" is reserved for the cluster\'s own processes'
             )

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from cluster.clients.kv import KvClient
 from cluster.discovery.kv_peers import KvPeerSource
@@ -13,15 +12,11 @@ from cluster.service import Process, Service
 from cluster.service.quorum import ConditionDetector, QuorumDetector
 from cluster.telemetry import Check
 from cluster.telemetry.samples import GAUGE, Sample, ScrapeTimeCollector
-from net.http import Handler
 from net.http.address import split_address
-from net.http.server import with_local_host_check
 from runtime.tasks import TaskScope
-from services.registry.api.consul import ConsulHandler, ConsulSettings
-from services.registry.api.http import HttpHandler, http_limits
-from services.registry.api.prometheus import PrometheusDiscovery
+from services.registry.api.http import ConsulApi, ConsulSettings, http_limits
 from services.registry.api.registry import RegistryServicer
-from services.registry.authorization import authorized_registrar, visible_catalogue
+from services.registry.authorization import visible_catalogue
 from services.registry.catalogue import MemoryCatalogue
 from services.registry.checks.checks import CheckRunner
 from services.registry.config import RegistryConfig
@@ -36,9 +31,6 @@ from services.registry.process_record import ProcessKeepAlive
 from services.registry.records import KeyKind, ProcessRecord
 from services.registry.registrar import CatalogueRegistrar
 from services.registry.tombstones import TombstoneCollector
-
-if TYPE_CHECKING:
-    from cluster.users.access import Principal
 
 LEAVE_S_MAX = 2.0
 """Timeout in seconds for removing the process's record from kv at shutdown."""
@@ -89,20 +81,21 @@ class RegistryService(Service[RegistryConfig]):
             budget=process.budget,
         )
         settings = ConsulSettings(address, datacenter=config.dns.datacenter, waiters_max=section.http_waiting_max)
-        self._consul = ConsulHandler(
+        self._consul = ConsulApi(
+            process.pipeline,
             copy,
             self._registrar,
             self._clock,
             random,
             settings,
-            lambda: self._checks.suppressed_transitions if self._checks is not None else 0,
-            process.budget,
+            suppressed_transitions=lambda: self._checks.suppressed_transitions if self._checks is not None else 0,
+            budget=process.budget,
         )
-        web = with_local_host_check(self._make_http_handler(), section.listen)
         port = process.grpc_port(
             section.listen,
             [registry_pb2.DESCRIPTOR],
-            http=(web, http_limits(section.http_waiting_max)),
+            rest=(self._consul, http_limits(section.http_waiting_max)),
+            checks_host=True,
             allowed_origins=section.allowed_origins,
         )
         self._servicer.add_to_server(port.server)
@@ -166,21 +159,6 @@ class RegistryService(Service[RegistryConfig]):
 
     async def close(self) -> None:
         await self._kv.close()
-
-    def _make_http_handler(self) -> Handler:
-        unrestricted = HttpHandler(self._consul, PrometheusDiscovery(self._consul.reading))
-        if self.process.users is None:
-            return unrestricted
-        from services.registry.api.consul import tokens  # Imported lazily: most clusters have no users.
-
-        def restricted(principal: "Principal") -> Handler:
-            view = visible_catalogue(self._catalogue, principal)
-            consul = self._consul.restricted(
-                view, authorized_registrar(self._registrar, principal), lambda: principal.policy
-            )
-            return HttpHandler(consul, PrometheusDiscovery(consul.reading))
-
-        return tokens.TokenAuthenticator(self.process.users, unrestricted, restricted)
 
     def _make_check_runner(self) -> CheckRunner:
         checks = CheckRunner(

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from cluster.pipeline.permissions import PUBLIC, READ, WRITE, Permission, Resource
+from cluster.pipeline.permissions import READ, WRITE, Permission, Resource
 from services.registry.domain import fold_case
 
 
@@ -20,6 +20,4 @@ PERMISSIONS: dict[str, Permission] = {
     "Registry/ListServices": READ.checked_by_servicer(),
     "Registry/ListNodes": READ.checked_by_servicer(),
     "Registry/Status": READ,
-    # `api/consul/tokens.py` authenticates these requests, because Consul has its own header and errors.
-    **{f"{method} {path}": PUBLIC for method in ("GET", "PUT") for path in ("/", "/{path...}")},
 }

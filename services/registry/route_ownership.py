@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from zlib import crc32
 
 from cluster.discovery.route_tags import ROUTES_MAX, TAG, RouteTarget, is_gateway_host, parse_route_target
+from cluster.pipeline import Caller
 from cluster.users.records import ALL
 from services.registry.catalogue import MemoryCatalogue
 from services.registry.domain import Instance, fold_case
@@ -26,20 +27,20 @@ from services.registry.route_index import RouteIndex
 from services.registry.write_plans import TOMBSTONE, WritePlan, add_revision_guard
 
 if TYPE_CHECKING:
-    from cluster.users.access import AccessControl, Principal
+    from cluster.users.access import AccessControl
 
 MARKERS_MAX = 64
 """The number of marker records. It limits the operations that they add to a transaction."""
 _KIND = "service"
 
 
-def serialize_route_changes(principal: "Principal", plan: WritePlan, catalogue: MemoryCatalogue) -> None:
+def serialize_route_changes(caller: Caller, plan: WritePlan, catalogue: MemoryCatalogue) -> None:
     """Adds the markers of a plan's routes, so that it is checked again if an overlapping route is added first."""
     for write in list(plan.writes.values()):
         if not isinstance(instance := write.value, Instance) or not (targets := _route_targets(instance.tags)):
             continue
         held = _route_targets(_own_tags(instance, catalogue.services()))
-        is_checked = not principal.allows("write", None, _KIND)
+        is_checked = not caller.allows("write", None, _KIND)
         for target in targets:
             marker = Key(KeyKind.SERVICE_TOMBSTONE, f"{TAG}{crc32(_overlap_group(target).encode()) % MARKERS_MAX}")
             if is_checked:
@@ -49,7 +50,7 @@ def serialize_route_changes(principal: "Principal", plan: WritePlan, catalogue: 
 
 
 def authorize_route_tags(
-    principal: "Principal",
+    caller: Caller,
     instance: Instance,
     tags_by_service: Callable[[], Mapping[str, AbstractSet[str]]],
     planned: set[tuple[str, str]],
@@ -59,7 +60,7 @@ def authorize_route_tags(
     `planned` collects the services and tags that the instances of one transaction add.
     """
     own = {tag for tag in instance.tags if tag.startswith(TAG)}
-    if not own or principal.allows("write", None, _KIND):
+    if not own or caller.principal is None or caller.allows("write", None, _KIND):
         return
     registered, wanted = tags_by_service(), _route_targets(instance.tags)
     held = _own_tags(instance, registered)
@@ -67,7 +68,8 @@ def authorize_route_tags(
         planned.update((fold_case(instance.service), tag) for tag in added)
         # Above the limit, the gateway would drop routes of other services, and a fallback would get their requests.
         total = len(planned) + sum(tag.startswith(TAG) for tags in registered.values() for tag in tags)
-        if total > ROUTES_MAX and not principal.authorize("write", None, _KIND):
+        if total > ROUTES_MAX:
+            caller.deny(f"write {_KIND} None")
             raise PermissionDenied(f"Permission denied: the gateway accepts at most {ROUTES_MAX} route tags")
     for target in _route_targets(held):
         wanted.pop(target, None)
@@ -76,16 +78,17 @@ def authorize_route_tags(
     foreign = RouteIndex(
         (target, fold_case(service))
         for service, tags in registered.items()
-        if (targets := _route_targets(tags)) and not principal.allows("write", fold_case(service), _KIND)
+        if (targets := _route_targets(tags)) and not caller.allows("write", fold_case(service), _KIND)
         for target in targets
     )
-    reserved = _ReservedNames(principal.access)
+    reserved = _ReservedNames(caller.principal.access)
     for target, tag in wanted.items():
         needed, reason = _required_name(reserved, target)
         needs_all_services = needed is None and bool(reason)
         if not needs_all_services and (owner := foreign.find_overlap(target)) is not None:
             needed, reason = owner, "it overlaps a route of another service"
-        if reason and not principal.authorize("write", needed, _KIND):
+        if reason and not caller.allows("write", needed, _KIND):
+            caller.deny(f"write {_KIND} {needed!r}")
             raise PermissionDenied(f'Permission denied: the tag "{tag}" is rejected: {reason}')
 
 

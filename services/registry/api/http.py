@@ -1,19 +1,71 @@
-"""The registry's HTTP/1.1 endpoints: Consul's API and Prometheus service discovery."""
+"""The dispatcher of the registry's HTTP/1.1 endpoints: Consul's API and Prometheus service discovery.
 
-from msgspec.structs import replace
+In a cluster with users, it authenticates clients as Consul does, and serves each from its own view of the catalogue.
+"""
 
-from net.http import HttpLimits, Request, Response
-from services.registry.api.consul import ConsulHandler
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+from cluster.pipeline import OK, AccessDenied, DenialReason, Pipeline
+from cluster.pipeline.http_api import HttpRequest
+from cluster.pipeline.operation import UNKNOWN
+from cluster.pipeline.permissions import ANY_CLIENT, PUBLIC
+from cluster.pipeline.rest import RestDispatcher, Route, RouteHandler
+from net.draining import STREAM_IDLE_S_MAX
+from net.http import HttpError, HttpLimits, Request, Response
+from net.rpc.response_budget import ResponseBudget
+from runtime import Clock, Randomness
+from services.registry.api import prometheus
+from services.registry.api.consul.agent import AgentHandler
+from services.registry.api.consul.catalog import CatalogHandler
+from services.registry.api.consul.errors import to_http_error, unsupported_path_error
 from services.registry.api.consul.fields import BODY_BYTES_MAX
-from services.registry.api.prometheus import PATH, PrometheusDiscovery
+from services.registry.api.consul.health import HealthHandler
+from services.registry.api.consul.query import ConsulQuery
+from services.registry.api.consul.reads import WAITERS_MAX, BlockingQueries, ReadResponder
+from services.registry.api.consul.routes import AGENT_ROUTES, CATALOG_ROUTES, HEALTH_ROUTES, STATUS_ROUTES, ConsulRoute
+from services.registry.api.consul.status import StatusHandler
+from services.registry.authorization import authorized_registrar, visible_catalogue
+from services.registry.catalogue import MemoryCatalogue
+from services.registry.interface import CatalogueChange, CatalogueChangeKind, RegistryError
+from services.registry.registrar import CatalogueRegistrar
+from structures.lru_cache import LruCache
+
+if TYPE_CHECKING:
+    from cluster.users.access import Principal
 
 CONNECTIONS_BESIDE_WAITERS = 4096
 HALF_CLOSED_S_MAX = 1.0
 """Seconds for which a blocking query keeps waiting after the client half-closes. Such a client has usually
 disconnected, but it may only have finished sending.
 """
+CACHED_VIEWS_MAX = 256
+PUBLIC_PATHS = ("/", "/v1/status/leader")
 
 _NO_SNIFF = ("x-content-type-options", "nosniff")
+_ALLOW, _DENY = (("x-consul-default-acl-policy", policy) for policy in ("allow", "deny"))
+_HEALTH_STATUSES = (429, 503)
+"""The statuses with which `/v1/agent/health/` reports a service's health."""
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class ConsulSettings:
+    """Settings of the Consul API."""
+
+    address: str
+    """The `host:port` address of this registry process."""
+    datacenter: str = "dc1"
+    """The only datacenter. Requests for any other are rejected."""
+    version: str = "1.18.2"
+    service: str = "registry"
+    """The registry's own service name in the catalogue. Its instances are reported as the Consul peers."""
+    waiters_max: int = WAITERS_MAX
+    """Maximum number of waiting blocking queries. Further ones get status 429."""
 
 
 def http_limits(waiters_max: int) -> HttpLimits:
@@ -27,24 +79,206 @@ def http_limits(waiters_max: int) -> HttpLimits:
     )
 
 
-class HttpHandler:
-    """Routes the registry's HTTP requests to the Consul API or to Prometheus service discovery."""
+class _ConsulRequest(HttpRequest):
+    def finish_with(self, response: Response) -> Response:
+        status = response.status
+        is_health = status in _HEALTH_STATUSES and self.operation.name.startswith("Agent.HealthService")
+        if status >= 400 and (self.message or self.denial or not is_health):
+            return super().finish_with(response)
+        self.finish(OK, status)
+        return response
 
-    def __init__(self, consul: ConsulHandler, prometheus: PrometheusDiscovery) -> None:
-        self._consul = consul
-        self._prometheus = prometheus
 
-    async def __call__(self, request: Request) -> Response:
-        response = await self._dispatch(request)
-        return replace(response, headers=(*response.headers, _NO_SNIFF))
+class ConsulApi(RestDispatcher):
+    """Serves the registry's HTTP requests."""
 
-    async def _dispatch(self, request: Request) -> Response:
-        path = request.path
-        if path == PATH:
-            return await self._prometheus(request)
-        if path.startswith("/v1/"):
-            return await self._consul(request)
-        if path == "/" and request.method == "GET":
-            return Response(200, b"Orrery registry: Consul's HTTP API is under /v1/\n")
-        message = "Invalid URL path: if attempting to use the HTTP API, ensure the path starts with '/v1/'\n"
-        return Response(404, message.encode())
+    serves_head_as_get = False
+    client_methods = ("GET", "HEAD", "PUT")
+
+    def __init__(
+        self,
+        pipeline: Pipeline,
+        catalogue: MemoryCatalogue,
+        registrar: CatalogueRegistrar,
+        clock: Clock,
+        random: Randomness,
+        settings: ConsulSettings,
+        *,
+        suppressed_transitions: Callable[[], int] = lambda: 0,
+        budget: ResponseBudget | None = None,
+    ) -> None:
+        """Creates the API. `suppressed_transitions` returns the number of failing checks that self-preservation keeps
+        from becoming critical; responses report it in a header. `budget` is the server's memory budget for responses.
+        """
+        super().__init__(pipeline.protocol("consul"), ANY_CLIENT)
+        self._public_unknown = self.protocol.operation(UNKNOWN, PUBLIC)
+        self._registrar = registrar
+        self._blocking = BlockingQueries(catalogue, random, settings.waiters_max)
+        self._unsubscribe = catalogue.subscribe(self._on_catalogue_changes)
+        budget = budget or ResponseBudget()
+        self.reading = ReadResponder(catalogue, self._blocking, settings.datacenter, suppressed_transitions, budget)
+        self._views: LruCache[Principal, ReadResponder] = LruCache(CACHED_VIEWS_MAX)
+        status = partial(
+            StatusHandler,
+            node=registrar.shared_node,
+            address=settings.address,
+            version=settings.version,
+            service=settings.service,
+        )
+        self._add_routes(AGENT_ROUTES, lambda each: AgentHandler(self._view(each), self._registrar_of(each), clock))
+        self._add_routes(CATALOG_ROUTES, lambda each: CatalogHandler(self._view(each), self._registrar_of(each), clock))
+        self._add_routes(HEALTH_ROUTES, lambda each: HealthHandler(self._view(each)))
+        self._add_routes(STATUS_ROUTES, lambda each: status(self._view(each)))
+        self.add("GET /", "Index", _serve_index, PUBLIC)
+        for route in f"GET {prometheus.PATH}", f"HEAD {prometheus.PATH}":
+            self.add(route, "Prometheus.Targets", self._serve_targets, ANY_CLIENT, find_names=prometheus.find_services)
+
+    @property
+    def blocking_query_count(self) -> int:
+        return len(self._blocking)
+
+    def end_idle_blocking_queries(self) -> None:
+        """Completes the blocking queries that have waited for a while, so that their clients can try another node."""
+        self._blocking.end_waits(STREAM_IDLE_S_MAX)
+
+    def end_blocking_queries(self) -> None:
+        """Completes all blocking queries immediately, for shutdown."""
+        self._blocking.close()
+        self._unsubscribe()
+
+    def _on_catalogue_changes(self, changes: Sequence[CatalogueChange]) -> None:
+        if any(change.kind is CatalogueChangeKind.RESET for change in changes):
+            self.reading.answers.clear()
+
+    # ---- routes
+
+    def _add_routes(self, routes: Sequence[ConsulRoute], new_handler: Callable[[HttpRequest], object]) -> None:
+        for each in routes:
+            route = each.route.replace(" ", " /v1/").replace("*", "{name...}")
+            permission = PUBLIC if route.partition(" ")[2] in PUBLIC_PATHS else ANY_CLIENT
+            self.add(route, each.name, self._route_handler(each, new_handler), permission, find_names=each.find_names)
+
+    def _route_handler(self, route: ConsulRoute, new_handler: Callable[[HttpRequest], object]) -> RouteHandler:
+        may_block = route.route.startswith(("GET health/", "GET catalog/")) and route.name != "Catalog.Datacenters"
+        has_text_format = route.route.startswith("GET agent/health/")
+
+        async def handle(request: HttpRequest, name: str = "") -> Response:
+            http = request.http
+            try:
+                is_text = has_text_format and http.headers.get("accept", "").startswith("text/plain")
+                query = ConsulQuery(f"format=text&{http.query}" if is_text else http.query)
+                if may_block and "index" in query:
+                    request.is_long_poll = bool(query.get("index").strip("0"))
+                if route.required_name and not name:
+                    raise HttpError(400, f"Missing {route.required_name}")
+                if route.has_body:
+                    response = await route.serve(new_handler(request), http, name, query)
+                else:
+                    response = await route.serve(new_handler(request), name, query)
+            except (HttpError, RegistryError) as error:
+                response = _error_response(request, error)
+            if self._authenticator is not None:
+                self._check_again(request)
+            return _with_headers(response, _DENY if _is_restricted(request) else _ALLOW, _NO_SNIFF)
+
+        return handle
+
+    async def _serve_targets(self, request: HttpRequest) -> Response:
+        response = await prometheus.PrometheusDiscovery(self._view(request))(request.http)
+        if self._authenticator is not None:
+            self._check_again(request)
+        return _with_headers(response, _NO_SNIFF)
+
+    def begin(self, http: Request) -> HttpRequest:
+        return _ConsulRequest(self.unknown, http)
+
+    def path_of(self, http: Request) -> str:
+        # Consul routes by the decoded path, in which `%2F` separates segments too.
+        return http.path.replace("%", "%25")
+
+    async def serve_unrouted(self, request: HttpRequest, routes: Mapping[str, Route]) -> Response:
+        if request.http.path in PUBLIC_PATHS:
+            request.operation = self._public_unknown
+        return await super().serve_unrouted(request, routes)
+
+    async def serve_unknown(self, request: HttpRequest, routes: Mapping[str, Route]) -> Response:
+        method, path = request.http.method, request.http.path
+        if path == prometheus.PATH:
+            return Response(405, b"method not allowed\n", headers=(("allow", "GET, HEAD"), _NO_SNIFF))
+        if not path.startswith("/v1/"):
+            message = "Invalid URL path: if attempting to use the HTTP API, ensure the path starts with '/v1/'\n"
+            return _with_headers(_error_response(request, HttpError(404, message)), _NO_SNIFF)
+        headers = _DENY if _is_restricted(request) else _ALLOW, _NO_SNIFF
+        if not routes:
+            return _with_headers(_error_response(request, unsupported_path_error(path)), *headers)
+        error = HttpError(405, f"method {method} not allowed")
+        response = Response(200, b"") if method == "OPTIONS" else _error_response(request, error)
+        return _with_headers(response, ("allow", ",".join(("OPTIONS", *routes))), *headers)
+
+    # ---- users
+
+    async def authenticate(self, request: HttpRequest) -> None:
+        assert self._authenticator is not None
+        http = request.http
+        # Writes are always checked, because only the cluster key may change the cluster's own services.
+        if http.method == "GET" and not self._authenticator.access.is_required:
+            return
+        token = ConsulQuery(http.query).get("token") or http.headers.get("x-consul-token", "")
+        authorization = f"Bearer {token}" if token else http.headers.get("authorization", "")
+        await self._authenticator.identify(request, authorization, http.client_name)
+        assert request.principal is not None
+        if (policy := request.principal.policy) is None or not policy.granted_actions:
+            raise request.deny(f"{request.operation.span_name} needs a grant")
+
+    def _check_again(self, request: HttpRequest) -> None:
+        """Raises AccessDenied if a read has lost its admission, as it can during a blocking query."""
+        assert self._authenticator is not None
+        if request.http.method != "GET" or request.operation.is_public:
+            return
+        if request.principal is None and self._authenticator.access.is_required:
+            raise request.deny("authentication became required during the request")
+        if request.principal is not None and request.principal.policy is None:
+            raise request.deny("the credentials were revoked during the request")
+
+    def _view(self, request: HttpRequest) -> ReadResponder:
+        """Returns the responder for a client's view. All views share the response cache and the blocking queries."""
+        if (principal := request.principal) is None:
+            return self.reading
+        if (view := self._views.get(principal)) is None:
+            catalogue = visible_catalogue(self.reading.catalogue, principal)
+            view = replace(self.reading, catalogue=catalogue, visibility=lambda: principal.policy)
+            self._views.put(principal, view)
+        return view
+
+    def _registrar_of(self, request: HttpRequest) -> CatalogueRegistrar:
+        is_checked = request.principal is not None and request.operation.is_write
+        return authorized_registrar(self._registrar, request) if is_checked else self._registrar
+
+    def render_error(self, request: HttpRequest, error: Exception) -> Response | None:
+        if not isinstance(error, AccessDenied):
+            return super().render_error(request, error)
+        if error.reason is DenialReason.THROTTLED:
+            return _with_headers(_error_response(request, HttpError(429, str(error))), ("retry-after", "2"))
+        message = "ACL not found" if error.reason is DenialReason.INVALID_CREDENTIALS else "Permission denied"
+        return _with_headers(_error_response(request, HttpError(403, message)), _DENY)
+
+
+async def _serve_index(_: HttpRequest) -> Response:
+    return Response(200, b"Orrery registry: Consul's HTTP API is under /v1/\n", headers=(_NO_SNIFF,))
+
+
+def _is_restricted(request: HttpRequest) -> bool:
+    return request.principal is not None and not request.operation.is_public
+
+
+def _with_headers(response: Response, *headers: tuple[str, str]) -> Response:
+    return Response(response.status, response.body, response.content_type, (*response.headers, *headers))
+
+
+def _error_response(request: HttpRequest, error: HttpError | RegistryError) -> Response:
+    """Records an error, and returns its response. Unlike Orrery's other APIs, Consul adds no line break."""
+    http_error = to_http_error(error) if isinstance(error, RegistryError) else error
+    if isinstance(error, RegistryError) and http_error.status >= 500:
+        _log.info("a write failed", extra={"path": request.http.path, "error": str(error)})
+    request.set_error("", http_error.message.rstrip())
+    return Response(http_error.status, http_error.message.encode())

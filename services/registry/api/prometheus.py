@@ -53,8 +53,6 @@ class PrometheusDiscovery:
 
     async def __call__(self, request: Request) -> Response:
         """Serves Prometheus HTTP service discovery. Raises HttpError, after which Prometheus keeps its old targets."""
-        if request.method not in ("GET", "HEAD"):
-            return Response(405, b"method not allowed\n", headers=(("allow", "GET, HEAD"),))
         if not self._reading.catalogue.is_ready:
             raise HttpError(503, "the registry has not loaded its data from kv yet")
         parameters = _parse_parameters(request.query)
@@ -85,6 +83,11 @@ class PrometheusDiscovery:
 
         endpoints = [endpoint for service in dict.fromkeys(services) for endpoint in catalogue.endpoints(service)]
         return LazyItems(map(target_group, endpoints))
+
+
+def find_services(request: Request, _: Mapping[str, str]) -> Sequence[str]:
+    """Returns the services that a request selects. Raises HttpError."""
+    return _parse_parameters(request.query).get("service", ())
 
 
 def _parse_parameters(query: str) -> Mapping[str, Sequence[str]]:

@@ -11,6 +11,7 @@ import grpc.aio
 from grpc import StatusCode
 
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
+from cluster.pipeline import Caller
 from net.rpc.response_budget import ResponseBudget
 from net.rpc.servicers import Behavior, Unary, add_servicer
 from services.registry import domain, interface, limits, validation
@@ -86,17 +87,18 @@ class RegistryServicer:
 
         async def handle(request: Any, context: Any) -> object:
             principal, servicer = context.principal, self
+            caller = context.client_request or Caller(principal)
             if not principal.holds_cluster_key:
                 servicer = copy_object(self)
                 servicer._client = principal
-                servicer.registrar = authorized_registrar(self.registrar, principal)
+                servicer.registrar = authorized_registrar(self.registrar, caller)
                 if isinstance(request, pb.ListServicesRequest | pb.ListNodesRequest):
                     servicer.copy = visible_catalogue(self.copy, principal)
             response = await _with_error_mapping(getattr(servicer, method.__name__))(request, context)
             # The grant may have been revoked during a blocking query.
-            if isinstance(request, pb.ListInstancesRequest) and not principal.authorize(
-                "read", domain.fold_case(request.service), SERVICE
-            ):
+            service = domain.fold_case(request.service) if isinstance(request, pb.ListInstancesRequest) else None
+            if service is not None and not caller.allows("read", service, SERVICE):
+                caller.deny(f"read {SERVICE} {service!r}")
                 await context.abort(StatusCode.PERMISSION_DENIED, "permission denied")
             return response
 
@@ -185,10 +187,10 @@ class RegistryServicer:
             return self._encode_instances(request, topic)
 
     def _encode_instances(self, request: pb.ListInstancesRequest, topic: interface.WatchTopic) -> bytes:
-        asked = _build_filter(request, self._client)
+        instance_filter = _build_filter(request, self._client)
         copy = self.copy
         return self._encoder.encode_list(
-            asked, copy.endpoints(request.service), copy.last_change_revision(topic), copy.staleness
+            instance_filter, copy.endpoints(request.service), copy.last_change_revision(topic), copy.staleness
         )
 
     async def list_nodes(self, request: pb.ListNodesRequest) -> pb.ListNodesResponse:
@@ -205,17 +207,17 @@ class RegistryServicer:
             self._check_ready()
             if request.service:
                 validation.validate_service_name(request.service)
-            asked = _build_filter(request, client)
+            instance_filter = _build_filter(request, client)
             if self.counters.watchers >= self.watchers_max:
                 await context.abort(
                     StatusCode.RESOURCE_EXHAUSTED, f"{self.watchers_max} streams of changes are open already"
                 )
         except interface.RegistryError as error:
             await _abort_with_error(context, error)
-        watcher = self._hub.watch(asked)
+        watcher = self._hub.watch(instance_filter)
 
         def end_if_outdated() -> None:
-            if _hidden_nodes(client) != asked.hidden_nodes:
+            if _hidden_nodes(client) != instance_filter.hidden_nodes:
                 watcher.end()
 
         unsubscribe = self.access.subscribe(end_if_outdated) if self.access is not None else lambda: None
@@ -289,10 +291,10 @@ def _hidden_nodes(client: "Principal | None") -> HiddenNodes:
 
 
 def _build_filter(request: pb.ListInstancesRequest | pb.WatchRequest, client: "Principal | None") -> InstanceFilter:
-    asked = InstanceFilter.normalized(request.service, request.tags, passing_only=request.passing_only)
-    if len(asked.tags) > FILTER_TAGS_MAX:
-        raise interface.InvalidRequest(f"tags: {len(asked.tags)} of them; at most {FILTER_TAGS_MAX}")
-    return asked._replace(hidden_nodes=_hidden_nodes(client))
+    instance_filter = InstanceFilter.normalized(request.service, request.tags, passing_only=request.passing_only)
+    if len(instance_filter.tags) > FILTER_TAGS_MAX:
+        raise interface.InvalidRequest(f"tags: {len(instance_filter.tags)} of them; at most {FILTER_TAGS_MAX}")
+    return instance_filter._replace(hidden_nodes=_hidden_nodes(client))
 
 
 def _with_error_mapping(method: Unary) -> Behavior:

@@ -4,7 +4,7 @@ All registry processes present the same agent, whose services and checks belong 
 therefore register at one process and update its checks at another.
 """
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 from net.http import HttpError, Request, Response
@@ -107,15 +107,15 @@ class AgentHandler:
         return (endpoint for endpoint in found if endpoint is not None)
 
     async def _respond_keyed_by_id(
-        self, query: ConsulQuery, shape: FilterableItemType, named_by: str, make: Callable[[], JsonItems]
+        self, query: ConsulQuery, shape: FilterableItemType, key_field: str, make: Callable[[], JsonItems]
     ) -> Response:
-        """Responds with a JSON object of the agent's services or checks, keyed by their field `named_by`."""
+        """Responds with a JSON object of the agent's services or checks, keyed by their field `key_field`."""
         self._validate_read(query)
         text = query.get("filter")
-        keeps = compile_filter(text, shape)
-        topic, key = WatchTopic(WatchTopicKind.NODE, self._shared_node), ("agent", named_by, text)
+        predicate = compile_filter(text, shape)
+        topic, key = WatchTopic(WatchTopicKind.NODE, self._shared_node), ("agent", key_field, text)
         _, body = await self._reading.cached_body(
-            topic, key, lambda: LazyItems.filtered(make(), keeps, named_by=named_by), pretty="pretty" in query
+            topic, key, lambda: LazyItems.filtered(make(), predicate, named_by=key_field), pretty="pretty" in query
         )
         return Response(200, body, JSON)
 
@@ -146,7 +146,7 @@ class AgentHandler:
 
     # ---- services
 
-    async def register(self, request: Request, query: ConsulQuery) -> Response:
+    async def register(self, request: Request, rest: str, query: ConsulQuery) -> Response:
         reject_namespace_and_partition(query)
         fields = decode_body(request.body, "ServiceDefinition")
         found = parse_registration(fields, self._shared_node, _peer_host(request))
@@ -214,7 +214,7 @@ class AgentHandler:
 
     # ---- checks
 
-    async def register_check(self, request: Request, query: ConsulQuery) -> Response:
+    async def register_check(self, request: Request, rest: str, query: ConsulQuery) -> Response:
         reject_namespace_and_partition(query)
         definition = parse_check(decode_body(request.body, "CheckDefinition"))
         try:
@@ -231,13 +231,9 @@ class AgentHandler:
             raise _unknown_check_error(check_id) from None
         return _DONE
 
-    def ttl_update_handler(self, health: domain.Health) -> Callable[[str, ConsulQuery], Awaitable[Response]]:
-        """Returns the handler for `/v1/agent/check/pass/:id?note=`, `warn` or `fail`."""
-
-        async def handle(check_id: str, query: ConsulQuery) -> Response:
-            return await self._update_ttl_check(check_id, health, query.get("note"), query)
-
-        return handle
+    async def set_check_health(self, check_id: str, query: ConsulQuery, health: domain.Health) -> Response:
+        """Handles `/v1/agent/check/pass/:id?note=`, `warn` and `fail`."""
+        return await self._update_ttl_check(check_id, health, query.get("note"), query)
 
     async def update_check(self, request: Request, check_id: str, query: ConsulQuery) -> Response:
         """Handles `/v1/agent/check/update/:id`: sets a TTL check's status and output from the request body."""

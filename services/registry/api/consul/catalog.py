@@ -53,7 +53,7 @@ class CatalogHandler:
     async def list_services(self, rest: str, query: ConsulQuery) -> Response:
         """Handles `/v1/catalog/services`: returns all service names and the tags of each."""
         metadata, text = query.node_metadata, query.get("filter").strip()
-        keeps = compile_filter(text, FilterableItemType.SERVICE_NODE)
+        predicate = compile_filter(text, FilterableItemType.SERVICE_NODE)
 
         def matching_services() -> Iterator[dict[str, Json] | None]:
             """Yields None for each instance, so that a batch evaluates the filter on a limited number of them."""
@@ -62,7 +62,7 @@ class CatalogHandler:
                 is_found = False
                 for endpoint in self._catalogue.endpoints(name):
                     has_metadata = matches_metadata(endpoint.node.metadata, metadata)
-                    if has_metadata and keeps(service_node_json(endpoint, self._reading.datacenter)):
+                    if has_metadata and predicate(service_node_json(endpoint, self._reading.datacenter)):
                         tags.update(endpoint.instance.tags)
                         is_found = True
                     yield None
@@ -102,14 +102,14 @@ class CatalogHandler:
 
     async def _node_response(self, name: str, query: ConsulQuery, *, by_id: bool) -> Response:
         text = query.get("filter")
-        keeps = compile_filter(text, FilterableItemType.SERVICE)
+        predicate = compile_filter(text, FilterableItemType.SERVICE)
 
         def build_body() -> "Json | LazyItems":
             view = self._catalogue.node(name)
             if view is None:
                 return None if by_id else {"Node": None, "Services": []}
             shapes = (service_json(instance, view.index) for instance in view.instances)
-            services = LazyItems.filtered(shapes, keeps, named_by="ID" if by_id else "")
+            services = LazyItems.filtered(shapes, predicate, named_by="ID" if by_id else "")
             node = encode_json(node_json(view.node, view.index, self._reading.datacenter), pretty=False)
             services.enclosure = b'{"Node":%b,"Services":' % node, b"}"
             return services
@@ -118,7 +118,7 @@ class CatalogHandler:
 
     # ---- writes
 
-    async def register(self, request: Request, query: ConsulQuery) -> Response:
+    async def register(self, request: Request, rest: str, query: ConsulQuery) -> Response:
         """`/v1/catalog/register`: registers a node and, optionally, an instance and checks on it."""
         reject_namespace_and_partition(query)
         fields = decode_body(request.body, "RegisterRequest")
@@ -160,7 +160,7 @@ class CatalogHandler:
         elif written is not None:
             await self._registrar.register_node(written)
 
-    async def deregister(self, request: Request, query: ConsulQuery) -> Response:
+    async def deregister(self, request: Request, rest: str, query: ConsulQuery) -> Response:
         """`/v1/catalog/deregister`: removes a check, an instance, or a node with its instances and checks.
 
         As in Consul, removing a missing entry succeeds.

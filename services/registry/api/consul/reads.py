@@ -115,8 +115,8 @@ class LazyItems:
     encoded_bytes: int = 0
 
     @staticmethod
-    def filtered(shapes: Iterable[dict[str, Json]], keeps: Predicate, *, named_by: str = "") -> "LazyItems":
-        return LazyItems((shape if keeps(shape) else None for shape in shapes), named_by)
+    def filtered(shapes: Iterable[dict[str, Json]], predicate: Predicate, *, named_by: str = "") -> "LazyItems":
+        return LazyItems((shape if predicate(shape) else None for shape in shapes), named_by)
 
     def encode_batch(self) -> bytes | None:
         """Encodes the next batch of items as JSON without the enclosing brackets. Returns None if no items remain.
@@ -184,7 +184,7 @@ class ReadResponder:
     catalogue: MemoryCatalogue
     blocking: BlockingQueries
     datacenter: str
-    flips_held_back: Callable[[], int]
+    suppressed_transitions: Callable[[], int]
     """Returns the number of check transitions to critical that self-preservation mode is suppressing."""
     budget: ResponseBudget
     """The process's memory budget, to which the HTTP server charges the responses that it is sending."""
@@ -219,8 +219,8 @@ class ReadResponder:
     ) -> Response:
         """Serves a blocking query with the JSON list that `make` returns, after applying the query's `filter`."""
         text = query.get("filter")
-        keeps = compile_filter(text, shape)
-        return await self.respond(query, topic, (key, text), lambda: LazyItems.filtered(make(), keeps))
+        predicate = compile_filter(text, shape)
+        return await self.respond(query, topic, (key, text), lambda: LazyItems.filtered(make(), predicate))
 
     async def cached_body(
         self, topic: WatchTopic, key: Hashable, make: BodyBuilder, *, pretty: bool
@@ -278,12 +278,12 @@ class ReadResponder:
         too_old = options.stale_ms_max > 0 and staleness.behind_ms > options.stale_ms_max
         if staleness.is_stale and (options.consistent or too_old):
             raise HttpError(500, NO_LEADER)
-        held_back = self.flips_held_back()
+        suppressed = self.suppressed_transitions()
         return (
             ("x-consul-knownleader", "false" if staleness.is_stale else "true"),
             ("x-consul-lastcontact", str(staleness.behind_ms)),
             ("x-consul-effective-consistency", "stale" if options.stale or staleness.is_stale else "leader"),
-            *((("x-orrery-flips-held-back", str(held_back)),) if held_back else ()),
+            *((("x-orrery-flips-held-back", str(suppressed)),) if suppressed else ()),
         )
 
 

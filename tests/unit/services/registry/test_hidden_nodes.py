@@ -7,14 +7,16 @@ import pytest
 from grpc import StatusCode
 
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
+from cluster.users.authenticator import Authenticator
 from cluster.users.records import Grant
 from net.http import Headers, Request
 from runtime.real import SystemClock, SystemRandomness
-from services.registry.api.consul.handler import ConsulHandler, ConsulSettings
+from services.registry.api.http import ConsulApi, ConsulSettings
 from services.registry.api.registry import RegistryServicer
-from services.registry.authorization import authorized_registrar, visible_catalogue
+from services.registry.authorization import visible_catalogue
 from services.registry.domain import CheckDefinition, CheckKind, Instance, RegistryNode
 from services.registry.metrics import RegistryCounters
+from tests.unit.cluster.pipeline.standalone import new_pipeline
 from tests.unit.cluster.users.local_users import LocalUsers
 from tests.unit.services.registry.memory_registry import memory_registry
 
@@ -58,7 +60,7 @@ async def registry():
         access=users.access,
     )
     principal = users.access.principal(users.directory.users["ann"])
-    yield SimpleNamespace(users=users, servicer=servicer, principal=principal, abort=abort)
+    yield SimpleNamespace(users=users, servicer=servicer, principal=principal, abort=abort, client_request=None)
     servicer.stop()
 
 
@@ -109,11 +111,10 @@ async def test_watch_ends_at_a_denial_and_resumes_without_the_node(registry, ser
 
 async def test_skip_node_update_keeps_a_node_that_the_client_cannot_see(registry) -> None:
     registry.users.set_user("ann", Grant("registry", ("write",)))
-    catalogue, registrar = registry.servicer.copy, authorized_registrar(registry.servicer.registrar, registry.principal)
-    view = visible_catalogue(catalogue, registry.principal)
-    consul = ConsulHandler(catalogue, registrar, SystemClock(), SystemRandomness(), ConsulSettings("10.0.0.9:1"))
+    users, catalogue, registrar = registry.users, registry.servicer.copy, registry.servicer.registrar
+    token = users.commit(lambda change: change.add_token("ann"))[1]
+    pipeline = new_pipeline(authenticator=Authenticator(users.access, users.logins))
+    consul = ConsulApi(pipeline, catalogue, registrar, SystemClock(), SystemRandomness(), ConsulSettings("10.0.0.9:1"))
     body = b'{"Node": "Secret", "Address": "10.0.0.2", "SkipNodeUpdate": true, "Service": {"Service": "db"}}'
-    response = await consul.restricted(view, registrar, str)(
-        Request("PUT", "/v1/catalog/register", Headers([]), body, "1.1")
-    )
+    response = await consul(Request("PUT", f"/v1/catalog/register?token={token}", Headers([]), body, "1.1"))
     assert (response.status, catalogue.endpoints("db")[0].node.address) == (200, "10.0.0.1")

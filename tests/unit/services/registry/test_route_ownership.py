@@ -5,6 +5,7 @@ import cProfile
 
 import pytest
 
+from cluster.pipeline import Caller
 from cluster.users.records import Grant
 from runtime.real import SystemClock
 from services.registry.authorization import authorized_registrar
@@ -27,7 +28,9 @@ def register(target: str, grant: Grant) -> None:
     users.set_user("ann", WRITE.for_name(b"shop"))
     users.set_user("bob", grant)
     principal = users.access.principal(users.directory.users["bob"])
-    authorize_route_tags(principal, Instance("node", "1", "blog", tags=(f"route={target}",)), lambda: REGISTERED, set())
+    authorize_route_tags(
+        Caller(principal), Instance("node", "1", "blog", tags=(f"route={target}",)), lambda: REGISTERED, set()
+    )
 
 
 @pytest.mark.parametrize(
@@ -70,9 +73,9 @@ def test_instances_of_one_transaction_share_the_gateways_limit(monkeypatch: pyte
     users.set_user("bob", WRITE.for_prefix(b"blog"))
     principal, planned = users.access.principal(users.directory.users["bob"]), set()
     for number in "12":
-        authorize_route_tags(principal, Instance("node", number, "blog", tags=("route=/a",)), dict, planned)
+        authorize_route_tags(Caller(principal), Instance("node", number, "blog", tags=("route=/a",)), dict, planned)
     with pytest.raises(PermissionDenied, match="at most 1 route tags"):
-        authorize_route_tags(principal, Instance("node", "3", "blog", tags=("route=/b",)), dict, planned)
+        authorize_route_tags(Caller(principal), Instance("node", "3", "blog", tags=("route=/b",)), dict, planned)
 
 
 @pytest.mark.parametrize("form", ["/z/{}", "/{}", "{}.z.localhost/", "*.{}.z.localhost/"])
@@ -85,7 +88,7 @@ def test_work_is_linear_in_the_number_of_routes_and_grants(form: str) -> None:
         own, foreign = ([f"route={form.format(f'{side}{number}')}" for number in range(size)] for side in "ab")
         with cProfile.Profile() as profile:
             authorize_route_tags(
-                principal, Instance("node", "1", "blog", tags=tuple(own)), lambda: {"shop": {*foreign}}, set()
+                Caller(principal), Instance("node", "1", "blog", tags=tuple(own)), lambda: {"shop": {*foreign}}, set()
             )
         return sum(entry.callcount for entry in profile.getstats())
 
@@ -113,7 +116,7 @@ async def test_concurrent_registrations_are_checked_against_each_other(
         users.set_user(service, WRITE.for_name(service.encode()))
         principal = users.access.root if user == "root" else users.access.principal(users.directory.users[user])
         instance = Instance("", "", service, port=1, tags=(f"route={target}",))
-        return authorized_registrar(registrar, principal).register(instance, [])
+        return authorized_registrar(registrar, Caller(principal)).register(instance, [])
 
     monkeypatch.setattr(store, "commit", commit_later)
     results = await asyncio.gather(add(first_user, "shop", first), add("blog", "blog", second), return_exceptions=True)

@@ -5,12 +5,12 @@ import random
 from dataclasses import dataclass
 from typing import Any
 
+from cluster.users.authenticator import Authenticator
 from net.http import Headers, Request, Response
 from runtime.sim import SeededRandomness
-from services.registry.api.consul import ConsulHandler, ConsulSettings
-from services.registry.api.http import HttpHandler
-from services.registry.api.prometheus import PrometheusDiscovery
+from services.registry.api.http import ConsulApi, ConsulSettings
 from services.registry.catalogue import MemoryCatalogue
+from tests.unit.cluster.pipeline.standalone import new_pipeline
 from tests.unit.services.registry.memory_registry import memory_registry
 
 PEER = "192.0.2.7:40000"
@@ -53,21 +53,24 @@ class HttpReply:
 class Registry:
     """The registry's HTTP handler with an in-memory backend."""
 
-    def __init__(self, settings: ConsulSettings | None = None, *, heard: bool = True) -> None:
+    def __init__(
+        self, settings: ConsulSettings | None = None, *, heard: bool = True, authenticator: Authenticator | None = None
+    ) -> None:
         self.clock = FakeClock()
         self.flips_held_back = 0
         self.catalogue, self.registrar, self.store = memory_registry(self.clock)
         if not heard:
             self.catalogue = MemoryCatalogue(self.clock)
-        self.consul = ConsulHandler(
+        self.pipeline = new_pipeline(clock=self.clock, authenticator=authenticator)
+        self.consul = ConsulApi(
+            self.pipeline,
             self.catalogue,
             self.registrar,
             self.clock,
             SeededRandomness(random.Random(1)),
             settings or ConsulSettings("127.0.0.1:8500"),
-            lambda: self.flips_held_back,
+            suppressed_transitions=lambda: self.flips_held_back,
         )
-        self.http = HttpHandler(self.consul, PrometheusDiscovery(self.consul.reading))
 
     async def request(
         self,
@@ -78,7 +81,7 @@ class Registry:
         peer: str = PEER,
         headers: tuple[tuple[str, str], ...] = (),
     ) -> HttpReply:
-        response: Response = await self.http(Request(method, target, Headers(headers), body, "1.1", peer))
+        response: Response = await self.consul(Request(method, target, Headers(headers), body, "1.1", peer))
         assert isinstance(response.body, bytes)
         return HttpReply(response.status, response.body, response.content_type, dict(response.headers))
 

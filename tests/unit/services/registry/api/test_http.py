@@ -19,7 +19,7 @@ async def test_top_level_routes() -> None:
 
 async def test_client_disconnect_frees_its_waiter_slot() -> None:
     registry = Registry()
-    server = HttpServer(EventLoopNet(), registry.clock, "127.0.0.1:0", registry.http, http_limits(10))
+    server = HttpServer(EventLoopNet(), registry.clock, "127.0.0.1:0", registry.consul, http_limits(10))
     await server.start()
     host, port = split_address(server.address)
 

@@ -1,6 +1,5 @@
 import pytest
 
-from net.http import HttpError
 from services.registry.domain import Instance, RegistryNode
 from tests.unit.services.registry.api.local_registry import Registry
 
@@ -77,13 +76,9 @@ async def test_wildcard_admin_address_uses_service_address(registry: Registry) -
 
 async def test_invalid_requests_are_rejected(registry: Registry) -> None:
     for query in ("?prot=admin", "?label=", "?label=__meta_orrery_service", "?" + "&".join(["tag=a"] * 100)):
-        with pytest.raises(HttpError) as refused:
-            await registry.get(f"/v1/sd/prometheus{query}")
-        assert refused.value.status == 400
+        assert (await registry.get(f"/v1/sd/prometheus{query}")).status == 400
     assert (await registry.put("/v1/sd/prometheus")).status == 405
 
 
 async def test_returns_503_before_first_kv_sync() -> None:
-    with pytest.raises(HttpError) as refused:
-        await Registry(heard=False).get("/v1/sd/prometheus")
-    assert refused.value.status == 503
+    assert (await Registry(heard=False).get("/v1/sd/prometheus")).status == 503

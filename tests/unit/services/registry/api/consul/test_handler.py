@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from services.registry.api.consul.handler import to_http_error
+from services.registry.api.consul.errors import to_http_error
 from services.registry.api.consul.reads import NO_LEADER
 from services.registry.interface import (
     AlreadyExists,

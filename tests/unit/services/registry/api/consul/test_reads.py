@@ -9,7 +9,8 @@ import pytest
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
 from runtime.sim import SimLoop
 from services.registry import limits
-from services.registry.api.consul import ConsulSettings, reads
+from services.registry.api.consul import reads
+from services.registry.api.http import ConsulSettings
 from services.registry.api.registry import RegistryServicer
 from services.registry.metrics import RegistryCounters
 from tests.unit.services.registry.api.local_registry import HttpReply, Registry

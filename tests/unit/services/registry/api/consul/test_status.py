@@ -1,4 +1,4 @@
-from services.registry.api.consul import ConsulSettings
+from services.registry.api.http import ConsulSettings
 from services.registry.domain import (
     NODE_CHECK_ID,
     CheckDefinition,
