@@ -24,6 +24,7 @@ import uvloop
 from bench import prerequisites
 from bench.procfs import cpu_seconds
 from bench.report import Headline, format_ratio, print_table, record_headline
+from cluster.pipeline import Pipeline
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness
 from services.registry.catalogue import MemoryCatalogue
 from services.registry.dns import DnsSection, DnsServer
@@ -61,6 +62,7 @@ async def serve(port: int, count: int) -> None:
     revision = updates[-1].revision
     catalogue.reset(updates, revision)
     server = DnsServer(
+        Pipeline(clock),
         EventLoopNet(),
         clock,
         SystemRandomness(),

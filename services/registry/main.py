@@ -101,7 +101,7 @@ class RegistryService(Service[RegistryConfig]):
         self._servicer.add_to_server(port.server)
         # DNS has no credentials, so its clients are anonymous.
         dns_view = copy if process.users is None else visible_catalogue(copy, process.users.access.anonymous)
-        dns = DnsServer(net, self._clock, random, dns_view, config.dns)
+        dns = DnsServer(process.pipeline, net, self._clock, random, dns_view, config.dns)
         if process.users is not None:
             process.users.access.subscribe(dns.clear_caches)
         process.ports.append(dns)

@@ -1,12 +1,12 @@
 """DNS server metrics."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from enum import StrEnum
 
 from prometheus_client import CollectorRegistry
 
-from cluster.telemetry.samples import COUNTER, GAUGE, Sample, ScrapeTimeCollector, counter, histogram
+from cluster.telemetry.samples import COUNTER, GAUGE, HISTOGRAM, Sample, ScrapeTimeCollector, counter
 from cluster.telemetry.series import Distribution
 from services.registry.dns.wire import RCODE_NAMES, TYPE_NAMES
 
@@ -51,7 +51,18 @@ class DnsCounters:
     connections: int = counter("Open TCP connections.", kind=GAUGE)
     bytes_received: int = counter("Bytes of queries received.")
     bytes_sent: int = counter("Bytes of responses sent.")
-    seconds: Distribution = histogram("Seconds from reading a query to having its response.", SECONDS_BUCKETS)
+    durations: defaultdict[int, Distribution] = field(
+        default_factory=lambda: defaultdict(lambda: Distribution(SECONDS_BUCKETS))
+    )
+    """The seconds from reading a query to having its response, by the type in `udp_answers`."""
+
+    @property
+    def seconds(self) -> Distribution:
+        """The durations of all types."""
+        total = Distribution(SECONDS_BUCKETS)
+        for each in self.durations.values():
+            total.merge(each)
+        return total
 
     def response_counts(self) -> dict[tuple[str, str, str], int]:
         """Returns the response counts by type name, rcode name and protocol."""
@@ -64,4 +75,6 @@ class DnsCounters:
     def register(self, registry: CollectorRegistry) -> None:
         labels = ("type", "rcode", "protocol")
         answers = Sample(COUNTER, "answers", "Responses, by type, rcode and protocol.", self.response_counts, labels)
-        ScrapeTimeCollector(registry, "orrery_registry_dns_", self, answers)
+        text = "Seconds from reading a query to having its response."
+        seconds = Sample(HISTOGRAM, "seconds", text, lambda: self.seconds)
+        ScrapeTimeCollector(registry, "orrery_registry_dns_", self, seconds, answers)

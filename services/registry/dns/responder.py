@@ -3,6 +3,7 @@
 import logging
 from dataclasses import dataclass
 
+from cluster.pipeline import Pipeline
 from runtime import Clock, Randomness
 from services.registry.catalogue import MemoryCatalogue
 from services.registry.dns import wire
@@ -18,6 +19,7 @@ from services.registry.dns.message import (
 )
 from services.registry.dns.metrics import DnsCounters, DnsProtocol, DropReason
 from services.registry.dns.planner import AnswerPlanner
+from services.registry.dns.requests import NO_PEER, DnsRequests, Peer
 from services.registry.interface import WatchTopic, WatchTopicKind
 
 PLAN_REUSE_FACTOR = 10
@@ -44,15 +46,23 @@ class _CachedPlan:
     domain_bytes: int
     index: int
     is_stale: bool
-    rests_until_s: float
+    reuse_until_s: float
 
 
 class DnsResponder:
     """Responds to DNS queries from the service catalogue, and caches the computed answers."""
 
     def __init__(
-        self, catalogue: MemoryCatalogue, clock: Clock, random: Randomness, config: DnsSection, counters: DnsCounters
+        self,
+        pipeline: Pipeline,
+        catalogue: MemoryCatalogue,
+        clock: Clock,
+        random: Randomness,
+        config: DnsSection,
+        counters: DnsCounters,
     ) -> None:
+        self._pipeline = pipeline
+        self.requests = DnsRequests(pipeline, counters)
         self._catalogue = catalogue
         self._clock = clock
         self._random = random
@@ -66,7 +76,7 @@ class DnsResponder:
         self._planner = AnswerPlanner(self._catalogue, self._clock, self._config)
         self.cached_plans.clear()
 
-    def respond(self, data: bytes, protocol: DnsProtocol) -> bytes | None:
+    def respond(self, data: bytes, protocol: DnsProtocol, peer: Peer = NO_PEER) -> bytes | None:
         """Returns the response to a message, or None if it must be dropped. Never raises: an internal error yields
         SERVFAIL.
         """
@@ -74,17 +84,21 @@ class DnsResponder:
         counters = self._counters
         counters.bytes_received += len(data)
         record_type = 0
+        request = None
         try:
             query = parse_query(data)
-            record_type = query.type
+            if query.type in wire.TYPE_NAMES:
+                record_type = query.type
+            if self._pipeline.is_active:
+                request = self.requests.admit(query, peer)
             response, rcode = self._answer_query(query, protocol)
         except wire.MessageToDrop:
-            counters.dropped[DropReason.UNANSWERABLE] += 1
+            self.requests.drop(DropReason.UNANSWERABLE, peer)
             return None
         except wire.MalformedMessage as error:
             rcode = error.rcode
             response = header_only_error(data, rcode)
-        except Exception:  # noqa: BLE001  # it is logged and counted, and its sender is told
+        except Exception:  # noqa: BLE001 - it is logged, counted and reported as SERVFAIL
             # A failing query must neither stop the server nor be left to time out.
             counters.dropped[DropReason.FAILED] += 1
             if counters.dropped[DropReason.FAILED] <= FAILURES_LOGGED_MAX:
@@ -92,9 +106,11 @@ class DnsResponder:
             rcode = wire.RCODE_SERVFAIL
             response = header_only_error(data, rcode)
         answers = counters.udp_answers if protocol is DnsProtocol.UDP else counters.tcp_answers
-        answers[record_type if record_type in wire.TYPE_NAMES else 0, rcode] += 1
+        answers[record_type, rcode] += 1
         counters.bytes_sent += len(response)
-        counters.seconds.add(self._clock.monotonic_s() - started_s)
+        counters.durations[record_type].add(self._clock.monotonic_s() - started_s)
+        if self._pipeline.is_active:
+            self.requests.finish(request, rcode, peer)
         return response
 
     def _answer_query(self, query: DnsQuery, protocol: DnsProtocol) -> tuple[bytes, int]:
@@ -166,13 +182,13 @@ class DnsResponder:
         """Returns the query's answer plan, cached if still valid, and the byte length of the name's domain suffix."""
         key = (query.name, query.type)
         index = self._catalogue.last_change_revision(_ALL)
-        kept = self.cached_plans.get(key)
-        if kept is not None and kept.is_stale is is_stale:
-            if kept.index == index or self._clock.monotonic_s() < kept.rests_until_s:
-                return kept.plan, kept.domain_bytes
-            if self._planner.is_plan_valid(kept.plan):
-                kept.index = index
-                return kept.plan, kept.domain_bytes
+        cached = self.cached_plans.get(key)
+        if cached is not None and cached.is_stale is is_stale:
+            if cached.index == index or self._clock.monotonic_s() < cached.reuse_until_s:
+                return cached.plan, cached.domain_bytes
+            if self._planner.is_plan_valid(cached.plan):
+                cached.index = index
+                return cached.plan, cached.domain_bytes
         started_s = self._clock.monotonic_s()
         self._counters.plans += 1
         plan, domain_bytes = self._planner.plan(query.name, query.type, is_stale=is_stale)
@@ -182,8 +198,8 @@ class DnsResponder:
                 self.cached_plans.clear()
             made_s = self._clock.monotonic_s()
             took_s = made_s - started_s
-            rests_until_s = made_s + PLAN_REUSE_FACTOR * took_s if took_s > PLAN_REUSE_THRESHOLD_S else 0.0
-            self.cached_plans[key] = _CachedPlan(plan, domain_bytes, index, is_stale, rests_until_s)
-        elif kept is not None:
+            reuse_until_s = made_s + PLAN_REUSE_FACTOR * took_s if took_s > PLAN_REUSE_THRESHOLD_S else 0.0
+            self.cached_plans[key] = _CachedPlan(plan, domain_bytes, index, is_stale, reuse_until_s)
+        elif cached is not None:
             del self.cached_plans[key]
         return plan, domain_bytes

@@ -6,6 +6,7 @@ from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network
 from typing import cast
 
+from cluster.pipeline import Pipeline
 from net.http.address import join_address, parse_ip, split_address
 from net.http.eviction import RejectingProtocol
 from runtime import Clock, Net, Randomness
@@ -55,9 +56,9 @@ class UdpEndpoint(asyncio.DatagramProtocol):
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
         # `addr` is passed back unchanged: an IPv6 address has four fields.
         if not self._admission.allows(addr[0]):
-            self._counters.dropped[DropReason.NOT_ALLOWED] += 1
+            self._responder.requests.drop(DropReason.NOT_ALLOWED, addr)
             return
-        response = self._responder.respond(data, DnsProtocol.UDP)
+        response = self._responder.respond(data, DnsProtocol.UDP, addr)
         transport = self._transport
         if response is None or transport is None or transport.is_closing():
             return
@@ -76,13 +77,19 @@ class DnsServer:
     """Serves DNS from a catalogue on every address in `config.listen`."""
 
     def __init__(
-        self, net: Net, clock: Clock, random: Randomness, catalogue: MemoryCatalogue, config: DnsSection
+        self,
+        pipeline: Pipeline,
+        net: Net,
+        clock: Clock,
+        random: Randomness,
+        catalogue: MemoryCatalogue,
+        config: DnsSection,
     ) -> None:
         self.counters = DnsCounters()
         self._net = net
         self._config = config
         self._admission = ClientAllowlist(config.allowed_networks())
-        self._responder = DnsResponder(catalogue, clock, random, config, self.counters)
+        self._responder = DnsResponder(pipeline, catalogue, clock, random, config, self.counters)
         self.clear_caches = self._responder.clear_caches
         self._addresses: list[tuple[str, int]] = []
         self._servers: list[asyncio.Server] = []
@@ -164,7 +171,7 @@ class DnsServer:
 
     def _on_connection_opened(self, connection: TcpConnection, host: str) -> bool:
         if not self._admission.allows(host):
-            self.counters.dropped[DropReason.NOT_ALLOWED] += 1
+            self._responder.requests.drop(DropReason.NOT_ALLOWED, connection.peer)
             return False
         count = self._per_client.get(host, 0)
         if count >= self._config.connections_per_client_max:

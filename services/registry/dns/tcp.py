@@ -10,6 +10,7 @@ from typing import cast
 
 from services.registry.dns.message import QUERY_BYTES_MAX
 from services.registry.dns.metrics import DnsCounters, DnsProtocol, DropReason
+from services.registry.dns.requests import NO_PEER, Peer
 from services.registry.dns.responder import DnsResponder
 from services.registry.dns.wire import HEADER_BYTES
 
@@ -32,6 +33,7 @@ class TcpConnection(asyncio.Protocol):
     idle_s_max: float
     on_open: "Callable[[TcpConnection, str], bool]"
     on_lost: "Callable[[TcpConnection], None]"
+    peer: Peer = field(default=NO_PEER, init=False)
     _transport: asyncio.Transport | None = field(default=None, init=False)
     _received: bytearray = field(default_factory=bytearray, init=False)
     _is_writable = True
@@ -42,8 +44,8 @@ class TcpConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-        peer = transport.get_extra_info("peername")
-        if not self.on_open(self, str(peer[0]) if peer else ""):
+        self.peer = transport.get_extra_info("peername") or NO_PEER
+        if not self.on_open(self, str(self.peer[0])):
             self._transport.abort()
             return
         self._transport.set_write_buffer_limits(high=WRITE_BYTES_MAX)
@@ -110,7 +112,7 @@ class TcpConnection(asyncio.Protocol):
             if len(answers) >= ANSWERS_PER_TURN_MAX or size_of_answers >= WRITE_BYTES_MAX or not self._is_writable:
                 is_more = True
                 break
-            response = self.responder.respond(bytes(received[offset + LENGTH_BYTES : end]), DnsProtocol.TCP)
+            response = self.responder.respond(bytes(received[offset + LENGTH_BYTES : end]), DnsProtocol.TCP, self.peer)
             offset = end
             if response is None:
                 # The client sent a response instead of a query, so disconnect it.

@@ -17,6 +17,7 @@ from services.registry.dns import DnsSection, DnsServer
 from services.registry.domain import CheckDefinition, CheckKind, CheckState, Health, Instance, RegistryNode, Weights
 from services.registry.records import CheckRecord, Key, KeyKind, Record, RecordUpdate
 from tests.conformance.registry_dns.dig import WAIT_S, dig, tool
+from tests.unit.cluster.pipeline.standalone import new_pipeline
 from tests.unit.free_ports import free_port
 
 FOREVER_S = 1e9
@@ -52,7 +53,7 @@ async def running_server() -> AsyncIterator[tuple[DnsServer, MemoryCatalogue]]:
     updates = [RecordUpdate(key, record, number) for number, (key, record) in enumerate(catalog_records(), 2)]
     catalogue.reset(updates, updates[-1].revision)
     config = DnsSection(listen=("127.0.0.1:0",))
-    server = DnsServer(EventLoopNet(), clock, SystemRandomness(), catalogue, config)
+    server = DnsServer(new_pipeline(), EventLoopNet(), clock, SystemRandomness(), catalogue, config)
     await server.start()
     try:
         yield server, catalogue

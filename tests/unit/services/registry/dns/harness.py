@@ -8,6 +8,7 @@ import dns.flags
 import dns.message
 import dns.rcode
 import dns.rdatatype
+from prometheus_client import CollectorRegistry
 
 from runtime.sim import SeededRandomness
 from services.registry.catalogue import MemoryCatalogue
@@ -16,6 +17,7 @@ from services.registry.dns.metrics import DnsCounters, DnsProtocol
 from services.registry.dns.responder import DnsResponder
 from services.registry.domain import CheckDefinition, CheckKind, CheckState, Health, Instance, RegistryNode, Weights
 from services.registry.records import CheckRecord, Key, KeyKind, Record, RecordUpdate
+from tests.unit.cluster.pipeline.standalone import new_pipeline
 
 
 class ManualClock:
@@ -38,7 +40,11 @@ class DnsHarness:
         self.config = config or DnsSection()
         self.counters = DnsCounters()
         self.random = SeededRandomness(random.Random(7))
-        self.responder = DnsResponder(self.catalogue, self.clock, self.random, self.config, self.counters)
+        self.metrics = CollectorRegistry()
+        self.pipeline = new_pipeline(self.metrics, clock=self.clock)
+        self.responder = DnsResponder(
+            self.pipeline, self.catalogue, self.clock, self.random, self.config, self.counters
+        )
         self.revision = 1
         if ready:
             self.catalogue.reset((), self.revision)

@@ -14,6 +14,7 @@ from services.registry.dns import DnsServer
 from services.registry.dns.config import DnsSection
 from services.registry.dns.metrics import DropReason
 from services.registry.dns.server import ALLOWLIST_CACHE_MAX, ClientAllowlist, UdpEndpoint
+from tests.unit.cluster.pipeline.standalone import new_pipeline
 from tests.unit.services.registry.dns.harness import DnsHarness, texts
 
 TIMEOUT_S = 10.0
@@ -35,7 +36,7 @@ def run(work: Callable[[DnsServer], Awaitable[None]], uv: bool, config: DnsSecti
         book.add_node("n1", "10.0.0.1")
         for number in range(200):
             book.add_instance("n1", "web", f"10.1.0.{number}", name=f"web-{number}")
-        server = DnsServer(EventLoopNet(), SystemClock(), SystemRandomness(), book.catalogue, config)
+        server = DnsServer(new_pipeline(), EventLoopNet(), SystemClock(), SystemRandomness(), book.catalogue, config)
         await server.start()
         try:
             await work(server)
@@ -127,7 +128,7 @@ def test_bind_failure_raises_and_releases_other_ports(uv: bool) -> None:
     async def work(server: DnsServer) -> None:
         config = DnsSection(listen=("127.0.0.1:0", server.addresses[0]))
         book = DnsHarness()
-        second = DnsServer(EventLoopNet(), SystemClock(), SystemRandomness(), book.catalogue, config)
+        second = DnsServer(new_pipeline(), EventLoopNet(), SystemClock(), SystemRandomness(), book.catalogue, config)
         with pytest.raises(OSError):
             await second.start()
         host, port = split_address(second.addresses[0])

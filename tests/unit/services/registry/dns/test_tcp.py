@@ -18,6 +18,7 @@ from services.registry.dns.message import QUERY_BYTES_MAX
 from services.registry.dns.metrics import DropReason
 from services.registry.dns.server import DnsServer
 from services.registry.dns.tcp import ANSWERS_PER_TURN_MAX, WRITE_BYTES_MAX, TcpConnection
+from tests.unit.cluster.pipeline.standalone import new_pipeline
 from tests.unit.services.registry.dns.harness import DnsHarness, texts
 
 IDLE_S = 4.0
@@ -84,7 +85,7 @@ def run_scenario(
             book.add_instance("n1", "web", f"10.1.{number >> 8}.{number & 255}", name=f"web-{number}")
 
         async def serve(runtime: Runtime) -> None:
-            server = DnsServer(runtime.net, runtime.clock, runtime.random, book.catalogue, config)
+            server = DnsServer(new_pipeline(), runtime.net, runtime.clock, runtime.random, book.catalogue, config)
             await server.start()
             started.set_result(server)
             await asyncio.get_running_loop().create_future()
