@@ -1,7 +1,7 @@
 """The permissions of the lock service. Resources are the names of locks and elections."""
 
 from cluster.clients.kv.ranges import prefix_end
-from cluster.pb.orrery.lock.v1.lock_pb2 import ListRequest
+from cluster.pb.orrery.lock.v1.lock_pb2 import ListRequest, SessionRequest
 from cluster.pipeline.permissions import ADMIN, READ, WRITE, Permission, Resource
 
 
@@ -11,8 +11,12 @@ def _listed_names(request: ListRequest) -> Resource:
     return (prefix, prefix_end(prefix)) if prefix and not request.page_token else None
 
 
+def _lock_name(request: SessionRequest) -> Resource:
+    return request.acquire.name or request.release.name or request.proclaim.name
+
+
 PERMISSIONS: dict[str, Permission] = {
-    "Locks/Session": WRITE.checked_by_servicer(),
+    "Locks/Session": WRITE.checked_by_servicer().on(_lock_name),
     "Locks/Renew": WRITE.checked_by_servicer(),
     "Locks/End": WRITE.checked_by_servicer(),
     "Locks/Acquire": WRITE.on("name").blocking(),

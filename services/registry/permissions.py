@@ -4,6 +4,9 @@ from typing import Any
 
 from cluster.pipeline.permissions import READ, WRITE, Permission, Resource
 from services.registry.domain import fold_case
+from services.registry.limits import BEATS_MAX
+
+_WRITE = WRITE.checked_by_servicer()
 
 
 def _service_name(request: Any) -> Resource:
@@ -11,10 +14,10 @@ def _service_name(request: Any) -> Resource:
 
 
 PERMISSIONS: dict[str, Permission] = {
-    **{
-        f"Registry/{name}": WRITE.checked_by_servicer()
-        for name in ("Register", "Deregister", "Heartbeat", "SetMaintenance")
-    },
+    "Registry/Register": _WRITE.on(lambda request: [request.instance.service, request.instance.id]),
+    "Registry/Deregister": _WRITE.on("id"),
+    "Registry/Heartbeat": _WRITE.on(lambda request: [each.check_id for each in request.beats[:BEATS_MAX]]),
+    "Registry/SetMaintenance": _WRITE.on(lambda request: request.instance_id or request.node),
     "Registry/ListInstances": READ.on(_service_name, "service"),
     "Registry/Watch": READ.on(_service_name, "service"),
     "Registry/ListServices": READ.checked_by_servicer(),

@@ -40,6 +40,7 @@ _CODES: dict[type[interface.RegistryError], StatusCode] = {
     interface.ResponseTooLarge: StatusCode.RESOURCE_EXHAUSTED,
     interface.StoreUnavailable: StatusCode.UNAVAILABLE,
 }
+_CODE_NAMES = {code.value[0]: code.name for code in StatusCode}
 MAINTENANCE_NAME = "Maintenance mode"
 FILTER_TAGS_MAX = 64
 
@@ -298,11 +299,16 @@ def _build_filter(request: pb.ListInstancesRequest | pb.WatchRequest, client: "P
 
 
 def _with_error_mapping(method: Unary) -> Behavior:
-    async def handle(request: object, context: Context) -> object:
+    async def handle(request: object, context: Any) -> object:
         try:
-            return await method(request)
+            response = await method(request)
         except interface.RegistryError as error:
             await _abort_with_error(context, error)
+        if context.client_request is not None and isinstance(response, pb.HeartbeatResponse):
+            for result in response.results:
+                if result.code:
+                    context.client_request.set_error(_CODE_NAMES[result.code], result.message)
+        return response
 
     return handle
 
