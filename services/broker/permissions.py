@@ -4,9 +4,10 @@ from cluster.pipeline.permissions import ADMIN, AUTHENTICATED, READ, WRITE, Perm
 
 PERMISSIONS: dict[str, Permission] = {
     **{f"Queues/{name}": ADMIN.on("queue", "queue") for name in ("Create", "Configure", "Delete", "Purge", "Redrive")},
+    **{f"Queues/{name}": READ.on("queue", "queue") for name in ("Describe", "ListDead")},
     **{
-        f"Queues/{name}": READ.on("queue", "queue")
-        for name in ("Describe", "Receive", "Acknowledge", "Release", "Reject", "Renew", "ListDead")
+        f"Queues/{name}": READ.as_write().on("queue", "queue")
+        for name in ("Receive", "Acknowledge", "Release", "Reject", "Renew")
     },
     **{f"Queues/{name}": ADMIN.on("queue", "queue") for name in ("Tag", "StartMove", "CancelMove")},
     "Queues/Send": WRITE.on("queue", "queue"),
@@ -16,7 +17,8 @@ PERMISSIONS: dict[str, Permission] = {
     "Topics/Describe": READ.on("topic", "topic"),
     "Topics/Consume": READ.on("topic", "topic"),
     "Topics/List": READ,
-    "Topics/Produce": AUTHENTICATED,  # The servicer checks `write` on the topic of each record.
+    # The servicer checks `write` on the topic of each record.
+    "Topics/Produce": AUTHENTICATED.as_write().on("topic", "topic"),
     "Groups/List": READ,
     "Groups/Describe": READ.on("group", "group"),
 }

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 from grpc import StatusCode
 
+from cluster.pipeline import AccessDenied, Caller
 from cluster.users.policy import Policy
 from services.broker.api.grpc.errors import CallContext, GrpcStatusError
 from services.broker.security.operations import TOPIC, compile_operations
@@ -25,23 +26,37 @@ class Visibility:
         return self._operations is not None and self._operations.denies("describe_configs", topic, TOPIC)
 
 
-def require_queue_grant(context: CallContext, action: str, queue: str) -> None:
-    """Requires a grant on a queue, unless its name is empty or the cluster has no users."""
+def caller_of(context: CallContext) -> Caller:
+    """Returns the client of a call. While the pipeline is active, this is the call's `ClientRequest`."""
+    request: Caller | None = getattr(context, "client_request", None)
     principal = getattr(context, "principal", None)
-    if queue and principal is not None and not principal.authorize(action, queue, "queue"):
-        raise GrpcStatusError(StatusCode.PERMISSION_DENIED, f"a {action} grant on queue {queue!r} is required")
+    return request or Caller(principal, "" if principal is None else context.peer())
+
+
+def require_grant(caller: Caller, action: str, name: str, kind: str, message: str) -> None:
+    """Requires a grant on a resource. `message` is the error message for the client."""
+    try:
+        caller.require(action, name, kind)
+    except AccessDenied:
+        raise GrpcStatusError(StatusCode.PERMISSION_DENIED, message) from None
+
+
+def require_queue_grant(context: CallContext, action: str, queue: str) -> None:
+    """Requires a grant on a queue, unless its name is empty."""
+    if queue:
+        require_grant(caller_of(context), action, queue, "queue", f"a {action} grant on queue {queue!r} is required")
 
 
 def require_source_grants(context: CallContext, sources: Iterable[str]) -> None:
     """Requires `write` on the source queues of a dead-letter queue. The error names none, as they may be hidden."""
-    principal = getattr(context, "principal", None)
-    if principal is not None and not all(principal.authorize("write", each, "queue") for each in sources):
-        raise GrpcStatusError(StatusCode.PERMISSION_DENIED, "a write grant on every source queue is required")
+    caller = caller_of(context)
+    for source in sources:
+        require_grant(caller, "write", source, "queue", "a write grant on every source queue is required")
 
 
 def reject_denied_operation(context: CallContext, operation: str, name: str, kind: str) -> None:
     """Applies a denial of a Kafka operation to the equivalent gRPC method."""
-    principal = getattr(context, "principal", None)
-    if principal is not None and principal.denies(operation, name, kind):
-        principal.audit_denial(f"{operation} {kind} {name!r}", context.peer())
+    caller = caller_of(context)
+    if caller.denies(operation, name, kind):
+        caller.deny(f"{operation} {kind} {name!r}")
         raise GrpcStatusError(StatusCode.PERMISSION_DENIED, f"{operation} on {kind} {name!r} is denied")

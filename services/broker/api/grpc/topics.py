@@ -9,6 +9,7 @@ from grpc import StatusCode
 
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from cluster.pb.orrery.broker.v1.broker_pb2_grpc import TopicsServicer
+from cluster.pipeline import ClientRequest
 from services.broker.api.grpc.consuming import consume, find_topic
 from services.broker.api.grpc.errors import (
     CallContext,
@@ -17,7 +18,7 @@ from services.broker.api.grpc.errors import (
     map_errors_to_status,
     report_corruption,
 )
-from services.broker.api.grpc.grants import Visibility, reject_denied_operation
+from services.broker.api.grpc.grants import Visibility, caller_of, reject_denied_operation, require_grant
 from services.broker.catalog import DeleteTopic, Topic
 from services.broker.errors import ErrorCode, KafkaApiError
 from services.broker.node import BrokerNode
@@ -94,11 +95,12 @@ class TopicServicer(TopicsServicer):
         )
 
         async def read_requests() -> None:
-            principal = getattr(context, "principal", None)  # None in a cluster without users.
+            caller = caller_of(context)
+            needs_checks = caller.principal is not None or isinstance(caller, ClientRequest)
             try:
                 async for request in request_iterator:
-                    if principal is not None and not principal.authorize("write", request.topic, "topic"):
-                        raise GrpcStatusError(StatusCode.PERMISSION_DENIED, "permission denied")
+                    if needs_checks:
+                        require_grant(caller, "write", request.topic, "topic", "permission denied")
                     await self._node.refresh_catalog_if_unknown(((request.topic, request.partition),))
                     await waiting.put(self._append_record(request))
                 await waiting.put(None)

@@ -135,3 +135,9 @@ def test_redrive_allow_policy_applies_to_a_new_dead_letter_queue(method: str) ->
             await set_target("other")
 
     with_queues(test)
+
+
+def test_only_methods_that_change_nothing_are_reads() -> None:
+    reads = {name.partition("/")[2] for name, permission in PERMISSIONS.items() if not permission.is_write}
+    assert reads == {"Consume", "Describe", "List", "ListDead"}
+    assert PERMISSIONS["Topics/Produce"].resource(pb.ProduceRequest(topic="t")) == "t"

@@ -70,7 +70,7 @@ async def produce(topics: "TopicsAsyncStub", *requests: pb.ProduceRequest) -> li
 
 async def test_full_disk_rejects_produce(broker: LocalBroker) -> None:
     topics = TopicServicer(replace(broker.node, lacks_room=lambda: "the disk is full"), default_partitions=1)
-    context = AsyncMock(abort=AsyncMock(side_effect=RuntimeError), principal=None)
+    context = AsyncMock(abort=AsyncMock(side_effect=RuntimeError), principal=None, client_request=None)
 
     async def requests() -> AsyncIterator[pb.ProduceRequest]:
         yield pb.ProduceRequest(topic="t", value=b"a")
@@ -82,15 +82,18 @@ async def test_full_disk_rejects_produce(broker: LocalBroker) -> None:
 
 async def test_produce_requires_a_grant_on_the_topic(broker: LocalBroker) -> None:
     topics = TopicServicer(broker.node, default_partitions=1)
-    principal = Mock(authorize=Mock(return_value=False))
-    context = AsyncMock(abort=AsyncMock(side_effect=RuntimeError), principal=principal)
+    principal = Mock(allows=Mock(return_value=False))
+    context = AsyncMock(
+        abort=AsyncMock(side_effect=RuntimeError), principal=principal, client_request=None, peer=lambda: "h:1"
+    )
 
     async def requests() -> AsyncIterator[pb.ProduceRequest]:
         yield pb.ProduceRequest(topic="t", value=b"a")
 
     with pytest.raises(RuntimeError):
         await anext(topics.Produce(requests(), context))
-    principal.authorize.assert_called_once_with("write", "t", "topic")
+    principal.allows.assert_called_once_with("write", "t", "topic")
+    principal.audit_denial.assert_called_once_with("write topic 't'", "h:1")
     context.abort.assert_awaited_once_with(StatusCode.PERMISSION_DENIED, "permission denied")
 
 
