@@ -26,6 +26,7 @@ from cluster.telemetry import Check
 from runtime.open_files import connection_limit
 from runtime.tasks import TaskScope
 from services.broker.api.acls import AclApi
+from services.broker.api.client_requests import KafkaOperations
 from services.broker.api.configs import ConfigsApi
 from services.broker.api.connection import KafkaPort
 from services.broker.api.fetch import FetchApi
@@ -51,7 +52,7 @@ from services.broker.config import BrokerConfig
 from services.broker.groups.coordinator import GroupCoordinator
 from services.broker.groups.group import GroupSettings
 from services.broker.groups.stalls import StallDetector
-from services.broker.metrics import GroupMetrics, RequestMetrics, TransactionMetrics
+from services.broker.metrics import GroupMetrics, KafkaMetrics, TransactionMetrics
 from services.broker.node import BrokerNode
 from services.broker.permissions import PERMISSIONS
 from services.broker.queues.commands import Queues
@@ -184,7 +185,8 @@ class BrokerService(ReplicatedService[BrokerConfig]):
             from services.broker.security.routes import protect_routes  # Only a cluster with users loads this module.
 
             routes, new_session = protect_routes(routes, node, self.process.users)
-        RequestMetrics(self.process.metrics, routes, produce.errors)
+        operations = KafkaOperations(self.process.pipeline, [route.request for route in routes], node.catalog)
+        KafkaMetrics(self.process.metrics, operations, produce.errors)
         for name, listen in (("clients", self.config.broker.listen), ("outside", self.config.broker.outside_listen)):
             if listen:
                 port = KafkaPort(
@@ -192,6 +194,7 @@ class BrokerService(ReplicatedService[BrokerConfig]):
                     listen,
                     name,
                     routes,
+                    operations,
                     frame_max=self.config.broker.request_bytes_max,
                     idle_s_max=self.config.broker.connections_idle_s_max,
                     connections_max=connection_limit(),

@@ -1,14 +1,18 @@
 """Broker metrics for requests, consumer groups and transactions."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 
 from prometheus_client import CollectorRegistry
-from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from cluster.pipeline import CANCELLED
+from cluster.pipeline.metrics import MetricAlias, operation_label
+from cluster.pipeline.operation import UNKNOWN
 from cluster.telemetry.series import labelled_metric_family
-from services.broker.api.route import ApiRoute
+from net.rpc.grpc_series import BUCKETS_S
+from services.broker.api.client_requests import KafkaOperations
 from services.broker.errors import ErrorCode
 from services.broker.groups.coordinator import GroupCoordinator
 from services.broker.groups.stalls import StallDetector
@@ -16,28 +20,27 @@ from services.broker.node import BrokerNode
 from services.broker.transactions.coordinator import TransactionCoordinator
 
 
-class RequestMetrics(Collector):
-    """Request latency by Kafka request name: `orrery_broker_request_seconds{request="Produce"}`.
-
-    Fetch latency includes the time that the client chose to wait for records.
-    """
+class KafkaMetrics(Collector):
+    """The broker's own metrics of Kafka requests. Fetch latency includes the time that the client chose to wait."""
 
     def __init__(
-        self, registry: CollectorRegistry, routes: Iterable[ApiRoute], produce_errors: Mapping[int, int]
+        self, registry: CollectorRegistry, operations: KafkaOperations, produce_errors: Mapping[int, int]
     ) -> None:
         self._produce_errors = produce_errors
-        self._routes = routes
+        self._latency = MetricAlias(
+            operations.protocol,
+            "orrery_broker_request_seconds",
+            "Latency of Kafka requests in seconds.",
+            {"request": operation_label},
+            BUCKETS_S,
+            includes=lambda operation, result: (
+                result.outcome != CANCELLED and operation.name not in ("ApiVersions", UNKNOWN)
+            ),
+        )
         registry.register(self)
 
     def collect(self) -> Iterator[Metric]:
-        family = HistogramMetricFamily(
-            "orrery_broker_request_seconds", "Latency of Kafka requests in seconds.", labels=("request",)
-        )
-        for route in self._routes:
-            if any(route.durations.counts):
-                name = route.request.__name__.removesuffix("Request")
-                family.add_metric([name], route.durations.buckets(), route.durations.sum_s)
-        yield family
+        yield from self._latency.collect()
         text = "Record batches that Produce requests failed to append, by Kafka error."
         errors = CounterMetricFamily("orrery_broker_produce_errors", text, labels=("error",))
         for code, count in self._produce_errors.items():

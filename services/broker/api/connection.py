@@ -10,13 +10,19 @@ import logging
 import struct
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeAlias, cast
 
+from msgspec.structs import astuple
+
+from cluster.pipeline import CANCELLED, DENIED, FAILED, REJECTED
 from net.draining import STREAM_IDLE_S_MAX
-from net.http.address import split_address
+from net.http.address import join_address, split_address
 from runtime import Net
+from services.broker.api.client_requests import KafkaClientRequest, KafkaOperations
 from services.broker.api.frames import FrameReader
+from services.broker.api.outcomes import outcome_of_response
 from services.broker.api.pacing import RequestPacer
 from services.broker.api.route import (
     ApiRoute,
@@ -36,11 +42,14 @@ from services.broker.wire.codec import (
     decode,
     encode,
 )
-from services.broker.wire.messages.connection import ApiVersionsRequest, ApiVersionsResponse
+from services.broker.wire.messages.connection import ApiVersionsRequest, ApiVersionsResponse, SaslAuthenticateRequest
 
 log = logging.getLogger(__name__)
 
-PRODUCE, API_VERSIONS = 0, 18
+PRODUCE = 0
+API_VERSIONS = ApiVersionsRequest.api.key
+SASL_AUTHENTICATE = SaslAuthenticateRequest.api.key
+NO_API = -1
 PRODUCE_VERSION_ADVERTISED = 0
 """The lowest advertised Produce version. Older librdkafka disables compression if the minimum is 3."""
 QUEUED_REQUESTS_MAX = 64
@@ -69,11 +78,17 @@ LARGE_PACED_ENTRIES = 10_000
 LARGE_RESPONSE_ENTRIES = 200
 """The entry count (topics, groups and so on) above which a response is encoded in a worker thread."""
 IDLE_CHECK_INTERVAL_S = 10.0
+CANCELLED_BATCH_REQUESTS = 256
+"""The number of a closed connection's queued requests that are reported in one iteration of the event loop."""
 
 _SIZE = struct.Struct(">i")
 _HEADER = struct.Struct(">hhi")
 _INT16 = struct.Struct(">h")
 _DeferredBuffers: TypeAlias = Callable[[], Coroutine[Any, Any, list[Buffer] | None]]
+
+
+class UnsupportedVersion(MalformedMessage):
+    """The broker does not serve a request's API, or its version."""
 
 
 class KafkaPort:
@@ -85,6 +100,7 @@ class KafkaPort:
         address: str,
         name: str,
         routes: Iterable[ApiRoute],
+        operations: KafkaOperations,
         *,
         frame_max: int,
         idle_s_max: float,
@@ -98,6 +114,7 @@ class KafkaPort:
         self.name = name
         self.frame_max = frame_max
         self.new_session = new_session
+        self.operations = operations
         self.routes: Mapping[int, ApiRoute] = {route.request.api.key: route for route in routes}
         self.held_bytes = 0
         """Bytes of requests that are being received or handled."""
@@ -155,8 +172,10 @@ class KafkaPort:
     def evict_partial_requests(self) -> None:
         """Closes connections with partial requests, by descending size times age, down to 2 * HELD_BYTES_MAX."""
         now_s = asyncio.get_running_loop().time()
-        half = [(connection.partial_request_size_and_age(now_s), connection) for connection in self.connections]
-        for (partial_bytes, _), connection in sorted(half, key=lambda each: -each[0][0] * each[0][1]):
+        partial_requests = [
+            (connection.partial_request_size_and_age(now_s), connection) for connection in self.connections
+        ]
+        for (partial_bytes, _), connection in sorted(partial_requests, key=lambda each: -each[0][0] * each[0][1]):
             if not partial_bytes or self.held_bytes <= 2 * HELD_BYTES_MAX:
                 return
             connection.evict("too many partial requests")
@@ -190,6 +209,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._frames = FrameReader(port.frame_max)
         self._transport: asyncio.Transport | None = None
         self._host = ""
+        self._peer = ""
         self._waiting: deque[memoryview] = deque()
         self._in_flight: deque[asyncio.Future[list[Buffer] | None]] = deque()
         """Pending responses, in request order."""
@@ -213,7 +233,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(high=WRITE_BUFFER_BYTES)
         peer = transport.get_extra_info("peername")
-        self._host = str(peer[0]) if isinstance(peer, tuple) and peer else ""
+        if isinstance(peer, tuple) and len(peer) >= 2:
+            self._host = str(peer[0])
+            self._peer = join_address(self._host, peer[1])
         if self._port.new_session is not None:
             self._session = self._port.new_session(self, transport)
         self._port.connections.add(self)
@@ -231,6 +253,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if self._task is not None:
             self._task.cancel()
             self._task = None  # Its frames would keep the connection and a response alive.
+        self._cancel_queued_requests()
 
     def pause_writing(self) -> None:
         self._writable.clear()
@@ -250,8 +273,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         partial_bytes = self._frames.partial_bytes
         try:
             frames = self._frames.on_bytes_received(nbytes)
-        except ValueError as refused:
-            log.warning("%s: closing the connection", refused, extra={"client": self._host})
+        except ValueError as error:
+            log.warning("%s: closing the connection", error, extra={"client": self._host})
+            self._finish_with_error(self._start_request(NO_API), MalformedMessage(str(error)))
             self.abort()
             return
         self._adjust_held_bytes(self._frames.partial_bytes - partial_bytes + sum(map(len, frames)))
@@ -318,73 +342,118 @@ class KafkaConnection(asyncio.BufferedProtocol):
                         return
                     self._arrived.clear()
                     await self._arrived.wait()
-                frame = self._waiting.popleft()
                 self._is_handling = True
                 await self._writable.wait()
-                began_s = loop.time()
-                (key,) = _INT16.unpack_from(frame)
+                frame = self._waiting.popleft()
+                key = self._api_key(frame)
+                request = self._start_request(key)
                 overlaps = key == PRODUCE
-                if not overlaps:
-                    await self._wait_for_responses()
-                elif len(self._in_flight) >= IN_FLIGHT_PRODUCES_MAX:
-                    await asyncio.wait([self._in_flight[0]])
-                answer: asyncio.Future[list[Buffer] | None] = loop.create_future()
+                response: asyncio.Future[list[Buffer] | None] = loop.create_future()
                 try:
-                    begun = await self._handle_request(frame)
-                    if callable(begun):
-                        answer = loop.create_task(begun(), name="kafka-request")
+                    if not overlaps:
+                        if self._in_flight:
+                            await self._wait_for_responses()
+                    elif len(self._in_flight) >= IN_FLIGHT_PRODUCES_MAX:
+                        await asyncio.wait([self._in_flight[0]])
+                    result = await self._handle_request(frame, request)
+                    if callable(result):
+                        response = loop.create_task(result(), name="kafka-request")
                     else:
-                        answer.set_result(begun)
+                        response.set_result(result)
+                except asyncio.CancelledError:
+                    _read_client_id(request, frame)
+                    request.finish(CANCELLED)
+                    raise
                 except Exception as error:  # noqa: BLE001  # the error is reported in request order.
-                    answer.set_exception(error)
-                self._in_flight.append(answer)
-                answered = partial(self._on_response_ready, len(frame), self._port.routes.get(key), began_s)
-                if answer.done():
-                    answered(answer)
+                    response.set_exception(error)
+                self._in_flight.append(response)
+                if response.done():
+                    self._on_response_ready(len(frame), request, response)
                 else:
-                    answer.add_done_callback(answered)
+                    response.add_done_callback(partial(self._on_response_ready, len(frame), request))
                 self._is_handling = False
                 if not overlaps or len(frame) > LARGE_REQUEST_BYTES:
                     # Yield to other connections, even if the request did not block.
                     await asyncio.sleep(0)
         finally:
-            for answer in self._in_flight:
-                answer.cancel()
+            for response in self._in_flight:
+                response.cancel()
             self._transport.close()
+
+    def _api_key(self, frame: memoryview) -> int:
+        if self._session is not None and self._session.expects_token:
+            return SASL_AUTHENTICATE
+        return frame[0] << 8 | frame[1]
+
+    def _start_request(self, key: int) -> KafkaClientRequest:
+        request = KafkaClientRequest(self._port.operations, key, self._peer)
+        if self._session is not None and key != NO_API:
+            self._session.start_request(request, key)
+        return request
+
+    def _cancel_queued_requests(self) -> None:
+        """Reports the requests that a closed connection has received but not started."""
+        for _ in range(min(len(self._waiting), CANCELLED_BATCH_REQUESTS)):
+            frame = self._waiting.popleft()
+            request = self._start_request(self._api_key(frame))
+            _read_client_id(request, frame)
+            request.finish(CANCELLED)
+        if self._waiting:
+            asyncio.get_running_loop().call_soon(self._cancel_queued_requests)
 
     async def _wait_for_responses(self) -> None:
         while self._in_flight:
             await asyncio.wait([self._in_flight[0]])
 
     def _on_response_ready(
-        self, size: int, route: ApiRoute | None, began_s: float, _: asyncio.Future[list[Buffer] | None]
+        self, size: int, request: KafkaClientRequest, ready: asyncio.Future[list[Buffer] | None]
     ) -> None:
-        """Sends completed responses in request order."""
+        """Finishes a request, and sends completed responses in request order."""
         self._last_active_s = asyncio.get_running_loop().time()
-        if route is not None:
-            route.durations.add(self._last_active_s - began_s)
+        if ready.cancelled():
+            request.finish(CANCELLED)
+        elif (error := ready.exception()) is not None:
+            self._finish_with_error(request, error)
+        else:
+            request.finish(request.outcome)
         self._adjust_held_bytes(-size)
         self._update_backpressure()
         while self._in_flight and self._in_flight[0].done():
-            answer = self._in_flight.popleft()
-            error = None if answer.cancelled() else answer.exception()
-            if answer.cancelled() or self._transport is None or self._transport.is_closing():
+            response = self._in_flight.popleft()
+            if response.cancelled() or self._transport is None or self._transport.is_closing():
                 continue
-            if isinstance(error, UnackedRequestError):
-                log.info(
-                    "closing the connection to report an error to an acks=0 producer", extra={"reason": str(error)}
-                )
-                self._transport.close()
-            elif error is not None:
-                if not isinstance(error, MalformedMessage):
-                    log.error("a request failed", exc_info=error, extra={"client": self._host})
-                else:
-                    log.warning("malformed request", extra={"client": self._host, "reason": str(error)})
-                self.abort()
-            elif (parts := answer.result()) is not None:
+            if (error := response.exception()) is not None:
+                self._close_after_error(self._transport, error)
+            elif (parts := response.result()) is not None:
                 self._transport.writelines([_SIZE.pack(sum(map(len, parts))), *parts])
 
-    async def _handle_request(self, frame: memoryview) -> "list[Buffer] | _DeferredBuffers | None":
+    def _finish_with_error(self, request: KafkaClientRequest, error: BaseException) -> None:
+        if isinstance(error, UnackedRequestError):
+            request.record_response(error.response, 0)
+            request.finish(request.outcome)
+        elif isinstance(error, MalformedMessage):
+            code = ErrorCode.UNSUPPORTED_VERSION if isinstance(error, UnsupportedVersion) else ErrorCode.INVALID_REQUEST
+            request.set_error(code.name, str(error))
+            request.finish(REJECTED)
+        else:
+            request.set_error(ErrorCode.UNKNOWN_SERVER_ERROR.name, "internal error; see the node's log")
+            request.finish(FAILED)
+
+    def _close_after_error(self, transport: asyncio.Transport, error: BaseException) -> None:
+        if isinstance(error, UnackedRequestError):
+            _, code, _ = outcome_of_response(error.response, 0)
+            log.info("closing the connection to report an error to an acks=0 producer", extra={"reason": code})
+            transport.close()
+            return
+        if isinstance(error, MalformedMessage):
+            log.warning("malformed request", extra={"client": self._host, "reason": str(error)})
+        else:
+            log.error("a request failed", exc_info=error, extra={"client": self._host})
+        self.abort()
+
+    async def _handle_request(
+        self, frame: memoryview, request: KafkaClientRequest
+    ) -> "list[Buffer] | _DeferredBuffers | None":
         """Returns the encoded response, a function that produces it later, or None if the client expects no response.
 
         Raises MalformedMessage.
@@ -392,43 +461,53 @@ class KafkaConnection(asyncio.BufferedProtocol):
         session = self._session
         if session is not None:
             if session.expects_token:
-                response = await session.exchange(bytes(frame))
-                return None if response.error_code else [response.auth_bytes]
-            if len(frame) < _HEADER.size or not session.admits(frame[0] << 8 | frame[1]):
+                request.admit()
+                exchanged = await session.exchange(bytes(frame))
+                request.record_response(exchanged, 0)
+                return None if exchanged.error_code else [exchanged.auth_bytes]
+            if len(frame) < _HEADER.size:
+                raise MalformedMessage(f"a frame of {len(frame)} bytes")
+            if not session.admits(frame[0] << 8 | frame[1]):
+                request.outcome = DENIED
                 self.abort()
                 return None
         key, version, correlation = _HEADER.unpack_from(frame)
         if key == API_VERSIONS:
-            return self._encode_api_versions(version, _response_writer(correlation))
+            _read_client_id(request, frame)
+            request.admit()
+            return self._encode_api_versions(request, version, _response_writer(correlation))
         route = self._port.routes.get(key)
         if route is None or not route.request.api.versions[0] <= version <= route.request.api.versions[1]:
-            raise MalformedMessage(f"API {key} of version {version} is not served")
-        client_id, body = _parse_request_header(frame, is_flexible=version >= route.request.api.flexible)
-        request = None
+            raise UnsupportedVersion(f"API {key} of version {version} is not served")
+        request.client_id, body = _parse_request_header(frame, is_flexible=version >= route.request.api.flexible)
+        message = None
         if key == PRODUCE or len(body) <= LARGE_REQUEST_BYTES:
             try:
-                request = decode(route.request, body, version, LARGE_REQUEST_ELEMENTS)
+                message = decode(route.request, body, version, LARGE_REQUEST_ELEMENTS)
             except TooManyElements:
                 pass
         elif len(body) > OTHER_REQUEST_BYTES_MAX:
             raise MalformedMessage(f"a request of {len(body)} bytes is too large")
-        loop = asyncio.get_running_loop()
-        if request is None:
-            request = await loop.run_in_executor(None, decode, route.request, body, version)
-        call = RequestContext(version, client_id, self._host, self._port.name, id(self), session)
-        answer = await route.handler(request, call)
-        if answer is None or (isinstance(answer, KafkaMessage) and not _is_large_response(answer, call.pacer)):
-            return _encode_response(answer, version, correlation)
-        if isinstance(answer, KafkaMessage):
-            return await loop.run_in_executor(None, _encode_response, answer, version, correlation)
-        return partial(_encode_deferred_response, answer, version, correlation, call.pacer)
+        if message is None:
+            message = await asyncio.get_running_loop().run_in_executor(None, decode, route.request, body, version)
+        request.admit(message)
+        call = RequestContext(version, request.client_id, self._host, self._port.name, id(self), session, request)
+        result = await route.handler(message, call)
+        if callable(result):
+            return partial(_encode_deferred_response, request, result, version, correlation, call.pacer)
+        if result is None or not _is_large_response(result, call.pacer):
+            return _encode_response(request, result, version, correlation)
+        return await asyncio.get_running_loop().run_in_executor(
+            None, _encode_response, request, result, version, correlation
+        )
 
-    def _encode_api_versions(self, version: int, writer: MessageWriter) -> list[Buffer]:
+    def _encode_api_versions(self, request: KafkaClientRequest, version: int, writer: MessageWriter) -> list[Buffer]:
         """Encodes an ApiVersions response. Its header is never flexible, so that any client can parse it (KIP-511)."""
         versions = self._port.versions
         if 0 <= version <= ApiVersionsRequest.api.versions[1]:
             return encode(versions, version, writer)
         unsupported = ApiVersionsResponse(error_code=ErrorCode.UNSUPPORTED_VERSION, api_keys=versions.api_keys)
+        request.record_response(unsupported, 0)
         return encode(unsupported, 0, writer)
 
     def close_gracefully(self) -> asyncio.Task[None]:
@@ -459,13 +538,20 @@ def _response_writer(correlation: int) -> MessageWriter:
 def _is_large_response(response: KafkaMessage, pacer: RequestPacer) -> bool:
     if pacer.entries > LARGE_PACED_ENTRIES:
         return True
-    parts = (getattr(response, name) for name in response.__struct_fields__)
-    return any(isinstance(part, list) and len(part) > LARGE_RESPONSE_ENTRIES for part in parts)
+    for part in astuple(response):  # noqa: SIM110 - faster than a generator
+        if type(part) is list and len(part) > LARGE_RESPONSE_ENTRIES:
+            return True
+    return False
 
 
-def _encode_response(response: KafkaMessage | None, version: int, correlation: int) -> list[Buffer] | None:
+def _encode_response(
+    request: KafkaClientRequest, response: KafkaMessage | None, version: int, correlation: int
+) -> list[Buffer] | None:
+    """Records the request's outcome and encodes its response. Both take time in proportion to the entries."""
     if response is None:
         return None
+    if request.may_have_errors or request.denial:
+        request.record_response(response, version)
     writer = _response_writer(correlation)
     if version >= response.api.flexible:
         writer.tail.append(0)  # No tagged fields in the header.
@@ -473,12 +559,20 @@ def _encode_response(response: KafkaMessage | None, version: int, correlation: i
 
 
 async def _encode_deferred_response(
-    later: DeferredResponse, version: int, correlation: int, pacer: RequestPacer
+    request: KafkaClientRequest, later: DeferredResponse, version: int, correlation: int, pacer: RequestPacer
 ) -> list[Buffer] | None:
     response = await later()
     if pacer.entries > LARGE_PACED_ENTRIES:
-        return await asyncio.get_running_loop().run_in_executor(None, _encode_response, response, version, correlation)
-    return _encode_response(response, version, correlation)
+        return await asyncio.get_running_loop().run_in_executor(
+            None, _encode_response, request, response, version, correlation
+        )
+    return _encode_response(request, response, version, correlation)
+
+
+def _read_client_id(request: KafkaClientRequest, frame: memoryview) -> None:
+    """Sets the client ID of a request that is not decoded, if its header is valid."""
+    with suppress(MalformedMessage):
+        request.client_id, _ = _parse_request_header(frame, is_flexible=False)
 
 
 def _parse_request_header(frame: memoryview, *, is_flexible: bool) -> tuple[str, memoryview]:

@@ -46,8 +46,8 @@ class _FetchSession(msgspec.Struct):
 
     id: int
     epoch: int
-    asked: dict[_Key, _PartitionRequest]
-    told: dict[_Key, tuple[int, int, int]]
+    partitions: dict[_Key, _PartitionRequest]
+    reported_offsets: dict[_Key, tuple[int, int, int]]
     """The high watermark, last stable offset and log start offset that the last fetch response reported."""
     owner: str = ""
     """The user that opened the fetch session. No other user can continue or close it."""
@@ -68,12 +68,20 @@ class FetchApi:
         session = await self._resolve_session(request, owner, call.pacer)
         if isinstance(session, ErrorCode):
             return FetchResponse(error_code=session)
+        client_request = call.client_request
+        if client_request is not None and client_request.operation.pipeline.is_active:
+            # An incremental fetch names only the partitions that have changed.
+            client_request.add_names(name or topic_id for name, topic_id, _ in session.partitions)
         bytes_max = min(max(request.max_bytes, 0), FETCH_BYTES_MAX)
         async with self._budget.reserve(
-            min(bytes_max, sum(each.partition_max_bytes for each in session.asked.values()))
+            min(bytes_max, sum(each.partition_max_bytes for each in session.partitions.values()))
         ):
-            reading = _PendingFetch(self._node, session.asked, self._topic_names_by_id, request, bytes_max, call)
+            reading = _PendingFetch(self._node, session.partitions, self._topic_names_by_id, request, bytes_max, call)
             await reading.read_until_complete()
+        if client_request is not None:
+            client_request.may_have_errors = reading.has_errors
+            if reading.has_errors:
+                client_request.omits_successes = not all(each.error_code for each in reading.responses.values())
         return await self._build_response(session, reading.responses, call.pacer)
 
     async def _resolve_session(
@@ -109,32 +117,37 @@ class FetchApi:
         for forgotten in request.forgotten_topics_data:
             await pacer.count()
             async for number in pacer.each(forgotten.partitions):
-                found.asked.pop((forgotten.topic, forgotten.topic_id, number), None)
-                found.told.pop((forgotten.topic, forgotten.topic_id, number), None)
-        found.asked.update(requested)
-        if len(found.asked) > SESSION_PARTITIONS_MAX:
+                found.partitions.pop((forgotten.topic, forgotten.topic_id, number), None)
+                found.reported_offsets.pop((forgotten.topic, forgotten.topic_id, number), None)
+        found.partitions.update(requested)
+        if len(found.partitions) > SESSION_PARTITIONS_MAX:
             self._sessions.pop(found.id, None)
             return ErrorCode.FETCH_SESSION_ID_NOT_FOUND
         return found
 
     async def _build_response(
-        self, session: _FetchSession, answers: dict[_Key, _PartitionResponse], pacer: RequestPacer
+        self, session: _FetchSession, results: dict[_Key, _PartitionResponse], pacer: RequestPacer
     ) -> FetchResponse:
         topics: dict[tuple[str, bytes], FetchResponse.Response] = {}
-        for key, answer in answers.items():
+        for key, result in results.items():
             if pacer.should_yield():
                 await asyncio.sleep(0)
-            marks = (answer.high_watermark, answer.last_stable_offset, answer.log_start_offset)
-            if session.id and not answer.records and not answer.error_code and session.told.get(key) == marks:
+            marks = (result.high_watermark, result.last_stable_offset, result.log_start_offset)
+            if (
+                session.id
+                and not result.records
+                and not result.error_code
+                and session.reported_offsets.get(key) == marks
+            ):
                 continue
-            session.told[key] = marks
+            session.reported_offsets[key] = marks
             name, topic_id, _ = key
             topics.setdefault(
                 (name, topic_id), FetchResponse.Response(topic=name, topic_id=topic_id)
-            ).partitions.append(answer)
-            if answer.records and session.id:
+            ).partitions.append(result)
+            if result.records and session.id:
                 # Move partitions that returned records to the end, so that no partition starves.
-                session.asked[key] = session.asked.pop(key)
+                session.partitions[key] = session.partitions.pop(key)
         return FetchResponse(session_id=session.id, responses=list(topics.values()))
 
 
@@ -153,6 +166,8 @@ class _PendingFetch:
         self._client = call.session
         self._pacer = call.pacer
         self.responses: dict[_Key, _PartitionResponse] = {}
+        self.has_errors = False
+        """Whether any of `responses` has an error code."""
         self._names = names
         self._node = node
         self._requested = requested
@@ -164,10 +179,11 @@ class _PendingFetch:
 
     async def read_until_complete(self) -> None:
         await self._read_partitions(tuple(self._requested))
-        if any(answer.error_code in _UNKNOWN for answer in self.responses.values()):
+        if self.has_errors and any(result.error_code in _UNKNOWN for result in self.responses.values()):
             # Another broker may have just created the topic.
             await self._node.refresh_catalog()
             await self._read_partitions(tuple(self._requested))
+            self.has_errors = any(result.error_code for result in self.responses.values())
         if self._can_complete():
             return
         watched: list[tuple[Partition, Callable[[], None]]] = []
@@ -195,7 +211,7 @@ class _PendingFetch:
                 partition.watchers.discard(watch)
 
     def _can_complete(self) -> bool:
-        return self._size >= self._request.min_bytes or any(answer.error_code for answer in self.responses.values())
+        return self._size >= self._request.min_bytes or self.has_errors
 
     def _on_append(self, key: _Key) -> None:
         self._changed[key] = None
@@ -208,8 +224,8 @@ class _PendingFetch:
             before = self.responses.get(key)
             if before is not None and before.records:
                 continue
-            answer = self.responses[key] = await self._read_partition(key, self._requested[key])
-            size = sum(map(len, answer.records))
+            result = self.responses[key] = await self._read_partition(key, self._requested[key])
+            size = sum(map(len, result.records))
             self._size += size
             self._bytes_left -= size
 
@@ -217,31 +233,34 @@ class _PendingFetch:
         number, offset = requested.partition, requested.fetch_offset
         partition = self._find_partition(key)
         if isinstance(partition, ErrorCode):
+            self.has_errors = True
             return _PartitionResponse(partition_index=number, error_code=partition, high_watermark=-1)
         log = partition.log
         is_committed = self._request.isolation_level == READ_COMMITTED
         stable = partition.last_stable_offset
-        answer = _PartitionResponse(
+        result = _PartitionResponse(
             partition_index=number, high_watermark=log.end, last_stable_offset=stable, log_start_offset=log.start
         )
         if not log.start <= offset <= log.end:
-            answer.error_code = ErrorCode.OFFSET_OUT_OF_RANGE
-            return answer
+            self.has_errors = True
+            result.error_code = ErrorCode.OFFSET_OUT_OF_RANGE
+            return result
         end = stable if is_committed else log.end
         # The first batch is returned regardless of its size, or a consumer with small limits would stall.
         if offset < end and (self._bytes_left > 0 or not self._size):
             limit = min(requested.partition_max_bytes, self._bytes_left)
             try:
-                answer.records = list(await log.read(offset, limit, before=end))
+                result.records = list(await log.read(offset, limit, before=end))
             except LogCorrupted as damage:
                 _log.error("records are damaged", extra={"log": log.name, "reason": str(damage)})
+                self.has_errors = True
                 # Leadership will move to a broker that has intact records.
                 return _PartitionResponse(
                     partition_index=number, error_code=ErrorCode.NOT_LEADER_OR_FOLLOWER, high_watermark=-1
                 )
         if is_committed:
-            answer.aborted_transactions = _aborted_transactions(partition, offset, answer.records)
-        return answer
+            result.aborted_transactions = _aborted_transactions(partition, offset, result.records)
+        return result
 
     def _find_partition(self, key: _Key) -> Partition | ErrorCode:
         name, topic_id, number = key

@@ -110,7 +110,7 @@ class MetadataApi:
             if cursor is not None and name < cursor.topic_name:
                 continue
             if call.session is not None and not call.session.may_describe(name):
-                if request.topics:
+                if request.topics and not call.session.authorize_describe(name):
                     response.topics.append(response.Topic(ErrorCode.TOPIC_AUTHORIZATION_FAILED, name))
                 continue
             first = max(cursor.partition_index, 0) if cursor is not None and name == cursor.topic_name else 0
@@ -164,6 +164,8 @@ class MetadataApi:
                     missing.append(name)
                 else:
                     errors[name] = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+            if missing and call.client_request is not None:
+                call.client_request.is_write = True
             made = [
                 create_topic(self._node, name, self._config.default_partitions, {})
                 for name in missing[:AUTO_CREATE_TOPICS_MAX]

@@ -46,6 +46,8 @@ class ProduceApi:
         response = ProduceResponse()
         waiting: _PendingAppends = []
         pacer = call.pacer
+        if call.client_request is not None:
+            call.client_request.may_have_errors = False
         for topic in request.topic_data:
             await pacer.count()
             results: list[_Partition] = []
@@ -53,7 +55,7 @@ class ProduceApi:
             for partition in topic.partitions:
                 await pacer.count()
                 if len(waiting) == QUEUED_APPENDS_MAX:
-                    await _await_acks(self.errors, response, waiting, None)
+                    await self._await_acks(call, response, waiting, None)
                     waiting = []
                 result = _Partition(index=partition.index, base_offset=-1)
                 results.append(result)
@@ -63,13 +65,14 @@ class ProduceApi:
                     waiting.append(
                         (result, await self._validate_and_append(topic.name, partition.index, partition.records, call))
                     )
-                except KafkaApiError as refused:
-                    self._gaps.record_rejection(topic.name, partition.index, partition.records, refused.code)
-                    result.error_code, result.error_message = refused.code, str(refused)
-                    self.errors[refused.code] += 1
+                except KafkaApiError as error:
+                    self._gaps.record_rejection(topic.name, partition.index, partition.records, error.code)
+                    result.error_code = error.code
+                    result.error_message = str(error)
+                    self._count_error(call, error.code)
         if request.acks:
             return (
-                partial(_await_acks, self.errors, response, waiting, max(request.timeout_ms, 0) / 1000)
+                partial(self._await_acks, call, response, waiting, max(request.timeout_ms, 0) / 1000)
                 if waiting
                 else response
             )
@@ -97,22 +100,26 @@ class ProduceApi:
             raise KafkaApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "another broker leads this partition")
         return topic, shard
 
+    async def _await_acks(
+        self, call: RequestContext, response: ProduceResponse, waiting: _PendingAppends, timeout_s: float | None
+    ) -> ProduceResponse:
+        await asyncio.wait([future for _, future in waiting], timeout=timeout_s)
+        for result, future in waiting:
+            done = future.result() if future.done() else AppendResult(ErrorCode.REQUEST_TIMED_OUT)
+            result.error_code, result.base_offset, result.log_start_offset, result.log_append_time_ms = done
+            if result.error_code:
+                self._count_error(call, result.error_code)
+        return response
 
-async def _await_acks(
-    errors: Counter[int], response: ProduceResponse, waiting: _PendingAppends, timeout_s: float | None
-) -> ProduceResponse:
-    await asyncio.wait([future for _, future in waiting], timeout=timeout_s)
-    for result, future in waiting:
-        done = future.result() if future.done() else AppendResult(ErrorCode.REQUEST_TIMED_OUT)
-        result.error_code, result.base_offset, result.log_start_offset, result.log_append_time_ms = done
-        if result.error_code:
-            errors[result.error_code] += 1
-    return response
+    def _count_error(self, call: RequestContext, code: int) -> None:
+        self.errors[code] += 1
+        if call.client_request is not None:
+            call.client_request.may_have_errors = True
 
 
 async def _raise_if_append_failed(response: ProduceResponse, waiting: _PendingAppends) -> None:
     """Raises UnackedRequestError if an `acks=0` batch failed, so that the producer refreshes its metadata."""
-    errors = {result.error_code for each in response.responses for result in each.partitions}
-    errors.update([(await future).error for _, future in waiting])
-    if any(errors):
-        raise UnackedRequestError(", ".join(sorted({ErrorCode(error).name for error in errors if error})))
+    for result, future in waiting:
+        result.error_code = (await future).error
+    if any(result.error_code for each in response.responses for result in each.partitions):
+        raise UnackedRequestError(response)

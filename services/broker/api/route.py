@@ -12,8 +12,7 @@ from typing import Any, Protocol, TypeAlias, TypeVar, cast
 
 import msgspec
 
-from cluster.telemetry.series import Distribution
-from net.rpc.grpc_series import BUCKETS_S
+from services.broker.api.client_requests import KafkaClientRequest
 from services.broker.api.pacing import RequestPacer
 from services.broker.wire.codec import KafkaMessage, KafkaRequest
 from services.broker.wire.messages.connection import SaslAuthenticateResponse
@@ -28,6 +27,10 @@ HandlerResult: TypeAlias = KafkaMessage | DeferredResponse | None
 
 class UnackedRequestError(Exception):
     """A request that expects no response failed. The connection is closed to signal the failure."""
+
+    def __init__(self, response: KafkaMessage) -> None:
+        self.response = response
+        """The response with the error codes, which is not sent."""
 
 
 class ClientConnection(Protocol):
@@ -48,6 +51,8 @@ class KafkaSession(Protocol):
     @property
     def user_name(self) -> str: ...
 
+    def start_request(self, request: KafkaClientRequest, api_key: int) -> None: ...
+
     def admits(self, api_key: int) -> bool: ...
 
     async def exchange(self, message: bytes) -> SaslAuthenticateResponse: ...
@@ -55,6 +60,8 @@ class KafkaSession(Protocol):
     def may_fetch(self, topic: str) -> bool: ...
 
     def may_describe(self, topic: str) -> bool: ...
+
+    def authorize_describe(self, topic: str) -> bool: ...
 
     def may_auto_create(self, topic: str) -> bool: ...
 
@@ -76,25 +83,25 @@ class RequestContext(msgspec.Struct, frozen=True):
     """The ID of the request's connection, which is unique among open connections."""
     session: KafkaSession | None = None
     """The client's identity and permissions, or None in a cluster without users."""
+    client_request: KafkaClientRequest | None = None
+    """The request in the pipeline, or None if the handler is called without a connection."""
     pacer: RequestPacer = msgspec.field(default_factory=RequestPacer)
 
 
 class ApiRoute:
     """A request type and its handler."""
 
-    __slots__ = ("durations", "handler", "request")
+    __slots__ = ("handler", "request")
 
     def __init__(
-        self, request: type[RequestT], answer: Callable[[RequestT, RequestContext], Awaitable[HandlerResult]]
+        self, request: type[RequestT], handler: Callable[[RequestT, RequestContext], Awaitable[HandlerResult]]
     ) -> None:
         """Creates a route. An exception from `handler` closes the connection and is logged, unless it is
         UnackedRequestError.
         """
         self.request: type[KafkaRequest[Any]] = request
-        self.durations = Distribution(BUCKETS_S)
-        """The latencies in seconds of the requests to this Kafka API."""
         # The caller decodes each request as the type `request`.
-        self.handler = cast("Callable[[KafkaMessage, RequestContext], Awaitable[HandlerResult]]", answer)
+        self.handler = cast("Callable[[KafkaMessage, RequestContext], Awaitable[HandlerResult]]", handler)
 
 
 def discover_routes(api: object) -> list[ApiRoute]:

@@ -76,9 +76,9 @@ def _produce(handler: Handler) -> Handler:
         return ByTopic(topic.name, [result(each.index, code, -1) async for each in pacer.each(topic.partitions)])
 
     async def reject(request: records.ProduceRequest, code: ErrorCode, pacer: RequestPacer) -> records.ProduceResponse:
-        if not request.acks:
-            raise UnackedRequestError(code.name)
         topics = [await reject_topic(topic, code, pacer) async for topic in pacer.each(request.topic_data)]
+        if not request.acks:
+            raise UnackedRequestError(records.ProduceResponse(topics))
         return records.ProduceResponse(topics)
 
     plain = require_each(Op.WRITE, _TOPIC, "topic_data", "responses", reject_topic)(handler)
@@ -89,7 +89,7 @@ def _produce(handler: Handler) -> Handler:
             return await transactional(request, call)
         if not await _has_transactional_batch(request, call.pacer):
             return await plain(request, call)
-        session_of(call).principal.audit_denial("write a transactional batch without a transactional ID")
+        session_of(call).request.deny("write a transactional batch without a transactional ID")
         return await reject(request, DENIAL_CODES[TRANSACTIONAL_ID], call.pacer)
 
     return checked
@@ -116,7 +116,7 @@ async def _hide_topics(
     async for topic in pacer.each(found):
         if topic.name is None or session.may_describe(topic.name):
             response.topics.append(topic)
-        elif request.topics and not session.authorize(Op.DESCRIBE, TOPIC, topic.name):
+        elif request.topics and not session.authorize_describe(topic.name):
             if topic.name in names:
                 response.topics.append(response.Topic(_TOPIC_DENIED, topic.name))
             elif topic.topic_id in ids:
@@ -177,7 +177,7 @@ def _offset_fetch(handler: Handler) -> Handler:
         async for group in pacer.each(response.groups or [response]):
             is_named = (request.topics if group is response else named_topics[group.group_id]) is not None
             group.topics = [
-                topic if session.may_describe(topic.name) else await reject_topic(topic, _TOPIC_DENIED, pacer)
+                topic if session.authorize_describe(topic.name) else await reject_topic(topic, _TOPIC_DENIED, pacer)
                 async for topic in pacer.each(group.topics)
                 if is_named or session.may_describe(topic.name)
             ]

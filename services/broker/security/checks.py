@@ -92,10 +92,12 @@ def require_each(operation: Operation, resource_of: ResourceOf, entries: str, re
             if not errors:
                 return await handler(request, call)
             setattr(request, entries, allowed)
+            client_request = session_of(call).request
 
             def add_errors(response: Any) -> Any:
                 if response is None:
-                    raise UnackedRequestError(ErrorCode.TOPIC_AUTHORIZATION_FAILED.name)
+                    client_request.omits_successes = bool(allowed)
+                    raise UnackedRequestError(request.response(**{results: errors}))
                 getattr(response, results).extend(errors)
                 return response
 

@@ -14,11 +14,11 @@ from enum import Enum, auto
 from typing import cast
 
 from cluster.users.access import AccessControl, LoginFailed, Principal
-from cluster.users.audit import DENIED
 from cluster.users.logins import LoginThrottled, PasswordLogins
 from cluster.users.passwords import ScramExchange
 from cluster.users.policy import Policy
 from net.security.tls import peer_common_name
+from services.broker.api.client_requests import KafkaClientRequest
 from services.broker.api.route import ClientConnection, RequestContext
 from services.broker.errors import ErrorCode
 from services.broker.security.operations import CLUSTER, TOPIC, Operation, compile_operations
@@ -53,6 +53,9 @@ class _State(Enum):
 
 class ClientSession:
     """The identity and permissions of one connection. It closes the connection when its credentials are revoked."""
+
+    request: KafkaClientRequest
+    """The request that is being authorized. A connection starts its next request only after the checks of this one."""
 
     def __init__(
         self,
@@ -104,6 +107,12 @@ class ClientSession:
         if self._is_admitted and not self._has_access():
             self._connection.abort()
 
+    def start_request(self, request: KafkaClientRequest, api_key: int) -> None:
+        """Sets the user of the connection's next request. The requests of a login have none until it succeeds."""
+        self.request = request
+        if self.principal is not self._access.anonymous or api_key not in _LOGIN_KEYS:
+            request.identify(self.principal)
+
     def admits(self, api_key: int) -> bool:
         """Returns whether the connection may send a request of this API. If not, the caller closes it."""
         if self._is_admitted:
@@ -111,7 +120,7 @@ class ClientSession:
                 return True
         elif api_key in _LOGIN_KEYS and self._state is not _State.FAILED:
             return True
-        self._access.audit.record(DENIED, self.principal.name, self._peer, f"Kafka API {api_key} without a login")
+        self.request.deny(f"Kafka API {api_key} without a login")
         return False
 
     # Authentication
@@ -122,7 +131,8 @@ class ClientSession:
             is_repeated = self._state is not _State.INITIAL
             self._fail()
             return ErrorCode.ILLEGAL_SASL_STATE if is_repeated else ErrorCode.UNSUPPORTED_SASL_MECHANISM
-        self._algorithm, self.expects_token = MECHANISMS[mechanism], version == 0
+        self._algorithm = MECHANISMS[mechanism]
+        self.expects_token = version == 0
         self._state = _State.TOKENS if self.expects_token else _State.REQUESTS
         return ErrorCode.NONE
 
@@ -140,12 +150,17 @@ class ClientSession:
             else:
                 principal, response = await self._logins.finish_scram(self._scram, message, self._peer)
         except LoginFailed as error:
+            self.request.denial = str(error)  # The audit log already has the failed login.
             self._fail()
             if isinstance(error, LoginThrottled) or self._access.directory is None:
                 self._connection.abort()  # Clients retry after a disconnect, but not after an authentication error.
             return SaslAuthenticateResponse(ErrorCode.SASL_AUTHENTICATION_FAILED, "Invalid user name or password.")
-        self.principal, self._state, self._scram = principal, _State.AUTHENTICATED, None
-        self._is_admitted, self.expects_token = True, False
+        self.principal = principal
+        self.request.identify(principal)
+        self._state = _State.AUTHENTICATED
+        self._scram = None
+        self._is_admitted = True
+        self.expects_token = False
         self._connection.limit_frames(is_limited=False)
         if self._timer is not None:
             self._timer.cancel()
@@ -165,7 +180,9 @@ class ClientSession:
         return await self._logins.login(name, password, self._peer)
 
     def _fail(self) -> None:
-        self._state, self._is_admitted, self.expects_token = _State.FAILED, False, False
+        self._state = _State.FAILED
+        self._is_admitted = False
+        self.expects_token = False
         self._connection.close_gracefully()
 
     # Authorization
@@ -184,11 +201,11 @@ class ClientSession:
         return decision
 
     def authorize(self, operation: Operation, kind: str, name: str | None = None) -> bool:
-        """Returns the result of `allows`, and records a denial in the audit log."""
+        """Returns the result of `allows`, and reports a denial to the pipeline."""
         if self.allows(operation, kind, name):
             return True
         detail = f"{operation.name.lower()} {kind}" + ("" if name is None else f" {name[:CACHED_NAME_LENGTH_MAX]!r}")
-        self._access.audit.record(DENIED, self.principal.name, self._peer, detail)
+        self.request.deny_once(detail)
         return False
 
     def may_fetch(self, topic: str) -> bool:
@@ -198,6 +215,10 @@ class ClientSession:
     def may_describe(self, topic: str) -> bool:
         """Returns whether the client may learn of a topic."""
         return self.allows(Operation.DESCRIBE, TOPIC, topic)
+
+    def authorize_describe(self, topic: str) -> bool:
+        """Authorizes describing a topic that the request names."""
+        return self.authorize(Operation.DESCRIBE, TOPIC, topic)
 
     def may_auto_create(self, topic: str) -> bool:
         """Authorizes the creation of a topic by a Metadata request."""

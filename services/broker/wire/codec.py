@@ -228,6 +228,12 @@ def _wire_type(hint: object) -> _WireType:
     raise TypeError(f"not a Kafka protocol type: {hint}")
 
 
+def array_element_type(hint: object) -> type[KafkaMessage] | None:
+    """Returns the class of the structures in a field of this type, or None unless it is an array of structures."""
+    shape = _wire_type(hint)
+    return shape.element if shape.base is list and _wire_type(shape.element).base is KafkaMessage else None
+
+
 class _SourceBuilder:
     def __init__(self, head: str, kind: type[KafkaMessage], version: int) -> None:
         self.version = version

@@ -7,6 +7,7 @@ import pytest
 from cluster.replica.local import LocalReplica
 from runtime.real import SystemClock, SystemRandomness
 from runtime.sim import SimDisk
+from services.broker.api.client_requests import KafkaOperations
 from services.broker.api.route import RequestContext
 from services.broker.catalog import BrokerRecord, Catalog
 from services.broker.node import BrokerNode
@@ -15,6 +16,7 @@ from services.broker.shard.machine import ShardMachine, ShardSectionId, StructSt
 from services.broker.shard.partitions import Partitions
 from services.broker.shard.shard import DataShard, Shard, ShardState
 from storage.log import LogStore
+from tests.unit.cluster.pipeline.standalone import new_pipeline
 
 SHARDS = 3
 
@@ -38,6 +40,11 @@ async def node() -> BrokerNode:
     return BrokerNode(
         101, catalog, catalog_shard, shards, lambda: {101: 1, 102: 2, 103: 3}, clock, SystemRandomness(), clock
     )
+
+
+def kafka_operations(routes, pipeline=None, catalog=None) -> KafkaOperations:
+    """Returns the operations of a Kafka port with these routes."""
+    return KafkaOperations(pipeline or new_pipeline(), [route.request for route in routes], catalog or Catalog())
 
 
 def call(version: int, listener: str = "clients") -> RequestContext:

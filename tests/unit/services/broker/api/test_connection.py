@@ -24,6 +24,7 @@ from services.broker.wire.messages.groups import HeartbeatRequest, HeartbeatResp
 from services.broker.wire.messages.records import ProduceRequest, ProduceResponse
 from services.broker.wire.messages.topics import ByTopic
 from services.broker.wire.records import KafkaRecord, encode_batch
+from tests.unit.services.broker.conftest import kafka_operations
 from tests.unit.services.broker.local_broker import LocalBroker, run_simulated
 from tests.waiting import until
 
@@ -89,6 +90,7 @@ class FakeBroker:
             "127.0.0.1:1",
             "clients",
             discover_routes(self),
+            kafka_operations(discover_routes(self)),
             frame_max=FRAME_MAX,
             idle_s_max=IDLE_S,
             connections_max=CONNECTIONS_MAX,
@@ -105,7 +107,7 @@ class FakeBroker:
             if request.acks:
                 return ProduceResponse()
             if request.timeout_ms == FAILING_TIMEOUT_MS:
-                raise UnackedRequestError("no leader")
+                raise UnackedRequestError(ProduceResponse([ByTopic("t", [ProduceResponse.Partition(0, 6)])]))
             return None
 
         return later
@@ -146,7 +148,8 @@ async def test_responses_keep_request_order_for_any_chunk_size(piece: int) -> No
     await until(lambda: len(broker.wire.responses) == 5, "five answers")
     assert [correlation for correlation, _ in broker.wire.responses] == [0, 1, 2, 3, 4]
     assert broker.began[0] == "heartbeat g0 of me at 10.0.0.7"
-    assert sum(broker.port.routes[12].durations.counts) == 5
+    (durations,) = broker.port.operations.by_key[12].durations.values()
+    assert sum(durations.counts) == 5
     assert broker.port.held_bytes == 0
     await broker.disconnect()
 
@@ -378,7 +381,8 @@ def test_oversized_produce_gets_per_partition_results(version: int, piece: int) 
                 cast("Net", None),
                 "127.0.0.1:1",
                 "clients",
-                discover_routes(ProduceApi(broker.node)),
+                routes := discover_routes(ProduceApi(broker.node)),
+                kafka_operations(routes),
                 frame_max=200_000,
                 idle_s_max=600,
                 connections_max=1,

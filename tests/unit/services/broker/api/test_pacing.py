@@ -117,7 +117,9 @@ async def connected(user: str) -> AsyncIterator[Client]:
             client = await broker.log_in("ann", *GRANTS[user])
         else:
             routes = [*broker.unprotected_routes, *discover_routes(AclApi())]
-            broker.port = KafkaPort(None, "h:1", "clients", routes, frame_max=1 << 26, idle_s_max=9, connections_max=9)
+            broker.port = KafkaPort(
+                None, "h:1", "clients", routes, broker.operations, frame_max=1 << 26, idle_s_max=9, connections_max=9
+            )
             client = Client(broker)
         client.node = local.node
         if user != "denied":

@@ -8,7 +8,9 @@ from typing import Annotated, Any, get_args, get_origin
 
 import pytest
 from msgspec import structs
+from prometheus_client import CollectorRegistry
 
+from cluster.users.authenticator import Authenticator
 from cluster.users.policy import Policy
 from cluster.users.records import Grant
 from net.rpc.response_budget import ResponseBudget
@@ -38,9 +40,10 @@ from services.broker.wire.codec import KafkaMessage, KafkaRequest, decode, encod
 from services.broker.wire.messages import cluster, connection, groups, records, transactions
 from services.broker.wire.messages.topics import ByTopic
 from services.broker.wire.records import KafkaRecord, encode_batch
+from tests.unit.cluster.pipeline.standalone import new_pipeline
 from tests.unit.cluster.users.local_users import LocalUsers
 from tests.unit.services.broker.api.test_connection import FakeTransport
-from tests.unit.services.broker.conftest import no_pending_copies
+from tests.unit.services.broker.conftest import kafka_operations, no_pending_copies
 from tests.unit.services.broker.local_broker import LocalBroker, LoopClock, run_simulated
 
 LOGIN_APIS = {connection.ApiVersionsRequest, connection.SaslHandshakeRequest, connection.SaslAuthenticateRequest}
@@ -67,8 +70,20 @@ class Broker:
         )
         self.unprotected_routes = [each for api in apis for each in discover_routes(api)]
         routes, sessions = protect_routes(self.unprotected_routes, node, self.users)
+        self.registry = CollectorRegistry()
+        authenticator = Authenticator(self.users.access, self.users.logins)
+        self.pipeline = new_pipeline(self.registry, clock=LoopClock(), authenticator=authenticator)
+        self.operations = kafka_operations(routes, self.pipeline, node.catalog)
         self.port = KafkaPort(
-            None, "h:1", "clients", routes, frame_max=1 << 20, idle_s_max=600, connections_max=999, new_session=sessions
+            None,
+            "h:1",
+            "clients",
+            routes,
+            self.operations,
+            frame_max=1 << 20,
+            idle_s_max=600,
+            connections_max=999,
+            new_session=sessions,
         )
 
     async def log_in(self, name: str, *grants: Grant) -> "Client":
@@ -104,11 +119,11 @@ class Client(FakeTransport):
             await asyncio.sleep(0.01)
         return self.written[4:] if self.written else None
 
-    async def call(self, request: Any, version: int | None = None) -> Any:
+    async def call(self, request: Any, version: int | None = None, client_id: bytes = b"") -> Any:
         api = request.api
         version = api.spoken or api.versions[1] if version is None else version
         tags = bytes(version >= api.flexible)
-        header = struct.pack(">hhih", api.key, version, 1, 0) + tags
+        header = struct.pack(">hhih", api.key, version, 1, len(client_id)) + client_id + tags
         data = await self.exchange(header + b"".join(encode(request, version)))
         return data and decode(request.response, memoryview(data)[4 + len(tags) :], version)
 
