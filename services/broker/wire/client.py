@@ -5,7 +5,7 @@ import struct
 from collections.abc import Iterable
 from typing import cast
 
-from net.bearer import token_of
+from net.bearer import INTERNAL_CLIENT, is_internal, token_of
 from net.http.address import split_address
 from runtime import Net
 from services.broker.errors import ErrorCode
@@ -124,6 +124,7 @@ class BrokerConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._received = bytearray()
         self._waiting: dict[int, asyncio.Future[bytes]] = {}
+        self._client_id = CLIENT_ID.encode()
         self._last = 0
         self._lost: Exception | None = None
 
@@ -132,6 +133,8 @@ class BrokerConnection(asyncio.Protocol):
         """Connects to `host:port`, and logs in if `net` has a token. Raises OSError and BrokerResponseError."""
         _, protocol = await net.connect(BrokerConnection, *split_address(address))
         connection = cast("BrokerConnection", protocol)
+        if is_internal(net):
+            connection._client_id = INTERNAL_CLIENT.encode()
         if token := token_of(net):
             try:
                 await connection.log_in(TOKEN_USER, token)
@@ -158,7 +161,7 @@ class BrokerConnection(asyncio.Protocol):
         is_flexible = version >= api.flexible
         self._last += 1
         writer = MessageWriter()
-        writer.tail += _HEADER.pack(api.key, version, self._last) + _INT16.pack(len(CLIENT_ID)) + CLIENT_ID.encode()
+        writer.tail += _HEADER.pack(api.key, version, self._last) + _INT16.pack(len(self._client_id)) + self._client_id
         # Flexible headers end with tagged fields: none here.
         writer.tail += bytes(is_flexible)
         parts = encode(request, version, writer)

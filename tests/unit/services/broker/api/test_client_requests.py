@@ -8,11 +8,14 @@ import pytest
 
 from cluster.pipeline import CANCELLED, DENIED, FAILED, OK, PARTIAL, REJECTED
 from cluster.users.records import Grant
+from net.bearer import as_internal
+from runtime.real import EventLoopNet
 from services.broker.api import client_requests
 from services.broker.api.connection import CANCELLED_BATCH_REQUESTS
 from services.broker.api.outcomes import outcome_of_response
 from services.broker.api.route import ApiRoute
 from services.broker.errors import ErrorCode
+from services.broker.wire.client import BrokerConnection
 from services.broker.wire.codec import KafkaRequest
 from services.broker.wire.messages import cluster, connection, groups, records, transactions
 from services.broker.wire.messages.topics import ByTopic, PartitionError
@@ -239,6 +242,19 @@ async def test_metadata_is_a_write_if_it_creates_a_topic(broker: Broker) -> None
     for _ in range(2):
         await client.call(cluster.MetadataRequest([cluster.MetadataRequest.Topic(name="new")]))
     assert [each.is_write or each.operation.is_write for each in recorder.requests] == [True, False]
+
+
+@pytest.mark.parametrize("is_internal", [False, True])
+async def test_own_client_is_marked_on_an_internal_network(is_internal: bool) -> None:
+    port, net = FakeBroker().port, EventLoopNet()
+    recorder = Recorder(port.operations.pipeline)
+    async with await net.listen(port.accept, "127.0.0.1", 0) as server:
+        address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        client = await BrokerConnection.open(as_internal(net) if is_internal else net, address)
+        await client.call(groups.HeartbeatRequest("g"))
+        client.close()
+        await until(lambda: len(port.connections) == 1)
+    assert [each.claims_internal for each in recorder.requests] == [is_internal]
 
 
 async def test_deferred_response_is_cancelled_and_handler_error_fails() -> None:
