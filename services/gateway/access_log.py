@@ -17,16 +17,12 @@ import msgspec
 
 from runtime import Clock
 from services.gateway.proxy.exchange import Exchange
-from services.gateway.query_secrets import secret_parameter_pattern
+from services.gateway.query_secrets import redact_target
 
 FLUSH_INTERVAL_S = 0.25
 """Seconds between access log flushes. Each flush reopens the file, so it can be rotated at any time."""
 BUFFERED_LINES_MAX = 100_000
 """Maximum number of buffered access log lines. Further lines are dropped, and a counter records them."""
-_CREDENTIALS = secret_parameter_pattern(
-    ("token", "Signature", "X-Amz-Signature", "X-Amz-Security-Token", "x-amz-security-token")
-)
-"""The query parameters in which Consul's clients and presigned URLs carry credentials."""
 _log = logging.getLogger(__name__)
 _encode = msgspec.json.Encoder().encode
 
@@ -47,18 +43,13 @@ class AccessLog:
             self.dropped_lines += 1
             return
         at = datetime.fromtimestamp(self._clock.wall_s() - took_s, UTC).isoformat(timespec="milliseconds")
-        target = exchange.target
-        if b"?" in target:
-            target = _CREDENTIALS.sub(rb"\1...", target)
-        if secrets is not None:
-            target = secrets.sub(rb"\1...", target)
         line = {
             "time": at[:-6] + "Z",
             "client": exchange.original_client.address,
             "user": exchange.principal,
             "method": exchange.method.decode("latin-1"),
             "host": exchange.original_client.host.decode("latin-1"),
-            "target": target.decode("latin-1"),
+            "target": redact_target(exchange.target, secrets).decode("latin-1"),
             "status": exchange.status,
             "ms": round(took_s * 1000, 1),
             "bytes": exchange.reply_bytes,

@@ -4,6 +4,7 @@ from math import ceil
 
 from net.resilience import Breaker
 from runtime import Clock
+from services.gateway.proxy.error_codes import CIRCUIT_OPEN
 from services.gateway.proxy.exchange import Exchange, GatewayResponse, Handler, ObservingHandler
 
 
@@ -25,7 +26,7 @@ class BreakerFilter(ObservingHandler):
             return
         wait_s = max(1, ceil(self._breaker.open_until_s - now_s))
         text = f"the circuit breaker of upstream {self._upstream} is open"
-        exchange.respond(GatewayResponse(503, text, (("retry-after", str(wait_s)),)))
+        exchange.respond(GatewayResponse(503, text, (("retry-after", str(wait_s)),), code=CIRCUIT_OPEN))
 
     def on_request_end(self, exchange: Exchange, status: int) -> None:
         if permit := self._permits.pop(exchange, 0):

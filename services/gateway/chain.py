@@ -65,7 +65,10 @@ class RouteChain:
             if type(each).on_request_end is not Filter.on_request_end
         ]
         self.endings += [(len(filters) - 1, each.on_request_end) for each in watching]
-        self.path, self.retries = route.path, route.retries
+        self.path = route.path
+        self.retries = route.retries
+        self.upstream_names: Sequence[str] = [name for setting, name in route.upstreams() if setting != "mirror"]
+        """The upstreams that can respond to the route's requests."""
         self.timeout_s = route.timeout_ms / 1000
         self.latency = Distribution(BUCKETS_S)
 

@@ -7,6 +7,7 @@ import msgspec
 from msgspec import Meta
 
 from services.gateway.header_edits import HeaderEdits, TextTemplate
+from services.gateway.proxy.error_codes import FIXED_RESPONSE
 from services.gateway.proxy.exchange import Exchange, GatewayResponse
 
 _LOCATION = re.compile(r"[\x21-\x7e]*")
@@ -46,7 +47,7 @@ class FixedResponseHandler:
         location = self._location.render(exchange).decode("latin-1")
         text = self._text.render(exchange).decode()
         if not location:
-            exchange.respond(GatewayResponse(self._status, text, headers))
+            exchange.respond(GatewayResponse(self._status, text, headers, code=FIXED_RESPONSE))
             return
         if location.endswith("*"):
             # Browsers treat `//host` and `/\host` as another host, which would be an open redirect.

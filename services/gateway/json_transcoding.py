@@ -170,7 +170,7 @@ class TranscodedCall(Responder, Downstream):
         call = self._call
         assert call is not None, "there is no reply before the call"
         call.status = head.status
-        self._exchange.server, self._exchange.attempts = call.server, call.attempts
+        self._exchange.copy_result_of(call)
         self._head, self._status = head.fields, head.status
         if data:
             self.write(data)

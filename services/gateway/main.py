@@ -63,6 +63,7 @@ class GatewayService(Service[GatewayConfig]):
             tls=process.tls.server_context(certificates_required=certificates_required, first="h2")
             if process.tls
             else None,
+            pipeline=process.pipeline,
         )
         self._proxy.other_ports = list(config.shared_port_numbers.values())
         if section.access_log:

@@ -13,3 +13,16 @@ def secret_parameter_pattern(names: Iterable[str]) -> re.Pattern[bytes]:
         b"".join(b"(?:%b|(?i:%%%02x))" % (re.escape(bytes([byte])), byte) for byte in name.encode()) for name in names
     )
     return re.compile(rb"([?&](?:%b)=)[^&]+" % b"|".join(spellings))
+
+
+_CREDENTIALS = secret_parameter_pattern(
+    ("token", "Signature", "X-Amz-Signature", "X-Amz-Security-Token", "x-amz-security-token")
+)
+"""The query parameters in which Consul's clients and presigned URLs carry credentials."""
+
+
+def redact_target(target: bytes, secrets: re.Pattern[bytes] | None) -> bytes:
+    """Returns a request target for a log. `secrets` matches the routes' own token parameters."""
+    if b"?" in target:
+        target = _CREDENTIALS.sub(rb"\1...", target)
+    return target if secrets is None else secrets.sub(rb"\1...", target)

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 from cluster.oidc.issuers import Issuer
 from cluster.oidc.refreshed_document import RefreshedDocument
 from cluster.users.access import LoginFailed, Principal
-from cluster.users.audit import DENIED
 from cluster.users.authenticator import parse_basic
 from cluster.users.logins import LoginThrottled
 from cluster.users.tokens import TOKEN_PREFIXES
@@ -61,12 +60,14 @@ class UserFilter(AuthFilter):
             principal = users.access.find_token(authorization[7:].strip())
             if principal is None:
                 return GatewayResponse(401, str(users.access.failure("", peer, "token")), _CHALLENGES)
-            return self._admit(users, exchange, principal, peer)
+            return self._admit(users, exchange, principal)
         # Browsers attach a saved password to requests from any site, as they do with cookies.
         if is_unsafe_cross_origin(exchange, self._trusted_origins):
-            return GatewayResponse(403, "password authentication is not allowed for cross-origin requests")
+            return _deny(
+                exchange, GatewayResponse(403, "password authentication is not allowed for cross-origin requests")
+            )
         if (principal := users.logins.find_cached(*basic, peer)) is not None:
-            return self._admit(users, exchange, principal, peer)
+            return self._admit(users, exchange, principal)
         return asyncio.ensure_future(self._login(users, exchange, basic, peer))
 
     def _admit_certificate(self, exchange: Exchange) -> GatewayResponse | None:
@@ -74,10 +75,11 @@ class UserFilter(AuthFilter):
         principal = users.access.find_certificate(name) if users is not None and name else None
         # Browsers import the operator's certificate to connect at all, so it does not log in to an application.
         if users is None or principal is None or principal.holds_cluster_key:
-            return GatewayResponse(401, "credentials are required", _CHALLENGES)
+            return _deny(exchange, GatewayResponse(401, "credentials are required", _CHALLENGES))
         if is_unsafe_cross_origin(exchange, self._trusted_origins):
-            return GatewayResponse(403, "certificate authentication is not allowed for cross-origin requests")
-        return self._admit(users, exchange, principal, f"{exchange.original_client.address}:0")
+            reason = "certificate authentication is not allowed for cross-origin requests"
+            return _deny(exchange, GatewayResponse(403, reason), principal.name)
+        return self._admit(users, exchange, principal)
 
     def _user_authorization(self, exchange: Exchange) -> str:
         """Returns the Authorization header if it is meant for the user store, otherwise an empty string."""
@@ -89,23 +91,19 @@ class UserFilter(AuthFilter):
         self, users: "ProcessUsers", exchange: Exchange, basic: tuple[str, bytes], peer: str
     ) -> GatewayResponse | None:
         try:
-            return self._admit(users, exchange, await users.logins.login(*basic, peer), peer)
+            return self._admit(users, exchange, await users.logins.login(*basic, peer))
         except LoginThrottled as error:
             return GatewayResponse(429, str(error), [("retry-after", "2")])
         except LoginFailed as error:
             return GatewayResponse(401, str(error), _CHALLENGES)
 
-    def _admit(
-        self, users: "ProcessUsers", exchange: Exchange, principal: Principal, peer: str
-    ) -> GatewayResponse | None:
+    def _admit(self, users: "ProcessUsers", exchange: Exchange, principal: Principal) -> GatewayResponse | None:
         user = users.access.find_user(principal.name) if principal.user_id else None
         roles = user.roles if user is not None else ("root",) if principal.holds_cluster_key else ()
         claims = {"sub": principal.name, "roles": list(roles)}
         rejection = (None if "root" in roles else self.check_roles(roles)) or self.check_claims(claims)
         if rejection is not None:
-            path = exchange.target.partition(b"?")[0].decode("latin-1")
-            users.access.audit.record(DENIED, principal.name, peer, f"{exchange.method.decode('latin-1')} {path}")
-            return rejection
+            return _deny(exchange, rejection, principal.name)
         # The credentials are valid on every port of the cluster, so the upstream must not receive them.
         exchange.set_header(b"authorization", None)
         exchange.principal = f"user:{principal.name}"
@@ -113,3 +111,8 @@ class UserFilter(AuthFilter):
         exchange.has_session = True
         exchange.lines += self.claim_header_lines(claims)
         return None
+
+
+def _deny(exchange: Exchange, rejection: GatewayResponse, user: str = "") -> GatewayResponse:
+    exchange.client.proxy.report_denial(exchange, user)
+    return rejection

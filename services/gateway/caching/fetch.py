@@ -95,18 +95,20 @@ class FetchOwner(Protocol):
 class Fetch:
     """One upstream request made by the cache, whose response may serve several clients."""
 
+    port = 0
     is_congested = False
     is_outdated = False
     """Whether the resource was invalidated during the fetch, so that the response must not be stored."""
 
     def __init__(
-        self, cache: FetchOwner, key: bytes, asked: Exchange, stale: StoredResponse | None, *, is_open: bool
+        self, cache: FetchOwner, key: bytes, original: Exchange, stale: StoredResponse | None, *, is_open: bool
     ) -> None:
-        """Creates an upstream fetch for the request `asked`. `stale` is the cached response to revalidate, and
+        """Creates an upstream fetch for the request `original`. `stale` is the cached response to revalidate, and
         `is_open` is whether other requests may join the fetch.
         """
-        self.proxy = asked.client.proxy
-        self.host, self.is_trusted = asked.client.host, asked.client.is_trusted
+        self.proxy = original.client.proxy
+        self.host = original.client.host
+        self.is_trusted = original.client.is_trusted
         self.certificate_name = ""
         self._cache = cache
         self._store = cache.store
@@ -118,8 +120,8 @@ class Fetch:
         resource = cache.store.resources.peek(key)
         self._varies = resource.vary_headers if resource is not None else ()
         """The header names in the response's Vary header, or the cached resource's until the head arrives."""
-        self._lines = asked.lines
-        self._selected = selecting_header_values(self._varies, asked.lines)
+        self._lines = original.lines
+        self._selected = selecting_header_values(self._varies, original.lines)
         self._is_open = is_open and (resource is None or resource.is_shared)
         self._head: ResponseHead | None = None
         self._client_head: ResponseHead | None = None
@@ -130,12 +132,12 @@ class Fetch:
         self._has_ended = False
         self._begun_s = self._at_s = cache.clock.monotonic_s()
         self._timer: asyncio.TimerHandle | None = None
-        self._is_authenticated = bool(asked.principal) or asked.head.has_any(CREDENTIAL_HEADERS)
-        self._has_cookie = asked.header(b"cookie") is not None
-        self._exchange = self._build_upstream_request(asked)
+        self._is_authenticated = bool(original.principal) or original.head.has_any(CREDENTIAL_HEADERS)
+        self._has_cookie = original.header(b"cookie") is not None
+        self._exchange = self._build_upstream_request(original)
 
-    def _build_upstream_request(self, asked: Exchange) -> ExchangeCopy:
-        copy = ExchangeCopy(asked, self)
+    def _build_upstream_request(self, original: Exchange) -> ExchangeCopy:
+        copy = ExchangeCopy(original, self)
         if self._stale is not None:
             validators = self._stale.validators
             copy.set_header(b"if-none-match", validators.etag)
@@ -190,11 +192,11 @@ class Fetch:
         else:
             self._cancel()
 
-    def check_timeout(self, asked: Exchange | None = None) -> None:
+    def check_timeout(self, original: Exchange | None = None) -> None:
         exchange = self._exchange
         if self.proxy.now_s - exchange.touched_s <= exchange.timeout_s:
-            if asked is not None:
-                asked.touched_s = exchange.touched_s
+            if original is not None:
+                original.touched_s = exchange.touched_s
         elif exchange.responder is not None:
             exchange.responder.on_timeout()
 
@@ -248,8 +250,8 @@ class Fetch:
         if data:
             self._buffer_chunk(data)
         for follower in tuple(self._followers):
-            exchange, sent = follower.exchange, self._exchange
-            exchange.server, exchange.attempts, exchange.error_reason = sent.server, sent.attempts, sent.error_reason
+            exchange = follower.exchange
+            exchange.copy_result_of(self._exchange)
             exchange.reply.begin_response(self._head_for_client(follower), data)
         if not self._followers and (self._policy is None or self._timer is None):
             # Deferred because the upstream is still inside its response callback.

@@ -66,6 +66,10 @@ class ClientStream:
         """Window bytes to return to the client once the responder has consumed the data."""
         self._touched_s = connection.proxy.now_s
 
+    @property
+    def port(self) -> int:
+        return self._connection.port
+
     # Called by the connection.
 
     def on_headers(self, block: HeaderBlock, *, ended: bool) -> None:
@@ -321,6 +325,7 @@ class Http2DownstreamConnection(Http2Protocol):
         )
         self.proxy = proxy
         self.host = ""
+        self.port = 0
         self.is_trusted = False
         self.certificate_name = ""
         self._busy_s = proxy.now_s
@@ -375,6 +380,7 @@ class Http2DownstreamConnection(Http2Protocol):
         peer = transport.get_extra_info("peername")
         if isinstance(peer, tuple) and len(peer) >= 2:
             self.host = str(peer[0])
+            self.port = peer[1]
             self.is_trusted = self.proxy.is_trusted_proxy(self.host)
             self.http2.address_reset_limiter = self.proxy.addresses.reset_limiter_for(self.host)
         self.certificate_name = peer_common_name(transport)

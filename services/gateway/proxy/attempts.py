@@ -69,7 +69,8 @@ class UpstreamAttempts:
         self.failures[reason] += 1
         if exchange.spans is not None:
             exchange.spans.end_attempt(exchange, error=reason)
-        exchange.respond(GatewayResponse(status, f"upstream {self.name}: {text}"))
+        code = f"UPSTREAM_{reason.upper().replace(' ', '_')}"
+        exchange.respond(GatewayResponse(status, f"upstream {self.name}: {text}", code=code))
 
     def record_failure(self, server: Server) -> None:
         self._servers.record_failure(server, self.now_s)

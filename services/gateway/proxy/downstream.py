@@ -39,6 +39,7 @@ class DownstreamConnection(asyncio.Protocol):
     def __init__(self, proxy: ProxyInterface) -> None:
         self.proxy = proxy
         self.host = ""
+        self.port = 0
         self.is_trusted = False
         self.certificate_name = ""
         self.is_body_paused = False
@@ -72,6 +73,7 @@ class DownstreamConnection(asyncio.Protocol):
         peer = transport.get_extra_info("peername")
         if isinstance(peer, tuple) and len(peer) >= 2:
             self.host = str(peer[0])
+            self.port = peer[1]
             self.is_trusted = self.proxy.is_trusted_proxy(self.host)
         self.certificate_name = peer_common_name(transport)
         tls = transport.get_extra_info("ssl_object")

@@ -20,9 +20,11 @@ from net.http.fields import CachingHeaderParser
 from net.http.message import HttpLimits
 from net.resilience import PooledEndpoint
 from net.rpc.grpc.server.address_limits import AddressLimiters
+from net.tracing import Span
 from runtime import Clock
 from services.gateway.http2 import grpc
 from services.gateway.proxy.client_address import OriginalClient, client_from_peer_address, resolve_original_client
+from services.gateway.proxy.error_codes import default_error_code
 from services.gateway.proxy.fast_path import FastHeadParser
 from services.gateway.proxy.heads import Fields, RequestHead, ResponseHead, build_gateway_response
 from services.gateway.proxy.write_batch import WriteBatch
@@ -41,6 +43,8 @@ class GatewayResponse(msgspec.Struct, frozen=True):
     headers: Sequence[tuple[str, str]] = ()
     in_json: bool = False
     """Whether the error is sent as JSON even if the request matched no route."""
+    code: str = ""
+    """The error code for the request log and the metrics, from `error_codes`. By default, the status determines it."""
 
 
 class ProxyInterface(Protocol):
@@ -63,15 +67,17 @@ class ProxyInterface(Protocol):
     def on_connected(self, connection: Any) -> None: ...
     def on_disconnected(self, connection: Any) -> None: ...
     def dispatch(self, exchange: "Exchange") -> None: ...
-    def reject(self, exchange: "Exchange", answer: GatewayResponse) -> None: ...
+    def reject(self, exchange: "Exchange", response: GatewayResponse) -> None: ...
     def on_response_start(self, exchange: "Exchange", head: ResponseHead, data: bytes) -> None: ...
     def on_request_end(self, exchange: "Exchange") -> None: ...
+    def report_denial(self, exchange: "Exchange", user: str = "") -> None: ...
 
 
 class MatchedRoute(Protocol):
     """The interface of `chain.RouteChain`: the filters and handler of the route that matched a request."""
 
     path: str
+    upstream_names: Sequence[str]
     speaks_json: bool
     timeout_s: float
     retries: RetryOptions
@@ -116,6 +122,11 @@ class Downstream(ResponseSink, Protocol):
     """The common name of the peer's verified certificate, or an empty string."""
     is_congested: bool
     """Whether the client is slow to read the response. The `Responder` is also notified when this changes."""
+
+    @property
+    def port(self) -> int:
+        """The peer's port, or 0 if it is unknown."""
+        return 0
 
     def send_informational(self, head: ResponseHead) -> None:
         return
@@ -180,6 +191,8 @@ class ObservingHandler(Handler, Protocol):
 class ExchangeSpans(Protocol):
     """The tracing spans of a sampled request and of its upstream attempts."""
 
+    server_span: Span
+
     def start_attempt(self, exchange: "Exchange", upstream: str) -> None: ...
 
     def end_attempt(self, exchange: "Exchange", *, status: int = 0, error: str = "") -> None: ...
@@ -193,11 +206,11 @@ class Exchange:
     # Class attributes as defaults would be slower: CPython 3.11 does not specialize reading them from an instance.
     __slots__ = (
         "admitted", "attempts", "begun_s", "body_bytes", "cached_original_client", "chain", "chunks", "client",
-        "cluster_credentials", "counted_bytes", "counted_s", "credential_expiry_s", "deadline_s", "error_reason",
-        "has_body", "has_ended", "has_session", "head", "host", "is_best_effort", "is_disconnected", "is_http_1_0",
-        "is_upgrade", "keep_alive", "lines", "method", "paused_s", "principal", "protocol", "reply", "reply_bytes",
-        "reply_id", "reply_lines", "request_id", "responder", "server", "spans", "status", "stripped_headers", "target",
-        "timeout_s", "touched_s", "trailers", "tried", "upstream_target", "version",
+        "cluster_credentials", "counted_bytes", "counted_s", "credential_expiry_s", "deadline_s", "error_code",
+        "error_reason", "has_body", "has_ended", "has_session", "head", "host", "is_best_effort", "is_disconnected",
+        "is_http_1_0", "is_upgrade", "keep_alive", "lines", "method", "paused_s", "principal", "protocol", "reply",
+        "reply_bytes", "reply_id", "reply_lines", "request_id", "responder", "server", "spans", "status",
+        "stripped_headers", "target", "timeout_s", "touched_s", "trailers", "tried", "upstream_target", "version",
     )  # fmt: skip
 
     chain: MatchedRoute
@@ -274,7 +287,8 @@ class Exchange:
         self.reply_id = b""
         """The ID that replaces the response's X-Request-Id; empty if the response is left unchanged."""
         self.reply_bytes = 0
-        self.error_reason = ""
+        self.error_reason = self.error_code = ""
+        """The reason and the code of an error that the gateway has generated itself."""
         self.spans: ExchangeSpans | None = None
         """The trace spans of the request, or None if it is not traced."""
         self.cached_original_client: OriginalClient | None = None
@@ -301,6 +315,13 @@ class Exchange:
     def certificate_name(self) -> str:
         """The common name that identifies the client. A trusted proxy's certificate does not identify its clients."""
         return "" if self.client.is_trusted else self.client.certificate_name
+
+    def copy_result_of(self, copy: "Exchange") -> None:
+        """Takes the server, the attempts and the gateway's error from the copy that has produced the response."""
+        self.server = copy.server
+        self.attempts = copy.attempts
+        self.error_reason = copy.error_reason
+        self.error_code = copy.error_code
 
     def is_current_attempt(self, attempt: int) -> bool:
         """Returns whether `attempt` is still the current attempt and the request still awaits a response."""
@@ -344,27 +365,29 @@ class Exchange:
             if self.has_body and not self.chunks:
                 self.client.send_informational(_CONTINUE)
 
-    def respond(self, answer: GatewayResponse) -> None:
+    def respond(self, response: GatewayResponse) -> None:
         """Sends a gateway-generated response. If a response has already started, aborts it instead."""
         if self.is_disconnected:
             return
-        self.error_reason = answer.text
+        self.error_reason = response.text
+        if response.status >= 400:
+            self.error_code = response.code or default_error_code(response.status)
         if self.status:
             self.reply.abort()
             return
         kind = self.header(b"content-type")
         if kind is not None and kind.startswith(grpc.CONTENT_TYPE):
-            head, text = grpc.grpc_error_response(answer.status, answer.text, answer.headers, kind)
+            head, text = grpc.grpc_error_response(response.status, response.text, response.headers, kind)
         else:
             head, text = build_gateway_response(
-                answer.status,
-                answer.text,
-                answer.headers,
+                response.status,
+                response.text,
+                response.headers,
                 self.client.proxy.clock.wall_s(),
                 self.method,
-                in_json=answer.in_json
-                or (answer.status >= 400 and bool(self.upstream_target) and self.chain.speaks_json),
+                in_json=response.in_json
+                or (response.status >= 400 and bool(self.upstream_target) and self.chain.speaks_json),
             )
         self.reply.begin_response(head, text)
-        self.status = answer.status
+        self.status = response.status
         self.reply.end()

@@ -9,9 +9,11 @@ from collections.abc import Collection, Iterable, Sequence
 from copy import copy
 from functools import lru_cache
 from itertools import product
+from operator import itemgetter
 from typing import Self
 
 from cluster.oidc.options import COOKIE_PREFIX
+from net.bearer import INTERNAL_CLIENT
 from net.http.fields import (
     REQUEST_CONTROL_HEADERS,
     RESPONSE_CONTROL_HEADERS,
@@ -74,6 +76,7 @@ _FOR_CONNECTIONS = SPECIAL_REQUEST_HEADERS | {b"", b"close"}
 """The Connection header tokens that the gateway ignores when it removes hop-by-hop headers."""
 _new_object = object.__new__
 _LOGIN_COOKIE = COOKIE_PREFIX.encode()
+_INTERNAL_CLIENT = INTERNAL_CLIENT.encode()
 _find_sampled_traceparent = re.compile(rb"traceparent:[\t ]*+.{54}[13579bdf]").search
 
 
@@ -95,6 +98,10 @@ class HeadLayout:
         """The name and position of each forwarding header."""
         self.has_authorization = b"authorization" in positions
         self.has_cookie = b"cookie" in positions
+        agents_at = [at for at, name in enumerate(names) if name.endswith(b"user-agent")]
+        self.user_agents_of = itemgetter(*agents_at) if agents_at else None
+        self.unmarked_user_agents: object = None
+        """The last result of `user_agents_of` without the internal marker. A comparison is faster than a search."""
         self.has_request_id = REQUEST_ID in positions
         self.has_traceparent = b"traceparent" in positions
         self.is_unique = self.has_request_id or self.has_traceparent
@@ -148,7 +155,7 @@ class RequestHead:
         if host and not is_host(host):
             raise HttpError(400, "the host is malformed")
         self.host = host
-        self.lines = _strip_login_cookies(_join_header_lines(lines, cookies))
+        self.lines = _strip_internal_marker(_strip_login_cookies(_join_header_lines(lines, cookies)))
         self.may_have_request_id = REQUEST_ID in (lower := self.lines.lower())
         """Whether `lines` may contain an X-Request-Id header. If False, it certainly does not."""
         self.may_be_sampled = _find_sampled_traceparent(lower)
@@ -174,7 +181,7 @@ class RequestHead:
                     head.forwarded.append((name, value))
             elif name == b"cookie" and name not in named:
                 cookies.append(line)
-        head.lines = _strip_login_cookies(_join_header_lines(lines, cookies))
+        head.lines = _strip_internal_marker(_strip_login_cookies(_join_header_lines(lines, cookies)))
         head.may_have_request_id = REQUEST_ID in (lower := head.lines.lower())
         head.may_be_sampled = _find_sampled_traceparent(lower)
         head.may_be_signed = head.lines.find(HEADER_MARK) >= 0
@@ -191,9 +198,16 @@ class RequestHead:
         head.length = length
         head.host = values[layout.host_at]
         head.forwarded = []
-        for name, at in layout.forwarded:
-            head.forwarded.append((name, values[at].rstrip()))
+        if layout.forwarded:
+            for name, at in layout.forwarded:
+                head.forwarded.append((name, values[at].rstrip()))
         lines = layout.template % tuple(values)
+        user_agents_of = layout.user_agents_of
+        if user_agents_of is not None and user_agents_of(values) != layout.unmarked_user_agents:
+            if lines.find(_INTERNAL_CLIENT) < 0:
+                layout.unmarked_user_agents = user_agents_of(values)
+            else:
+                lines = _strip_internal_marker(lines)
         head.lines = _strip_login_cookies(lines) if layout.has_cookie else lines
         head.may_have_request_id = layout.has_request_id
         head.may_be_sampled = _find_sampled_traceparent(lines.lower()) if layout.has_traceparent else None
@@ -354,6 +368,17 @@ def _strip_login_cookies(lines: bytes) -> bytes:
         if others := [pair for pair in pairs if pair and not pair.removeprefix(b"__Host-").startswith(_LOGIN_COOKIE)]:
             kept.append(b"cookie: %b\r\n" % b"; ".join(others))
     return b"".join(kept)
+
+
+def _strip_internal_marker(lines: bytes) -> bytes:
+    """Removes the user agent headers with which a client would pass as one of Orrery's own, and not be logged."""
+    if lines.find(_INTERNAL_CLIENT) < 0:
+        return lines
+    return b"".join(
+        line
+        for line in lines.splitlines(keepends=True)
+        if not (_INTERNAL_CLIENT in line and line.partition(b":")[0].lower().endswith(b"user-agent"))
+    )
 
 
 def request_head_cache() -> CachingHeaderParser[RequestHead]:

@@ -6,6 +6,7 @@ as long downloads, are not interrupted: they end eventually and are useless if t
 
 from struct import Struct
 
+from services.gateway.proxy.error_codes import CREDENTIAL_EXPIRED
 from services.gateway.proxy.exchange import Exchange, ResponseSink
 from services.gateway.proxy.heads import ResponseHead
 
@@ -23,6 +24,7 @@ def is_long_lived(head: ResponseHead) -> bool:
 def end_long_lived_response(exchange: Exchange) -> None:
     """Ends a long-lived response without an error. A WebSocket client is first sent a close frame."""
     exchange.error_reason = _WHY
+    exchange.error_code = CREDENTIAL_EXPIRED
     if exchange.responder is not None:
         exchange.responder.cancel()
     if isinstance(exchange.reply, WebSocketSink):

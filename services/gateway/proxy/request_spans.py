@@ -45,7 +45,7 @@ class RequestSpans:
     """The spans of one request. The copies of its exchange, such as a hedged request, share the instance."""
 
     def __init__(self, span: Span, exchange: Exchange) -> None:
-        self._span = span
+        self.server_span = span
         self._attempts: dict[Exchange, Span] = {}
         self._line_prefix = b""
         """The `traceparent` header sent upstream, up to the parent ID; empty if the header must not be changed."""
@@ -56,9 +56,9 @@ class RequestSpans:
 
     def start_attempt(self, exchange: Exchange, upstream: str) -> None:
         """Starts the client span of one upstream request attempt, and makes it the parent of the upstream's spans."""
-        if self._span.has_ended:
+        if self.server_span.has_ended:
             return
-        span = self._attempts[exchange] = self._span.start_child(f"attempt {upstream}", SpanKind.CLIENT)
+        span = self._attempts[exchange] = self.server_span.start_child(f"attempt {upstream}", SpanKind.CLIENT)
         span.attributes["orrery.gateway.upstream"] = upstream
         span.attributes["orrery.gateway.attempt"] = exchange.attempts
         # The line is missing if the route removes or replaces the header.
@@ -86,8 +86,8 @@ class RequestSpans:
             else:
                 self.end_attempt(each, status=each.status, error="" if exchange.status else "cancelled")
         if exchange.upstream_target:
-            set_http_route(self._span, exchange.chain.path)
-        self._span.end_with_http_status(exchange.status)
+            set_http_route(self.server_span, exchange.chain.path)
+        self.server_span.end_with_http_status(exchange.status)
 
 
 def _is_traceparent_signed(exchange: Exchange) -> bool:

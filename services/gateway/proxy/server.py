@@ -3,12 +3,14 @@
 import asyncio
 import re
 import ssl
-from collections import defaultdict
+from bisect import bisect_left
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from ipaddress import IPv4Network, IPv6Network
 
+from cluster.pipeline import Pipeline
 from net.draining import STREAM_IDLE_S_MAX
 from net.http.address import join_address, parse_ip, split_address
 from net.http.eviction import RejectingProtocol, pick_connection_to_evict
@@ -21,13 +23,15 @@ from runtime.loopback import is_loopback
 from runtime.open_files import connection_limit
 from runtime.timers import aligned_delay_s
 from services.gateway.access_log import AccessLog
-from services.gateway.chain import RouteChain
+from services.gateway.chain import BUCKETS_S, RouteChain
 from services.gateway.docs.apis import is_builtin_service
 from services.gateway.http2.downstream import Http2DownstreamConnection
 from services.gateway.limits.in_flight import RETRY_AFTER_HEADERS
 from services.gateway.proxy import max_forwards
 from services.gateway.proxy.client_address import PREFIX, client_from_peer_address, parse_host_header
+from services.gateway.proxy.client_requests import GatewayRequests
 from services.gateway.proxy.downstream import DownstreamConnection
+from services.gateway.proxy.error_codes import NO_ROUTE, OVERLOADED
 from services.gateway.proxy.exchange import Exchange, GatewayResponse
 from services.gateway.proxy.fast_path import FastHeadParser
 from services.gateway.proxy.heads import DESTINATION, ResponseHead, request_head_cache, split_url
@@ -95,11 +99,11 @@ class Proxy:
 
     # Without slots, CPython accesses attributes more slowly if there are more than 30.
     __slots__ = (
-        "_connections", "_connections_max", "_host", "_is_for_this_machine", "_long_lived", "_net", "_new",
-        "_none_left", "_port", "_server", "_shares_port", "_sweep_delay_s", "_sweeping", "_tls", "_trusted",
-        "access_log", "addresses", "clock", "held_bytes", "is_draining", "known_heads", "limits", "now_s",
-        "other_ports", "plain_heads", "request_ids", "routing", "sampler", "scheme", "shedder", "starts_traces",
-        "statuses", "tcp_memory_share", "write_s_max", "writes",
+        "_connections", "_connections_max", "_durations", "_host", "_is_for_this_machine", "_is_pipeline_active",
+        "_long_lived", "_net", "_new", "_none_left", "_port", "_requests", "_server", "_shares_port", "_sweep_delay_s",
+        "_sweeping", "_tls", "_trusted", "access_log", "addresses", "clock", "held_bytes", "is_draining", "known_heads",
+        "limits", "now_s", "other_ports", "pipeline", "plain_heads", "request_ids", "routing", "sampler", "scheme",
+        "shedder", "starts_traces", "tcp_memory_share", "write_s_max", "writes",
     )  # fmt: skip
 
     def __init__(
@@ -113,6 +117,7 @@ class Proxy:
         scheme: str = "http",
         shares_port: bool = False,
         tls: ssl.SSLContext | None = None,
+        pipeline: Pipeline | None = None,
     ) -> None:
         """Creates a proxy. `trusted` lists the trusted proxies' networks. `tls` overrides the TLS of `net`."""
         self.clock = clock
@@ -129,8 +134,11 @@ class Proxy:
         self.known_heads = request_head_cache()
         self.plain_heads = FastHeadParser()
         self.writes = WriteBatch()
-        self.statuses = defaultdict[int, int](int)
-        """Response counts by status; 0 counts clients that disconnected first."""
+        self.pipeline = pipeline or Pipeline(clock)
+        self._requests = GatewayRequests(self.pipeline, self)
+        self._durations = self._requests.durations
+        self._is_pipeline_active = self.pipeline.is_active
+        self.pipeline.activity_observers.append(self._on_activity_change)
         self.access_log: AccessLog | None = None
         self.request_ids: RequestIds | None = None
         self.sampler: RequestSampler | None = None
@@ -163,6 +171,14 @@ class Proxy:
 
     def __len__(self) -> int:
         return len(self._connections)
+
+    @property
+    def statuses(self) -> Counter[int]:
+        """Response counts by status; 0 counts clients that disconnected first."""
+        return self._requests.count_by_status()
+
+    def _on_activity_change(self) -> None:
+        self._is_pipeline_active = self.pipeline.is_active
 
     @property
     def is_congested(self) -> bool:
@@ -247,45 +263,53 @@ class Proxy:
             # Routing is the work that is being shed, so only a cached decision selects the error format.
             known = self.routing.decisions.get((exchange.method, exchange.host, exchange.target))
             in_json = known is not None and known[0].speaks_json
-            exchange.respond(GatewayResponse(503, "the gateway is overloaded", RETRY_AFTER_HEADERS, in_json))
+            exchange.respond(
+                GatewayResponse(503, "the gateway is overloaded", RETRY_AFTER_HEADERS, in_json, OVERLOADED)
+            )
             return
-        answer = self._route(exchange)
-        if answer is None and exchange.method in max_forwards.METHODS:
-            answer = max_forwards.decrement_max_forwards(exchange)
-        if answer is not None:
-            exchange.respond(answer)
-        elif exchange.chain.filters:
+        response = self._route(exchange)
+        if response is None and exchange.method in max_forwards.METHODS:
+            response = max_forwards.decrement_max_forwards(exchange)
+        if response is not None:
+            exchange.respond(response)
+        elif exchange.chain.filters or self._is_pipeline_active:
             self.run_filters(exchange)
         else:
             exchange.chain.handler.handle(exchange)
 
-    def reject(self, exchange: Exchange, answer: GatewayResponse) -> None:
+    def reject(self, exchange: Exchange, response: GatewayResponse) -> None:
         """Responds to an invalid request, which may not have been dispatched."""
         if self.request_ids is not None and not exchange.request_id:
             self.request_ids.assign(exchange)
-        exchange.respond(answer)
+        exchange.respond(response)
 
     def run_filters(self, exchange: Exchange) -> None:
         chain = exchange.chain
         for each in chain.filters[exchange.admitted :] if exchange.admitted else chain.filters:
-            answer = each.on_request(exchange)
-            if answer is None:
+            response = each.on_request(exchange)
+            if response is None:
                 exchange.admitted += 1
-            elif isinstance(answer, asyncio.Future):
-                answer.add_done_callback(partial(self._on_filter_decision, exchange))
+            elif isinstance(response, asyncio.Future):
+                response.add_done_callback(partial(self._on_filter_decision, exchange))
                 return
             else:
-                exchange.respond(answer)
+                exchange.respond(response)
                 return
+        if self._is_pipeline_active:
+            self._requests.admit(exchange)
         chain.handler.handle(exchange)
+
+    def report_denial(self, exchange: Exchange, user: str = "") -> None:
+        """Reports a denial to the pipeline, which audits it. The caller then rejects the request."""
+        self._requests.deny(exchange, user)
 
     def _on_filter_decision(self, exchange: Exchange, decision: asyncio.Future[GatewayResponse | None]) -> None:
         if exchange.is_disconnected:
             return
         if decision.cancelled() or decision.exception() is not None:
             exchange.respond(GatewayResponse(503, "an admission check for this request could not be completed"))
-        elif (answer := decision.result()) is not None:
-            exchange.respond(answer)
+        elif (response := decision.result()) is not None:
+            exchange.respond(response)
         else:
             exchange.admitted += 1
             self.run_filters(exchange)
@@ -298,17 +322,31 @@ class Proxy:
                 exchange.reply = WebSocketSink(exchange.reply, data)
 
     def on_request_end(self, exchange: Exchange) -> None:
-        self.statuses[exchange.status] += 1
+        try:
+            durations = self._durations[exchange.method][exchange.status]
+        except KeyError:
+            durations = self._requests.durations_of(exchange)
         if self._long_lived:
             self._long_lived.pop(exchange, None)
-        took_s = 0.0
         if exchange.upstream_target:
             chain = exchange.chain
             took_s = self.clock.monotonic_s() - exchange.begun_s
-            chain.latency.add(took_s)
-            for at, ended in chain.endings:
-                if at < exchange.admitted:
-                    ended(exchange, exchange.status)
+            # `Distribution.add`, inlined for two histograms with the same bounds.
+            bucket = bisect_left(BUCKETS_S, took_s)
+            durations.counts[bucket] += 1
+            durations.sum_s += took_s
+            latency = chain.latency
+            latency.counts[bucket] += 1
+            latency.sum_s += took_s
+            if chain.endings:
+                for at, ended in chain.endings:
+                    if at < exchange.admitted:
+                        ended(exchange, exchange.status)
+        else:
+            took_s = 0.0
+            durations.counts[0] += 1
+        if exchange.error_code or self._is_pipeline_active:
+            self._requests.finish(exchange)
         if exchange.spans is not None:
             exchange.spans.end(exchange)
         if self.access_log is not None:
@@ -454,7 +492,7 @@ class Proxy:
         host, is_public = _parse_host(exchange.host)
         chain = self._find_chain(host, path, exchange)
         if chain is None:
-            return GatewayResponse(404, "no route matches this request")
+            return GatewayResponse(404, "no route matches this request", code=NO_ROUTE)
         route = chain.route
         if not route.dot_segments and has_dot_segments(raw):
             return GatewayResponse(400, "the path contains a . or .. segment", in_json=chain.speaks_json)

@@ -7,6 +7,7 @@ import msgspec
 from msgspec import Meta
 
 from runtime import Randomness
+from services.gateway.proxy.error_codes import INJECTED_FAULT
 from services.gateway.proxy.exchange import Exchange, Filter, GatewayResponse
 
 
@@ -33,7 +34,9 @@ class FaultFilter(Filter):
     def on_request(self, exchange: Exchange) -> "GatewayResponse | asyncio.Future[GatewayResponse | None] | None":
         options, random = self._options, self._random
         answer = (
-            GatewayResponse(options.abort_status, "injected fault") if random.random() < options.abort_share else None
+            GatewayResponse(options.abort_status, "injected fault", code=INJECTED_FAULT)
+            if random.random() < options.abort_share
+            else None
         )
         if not options.delay_ms or random.random() >= options.delay_share:
             return answer

@@ -65,7 +65,7 @@ class _HedgedRequest(Responder):
                 other.cancel()
         self._running = [copy]
         exchange = self._exchange
-        exchange.server = copy.server
+        exchange.copy_result_of(copy)
         copy.reply = exchange.reply
         copy.reply.begin_response(head, data)
 

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from cluster.users.access import AccessControl
+from cluster.users.authenticator import Authenticator
 from cluster.users.logins import PasswordLogins
 from net.http import HttpLimits
 from orrery.users.importing import import_api_key
@@ -18,6 +19,7 @@ from services.gateway.auth.options import AuthOptions
 from services.gateway.auth.providers import AuthProviders
 from services.gateway.caching.options import CacheOptions
 from services.gateway.routing.route import Route
+from tests.unit.cluster.pipeline.standalone import Recorder, new_pipeline
 from tests.unit.cluster.users.test_access import KEY, Store
 from tests.unit.services.gateway.proxy import local_proxy
 
@@ -54,7 +56,8 @@ async def gateway(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Gateway]:
     users = SimpleNamespace(access=store.access, logins=PasswordLogins(store.access, SystemRandomness()))
     monkeypatch.setattr(local_proxy, "AuthProviders", partial(AuthProviders, users=users))  # type: ignore[arg-type]
     serve = local_proxy.respond_with(CACHEABLE, heads)
-    async with local_proxy.running_proxy(serve, *ROUTES, limits=HttpLimits()) as proxy:
+    pipeline = new_pipeline(authenticator=Authenticator(store.access, users.logins))
+    async with local_proxy.running_proxy(serve, *ROUTES, limits=HttpLimits(), pipeline=pipeline) as proxy:
         yield Gateway(proxy, store, heads)
 
 
@@ -83,3 +86,26 @@ async def test_roles_and_imported_api_keys(gateway: Gateway) -> None:
 async def test_authenticated_responses_are_not_cached(gateway: Gateway, header: str) -> None:
     assert await gateway.send("GET /open", header) == await gateway.send("GET /open") == 200
     assert len(gateway.upstream_heads) == 2
+
+
+@pytest.mark.parametrize("is_recording", [False, True])
+async def test_denials_are_audited_once(gateway: Gateway, is_recording: bool) -> None:
+    entries: list[tuple[str, ...]] = []
+    gateway.store.access.audit.record = lambda *fields: entries.append(fields)
+    recorder = Recorder(gateway.proxy.proxy.pipeline if is_recording else new_pipeline())
+    assert await gateway.send("GET /a", BASIC) == 200
+    assert await gateway.send("GET /orders?token=1", BASIC) == 403
+    assert await gateway.send("GET /a") == 401
+    assert await gateway.send("GET /a", "authorization: Bearer guess") == 401
+    assert [(event, user, *rest) for event, user, _, *rest in entries] == [
+        ("request denied", "ann", "GET /orders", "http", "GET"),
+        ("request denied", "anonymous", "GET /a", "http", "GET"),
+        ("login failed", "", "token"),
+    ]
+    expected = [
+        ("ann", "ok", ""),
+        ("ann", "denied", "this route requires one of the roles: scope.root"),
+        ("", "denied", "credentials are required"),
+        ("", "denied", "authentication failed"),
+    ]
+    assert [(each.user, each.outcome, each.denial) for each in recorder.requests] == expected * is_recording

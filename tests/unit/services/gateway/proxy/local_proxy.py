@@ -8,6 +8,7 @@ from ipaddress import ip_network
 
 from cluster.discovery import StaticSource
 from cluster.oidc.options import IssuerOptions, LoginOptions
+from cluster.pipeline import Pipeline
 from net.http import HttpLimits
 from net.resilience import BreakerOptions, BulkheadOptions, PoolOptions
 from runtime import Clock
@@ -86,6 +87,7 @@ async def running_proxy(
     balancing: BalancingOptions = BALANCING,
     receives_credentials: bool | None = None,
     others: dict[str, Upstream] | None = None,
+    pipeline: Pipeline | None = None,
 ) -> AsyncIterator[LocalProxy]:
     """Runs a proxy in front of a server that calls `serve` for each connection.
 
@@ -119,7 +121,7 @@ async def running_proxy(
     net = EventLoopNet()
     upstream = Upstream("u", spec, StaticSource(addresses), net, SystemRandomness())
     upstream.start()
-    proxy = Proxy(net, clock, "127.0.0.1:0", limits, trusted=[ip_network(trusted)], tls=tls)
+    proxy = Proxy(net, clock, "127.0.0.1:0", limits, trusted=[ip_network(trusted)], tls=tls, pipeline=pipeline)
     upstreams = {"u": upstream, **(others or {})}
     specs = {name: each.spec for name, each in upstreams.items()}
     file = RouteFile(routes or (Route(path="/*", upstream="u"),), specs, issuers or {}, logins=logins or {})
