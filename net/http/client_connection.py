@@ -217,7 +217,7 @@ class HttpClientConnection(HttpProtocol):
         if reply.status < 200 and reply.status != 101:
             return
         self._status = reply.status
-        self._keep_alive = reply.lives_on and reply.status != 101
+        self._keep_alive = reply.keep_alive and reply.status != 101
         stream = NO_BODY
         if self._reader.has_body:
             stream = self._body = BodyStream(

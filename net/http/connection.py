@@ -180,12 +180,12 @@ class HttpConnection(HttpProtocol):
 
     def _handle_events(self, events: Sequence[Any]) -> None:
         if len(events) == 3 and isinstance(events[0], IncomingRequest) and events[2] is END and not self._streams:
-            self._keep_alive = events[0].lives_on  # Most bodies arrive together with their headers.
+            self._keep_alive = events[0].keep_alive  # Most bodies arrive together with their headers.
             self._next_request = self._build_request(events[0], events[1])
             return
         for event in events:
             if isinstance(event, IncomingRequest):
-                self._keep_alive = event.lives_on
+                self._keep_alive = event.keep_alive
                 if event.fields.has_body:
                     self._begin_body(event)
                 else:

@@ -100,7 +100,7 @@ class IncomingRequest(msgspec.Struct, Generic[ViewT], frozen=True, gc=False):
     version: bytes
     """The HTTP version of the request: `1.0` or `1.1`."""
     fields: MessageFields[ViewT]
-    lives_on: bool
+    keep_alive: bool
     """Whether the connection stays open after the response (HTTP keep-alive)."""
 
 
@@ -109,7 +109,7 @@ class IncomingResponse(msgspec.Struct, Generic[ViewT], frozen=True, gc=False):
 
     status: int
     fields: MessageFields[ViewT]
-    lives_on: bool
+    keep_alive: bool
     """Whether the connection stays open for another request after this response."""
 
 
@@ -374,8 +374,8 @@ class RequestReader(MessageReader[ViewT]):
             raise HttpError(400, "exactly one Host header is required")  # RFC 9112, 3.2
         if fields.is_chunked and version == b"1.0":
             raise HttpError(400, "HTTP/1.0 does not support chunked encoding")
-        lives_on = fields.is_keep_alive(version) if fields.connection else version == b"1.1"
-        request = IncomingRequest(method, target, version, fields, lives_on)
+        keep_alive = fields.is_keep_alive(version) if fields.connection else version == b"1.1"
+        request = IncomingRequest(method, target, version, fields, keep_alive)
         events.append(request)
         if fields.has_body:
             self._begin_body(fields, data, end, events)

@@ -223,7 +223,8 @@ class DownstreamConnection(asyncio.Protocol):
     def _create_exchange(self, request: IncomingRequest[RequestHead]) -> Exchange:
         fields = request.fields
         exchange = self._current = Exchange(self, request.method, request.target, fields.view)
-        exchange.touched_s, exchange.keep_alive = self._touched_s, request.lives_on
+        exchange.touched_s = self._touched_s
+        exchange.keep_alive = request.keep_alive
         if request.version == b"1.0":
             exchange.is_http_1_0, exchange.version = True, b"1.0"
         if fields.has_body:

@@ -166,7 +166,8 @@ class UpstreamConnection(asyncio.Protocol):
                 fault = "the server switched protocols without an upgrade request"
             else:
                 head = event.fields.view
-                self._status, self._keep_alive = event.status, event.lives_on
+                self._status = event.status
+                self._keep_alive = event.keep_alive
         if fault:
             self._on_protocol_error(fault)
             return

@@ -35,7 +35,7 @@ def test_the_parser_accepts_only_what_the_general_parser_reads_identically():
         if (request := parser.parse(bytes(data))) is not None:
             accepted += 1
             head, body, end = RequestReader(limits, new_request_header_parser()).receive(bytes(data))
-            assert (head.method, head.target, head.lives_on, end) == (b"POST", b"/", True, END)
+            assert (head.method, head.target, head.keep_alive, end) == (b"POST", b"/", True, END)
             assert (list(head.fields.view), body) == (list(request.headers), request.body)
             assert not head.fields.expects_continue
     assert 100 < accepted < 2500

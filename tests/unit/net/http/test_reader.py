@@ -43,9 +43,9 @@ def read(reader: MessageReader[None], data: bytes, step: int = 0) -> tuple[list[
     def take(events: Sequence[object]) -> int:
         for event in events:
             if isinstance(event, IncomingRequest):
-                found.append([event.method, event.target, event.lives_on, event.fields.lines, b"", ()])
+                found.append([event.method, event.target, event.keep_alive, event.fields.lines, b"", ()])
             elif isinstance(event, IncomingResponse):
-                found.append([event.status, event.lives_on, event.fields.lines, b"", ()])
+                found.append([event.status, event.keep_alive, event.fields.lines, b"", ()])
             elif isinstance(event, bytes):
                 found[-1][-2] += event  # type: ignore[operator]
             elif isinstance(event, MessageEnd):
@@ -100,7 +100,7 @@ class Llhttp:
     def __init__(self, data: bytes) -> None:
         self.target = self.body = b""
         self.fields: list[bytes] = []
-        self.is_whole = self.lives_on = False
+        self.is_whole = self.keep_alive = False
         self._parser = httptools.HttpRequestParser(self)
         with suppress(httptools.HttpParserUpgrade):
             self._parser.feed_data(data)
@@ -114,7 +114,7 @@ class Llhttp:
             self.fields.append(name + b":" + value)
 
     def on_headers_complete(self) -> None:
-        self.is_whole, self.lives_on = True, self._parser.should_keep_alive()
+        self.is_whole, self.keep_alive = True, self._parser.should_keep_alive()
 
     def on_body(self, body: bytes) -> None:
         self.body += body
@@ -130,8 +130,8 @@ def test_accepted_requests_parse_identically_in_llhttp(data: bytes) -> None:
         other = Llhttp(data)
     except httptools.HttpParserInvalidMethodError:
         return  # llhttp accepts only a fixed list of methods.
-    method, target, lives_on, lines, body, _ = found[0]
-    assert (other.method, other.target, other.lives_on) == (method, target, lives_on)
+    method, target, keep_alive, lines, body, _ = found[0]
+    assert (other.method, other.target, other.keep_alive) == (method, target, keep_alive)
     assert isinstance(lines, list)
     assert other.fields == [name + b":" + value.lstrip(b"\t ") for name, _, value in (x.partition(b":") for x in lines)]
     assert other.body in (body, b"")  # llhttp reads no body after an Upgrade header.
@@ -148,7 +148,7 @@ STEPS = pytest.mark.parametrize("step", [0, 1, 3])
 
 @STEPS
 @pytest.mark.parametrize(
-    ("raw", "status", "body", "lives_on"),
+    ("raw", "status", "body", "keep_alive"),
     [
         (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", 200, b"ok", True),
         (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok", 200, b"ok", False),
@@ -161,10 +161,10 @@ STEPS = pytest.mark.parametrize("step", [0, 1, 3])
         (b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\nConnection: upgrade\r\n\r\n", 101, b"", True),
     ],
 )
-def test_replies(raw: bytes, status: int, body: bytes, lives_on: bool, step: int) -> None:
+def test_replies(raw: bytes, status: int, body: bytes, keep_alive: bool, step: int) -> None:
     for _ in range(3):
         found, fault, state = replies_in(raw, step=step)
-        assert (*found[-1][:2], found[-1][3], fault) == (status, lives_on, body, 0)
+        assert (*found[-1][:2], found[-1][3], fault) == (status, keep_alive, body, 0)
         assert "close" in TRANSITIONS[state], "with the connection's end, it is whole"
 
 

@@ -124,7 +124,7 @@ def test_100_continue_is_sent_for_empty_body() -> None:
 
 
 @pytest.mark.parametrize(
-    ("request_", "lives_on"),
+    ("request_", "keep_alive"),
     [
         (put(b"abc"), True),
         (put(bytes(DISCARDED_BODY_BYTES_MAX)), True),
@@ -135,16 +135,16 @@ def test_100_continue_is_sent_for_empty_body() -> None:
         (in_chunks(b"abc", end=b""), False),
     ],
 )
-def test_early_response_reaches_client(request_: bytes, lives_on: bool) -> None:
+def test_early_response_reaches_client(request_: bytes, keep_alive: bool) -> None:
     async def refuse(request: Request) -> Response:
         raise HttpError(403, "no")
 
     async def scenario() -> None:
         wire = FakeClientTransport(refuse)
-        wire.send(request_ + (CLOSING if lives_on else b""))
+        wire.send(request_ + (CLOSING if keep_alive else b""))
         answers = await wire.read_until_closed()
         assert b"100 Continue" not in answers
-        assert answers.count(b" 403 Forbidden") == 1 + lives_on
+        assert answers.count(b" 403 Forbidden") == 1 + keep_alive
         assert answers.count(b"connection: close") == 1
         assert not wire.unread, "closing with bytes unread resets the connection, and the answer may be lost"
 

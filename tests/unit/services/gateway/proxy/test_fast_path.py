@@ -34,7 +34,7 @@ def test_fast_path_requests_match_full_parser(fields: list[tuple[bytes, bytes, b
     if found is not None:
         (request, *_) = RequestReader(HttpLimits(), REQUESTS).receive(b"POST / HTTP/1.1\r\n" + block)
         assert isinstance(request, IncomingRequest)
-        assert request.lives_on
+        assert request.keep_alive
         expected = request.fields.view
         assert (found.host, found.length) == (expected.host, expected.length)
         assert parse_header_lines(found.lines) == parse_header_lines(expected.lines)
@@ -48,7 +48,7 @@ def test_fast_path_responses_match_full_parser(lines: list[tuple[bytes, bytes, b
     if found is not None:
         (reply, *_) = ResponseReader(HttpLimits(), REPLIES).receive(block)
         assert isinstance(reply, IncomingResponse)
-        assert reply.lives_on
+        assert reply.keep_alive
         assert found.length == reply.fields.length
         assert parse_header_lines(found.lines) == parse_header_lines(reply.fields.view.lines)
 
@@ -86,7 +86,7 @@ def test_seeded_requests_match_full_parser() -> None:
             accepted += 1
             (request,) = RequestReader(limits, REQUESTS).receive(b"POST / HTTP/1.1\r\n" + block)
             assert isinstance(request, IncomingRequest), block
-            assert (request.lives_on, request.fields.is_chunked, request.fields.upgrade) == (True, False, b""), block
+            assert (request.keep_alive, request.fields.is_chunked, request.fields.upgrade) == (True, False, b""), block
             assert observe(found) == observe(request.fields.view), block
     assert accepted > 1000
 
@@ -102,7 +102,7 @@ def test_compiled_layouts_match_full_parser(monkeypatch: pytest.MonkeyPatch) -> 
             (request,) = RequestReader(limits, REQUESTS).receive(data)
             assert isinstance(request, IncomingRequest), block
             assert (found[1], found[2], found.end()) == (request.method, request.target, len(data)), block
-            assert (request.lives_on, request.fields.is_chunked, request.fields.upgrade) == (True, False, b""), block
+            assert (request.keep_alive, request.fields.is_chunked, request.fields.upgrade) == (True, False, b""), block
             assert observe(head) == observe(request.fields.view), block
         elif head := heads.parse_request(block, limits.headers_max):
             layout = head.layout
@@ -167,7 +167,7 @@ def test_seeded_responses_match_full_parser() -> None:
             accepted += 1
             (reply,) = ResponseReader(HttpLimits(), REPLIES).receive(data)
             assert isinstance(reply, IncomingResponse), data
-            assert (reply.lives_on, reply.fields.is_chunked) == (True, False), data
+            assert (reply.keep_alive, reply.fields.is_chunked) == (True, False), data
             expected = reply.fields.view
             assert (found.status, found.lines, found.length) == (expected.status, expected.lines, expected.length), data
             assert found.may_have_request_id == (expected.get(b"x-request-id") is not None), data
