@@ -16,6 +16,7 @@ from confluent_kafka import (
 from confluent_kafka.admin import AdminClient, OffsetSpec
 from msgspec import Struct
 
+from net.bearer import INTERNAL_CLIENT
 from runtime import Clock
 from services.tables.client.connection import Connection
 
@@ -64,7 +65,7 @@ class TopicReader:
     def __init__(self, connection: Connection, clock: Clock) -> None:
         tls = connection.tls
         self._settings: dict[str, Any] = {
-            "client.id": "orrery-tables-mirror",
+            "client.id": f"{INTERNAL_CLIENT}-tables-mirror",
             "security.protocol": ("SASL_" if connection.token else "") + ("SSL" if tls.ca_file else "PLAINTEXT"),
             "reconnect.backoff.max.ms": 1000,
             "enable.metrics.push": False,
