@@ -1,7 +1,7 @@
 """A client connection: reads commands, runs them in order, and sends their replies in the same order.
 
-Input that arrives while the connection is busy is buffered without being parsed. `Connection._advance` chooses the next
-step:
+Input that arrives while the connection is busy is buffered without being parsed. `Connection._schedule_next_step`
+chooses the next step:
 
 | state | commands | reading, once INPUT_BYTES_MAX are buffered |
 |---|---|---|
@@ -20,16 +20,18 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol, cast
 
+from cluster.pipeline import CANCELLED, FAILED, Outcome
 from runtime.open_files import connection_limit
 from runtime.real.keepalive import set_keepalive
 from services.cache.client_limits import ClientLimits
 from services.cache.command_gate import CommandGate
-from services.cache.commands.table import BlockOnKeys, lookup_command
+from services.cache.commands.table import Argv, BlockOnKeys, lookup_command
 from services.cache.node import Node
 from services.cache.output import HELD_BYTES_MAX, OutputBuffer
 from services.cache.protocol.reader import CommandReader, are_strings
 from services.cache.protocol.writer import LARGE_BYTES, encode_error, encode_push, encode_reply, write_parts
-from services.cache.reply import CommandError, PushMessage, Reply
+from services.cache.reply import CommandError, EncodedReply, PushMessage, Reply
+from services.cache.requests.recorder import RequestRecorder
 from services.cache.session import BufferStats, Session
 from services.cache.topology import ClusterView
 
@@ -49,6 +51,9 @@ LINGER_S = 1.0
 """Seconds that a rejected client has to read the error reply before its connection is closed."""
 ABANDONED_S_MAX = 10.0
 """The maximum seconds for which a command stays blocked after its client half-closes the connection."""
+DROPPED_INPUT_BYTES_MAX = 64 << 10
+"""The number of buffered bytes of a closing connection that are parsed to report their commands as not executed."""
+COMMAND_FAILED = "ERR the command failed; the log of this process says why"
 TOO_MANY_CLIENTS = b"-ERR max number of clients reached\r\n"
 
 _log = logging.getLogger(__name__)
@@ -76,6 +81,12 @@ class Connection(asyncio.Protocol):
         self._node = port.node
         self._gate = port.gate
         self._statistics = port.node.keyspace.statistics
+        self._requests = port.node.requests
+        self._pipeline = port.node.requests.pipeline
+        self._recorder: RequestRecorder | None = None
+        """The connection's requests, or None until it runs a command while the pipeline is active."""
+        self._lost_outcome: Outcome = CANCELLED
+        """The outcome of the requests that get no reply because the connection closes."""
         self._reader = CommandReader(partial(port.node.settings.get_int, "proto-max-bulk-len"))
         self._pending_commands: list[list[bytes]] = []
         self._unparsed_input: deque[bytes] = deque()
@@ -101,14 +112,14 @@ class Connection(asyncio.Protocol):
         self._transport, node = cast("asyncio.Transport", transport), self._node
         self._output = OutputBuffer(self._transport, self._gate, self._schedule_next_step)
         self._session = session = Session(
-            node, node.next_client_id(), _socket_address(transport, "peername"), self._send_push_message
+            node, node.next_client_id(), socket_address(transport, "peername"), self._send_push_message
         )
         self._limits = ClientLimits(session, self._output)
         if len(node.sessions) >= connection_limit(node.settings.get_int("maxclients")):
             self._reject_over_maxclients()
             return
         set_keepalive(transport, node.settings.get_int("tcp-keepalive"))
-        session.local_address = _socket_address(transport, "sockname")
+        session.local_address = socket_address(transport, "sockname")
         session.close, session.buffer_stats, session.stream = (
             self._close_or_abort,
             self._buffer_stats,
@@ -159,6 +170,8 @@ class Connection(asyncio.Protocol):
 
     def _schedule_next_step(self) -> None:
         """Schedules the connection's next action after an event outside the fast path. Never runs a command itself."""
+        if self._recorder is not None:
+            self._finish_requests()
         if self._is_finished:
             return
         session, output, reader = self._session, self._output, self._reader
@@ -223,7 +236,7 @@ class Connection(asyncio.Protocol):
         """Runs parsed commands until one of them blocks or the connection's event-loop time slice ends."""
         gate, session, node = self._gate, self._session, self._node
         if not gate.is_open:
-            self.abort()  # A write might never reach the replicas.
+            self.fail()  # A write might never reach the replicas.
             return
         if not gate.has_capacity:
             self._is_gated = self._is_busy = True
@@ -263,7 +276,10 @@ class Connection(asyncio.Protocol):
                 position += 1
                 if keyspace.effects:  # WAIT must count the fast paths' writes, and a slow script must not delay them.
                     node.flush_effects()
-                self._run_general_command(session, argv, replies)
+                if self._pipeline.is_active:
+                    self._run_recorded_command(session, argv, replies)
+                else:
+                    self._run_general_command(session, argv, replies)
                 if own_messages:
                     replies += own_messages
                     own_messages.clear()
@@ -294,6 +310,8 @@ class Connection(asyncio.Protocol):
             statistics.sent_bytes += len(data)
             output.send(data)
         if commands or not replies or self._is_busy or output.is_congested or reader.fault or reader.is_unauthenticated:
+            if commands is not self._pending_commands and self._pipeline.is_active:  # A command dropped the input.
+                self._get_recorder().drop(commands, self._lost_outcome)
             self._schedule_next_step()
 
     def _run_general_command(self, session: Session, argv: list[bytes], replies: list[bytes]) -> None:
@@ -301,6 +319,7 @@ class Connection(asyncio.Protocol):
         try:
             if not are_strings(argv):
                 session.close_after_reply = True
+                argv = []
                 raise CommandError("ERR Protocol error: expected '$'")
             node = self._node
             if session.cluster is not None:
@@ -314,34 +333,87 @@ class Connection(asyncio.Protocol):
             elif type(reply) is int:
                 replies.append(b":%d\r\n" % reply)
             elif type(reply) is BlockOnKeys:
-                self._blocked_reply, self._is_busy = node.block(session, argv, reply), True
-                self._blocked_reply.add_done_callback(self._on_unblocked)
+                self._blocked_reply = node.block(session, argv, reply)
+                self._blocked_reply.add_done_callback(partial(self._on_unblocked, argv))
+                self._is_busy = True
                 session.commands -= 1  # It counts when it has finished.
             else:
                 session.reply_bytes += write_parts(reply, session.protocol, replies)  # type: ignore[arg-type]
         except CommandError as error:
             self._statistics.count_error(error)
+            self._requests.report_error(session, argv, str(error))
             replies.append(encode_error(error))
         except Exception:  # noqa: BLE001  # One failed command must not end the connection.
             _log.exception("a command failed", extra={"command": argv[0][:64].decode("latin-1")})
-            replies.append(b"-ERR the command failed; the log of this process says why\r\n")
+            self._requests.report_error(session, argv, COMMAND_FAILED)
+            replies.append(encode_error(CommandError(COMMAND_FAILED)))
         if session.close_after_reply:
             self._is_busy = True
 
-    def _on_unblocked(self, future: "asyncio.Future[Reply]") -> None:
+    def _on_unblocked(self, argv: Argv, future: "asyncio.Future[Reply]") -> None:
+        session = self._session
         self._blocked_reply = None
+        if session.request is None and self._pipeline.is_active:  # It became active while the command was blocked.
+            self._get_recorder().begin(argv).started_s = session.used_s
+        if session.request is not None:
+            session.request.is_long_poll = _is_blocking_command(argv)
         if future.cancelled():
+            self._requests.report_outcome(argv, self._lost_outcome)
+            if session.request is not None:
+                self._get_recorder().abandon(self._lost_outcome)
             self._drop_input()
         else:
-            error = future.exception()
-            self._session.commands += 1
-            if error is None:
-                self._send(encode_reply(future.result(), self._session.protocol))
-            else:
-                reply_error = error if isinstance(error, CommandError) else CommandError("ERR the command failed")
-                self._statistics.count_error(reply_error)
-                self._send(encode_error(reply_error))
+            session.commands += 1
+            self._send_late_reply(argv, future)
         self._schedule_next_step()
+
+    def _send_late_reply(self, argv: Argv, future: "asyncio.Future[Reply]") -> None:
+        session, error = self._session, future.exception()
+        if error is None:
+            reply = future.result()
+            if type(reply) is EncodedReply and session.cluster is not None and reply.startswith(b"-"):
+                message = reply[1:-2].decode(errors="replace")  # The primary's reply to a forwarded command.
+                self._requests.report_error(session, argv, message)
+            data = encode_reply(reply, session.protocol)
+        else:
+            reply_error = error if isinstance(error, CommandError) else CommandError("ERR the command failed")
+            self._statistics.count_error(reply_error)
+            self._requests.report_error(session, argv, str(reply_error))
+            data = encode_error(reply_error)
+        if session.request is not None:
+            self._get_recorder().end()
+        self._send(data)
+
+    # ---- the request pipeline
+
+    def _get_recorder(self) -> RequestRecorder:
+        if self._recorder is None:
+            self._recorder = RequestRecorder(self._session, self._output)
+        return self._recorder
+
+    def _run_recorded_command(self, session: Session, argv: list[bytes], replies: list[bytes]) -> None:
+        recorder = self._get_recorder()
+        recorder.begin(argv).admit()
+        self._run_general_command(session, argv, replies)
+        if self._blocked_reply is None:
+            recorder.end()
+        self._is_busy = True  # `_schedule_next_step` then runs after the replies are sent, and finishes the requests.
+
+    def _finish_requests(self) -> None:
+        """Finishes the requests whose replies have been sent or lost."""
+        if self._recorder is not None and self._own_messages is None:
+            is_closed = self._is_disconnected or self._is_finished or self._transport.is_closing()
+            self._recorder.flush(self._lost_outcome if is_closed else None)
+
+    def _report_dropped_input(self) -> None:
+        commands = [] if self._own_messages is not None else self._pending_commands  # See the end of `_run_commands`.
+        bytes_left = DROPPED_INPUT_BYTES_MAX
+        for data in self._unparsed_input:
+            if bytes_left <= 0 or self._reader.fault is not None:
+                break
+            commands = commands + self._reader.feed(data[:bytes_left])
+            bytes_left -= len(data)
+        self._get_recorder().drop(commands, self._lost_outcome)
 
     # ---- output
 
@@ -413,11 +485,18 @@ class Connection(asyncio.Protocol):
             self._transport.abort()
         self._output.discard()
         self._mark_finished()
+        self._finish_requests()
+
+    def fail(self) -> None:
+        """Aborts the connection because this node no longer serves its keys. Unanswered requests count as failed."""
+        self._lost_outcome = FAILED
+        self.abort()
 
     def _reject_over_maxclients(self) -> None:
         """Sends the `maxclients` error. It does not close at once, because a TCP reset could discard the error."""
         self._statistics.rejected_connections += 1
         self._drop_input()
+        self._requests.report_rejected_connection(self._session.address, TOO_MANY_CLIENTS)
         self._transport.write(TOO_MANY_CLIENTS)
         self._is_finished = True
         if self._transport.can_write_eof():
@@ -432,6 +511,8 @@ class Connection(asyncio.Protocol):
             self.close_gracefully()
 
     def _drop_input(self) -> None:
+        if self._pipeline.is_active and (self._pending_commands or self._unparsed_input):
+            self._report_dropped_input()
         self._has_input_ended = self._is_busy = True
         self._pending_commands = []
         self._unparsed_input.clear()
@@ -447,12 +528,21 @@ class Connection(asyncio.Protocol):
         fault = self._reader.fault
         self._drop_input()
         if fault is not None:
-            self._send(encode_error(CommandError(f"ERR Protocol error: {fault}")))
+            self._send_protocol_error(f"ERR Protocol error: {fault}")
         self._output.is_watched = True
         self._set_reading(True)  # The client may have to finish writing before it reads.
         if self._output.is_flushed and self._own_messages is None:
             self._transport.close()
             self._mark_finished()
+
+    def _send_protocol_error(self, message: str) -> None:
+        if self._pipeline.is_active:
+            self._get_recorder().begin(())
+        self._requests.report_error(self._session, (), message)
+        if self._session.request is not None:
+            self._get_recorder().end()
+        self._send(encode_error(CommandError(message)))
+        self._finish_requests()
 
     def _mark_finished(self) -> None:
         self._is_finished = True
@@ -466,6 +556,12 @@ class Connection(asyncio.Protocol):
         self._node.remove_session(self._session)
 
 
-def _socket_address(transport: asyncio.BaseTransport, end: str) -> str:
+def _is_blocking_command(argv: Argv) -> bool:
+    command = lookup_command(argv)
+    return command is not None and "blocking" in command.flags
+
+
+def socket_address(transport: asyncio.BaseTransport, end: str) -> str:
+    """Returns the `host:port` of a connection's `peername` or `sockname`, or an empty string."""
     address = transport.get_extra_info(end)
     return f"{address[0]}:{address[1]}" if isinstance(address, tuple) and len(address) > 1 else ""

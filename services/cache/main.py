@@ -22,6 +22,7 @@ from services.cache.replication.journal import BUSY_S_MAX, LOG_BYTES_MAX
 from services.cache.replication.roles import Event
 from services.cache.replication.snapshot import CacheStateMachine
 from services.cache.replication.state import CacheState
+from services.cache.requests.protocol import RedisProtocol
 from services.cache.sentinel import Sentinel
 from services.cache.shared_port import SharedPort
 from services.cache.topology import ClusterView, Topology
@@ -50,7 +51,8 @@ class CacheService(ReplicatedService[CacheConfig]):
     def __init__(self, process: Process, config: CacheConfig) -> None:
         super().__init__(process, config)
         self.counts_unsynced = config.cache.acknowledge != "two-synced"
-        self._node = Node(process.runtime.clock, process.runtime.random, config.cache.databases)
+        requests = RedisProtocol(process.pipeline)
+        self._node = Node(process.runtime.clock, process.runtime.random, config.cache.databases, requests)
         self._node.net = process.net
         process.metrics.register(CacheMetrics(self._node))
         self._node.settings.set_initial("requirepass", config.cache.password.encode())

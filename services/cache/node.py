@@ -17,7 +17,8 @@ from services.cache.commands.table import SIMPLE_COMMANDS, Argv, BlockOnKeys, Co
 from services.cache.fast_path import FAST_PATHS, FastPathHandler
 from services.cache.keyspace.database import Database, DbKey, Effect, KeyspaceListener
 from services.cache.keyspace.memory import MemoryLimiter
-from services.cache.reply import CommandError, MultiReply, OutOfMemory, Reply
+from services.cache.reply import CommandError, EncodedReply, MultiReply, OutOfMemory, Reply
+from services.cache.requests.protocol import RedisProtocol
 from services.cache.session import NodeBase, Session, WaitingCommand
 from services.cache.slow_path import SlowPath, redact_secrets
 from services.cache.statistics import CommandStats
@@ -41,8 +42,11 @@ class Node(NodeBase):
 
     guard: SlowPath
 
-    def __init__(self, clock: Clock, random: Randomness, databases: int = 16) -> None:
-        super().__init__(clock, random, databases)
+    def __init__(
+        self, clock: Clock, random: Randomness, databases: int = 16, requests: RedisProtocol | None = None
+    ) -> None:
+        """Creates a node. Without `requests`, it has a request pipeline of its own, without interceptors."""
+        super().__init__(clock, random, databases, requests)
         self.guard = SlowPath(self)
         self._memory: MemoryLimiter | None = None
         usages = self.keyspace.statistics.usages
@@ -80,6 +84,7 @@ class Node(NodeBase):
             ),
         ):
             self.settings.listeners[name] = listener
+        self.requests.pipeline.activity_observers.append(self.refresh_fast_path)
         self.refresh_fast_path()
 
     @property
@@ -347,6 +352,10 @@ class Node(NodeBase):
             if timer is not None:
                 timer.cancel()
             self._remove_blocked_command(waiting)
+            if reply is wait.reply and not reply.cancelled() and reply.exception() is None:
+                # `calls` omits such a command. The primary counts a forwarded one.
+                is_forwarded = session.cluster is not None and isinstance(reply.result(), EncodedReply)
+                self.keyspace.statistics.usages[session.command].request_offset += not is_forwarded
 
         reply.add_done_callback(on_done)
         return reply
@@ -355,7 +364,10 @@ class Node(NodeBase):
         waiting = self.waiting.get(session_id)
         if waiting is None or waiting.reply.done() or waiting.wait.is_paused:
             return False
-        self.keyspace.statistics.usages[waiting.session.command].calls += 1
+        usage = self.keyspace.statistics.usages[waiting.session.command]
+        usage.calls += 1
+        if error is not None or waiting.wait.reply is not None:
+            usage.request_offset -= 1  # The reply is counted when it is delivered.
         self._unblock_with_reply(waiting, waiting.wait.otherwise if error is None else error)
         return True
 
@@ -403,6 +415,8 @@ class Node(NodeBase):
     def _unblock_with_reply(self, waiting: WaitingCommand, reply: Reply) -> None:
         self._remove_blocked_command(waiting)
         if waiting.wait.is_silent:
+            if isinstance(reply, CommandError):
+                self.requests.report_error(waiting.session, waiting.words, str(reply))
             reply = MultiReply()
         if isinstance(reply, CommandError):
             waiting.reply.set_exception(reply)

@@ -22,8 +22,8 @@ class AlwaysOpenGate:
     is_open = has_capacity = True
     holds = False
 
-    def call_when_capacity_available(self, go_on: Callable[[], None]) -> None:
-        go_on()
+    def call_when_capacity_available(self, callback: Callable[[], None]) -> None:
+        callback()
 
     def call_when_committed(self, release: Callable[[], None]) -> None:
         release()
@@ -46,8 +46,8 @@ class CompositeGate:
     def has_capacity(self) -> bool:
         return self._active_gate.has_capacity
 
-    def call_when_capacity_available(self, go_on: Callable[[], None]) -> None:
-        self._active_gate.call_when_capacity_available(go_on)
+    def call_when_capacity_available(self, callback: Callable[[], None]) -> None:
+        self._active_gate.call_when_capacity_available(callback)
 
     @property
     def holds(self) -> bool:
@@ -66,10 +66,10 @@ class CachePort:
         address: str,
         node: Node,
         gate: CommandGate | None = None,
-        lead: "Callable[[CachePort], asyncio.Protocol | None]" = lambda _: None,
+        route: "Callable[[CachePort], asyncio.Protocol | None]" = lambda _: None,
         cluster: Callable[[], ClusterView | None] = lambda: None,
     ) -> None:
-        """Creates the listener. `lead` returns the protocol for a client that another node must serve, or None.
+        """Creates the listener. `route` returns the protocol for a client that another node must serve, or None.
         `cluster` returns a new client's cluster mode state.
         """
         self.node = node
@@ -77,7 +77,7 @@ class CachePort:
         self.connections: dict[Connection, None] = {}
         """The open client connections, in arrival order so that the simulator closes them deterministically."""
         self.cluster = cluster
-        self._route = lead
+        self._route = route
         self._net = net
         self._host, self._port = split_address(address)
         if cluster() is None:
@@ -104,8 +104,9 @@ class CachePort:
             connection.close_gracefully()
 
     def abort_connections(self) -> None:
+        """Aborts all connections, because this node no longer serves their keys."""
         for connection in tuple(self.connections):
-            connection.abort()
+            connection.fail()
 
     def enforce_connection_limits(self) -> None:
         """Closes the connections that exceed a limit, and samples the per-second rates that INFO reports."""

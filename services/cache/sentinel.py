@@ -34,7 +34,8 @@ class Sentinel(Node):
 
     def __init__(self, node: Node, topology: Topology, name: str) -> None:
         """Creates a sentinel for `node`. `name` is the master name that clients request."""
-        super().__init__(node.clock, node.random, databases=1)
+        super().__init__(node.clock, node.random, databases=1, requests=node.requests)
+        self.requests.declare_sentinel_operations(_ARITY)
         self.fast_paths = self._fast_paths = {}
         self.users = node.users
         self._topology = topology
@@ -96,12 +97,19 @@ class Sentinel(Node):
         if name in _COMMON:
             return super().run_locally(session, argv)
         if session.user is None:
+            self.requests.deny(session, argv, "a Sentinel command without a login")
             raise CommandError("NOAUTH Authentication required.")
         if session.user.is_shared and not self.guard.is_permitted(session, [b"INFO"]):
+            self.requests.deny(session, argv, "a Sentinel command without a grant in the cache")
             raise CommandError("NOPERM this user has no permissions in the cache")
+        if name == b"info":
+            return self._info(session, {word.lower() for word in argv[1:]} or {b"default"})
+        reply = self._run_own_command(name, argv)
+        self.requests.report_outcome(argv)
+        return reply
+
+    def _run_own_command(self, name: bytes, argv: Argv) -> Reply:
         match name:
-            case b"info":
-                return self._info(session, {word.lower() for word in argv[1:]} or {b"default"})
             case b"role":
                 return [b"sentinel", [self._name]]
             case b"sentinel" if len(argv) > 1:
@@ -115,6 +123,8 @@ class Sentinel(Node):
         if wanted & {b"default", b"all", b"everything"}:
             wanted = {*_SECTIONS, b"sentinel"}
         known = wanted.intersection(_SECTIONS)
+        if not known:
+            self.requests.report_outcome([b"INFO"])
         texts = [rewrite_server_mode(super().run_locally(session, [b"INFO", *known]), b"sentinel")] if known else []
         if b"sentinel" in wanted:
             master, sentinels = self._master_endpoint(), self._topology.endpoints_except(0, "sentinel")

@@ -6,12 +6,14 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
+from cluster.pipeline import Pipeline
 from runtime import Clock, Net, Randomness
 from services.cache.channels import Channels
 from services.cache.commands.table import Argv, BlockOnKeys, Command
 from services.cache.keyspace.database import Database, DbKey, Keyspace
 from services.cache.replication.replica_acks import ReplicaAcks
 from services.cache.reply import CommandError, PushMessage, Reply
+from services.cache.requests.protocol import RedisProtocol, RedisRequest
 from services.cache.settings import Settings
 from services.cache.statistics import LatencySpikes, SlowLog
 from services.cache.topology import ClusterView, Topology
@@ -64,6 +66,7 @@ class Session:
         "queued",
         "replies_to_skip",
         "reply_bytes",
+        "request",
         "restricted_user",
         "since_s",
         "stream",
@@ -100,6 +103,8 @@ class Session:
         self.used_s = self.since_s
         """The monotonic time in seconds of the client's last command."""
         self.command = "NULL"
+        self.request: RedisRequest | None = None
+        """The description of the running or blocked command, if it began while the request pipeline was active."""
         self.is_no_evict = False
         """Whether the client is exempt from client eviction (CLIENT NO-EVICT)."""
         self.queued: list[Sequence[bytes]] | None = None
@@ -214,7 +219,7 @@ class CommandExecutor(Protocol):
 
     def log_acl_denial(self, session: Session, reason: str, context: str, what: bytes, user: bytes) -> None: ...
 
-    def pause(self, seconds: float, *, stops_all: bool) -> None: ...
+    def pause(self, seconds: float, *, pauses_all: bool) -> None: ...
 
     def resume(self) -> None: ...
 
@@ -253,10 +258,12 @@ class NodeBase(ABC):
     mode = b"standalone"
     """The server mode that HELLO reports outside cluster mode."""
 
-    def __init__(self, clock: Clock, random: Randomness, databases: int) -> None:
+    def __init__(self, clock: Clock, random: Randomness, databases: int, requests: RedisProtocol | None) -> None:
         self.clock = clock
         self.random = random
         self.keyspace = Keyspace(clock, databases)
+        self.requests = requests or RedisProtocol(Pipeline(clock))
+        self.requests.counts.add_source(self.keyspace.statistics)
         self.settings = Settings()
         self.settings.set_initial("databases", databases)
         self.users = Users()

@@ -2,7 +2,7 @@
 
 `Node.run` directly executes plain commands from unrestricted users. This module handles the rest: subcommands, errors,
 transactions, ACL checks, client-side caching, CLIENT REPLY, CLIENT PAUSE and MONITOR. Clients that use none of these
-features incur no overhead.
+features incur no overhead. While the request pipeline is active, all commands take this path.
 """
 
 import asyncio
@@ -16,6 +16,7 @@ from services.cache.commands.functions import is_denied_on_oom, is_read_only_scr
 from services.cache.commands.migrate import AUTH_OPTION_ARITY
 from services.cache.commands.table import Argv, BlockOnKeys, Command, lookup_command
 from services.cache.reply import CommandError, MultiReply, OutOfMemory, PushMessage, Reply
+from services.cache.requests.descriptions import REDACTED, resources_of
 from services.cache.session import NodeBase, Session
 from services.cache.users.users import AclLogEntry
 
@@ -57,9 +58,10 @@ class SlowPath:
         tracker.current_client = session
         try:
             reply = self._run(session, argv)
-        except CommandError:
+        except CommandError as error:
             if not replies_to_skip:
                 raise
+            self._node.requests.report_error(session, argv, str(error))
             reply = MultiReply()
         finally:
             tracker.current_client = None
@@ -92,6 +94,7 @@ class SlowPath:
                 raise OutOfMemory
             if not (session.is_transaction_aborted or session.is_watched_key_changed):  # Otherwise EXEC runs nothing.
                 session.queued.append(argv)
+            node.keyspace.statistics.usages[command.name].request_offset += 1
             return "QUEUED"
         if self.are_pops_suspended and command.has_effects and "blocking" in command.flags:
             return BlockOnKeys((), 0, is_paused=True)
@@ -165,21 +168,17 @@ class SlowPath:
                 raise CommandError(f"ERR wrong number of arguments for '{command.name}' command")
             if user is None:
                 if "no_auth" not in command.flags:
-                    self._audit_denial(session, f"{command.name} without a login")
+                    self._node.requests.deny(session, argv, f"{command.name} without a login")
                     raise CommandError("NOAUTH Authentication required.")
             elif (missing := user.missing_permission(command, argv)) is not None:
                 kind, _, what = missing
                 self.log_acl_denial(session, _REASONS[kind], context, what, user.name)
-                self._audit_denial(session, f"{command.name}: {_REASONS[kind]} {what[:AUDITED_NAME_BYTES_MAX]!r}")
+                self._node.requests.deny(session, argv, _describe_denial(command, argv, _REASONS[kind], what))
                 raise CommandError(f"NOPERM {user.denial_message(command, kind)}")
         except CommandError:
             self._node.keyspace.statistics.usages[command.name].rejected += 1
             raise
         return command
-
-    def _audit_denial(self, session: Session, detail: str) -> None:
-        if (shared := self._node.users.shared) is not None:
-            shared.audit_denial(session, detail)
 
     def set_admission_filter(self, admit: Admission | None) -> None:
         """Installs a filter that rejects commands by raising CommandError. None removes the filter."""
@@ -212,14 +211,16 @@ class SlowPath:
 
     # ---- CLIENT PAUSE
 
-    def pause(self, seconds: float, *, stops_all: bool) -> None:
+    def pause(self, seconds: float, *, pauses_all: bool) -> None:
         """Pauses all commands or only writes. Never shortens or relaxes an existing pause."""
         loop = asyncio.get_running_loop()
         until_s = loop.time() + seconds
         if self._pause is not None:
-            until_s, stops_all = max(until_s, self._pause.when()), stops_all or self._pauses_all
+            until_s = max(until_s, self._pause.when())
+            pauses_all = pauses_all or self._pauses_all
             self._pause.cancel()
-        self._pause, self._pauses_all = loop.call_at(until_s, self.resume), stops_all
+        self._pause = loop.call_at(until_s, self.resume)
+        self._pauses_all = pauses_all
         self._node.keyspace.is_expiry_paused = True
         self._node.refresh_fast_path()
 
@@ -233,15 +234,16 @@ class SlowPath:
         self._node.refresh_fast_path()
         self._node.retry_paused_commands()
 
-    def set_blocking_pops_suspended(self, *, holds: bool) -> None:
+    def set_blocking_pops_suspended(self, *, is_suspended: bool) -> None:
         """Suspends or resumes blocking pops, so that clients about to be disconnected take no more elements."""
-        self.are_pops_suspended = holds
+        self.are_pops_suspended = is_suspended
         self._node.refresh_fast_path()
 
     @property
     def is_forced(self) -> bool:
         """Whether every command must take the slow path."""
-        return self._pause is not None or self._admit is not None or bool(self.monitors) or self.are_pops_suspended
+        is_observed = bool(self.monitors) or self._node.requests.pipeline.is_active
+        return is_observed or self._pause is not None or self._admit is not None or self.are_pops_suspended
 
     def _may_write(self, session: Session, command: Command, argv: Argv) -> bool:
         if command.name == "exec":
@@ -250,6 +252,12 @@ class SlowPath:
         if command.group == "scripting" and command.find_keys is not None:
             return not is_read_only_script(session, command, argv)
         return command.has_effects or command.name in {"publish", "spublish"}
+
+
+def _describe_denial(command: Command, argv: Argv, reason: str, name: bytes) -> str:
+    """Returns the audit detail for a denied command, key or channel."""
+    may_be_password = command.name == "migrate" and reason == "key" and name not in resources_of(command, argv)
+    return f"{command.name}: {reason} {REDACTED if may_be_password else repr(name[:AUDITED_NAME_BYTES_MAX])}"
 
 
 def redact_secrets(command: Command, argv: Argv) -> Argv:

@@ -21,6 +21,9 @@ class CommandStats:
     failed: int = 0
     rejected: int = 0
     """The number of calls that were rejected before they ran."""
+    request_offset: int = 0
+    """The correction from successful calls to successful client requests. Each call by a script or by EXEC subtracts 1.
+    Each queued command, and each reply that `calls` omits, adds 1."""
     timed: int = 0
     total_us: float = 0.0
     """The total duration in microseconds of the calls whose latency was measured (counted in `timed`)."""
@@ -31,6 +34,10 @@ class CommandStats:
         self.timed += 1
         self.total_us += time_us
         self.buckets[int(time_us).bit_length()] += 1
+
+    @property
+    def successful_requests(self) -> int:
+        return self.calls - self.failed + self.request_offset
 
     @property
     def usec_per_call(self) -> float:

@@ -246,7 +246,7 @@ def pause(session: Session, argv: Argv) -> Reply:
     timeout_ms = parse_integer(argv[2], "ERR timeout is not an integer or out of range")
     if timeout_ms < 0:
         raise CommandError("ERR timeout is negative")
-    session.node.guard.pause(timeout_ms / 1000, stops_all=mode == b"ALL")
+    session.node.guard.pause(timeout_ms / 1000, pauses_all=mode == b"ALL")
     return "OK"
 
 

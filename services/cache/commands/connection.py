@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from functools import partial
 
+from cluster.pipeline import DenialReason
 from services.cache.arguments import parse_integer
 from services.cache.commands.clients import validate_client_name
 from services.cache.commands.keys import resolve_database
@@ -84,6 +85,7 @@ def _authenticate_as(
         if shared is not None:
             return shared.log_in(session, name, password, finish)
         session.node.guard.log_acl_denial(session, "auth", "toplevel", b"AUTH", name)
+        session.node.requests.deny(session, [b"AUTH"], DenialReason.INVALID_CREDENTIALS.value)
         raise CommandError(UNKNOWN_USER)
     session.user = user
     session.refresh_fast_path()
@@ -114,6 +116,7 @@ def hello(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
 
 def _finish_hello(session: Session, protocol: int, name: bytes) -> Reply:
     if session.user is None:
+        session.node.requests.deny(session, [b"HELLO"], "hello without a login")
         raise CommandError(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH "
             "<user> <pass> option can be used to authenticate the client and select the RESP protocol version at the "

@@ -50,7 +50,7 @@ def config_set(session: Session, argv: Argv) -> Reply:
 @command("CONFIG RESETSTAT", 2, "admin noscript loading stale", "server")
 def reset_statistics(session: Session, _: Argv) -> Reply:
     """Resets the statistics reported by INFO."""
-    session.keyspace.statistics.reset()
+    session.node.requests.counts.reset_statistics(session.keyspace.statistics)
     session.keyspace.hits = session.keyspace.misses = 0
     return "OK"
 

@@ -72,6 +72,7 @@ def sort(session: Session, argv: Argv) -> Reply:
         and session.user is not None
         and not (session.user.is_unrestricted or session.user.can_read_all_keys(argv))
     ):
+        session.node.requests.deny(session, argv, f"sort: {option} needs to read all keys")
         raise CommandError(f"ERR {option} option of SORT denied due to insufficient ACL permissions.")
     value = session.database.lookup(argv[1])
     elements = _sortable_elements(value)

@@ -119,6 +119,8 @@ _EXTRA_CATEGORIES = {
 
 _CONSTANT_TIME = {"set", "setex", "psetex", "getset", "append", "setbit", "setrange", "getrange"}
 """Commands whose cost is independent of the data set's size, although Redis does not flag them as fast."""
+_LOGINS = {"auth", "hello"}
+"""Commands that block while a password is hashed."""
 _SAMPLING_MASK = 63
 
 COMMANDS: dict[bytes, Command] = {}
@@ -145,7 +147,8 @@ def command(
         known = frozenset(flags.split())
         has_effects = not known.isdisjoint({"write", "may_replicate"})
         categories = _acl_categories(low, known, "" if run is _reject_unknown_subcommand else group)
-        untimed = _SAMPLING_MASK if "blocking" not in known and ("fast" in known or low in _CONSTANT_TIME) else 0
+        may_block = "blocking" in known or low in _LOGINS
+        untimed = _SAMPLING_MASK if not may_block and ("fast" in known or low in _CONSTANT_TIME) else 0
         entry = Command(low, arity, known, group, keys, run, find_keys, has_effects, categories, untimed, *bounds)
         container, _, subcommand = low.partition("|")
         if subcommand:

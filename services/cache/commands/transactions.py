@@ -55,6 +55,8 @@ def execute(session: Session, _: Argv) -> Reply:
     bytes_left = effect_bytes_left = reply_bytes_max(session)
     effects = session.keyspace.effects
     counted = len(effects or ())
+    usages = session.keyspace.statistics.usages
+    first_failure: tuple[Argv, str] | None = None
     may_wait, session.may_wait = session.may_wait, False
     try:
         for argv in queued:
@@ -66,21 +68,26 @@ def execute(session: Session, _: Argv) -> Reply:
                 if effect_bytes_left < 0 and "readonly" not in entry.flags:  # A script can write too.
                     raise CommandError(WRITES_TOO_LARGE)
                 reply = guard.execute(session, entry, argv)
+                usages[entry.name].request_offset -= 1
                 assert type(reply) is not BlockOnKeys
                 if type(reply) is not int and reply is not None and reply != "OK":
                     if bytes_left < 0:
                         reply = CommandError(REPLY_DISCARDED)
+                        first_failure = first_failure or (argv, REPLY_DISCARDED)
                     bytes_left -= estimate_bytes(reply)
                 replies.append(reply)  # type: ignore[arg-type]
             except CommandError as error:
                 session.keyspace.statistics.count_error(error)
                 text = str(error)
+                first_failure = first_failure or (argv, text)
                 replies.append(
                     CommandError(text[:_SHORT_ERROR_CHARACTERS]) if bytes_left < 0 else error.with_traceback(None)
                 )
                 bytes_left -= len(text)
     finally:
         session.may_wait = may_wait
+    if first_failure is not None:
+        session.node.requests.report_failed_transaction_command(session, *first_failure)
     return replies
 
 

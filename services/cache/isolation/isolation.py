@@ -77,9 +77,9 @@ class NetworkPartitionMode:
     def has_capacity(self) -> bool:
         return True
 
-    def call_when_capacity_available(self, go_on: Callable[[], None]) -> None:
-        """Calls `go_on` immediately, because commands never wait for log capacity in partitioned mode."""
-        go_on()
+    def call_when_capacity_available(self, callback: Callable[[], None]) -> None:
+        """Calls `callback` immediately, because commands never wait for log capacity in partitioned mode."""
+        callback()
 
     @property
     def holds(self) -> bool:

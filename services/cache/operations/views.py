@@ -57,7 +57,7 @@ async def _connect_to_any_node(api: ServiceApiClient) -> Client:
             _, client = await create_client_net(node.client_certificate or ()).connect(
                 Client, node.host, node.ports["client"]
             )
-            await cast("Client", client).log_in(node.token)
+            await cast("Client", client).log_in(node.token, is_internal=True)
         except OSError:
             continue
         return cast("Client", client)

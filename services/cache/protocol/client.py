@@ -6,7 +6,7 @@ from typing import TypeAlias, cast
 
 import hiredis
 
-from net.bearer import token_of
+from net.bearer import INTERNAL_CLIENT, token_of
 from net.http.address import split_address
 from runtime import Runtime
 
@@ -34,10 +34,19 @@ class Client(asyncio.Protocol):
         await client.log_in(token_of(runtime.net))
         return client
 
-    async def log_in(self, token: str) -> None:
-        """Logs in with a user's token, unless it is empty. Closes the connection and raises OSError on failure."""
+    async def log_in(self, token: str, *, is_internal: bool = False) -> None:
+        """Logs in with a user's token, unless it is empty. Closes the connection and raises OSError on failure.
+
+        `is_internal` names the connection as one of Orrery's own, which the request log skips.
+        """
+        reply: Reply = None
         try:
-            reply = await self.execute(("AUTH", token)) if token else None
+            if token and is_internal:  # After a separate AUTH, the name would be too late for that command.
+                reply = await self.execute(("HELLO", 2, "AUTH", "default", token, "SETNAME", INTERNAL_CLIENT))
+            elif token:
+                reply = await self.execute(("AUTH", token))
+            elif is_internal:
+                await self.execute(("HELLO", 2, "SETNAME", INTERNAL_CLIENT))  # The next command repeats any error.
         except NoReply as error:
             reply = error
         if isinstance(reply, Exception):

@@ -103,9 +103,9 @@ class Journal:
         is_stopped = self._is_snapshot_due or self._is_log_long or self._is_paused
         return self._uncommitted_bytes < UNCOMMITTED_BYTES_MAX and not is_stopped
 
-    def call_when_capacity_available(self, go_on: Callable[[], None]) -> None:
+    def call_when_capacity_available(self, callback: Callable[[], None]) -> None:
         """Runs the callback when the journal has capacity for more commands, or when it closes."""
-        self._capacity_waiters.append(go_on)
+        self._capacity_waiters.append(callback)
 
     @property
     def holds(self) -> bool:
@@ -174,7 +174,7 @@ class Journal:
             self._roles.has_diverged = True
             self._buffered = []
         node.set_journal(None)
-        node.guard.set_blocking_pops_suspended(holds=False)
+        node.guard.set_blocking_pops_suspended(is_suspended=False)
         waiting = [*self._readers, *(then for _, then in self._held)]
         self._parts.clear()
         self._held.clear()

@@ -79,7 +79,7 @@ class PrimaryRole:
     async def drain(self) -> None:
         """Stops executing commands, as a primary or a delegate, and waits until the executed ones are answered."""
         if self.is_local and self._state.node.sessions:
-            self._state.node.guard.set_blocking_pops_suspended(holds=True)
+            self._state.node.guard.set_blocking_pops_suspended(is_suspended=True)
             await asyncio.sleep(POP_GRACE_S)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(DRAIN_S_MAX):

@@ -1,6 +1,7 @@
 """Proxies client connections to the primary, so that a client can connect to any node.
 
 The relay copies bytes without parsing them. Each direction has its own flow control, and a half-close is forwarded.
+The primary reports the commands to its request pipeline, with the relay's address as their connection.
 """
 
 import asyncio
@@ -12,14 +13,19 @@ from net.http.address import split_address
 from runtime import Net
 from runtime.open_files import connection_limit
 from runtime.real.keepalive import set_keepalive
-from services.cache.connection import TOO_MANY_CLIENTS, Connection
+from services.cache.connection import TOO_MANY_CLIENTS, Connection, socket_address
 from services.cache.port import CachePort
+from services.cache.protocol.reader import CommandReader, are_strings
+from services.cache.requests.protocol import RedisProtocol
 
 PRIMARY_WAIT_S = 10.0
 """Maximum seconds that a new client connection waits for a primary to become available."""
 RETRY_INTERVAL_S = 0.02
 WRITE_BUFFER_BYTES = 256 << 10
 """Unsent bytes in one direction above which the relay stops reading from the sender."""
+FIRST_COMMAND_BYTES_MAX = 16 << 10
+"""The number of bytes of a rejected client's input that are parsed to name its request."""
+NO_PRIMARY = b"-CLUSTERDOWN no majority of the nodes is there\r\n"
 
 _log = logging.getLogger(__name__)
 
@@ -41,7 +47,7 @@ class PrimaryRelays:
         return (
             ClientRelayProtocol(self, port)
             if 2 * len(self.open) < connection_limit()
-            else RejectingProtocol(TOO_MANY_CLIENTS)
+            else _TooManyClientsProtocol(port.node.requests)
         )
 
     def abort_connections(self) -> None:
@@ -62,11 +68,19 @@ class PrimaryRelays:
 class RejectingProtocol(asyncio.Protocol):
     """Closes a connection that this node can neither serve nor proxy."""
 
-    def __init__(self, error: bytes = b"") -> None:
-        self._error = error
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.close()
+
+
+class _TooManyClientsProtocol(asyncio.Protocol):
+    """Rejects a client for which this node has no file descriptors left."""
+
+    def __init__(self, requests: RedisProtocol) -> None:
+        self._requests = requests
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        cast("asyncio.Transport", transport).write(self._error)
+        self._requests.report_rejected_connection(socket_address(transport, "peername"), TOO_MANY_CLIENTS)
+        cast("asyncio.Transport", transport).write(TOO_MANY_CLIENTS)
         transport.close()
 
 
@@ -169,8 +183,16 @@ class ClientRelayProtocol(asyncio.Protocol):
                 return
             await asyncio.sleep(RETRY_INTERVAL_S)
         if not transport.is_closing():
-            transport.write(b"-CLUSTERDOWN no majority of the nodes is there\r\n")
-            transport.close()
+            self._reject_without_primary()
+
+    def _reject_without_primary(self) -> None:
+        """Replies CLUSTERDOWN, which the client takes for the reply to its first command, and closes the connection."""
+        commands = CommandReader().feed(self._early_input[:FIRST_COMMAND_BYTES_MAX])
+        argv = commands[0] if commands and are_strings(commands[0]) else []
+        peer = socket_address(self._transport, "peername")
+        self._port.node.requests.report_rejected_connection(peer, NO_PRIMARY, argv)
+        self._transport.write(NO_PRIMARY)
+        self._transport.close()
 
     async def _connect_to(self, address: str) -> bool:
         """Connects to the primary and forwards buffered client input. Returns False if it cannot connect."""

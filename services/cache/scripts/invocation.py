@@ -83,6 +83,7 @@ class Invocation:
             self._undo.save_keys(command, argv)
         self._caller.commands += 1
         reply = guard.execute(session, command, argv)
+        session.node.keyspace.statistics.usages[command.name].request_offset -= 1
         if command.has_effects and (rewrites := session.keyspace.rewrites):
             self._written_bytes += max(0, sum([sum(map(len, each)) for each in rewrites]) - sum(map(len, argv)))
         return reply  # type: ignore[return-value]  # The session never blocks.

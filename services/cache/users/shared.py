@@ -3,8 +3,7 @@
 import asyncio
 from collections.abc import Callable, Sequence
 
-from cluster.users.access import ANONYMOUS, AccessControl, LoginFailed, Principal
-from cluster.users.audit import DENIED
+from cluster.users.access import AccessControl, LoginFailed, Principal
 from cluster.users.logins import LoginThrottled, PasswordLogins
 from cluster.users.policy import Policy
 from cluster.users.tokens import INTERNAL, ROOT
@@ -80,11 +79,6 @@ class SharedUsers:
             return not user.needs_password and self._access.is_required
         return not user.is_shared and self._access.find_user(user.name.decode("latin-1")) is not None
 
-    def audit_denial(self, session: Session, detail: str) -> None:
-        """Records a denied command in the cluster's audit log."""
-        name = ANONYMOUS if session.user is None else session.user.name.decode(errors="replace")
-        self._access.audit.record(DENIED, name, session.address, detail)
-
     def initial_user(self) -> User | None:
         """Returns the user of a new client connection, or None if the client must log in."""
         if not self._access.is_required:
@@ -122,6 +116,8 @@ class SharedUsers:
                 if not reply.done():
                     may_retry = isinstance(error, LoginThrottled) or self._access.directory is None
                     message = "TRYAGAIN the password cannot be checked now" if may_retry else UNKNOWN_USER
+                    if session.request is not None and not may_retry:
+                        session.request.denial = str(error)  # `PasswordLogins` has written the audit entry.
                     reply.set_exception(CommandError(message))
 
         task = loop.create_task(verify(), name="cache-login")
@@ -173,7 +169,7 @@ class SharedUsers:
                 continue
             session.refresh_fast_path()
             if owner in revoked or self.is_disabled(owner) or (owner.is_shared and _has_lost_access(session, owner)):
-                self.audit_denial(session, "connection closed after a revocation")
+                session.node.requests.deny(session, (), "connection closed after a revocation")
                 session.node.reset_session(session)
                 session.close()
 

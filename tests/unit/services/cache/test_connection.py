@@ -38,7 +38,7 @@ class Server:
         self.port = CachePort(net, f"127.0.0.1:{base}", self.node)
         self.relays = PrimaryRelays(net, lambda: f"127.0.0.1:{base}")
         self.replica = CachePort(
-            net, f"127.0.0.1:{base + 1}", Node(self.clock, self.node.random), lead=self.relays.route_client
+            net, f"127.0.0.1:{base + 1}", Node(self.clock, self.node.random), route=self.relays.route_client
         )
         self.run = Client(self.node, self.clock)
         self.node.next_client_id()

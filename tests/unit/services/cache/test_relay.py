@@ -19,7 +19,7 @@ async def test_client_connected_before_election_is_served(is_elsewhere: bool) ->
     places: list[str | None] = [None]
     relays = PrimaryRelays(net, lambda: places[-1])
     nodes = [Node(SystemClock(), SystemRandomness()) for _ in range(2)]
-    asked = CachePort(net, f"127.0.0.1:{base}", nodes[0], lead=relays.route_client)
+    asked = CachePort(net, f"127.0.0.1:{base}", nodes[0], route=relays.route_client)
     other = CachePort(net, f"127.0.0.1:{base + 1}", nodes[1])
     for port in (asked, other):
         await port.start()
@@ -43,7 +43,7 @@ async def test_relay_delivers_pending_replies_before_closing(is_stopped: bool) -
     net, base = EventLoopNet(), free_block()
     relays, gate = PrimaryRelays(net, lambda: f"127.0.0.1:{base + 1}"), SlowGate()
     node = Node(SystemClock(), SystemRandomness())
-    asked = CachePort(net, f"127.0.0.1:{base}", node, lead=relays.route_client)
+    asked = CachePort(net, f"127.0.0.1:{base}", node, route=relays.route_client)
     primary = CachePort(net, f"127.0.0.1:{base + 1}", node, gate)
     for port in (asked, primary):
         await port.start()

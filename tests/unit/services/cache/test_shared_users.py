@@ -7,11 +7,14 @@ from typing import Any
 import hiredis
 import pytest
 
+from cluster.pipeline import Pipeline
+from cluster.users.authenticator import Authenticator
 from cluster.users.records import Grant
 from services.cache.commands.table import SIMPLE_COMMANDS, iter_all_commands
 from services.cache.connection import Connection
 from services.cache.node import Node
 from services.cache.port import CachePort
+from services.cache.requests.protocol import RedisProtocol
 from services.cache.users.grants import Access, required_access
 from services.cache.users.shared import SharedUsers
 from tests.unit.cluster.users.local_users import LocalUsers
@@ -26,7 +29,9 @@ class Cache:
 
     def __init__(self) -> None:
         self.clock = ManualClock()
-        self.node, self.users = Node(self.clock, SeededRandomness()), LocalUsers("cache", self.clock)
+        self.users = LocalUsers("cache", self.clock)
+        self.pipeline = Pipeline(self.clock, authenticator=Authenticator(self.users.access, self.users.logins))
+        self.node = Node(self.clock, SeededRandomness(), requests=RedisProtocol(self.pipeline))
         self.port = CachePort(None, "127.0.0.1:1", self.node)
         SharedUsers(self.users.access, self.users.logins, [self.node])
 
