@@ -22,7 +22,8 @@ LARGE_BYTES = 16 << 10
 """The size in bytes from which a bulk string is written as a separate buffer, so that it is not copied."""
 _BULK_FORMATS = tuple(b"$%d\r\n%%b\r\n" % size for size in range(1024))
 """The format strings for short bulk strings, indexed by length, which saves formatting the length."""
-_LINE_ENDS = str.maketrans("\r\n", "  ")
+_QUEUED = b"+QUEUED\r\n"
+_LINE_ENDS = bytes.maketrans(b"\r\n", b"  ")
 
 
 def encode_reply(reply: Reply, protocol: int) -> bytes:
@@ -45,6 +46,9 @@ def write_parts(reply: Reply, protocol: int, replies: list[bytes]) -> int:
     if reply is None or reply == "OK":
         replies.append(NULL[protocol] if reply is None else OK)
         return len(replies[-1])
+    if reply == "QUEUED":
+        replies.append(_QUEUED)
+        return len(_QUEUED)
     parts: list[bytes] = []
     _write(reply, protocol, parts.append)
     replies += parts
@@ -60,13 +64,13 @@ def encode_push(message: PushMessage, protocol: int) -> bytes:
 
 def encode_error(error: CommandError) -> bytes:
     """Encodes an error reply."""
-    return b"-%b\r\n" % str(error).translate(_LINE_ENDS).encode("utf-8", "surrogateescape")
+    return b"-%b\r\n" % str(error).encode("utf-8", "surrogateescape").translate(_LINE_ENDS)
 
 
 def _write(reply: Reply, protocol: int, add: Callable[[bytes], None]) -> None:
     match reply:
         case str():
-            add(b"+%b\r\n" % reply.translate(_LINE_ENDS).encode("utf-8", "surrogateescape"))
+            add(b"+%b\r\n" % reply.encode("utf-8", "surrogateescape").translate(_LINE_ENDS))
         case EncodedReply():
             add(bytes(reply))
         case VerbatimString():
