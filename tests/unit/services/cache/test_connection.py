@@ -9,10 +9,10 @@ from types import SimpleNamespace
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
+from cluster.pipeline.metrics import RequestMetrics
 from orrery.console import samples
 from runtime.real import EventLoopNet, SystemRandomness
 from services.cache.connection import ABANDONED_S_MAX
-from services.cache.metrics import CacheMetrics
 from services.cache.node import Node
 from services.cache.port import CachePort
 from services.cache.replication.relay import PrimaryRelays
@@ -247,7 +247,7 @@ async def test_streamed_reply_applies_backpressure(server):
 
 async def test_info_and_the_console_report_the_current_rate(server):
     registry = CollectorRegistry()
-    registry.register(CacheMetrics(server.node))
+    registry.register(RequestMetrics(server.node.requests.pipeline))
     before = samples.parse_metrics(generate_latest(registry).decode(), 0.0)
     reader, _ = await server.connect(b"PING\r\n" * 1024)
     await reader.readexactly(7 * 1024)

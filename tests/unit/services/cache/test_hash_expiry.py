@@ -2,6 +2,7 @@
 
 import pytest
 
+from services.cache.commands.table import lookup_command
 from services.cache.isolation.merging import mergeable_effects
 from services.cache.keyspace.slots import SHARDS
 from services.cache.node import Node
@@ -82,7 +83,9 @@ def test_no_command_sees_an_expired_field(expired, words, reply):
 def test_a_node_that_does_not_serve_the_key_hides_expired_fields_and_keeps_them(expired, words, reply):
     keyspace = expired.node.keyspace
     keyspace.served_shards = bytes(SHARDS + 1)
-    assert expired(*words) == reply
+    keyspace.update_time()
+    argv = expired.encode_args(words)
+    assert expired.node.execute(expired.session, lookup_command(argv), argv) == reply  # As after READONLY.
     expire_actively(expired)
     assert b"gone" in stored(expired)
     keyspace.served_shards = None
