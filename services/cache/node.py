@@ -341,6 +341,8 @@ class Node(NodeBase):
     ) -> "asyncio.Future[Reply]":
         """Blocks a command and returns a future for its reply. Canceling the future abandons the command."""
         loop = asyncio.get_running_loop()
+        if reply is not None and wait.reply is not None:  # A paused command now waits for a future of its own.
+            _chain_futures(wait.reply, reply)
         reply = reply or wait.reply or loop.create_future()
         waiting = WaitingCommand(session, wait.again or argv, wait, reply)
         waiting.places += [(session.database.number, key) for key in dict.fromkeys(wait.keys)]
@@ -352,7 +354,7 @@ class Node(NodeBase):
             if timer is not None:
                 timer.cancel()
             self._remove_blocked_command(waiting)
-            if reply is wait.reply and not reply.cancelled() and reply.exception() is None:
+            if wait.reply is not None and not reply.cancelled() and reply.exception() is None:
                 # `calls` omits such a command. The primary counts a forwarded one.
                 is_forwarded = session.cluster is not None and isinstance(reply.result(), EncodedReply)
                 self.keyspace.statistics.usages[session.command].request_offset += not is_forwarded
@@ -427,6 +429,21 @@ class Node(NodeBase):
         self._blocked.remove(waiting)
         if self.waiting.get(waiting.session.id) is waiting:
             del self.waiting[waiting.session.id]
+
+
+def _chain_futures(source: "asyncio.Future[Reply]", target: "asyncio.Future[Reply]") -> None:
+    """Copies the result of `source` to `target`, and cancels `source` if `target` finishes first."""
+
+    def copy_result(_: object) -> None:
+        if source.cancelled():
+            target.cancel()
+        elif (error := source.exception()) is not None and not target.done():
+            target.set_exception(error)
+        elif not target.done():
+            target.set_result(source.result())
+
+    source.add_done_callback(copy_result)
+    target.add_done_callback(lambda _: source.cancel())
 
 
 def _chain_listeners(one: KeyspaceListener, other: KeyspaceListener) -> KeyspaceListener:

@@ -100,6 +100,17 @@ async def test_denials_are_audited_without_values(cache: Cache, caplog: pytest.L
     ]
 
 
+@pytest.mark.parametrize(("password", "expected"), [("secret", b"OK"), ("wrong", "WRONGPASS")])
+async def test_a_paused_login_is_answered_when_the_pause_ends(cache: Cache, password: str, expected: object) -> None:
+    cache.users.set_user("ann", OWN)
+    cache.node.guard.pause(60, pauses_all=True)
+    client = Client(cache)
+    client.send(f"AUTH ann {password}")
+    cache.node.guard.resume()
+    async with asyncio.timeout(30):
+        assert await client.reply() == expected
+
+
 async def test_every_command_declares_a_permission_and_rejects_clients_without_it(cache: Cache) -> None:
     anonymous, without_grants = Client(cache), await cache.log_in("ann")
     public = {command.name for command in iter_all_commands() if "no_auth" in command.flags}
