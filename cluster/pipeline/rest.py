@@ -6,14 +6,13 @@
 An API with its own conventions overrides the methods for paths, credentials, unknown routes and errors.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, ClassVar, NamedTuple, TypeAlias
 
 import msgspec
 
-from cluster.pipeline.caller import AccessDenied
 from cluster.pipeline.http_api import HttpApi, HttpRequest
 from cluster.pipeline.operation import UNKNOWN, ClientProtocol, Operation
 from cluster.pipeline.permissions import Permission
@@ -42,8 +41,6 @@ class RestDispatcher(HttpApi[HttpRequest]):
     """A REST API. A GET route also serves HEAD, unless the path has a route for HEAD."""
 
     serves_head_as_get: ClassVar[bool] = True
-    client_methods: ClassVar[Collection[str] | None] = None
-    """The methods that clients use, or None for all. With users, any other method needs the cluster key."""
 
     def __init__(self, protocol: ClientProtocol, unknown_permission: Permission | None = None) -> None:
         """Creates an API without routes. `unknown_permission` is needed to learn that a path does not exist."""
@@ -102,15 +99,6 @@ class RestDispatcher(HttpApi[HttpRequest]):
 
     async def serve_unrouted(self, request: HttpRequest, routes: Mapping[str, Route]) -> Response:
         """Admits a request without a route, and passes it to `serve_unknown`."""
-        method, methods = request.http.method, self.client_methods
-        if self._authenticator is not None and methods is not None and method not in methods:
-            try:
-                await RestDispatcher.authenticate(self, request)
-                assert request.principal is not None
-                if self._authenticator.access.is_required and not request.principal.holds_cluster_key:
-                    raise request.deny("this HTTP method needs the cluster key")
-            except AccessDenied as error:
-                return HttpApi.render_error(self, request, error) or self.render_internal_error(request)
         await self.admit(request, {})
         return await self.serve_unknown(request, routes)
 

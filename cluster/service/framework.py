@@ -22,7 +22,7 @@ import logging
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, ClassVar, Generic, TypeVar
+from typing import ClassVar, Generic, TypeVar
 
 from cluster.jobs import spawn_job
 from cluster.membership.config import membership_keys
@@ -46,9 +46,6 @@ from runtime.real import RealDisk, real_runtime
 from runtime.real.shared_ports import SharedPortsNet
 from runtime.tasks import TaskScope
 from runtime.timers import aligned_delay_s
-
-if TYPE_CHECKING:
-    pass
 
 UNREADY_POLL_S, READY_POLL_S = 0.5, 1.0
 """Seconds between readiness polls for the gRPC health service and the registry, while unready and while ready."""

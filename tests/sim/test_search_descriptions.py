@@ -37,7 +37,7 @@ CASES = [
     ("DELETE /_search/scroll/_all", "", "clear_scroll read  ok"),
     ("POST /secret/_update_by_query", "", f"update_by_query write secret denied {DENIED}"),
     ("POST /_reindex", "{}", f"unknown read  rejected {ILLEGAL}"),
-    ("PATCH /a", "", "unknown read  denied"),
+    ("PATCH /a", "", f"unknown read  rejected {ILLEGAL}"),
 ]
 """Each request, with its operation, access, resources, outcome and code."""
 

@@ -93,7 +93,6 @@ class ConsulApi(RestDispatcher):
     """Serves the registry's HTTP requests."""
 
     serves_head_as_get = False
-    client_methods = ("GET", "HEAD", "PUT")
 
     def __init__(
         self,

@@ -123,8 +123,6 @@ def parse_seconds(text: str) -> float:
 class RestApi(RestDispatcher):
     """The REST API. A handler takes a `Call` and the path parameters, and returns a JSON value or text."""
 
-    client_methods = ("GET", "HEAD", "PUT", "POST", "DELETE")
-
     def __init__(self, pipeline: Pipeline) -> None:
         # Operations on all indexes skip those that the client may not use, so they would succeed without any grant.
         super().__init__(pipeline.protocol("opensearch"), ANY_CLIENT)
