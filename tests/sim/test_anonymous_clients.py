@@ -25,12 +25,19 @@ from net.rpc.transcoding.bindings import Binding, service_http_bindings
 from net.rpc.transcoding.transcoder import Transcoder
 from runtime import Runtime
 from runtime.sim import SwarmOptions, World, run
-from services.deployment.catalogue import SERVICES, service_class
+from services.deployment.catalogue import SERVICES
 from services.lock.permissions import PERMISSIONS as LOCK_PERMISSIONS
 
 PUBLIC_METHODS = {"Health/Check", "Health/Watch", "Auth/Authenticate"}
 PUBLIC_ADMIN_ROUTES = {"GET /healthz", "GET /readyz", "GET /info", "GET /metrics"}
+KV_CHECKS = ("data_corruption", "serializable_read", "linearizable_read", "non_learner")
+KV_PAGES = ("health", "version", "metrics", "livez", "livez/serializable_read", "readyz")
 PUBLIC_ROUTES = {
+    "kv": {
+        f"{method} /{page}"
+        for method in ("GET", "HEAD")
+        for page in (*KV_PAGES, *(f"readyz/{each}" for each in KV_CHECKS))
+    },
     "registry": {"GET /", "GET /v1/status/leader"},
     "telemetry": {"GET /-/healthy", "GET /-/ready"},
 }
@@ -133,7 +140,8 @@ class Survey:
                 body = b"{}" if binding.body == "*" else b""
                 await self._check_request(address, binding.http_method, example_path(binding.template.text), [], body)
         if (routes := self._routes(is_admin=False)) and self.service != "tables":
-            await self._check_routes(address, routes - PUBLIC_ROUTES.get(self.service, set()) | {"GET /unknown"})
+            unknown = {"GET /unknown", "OPTIONS /unknown", "GET /v3/kv/range"}
+            await self._check_routes(address, routes - PUBLIC_ROUTES.get(self.service, set()) | unknown)
 
     async def _check_routes(self, address: str, routes: set[str]) -> None:
         for method, template in sorted(map(str.split, routes)):
@@ -174,12 +182,6 @@ def test_every_method_rejects_anonymous_clients(service: str, monkeypatch: pytes
     result = survey(service, monkeypatch)
     assert not result.faults, "\n".join(result.faults)
     assert result.requests
-
-
-def test_kv_has_no_other_public_pages() -> None:
-    """kv dispatches its pages without a router, and the guard rejects all that are not declared."""
-    pages = {route.split("/")[1] for route in service_class(SERVICES["kv"]).permissions if route.startswith("GET ")}
-    assert pages == {"health", "version", "metrics", "livez", "readyz"}
 
 
 def test_open_and_undeclared_methods_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:

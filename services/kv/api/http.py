@@ -63,7 +63,7 @@ class EtcdHttpApi(RestDispatcher):
     ) -> None:
         """Creates the handler. `rpcs` holds the member's servicers; methods without one return UNIMPLEMENTED."""
         super().__init__(pipeline.protocol(HEALTH))
-        self.unknown = pipeline.protocol("etcd").operation(UNKNOWN)
+        self.unknown = pipeline.protocol("etcd").operation(UNKNOWN, None, is_write=False)
         self._calls = calls
         self._etcd_version = etcd_version
         self._gateway = Transcoder([service for api in APIS for service in api.services_by_name.values()], rpcs)
@@ -86,22 +86,32 @@ class EtcdHttpApi(RestDispatcher):
         self.add(f"HEAD {path}", path[1:], partial(self.serve_unknown, routes=self.match(path)[0]), PUBLIC)
 
     async def __call__(self, http: Request) -> Response:
-        """Passes requests under `/v3/` to the gRPC methods, whose calls pass the pipeline."""
-        if http.method == "OPTIONS":
+        """Passes POST requests under `/v3/` to the gRPC methods, whose calls pass the pipeline."""
+        if http.method == "OPTIONS" and http.target.startswith("/v3/"):
             return Response(200, b"")
         if http.target.startswith("/v3beta/"):
             # etcd 3.3 served the gateway there, and later versions still accept it.
             http = replace(http, target="/v3/" + http.target.removeprefix("/v3beta/"))
-        if not http.target.startswith("/v3/"):
+        if http.method != "POST" or not http.target.startswith("/v3/"):
             return await super().__call__(http)
+        try:
+            return await self._call_gateway(http)
+        except HttpError as error:
+            return self.fail(self.begin(http), error)
+
+    async def _call_gateway(self, http: Request) -> Response:
         try:
             return await self._gateway(http)
         except LargeResponse as large:
             return Response(200, stream_json(large.kind, large.serialized, self._calls.budget), JSON)
         except HttpError as error:
-            return self.fail(self.begin(http), HttpError(error.status, error.message, (*error.headers, *_NO_SNIFF)))
+            raise HttpError(error.status, error.message, (*error.headers, *_NO_SNIFF)) from None
 
     async def serve_unknown(self, request: HttpRequest, routes: Mapping[str, Route]) -> Response:
+        if request.http.method == "OPTIONS":
+            return Response(200, b"")
+        if request.http.target.startswith("/v3/"):
+            return await self._call_gateway(request.http)  # It has only POST routes, so it responds with 404 or 405.
         if routes:
             raise HttpError(405, "Method Not Allowed", (("allow", "GET"), *_NO_SNIFF))
         raise HttpError(404, "404 page not found", _NO_SNIFF)
