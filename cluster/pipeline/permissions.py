@@ -46,7 +46,7 @@ class Permission:
 
     def checked_by_servicer(self) -> "Permission":
         """Returns this permission for a method whose servicer checks each resource with `context.principal`."""
-        return replace(self, is_partial=True)
+        return replace(self, is_partial=True) if self.actions else self  # AUTHENTICATED must not become ANY_CLIENT.
 
     def on(self, resource: str | ResourceFinder, kind: str = "") -> "Permission":
         """Returns this permission for the resource that a request field names or a function returns.

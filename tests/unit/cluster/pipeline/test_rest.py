@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from cluster.pipeline.permissions import ANY_CLIENT, PUBLIC, READ
+from cluster.pipeline.permissions import ANY_CLIENT, AUTHENTICATED, PUBLIC, READ
 from cluster.pipeline.rest import RestDispatcher
 from cluster.users.records import Grant
 from net.http import Headers, HttpError, Request, Response
@@ -105,3 +105,13 @@ async def test_denials_are_audited_once_and_name_the_missing_grant(caplog, targe
     assert (await api(Request("GET", target, headers, b"", "1.1"))).status == status
     assert [each.denial for each in recorder.requests] == [denial]
     assert sum(hasattr(record, "audit") for record in caplog.records) == bool(denial)
+
+
+@pytest.mark.parametrize(("permission", "status"), [(ANY_CLIENT, 200), (AUTHENTICATED.checked_by_servicer(), 401)])
+async def test_only_any_client_admits_anonymous_clients_with_a_grant(permission, status):
+    users = LocalUsers("lock", SystemClock())
+    users.commit(lambda change: change.add_role("anonymous"))
+    users.commit(lambda change: change.update_role("anonymous", grants=(Grant("lock", ("read",)),)))
+    api = RestDispatcher(pipeline_with_users(users).protocol("test"))
+    api.add("GET /seat", "Get", echo, permission)
+    assert (await api(Request("GET", "/seat", Headers(), b"", "1.1"))).status == status
