@@ -1,17 +1,21 @@
 """The description of one client request, from its arrival to its response."""
 
+import logging
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from cluster.pipeline.caller import Caller
 from cluster.pipeline.operation import Operation
 from cluster.pipeline.outcomes import DENIED, OK, PARTIAL, REJECTED, Outcome
-from cluster.pipeline.permissions import Resource
+from cluster.pipeline.permissions import Resource, ResourceFinder
 
 if TYPE_CHECKING:
     from net.tracing import Span
 
 RESOURCES_MAX = 16
 """The maximum number of resources that a request remembers."""
+
+_log = logging.getLogger(__name__)
 
 
 class ClientRequest(Caller):
@@ -59,12 +63,18 @@ class ClientRequest(Caller):
         """Records the resources that the operation's permission finds in a request message or in path parameters."""
         permission = self.operation.permission
         if permission is not None and permission.resource is not None and self.operation.pipeline.is_active:
-            try:
-                found = permission.resource(subject)
-            except ValueError:
-                return  # The handler rejects the invalid input, as it does while the pipeline is inactive.
-            for resource in found if isinstance(found, list) else (found,):
+            self.find_resources(_listed_resources, permission.resource, subject)
+
+    def find_resources(self, find: Callable[..., Iterable[Resource]], *arguments: object) -> None:
+        """Records the resources that `find` yields, until there are too many or it fails."""
+        try:
+            for resource in find(*arguments):
                 self.add_resource(resource)
+                if self.has_more_resources:
+                    return
+        except Exception:  # noqa: BLE001 - the result must not depend on the request log
+            # The usual cause is invalid input, which the handler rejects.
+            _log.debug("cannot find the resources of %s", self.operation.span_name, exc_info=True)
 
     def admit(self, subject: object = None) -> None:
         """Passes the request to the interceptors before it is executed. Raises AccessDenied.
@@ -106,3 +116,8 @@ class ClientRequest(Caller):
         self.duration_s = pipeline.now_s() - self.started_s
         for hook in pipeline.finish_hooks:
             hook(self)
+
+
+def _listed_resources(find: ResourceFinder, subject: object) -> Iterable[Resource]:
+    found = find(subject)
+    return found if isinstance(found, list) else (found,)

@@ -12,7 +12,6 @@ from cluster.pipeline.config import RequestsSection
 from cluster.pipeline.log_entry import LogEntry, LogPage
 from cluster.pipeline.operation import HEALTH
 from cluster.pipeline.outcomes import DENIED, OK
-from cluster.pipeline.permissions import Resource
 from cluster.pipeline.request import ClientRequest
 from cluster.pipeline.spans import SpanNames
 from cluster.users.tokens import INTERNAL, ROOT
@@ -137,10 +136,12 @@ class RequestLog(Interceptor):
         )
 
 
-def format_resource(resource: Resource) -> str:
+def format_resource(resource: object) -> str:
     """Returns a resource as text. A prefix is `PREFIX*`, and another range is `START..END`."""
-    if not isinstance(resource, tuple):
+    if isinstance(resource, str | bytes | None):
         return _clip(resource or "")
+    if not isinstance(resource, tuple) or [*map(type, resource)] != [bytes, bytes]:
+        return _clip(str(resource))  # Without users, nothing else has checked the type of a permission's field.
     start, end = resource
     if end == start + b"\0":
         return _clip(start)

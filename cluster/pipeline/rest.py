@@ -7,11 +7,8 @@ An API with its own conventions overrides the methods for paths, credentials, un
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import suppress
 from functools import lru_cache
 from typing import Any, ClassVar, NamedTuple, TypeAlias
-
-import msgspec
 
 from cluster.pipeline.http_api import HttpApi, HttpRequest
 from cluster.pipeline.operation import UNKNOWN, ClientProtocol, Operation
@@ -106,10 +103,7 @@ class RestDispatcher(HttpApi[HttpRequest]):
         """Records a request's resources, so that they are also known if its login fails."""
         request.describe(parameters)
         if route.find_names is not None:
-            # The handler rejects invalid input, as it does while the pipeline is inactive.
-            with suppress(ValueError, RecursionError, msgspec.DecodeError, HttpError):
-                for name in route.find_names(request.http, parameters):
-                    request.add_resource(name)
+            request.find_resources(route.find_names, request.http, parameters)
 
     def match(self, path: str) -> tuple[Mapping[str, Route], Parameters]:
         """Returns the routes of a percent-encoded path by method, and its parameters. Requests may share both."""

@@ -180,3 +180,9 @@ def test_fuzzed_patterns_match_or_are_rejected():
         pattern = RequestPattern.parse("".join(source.choices(":*?[]!-\\a\n", k=source.randrange(12))))
         results.add(pattern.matches("a", "a", ["a" * 200]))
     assert results == {True, False}
+
+
+async def test_a_resource_of_another_type_does_not_fail_the_request():
+    node = Node(record=True)
+    node.send(12, ("a", "b"))
+    assert node.entries()[0]["resources"] == ["12", "('a', 'b')"]

@@ -115,3 +115,15 @@ async def test_only_any_client_admits_anonymous_clients_with_a_grant(permission,
     api = RestDispatcher(pipeline_with_users(users).protocol("test"))
     api.add("GET /seat", "Get", echo, permission)
     assert (await api(Request("GET", "/seat", Headers(), b"", "1.1"))).status == status
+
+
+async def test_a_failing_resource_finder_does_not_change_the_response():
+    def find_names(http, parameters):
+        yield "first"
+        raise AttributeError("the body is not an object")
+
+    api = new_dispatcher()
+    api.add("GET /seat", "Get", echo, READ.on("missing"), find_names=find_names)
+    recorder = Recorder(api.protocol.pipeline)
+    assert (await api(Request("GET", "/seat", Headers(), b"", "1.1"))).status == 200
+    assert recorder.summary() == [("Get", ["first"], "ok", "")]
