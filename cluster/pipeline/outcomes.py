@@ -17,6 +17,7 @@ CANCELLED: Final = "cancelled"
 """The client disconnected or cancelled the request before the response. A write may have been applied."""
 RECEIVED: Final = "received"
 """A stream was opened, or a message arrived on it. Its result is not known yet."""
+ERRORS: Final = (PARTIAL, REJECTED, DENIED, FAILED)
 
 
 def outcome_of_http_status(status: int) -> Outcome:

@@ -11,7 +11,7 @@ from cluster.pipeline.chain import Interceptor, Pipeline
 from cluster.pipeline.config import RequestsSection
 from cluster.pipeline.log_entry import LogEntry, LogPage
 from cluster.pipeline.operation import HEALTH
-from cluster.pipeline.outcomes import DENIED, OK
+from cluster.pipeline.outcomes import DENIED, ERRORS
 from cluster.pipeline.request import ClientRequest
 from cluster.pipeline.spans import SpanNames
 from cluster.users.tokens import INTERNAL, ROOT
@@ -77,7 +77,7 @@ class RequestLog(Interceptor):
         (self._pipeline.install if self.is_recording else self._pipeline.remove)(self)
 
     def on_finish(self, request: ClientRequest) -> None:
-        if self._is_internal(request) or (request.outcome == OK and request.operation.protocol.name == HEALTH):
+        if self._is_internal(request) or (request.operation.protocol.name == HEALTH and request.outcome not in ERRORS):
             return
         if "traces" in self._details:
             self._spans.record_root_span(request)

@@ -186,3 +186,11 @@ async def test_a_resource_of_another_type_does_not_fail_the_request():
     node = Node(record=True)
     node.send(12, ("a", "b"))
     assert node.entries()[0]["resources"] == ["12", "('a', 'b')"]
+
+
+async def test_health_checks_are_logged_only_if_they_fail():
+    node = Node(record=True)
+    watch = node.pipeline.protocol("health").operation("Health/Watch")
+    for outcome in "received", "cancelled", "ok", "failed":
+        ClientRequest(watch, "127.0.0.1:9").finish(outcome)
+    assert [each["outcome"] for each in node.entries()] == ["failed"]
