@@ -89,7 +89,10 @@ class HttpApi(ABC, Generic[RequestT]):
         """Finishes a request with an error, and returns the response. Raises the error if the client is gone."""
         if isinstance(error, asyncio.CancelledError | IncompleteBody):
             request.finish(CANCELLED)
-            raise error
+            try:
+                raise error
+            finally:
+                del error  # The traceback references this frame, and the cycle would keep the request's body.
         if isinstance(error, AccessDenied) and error.reason is not DenialReason.THROTTLED:
             request.denial = request.denial or str(error)
         response = self.render_error(request, error)

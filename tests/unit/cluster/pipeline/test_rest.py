@@ -1,7 +1,10 @@
 """Tests the REST dispatcher."""
 
 import asyncio
+import gc
 import json
+import weakref
+from contextlib import suppress
 
 import pytest
 
@@ -127,3 +130,21 @@ async def test_a_failing_resource_finder_does_not_change_the_response():
     recorder = Recorder(api.protocol.pipeline)
     assert (await api(Request("GET", "/seat", Headers(), b"", "1.1"))).status == 200
     assert recorder.summary() == [("Get", ["first"], "ok", "")]
+
+
+async def test_a_cancelled_request_is_freed_without_the_garbage_collector():
+    requests = weakref.WeakSet()
+
+    async def cancel(request):
+        requests.add(request)
+        raise asyncio.CancelledError
+
+    api = new_dispatcher()
+    api.add("PUT /seat", "Assign", cancel)
+    gc.disable()
+    try:
+        with suppress(asyncio.CancelledError):
+            await api(Request("PUT", "/seat", Headers(), b"body", "1.1"))
+        assert not requests
+    finally:
+        gc.enable()
