@@ -1,7 +1,7 @@
 """The permissions of kv's client port. Resources are keys. `auth/keys.py` checks requests with several resources."""
 
-from collections.abc import Awaitable, Callable
-from itertools import chain
+from collections.abc import Awaitable, Callable, Iterator
+from itertools import chain, islice
 from typing import Any, NamedTuple
 
 from cluster.clients.kv.ranges import prefix_end
@@ -16,11 +16,10 @@ from cluster.pb.etcd.etcdserverpb.rpc_pb2 import (
     WatchRequest,
 )
 from cluster.pipeline.permissions import ADMIN, AUTHENTICATED, PUBLIC, READ, READ_WRITE, WRITE, Permission, Resource
-from cluster.pipeline.request import RESOURCES_MAX
 from services.kv.errors import EtcdError
 
-_NAMED_KEYS_MAX, _NAMED_DEPTH_MAX = 256, 2
-"""The limits of the search for the keys that the request log shows for a transaction."""
+_NAMED_OPERATIONS_MAX = 256
+"""The number of a transaction's comparisons and operations in which the request log looks for keys."""
 
 
 class KeyAccess(NamedTuple):
@@ -56,20 +55,23 @@ def _queue_keys(request: Any) -> Resource:
     return prefix, prefix_end(prefix)
 
 
-def _transaction_keys(request: TxnRequest, depth: int = 0) -> list[Resource]:
+def _transaction_keys(request: TxnRequest) -> list[Resource]:
     """Returns the first keys of a transaction, from its comparisons and both branches."""
-    keys = [key_range(each) for each in request.compare[:RESOURCES_MAX]]
+    return list(islice(_keys_of_operations(request), _NAMED_OPERATIONS_MAX))
+
+
+def _keys_of_operations(request: TxnRequest) -> Iterator[Resource]:
+    """Yields one item for each comparison and operation, so that the caller can limit the work."""
+    yield from map(key_range, request.compare)
     for operation in chain(request.success, request.failure):
-        if len(set(keys)) > RESOURCES_MAX or len(keys) > _NAMED_KEYS_MAX:
-            break
         match getattr(operation, operation.WhichOneof("request") or "request_put"):
             case TxnRequest() as nested:
-                keys += _transaction_keys(nested, depth + 1) if depth < _NAMED_DEPTH_MAX else ()
+                yield None
+                yield from _keys_of_operations(nested)
             case PutRequest() as put:
-                keys.append(put.key)
+                yield put.key
             case ranged:
-                keys.append(key_range(ranged))
-    return keys
+                yield key_range(ranged)
 
 
 def _watched_keys(request: WatchRequest) -> Resource:
