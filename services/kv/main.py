@@ -248,7 +248,7 @@ class KvService(ReplicatedService[KvConfig]):
             from services.kv.auth.wiring import DENIAL_STATUSES, enforce_permissions  # Most clusters have no users.
 
             enforce_permissions(node, process.users, process.runtime.random)
-            process.grpc_interceptor.denial_statuses = DENIAL_STATUSES
+            process.grpc_interceptor.admission.denial_statuses = DENIAL_STATUSES
         http = EtcdHttpApi(process.pipeline, node.calls, rpcs, process.metrics, kv.etcd_version)
         port = process.grpc_port(
             kv.listen,

@@ -15,7 +15,7 @@ from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import KVStub, WatchStub
 from cluster.pb.orrery.lock.v1 import lock_pb2
 from cluster.pb.orrery.lock.v1.lock_pb2_grpc import LocksStub
-from cluster.pipeline.grpc_calls import GrpcInterceptor
+from cluster.pipeline.grpc_admission import GrpcAdmission
 from cluster.users.changes import Change
 from cluster.users.records import Grant
 from cluster.users.replica import UserReplica
@@ -199,7 +199,7 @@ def test_detects_confirmation_before_save(monkeypatch: pytest.MonkeyPatch) -> No
     ("owner", "safeguard", "message"),
     [
         (WatchStream, "cancel_denied_watchers", "a watcher kept"),
-        (GrpcInterceptor, "_end_when_revoked", "a stream kept"),
+        (GrpcAdmission, "_end_when_revoked", "a stream kept"),
     ],
 )
 def test_detects_missing_recheck(monkeypatch: pytest.MonkeyPatch, owner: type, safeguard: str, message: str) -> None:

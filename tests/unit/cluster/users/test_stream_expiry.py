@@ -5,7 +5,7 @@ import asyncio
 import grpc
 import pytest
 
-from cluster.pipeline import grpc_calls
+from cluster.pipeline import grpc_admission
 from cluster.pipeline.permissions import AUTHENTICATED
 from runtime.real import SystemClock
 from tests.unit.cluster.pipeline.standalone import intercepted_server, pipeline_with_users
@@ -24,7 +24,7 @@ async def test_a_stream_ends_when_its_token_expires(monkeypatch):
         await context.write(request)
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(grpc_calls, "EXPIRY_CHECK_S_MAX", 0.001)
+    monkeypatch.setattr(grpc_admission, "EXPIRY_CHECK_S_MAX", 0.001)
     clock = ManualWallClock()
     users = LocalUsers("lock", clock)
     users.set_user("ann")

@@ -1,0 +1,200 @@
+"""Authenticates and admits gRPC calls, and ends long-lived ones when their permission is revoked.
+
+While the pipeline is inactive, a server without users runs no wrapper, and a server with users caches its decision for
+repeated unary calls.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Any, cast
+
+import grpc
+
+from cluster.pipeline.caller import AccessDenied, DenialReason
+from cluster.pipeline.chain import Pipeline
+from cluster.pipeline.grpc_request import GrpcRequest
+from cluster.pipeline.operation import Operation
+from cluster.pipeline.outcomes import RECEIVED
+from cluster.pipeline.permissions import Permission, Resource
+from cluster.pipeline.request import ClientRequest
+from cluster.users.tokens import SIGNED_PREFIX
+from net.rpc.grpc.server.context import CallContext, NetworkCall
+from net.rpc.grpc.server.method import Behavior, Method
+from net.rpc.in_process.context import InProcessContext
+from net.tracing import current_span
+
+if TYPE_CHECKING:
+    from cluster.users.access import Principal
+
+EXPIRY_CHECK_S_MAX = 60.0
+"""Maximum seconds between checks of a stream's token expiry, because the wall clock can jump."""
+_Code = grpc.StatusCode
+_DENIAL_CODES = {DenialReason.THROTTLED: _Code.RESOURCE_EXHAUSTED, DenialReason.MISSING_GRANT: _Code.PERMISSION_DENIED}
+
+
+class GrpcAdmission:
+    """The wrappers that run before the servicers of one process."""
+
+    def __init__(self, pipeline: Pipeline, operation_of: Callable[[str], Operation]) -> None:
+        self._pipeline = pipeline
+        self._operation_of = operation_of
+        self.denial_statuses: dict[DenialReason, tuple[grpc.StatusCode, str]] = {}
+        """The status codes and messages of a protocol that does not use the defaults."""
+
+    def behavior_of(self, method: Method) -> Behavior:
+        """Returns the function that a method's calls run until `Pipeline.is_active` changes."""
+        operation, is_active = self._operation_of(method.path), self._pipeline.is_active
+        permission = operation.permission
+        if self._pipeline.authenticator is None or operation.is_public:
+            return self._admit_and_start if is_active else method.servicer
+        if method.streams_requests and permission is not None and permission.actions and not permission.is_partial:
+            assert permission.resource is None, "a stream has no single resource"
+        if is_active or _is_long_lived(method, permission):
+            return self._admit_and_start
+        return self._with_cached_admission(method, permission)
+
+    def _with_cached_admission(self, method: Method, permission: Permission | None) -> Behavior:
+        """Returns a behavior that reuses the decision for equal headers on a connection, until the users change."""
+        assert self._pipeline.authenticator is not None
+        access, servicer, admit_and_start = self._pipeline.authenticator.access, method.servicer, self._admit_and_start
+        resource_of = cast(Callable[[object], Resource], permission and permission.resource)
+
+        def start(message: object, context: Any) -> object:
+            head = context.head
+            if head is not None and head.admission is not None:
+                epoch, principal, check = head.admission
+                if (
+                    epoch == access.epoch
+                    and (not principal.expires_s or principal.expires_s > access.clock.wall_s())
+                    and (check is None or check(resource_of(message)))
+                ):
+                    context.principal = principal
+                    return servicer(message, context)
+            return admit_and_start(message, context)
+
+        return start
+
+    def _admit_and_start(self, message: object, context: Any) -> object:
+        request = context.client_request or GrpcRequest(self._operation_of(context.method.path), context)
+        request.span = current_span()
+        authenticator = self._pipeline.authenticator
+        if authenticator is not None and not request.operation.is_public:
+            principal = authenticator.find(*_credentials_of(context), request.connection)
+            if principal is None:
+                return self._log_in_and_start(request, message, context)
+            request.identify(principal)
+        try:
+            self._admit(request, message, context)
+        except AccessDenied as error:
+            return context.abort(*self._status_of(error))
+        return context.method.servicer(message, context)
+
+    async def _log_in_and_start(self, request: ClientRequest, message: object, context: CallContext) -> object:
+        assert self._pipeline.authenticator is not None
+        try:
+            if not context.method.streams_requests:
+                request.describe(message)
+            await self._pipeline.authenticator.identify(request, *_credentials_of(context))
+            self._admit(request, message, context)
+        except AccessDenied as error:
+            await context.abort(*self._status_of(error))
+        result: Any = context.method.servicer(message, context)
+        if hasattr(result, "__await__"):
+            return await result
+        if not context.method.streams_responses:
+            return result
+        await _write_responses(result, context)
+        return None
+
+    def _admit(self, request: ClientRequest, message: object, context: CallContext) -> None:
+        method, permission, principal = context.method, request.operation.permission, request.principal
+        subject = None if method.streams_requests else message
+        request.admit(subject)
+        context.principal = principal
+        if not _is_long_lived(method, permission):
+            if principal is not None and context.head is not None:
+                context.head.admission = principal.access.epoch, principal, _resource_check(principal, permission)
+            return
+        if principal is not None:
+            self._end_when_revoked(request, subject, context)
+        if self._pipeline.is_active:
+            opening = GrpcRequest(request.operation, context)
+            if subject is not None:
+                opening.describe(subject)
+            opening.finish(RECEIVED)
+
+    def _status_of(self, error: AccessDenied) -> tuple[grpc.StatusCode, str]:
+        default = _DENIAL_CODES.get(error.reason, _Code.UNAUTHENTICATED), str(error)
+        return self.denial_statuses.get(error.reason, default)
+
+    def _end_when_revoked(self, request: ClientRequest, subject: object, context: CallContext) -> None:
+        from cluster.pipeline.authorization import Authorization  # Imported lazily: most clusters have no users.
+
+        task, principal = asyncio.current_task(), request.principal
+        assert principal is not None
+
+        def check_again() -> None:
+            try:
+                Authorization().on_admission(request, subject)
+            except AccessDenied as error:
+                if isinstance(context, NetworkCall):
+                    context.terminate(*self._status_of(error))
+                elif isinstance(context, InProcessContext) and task is not None:
+                    context.terminate(*self._status_of(error), task)
+
+        unsubscribe = principal.access.subscribe(check_again)
+        context.add_done_callback(lambda _: unsubscribe())
+        # etcd's clients do not reopen a watch whose login token has expired, so the expiry alone must not end it.
+        if principal.expires_s and not _credentials_of(context)[0].startswith(SIGNED_PREFIX):
+            _call_at_expiry(principal, context, check_again)
+
+
+def _is_long_lived(method: Method, permission: Permission | None) -> bool:
+    return method.streams_requests or method.streams_responses or (permission is not None and permission.is_blocking)
+
+
+def _call_at_expiry(principal: "Principal", context: CallContext, callback: Callable[[], None]) -> None:
+    loop = asyncio.get_running_loop()
+    timer: asyncio.Handle
+
+    def check_time() -> None:
+        nonlocal timer
+        remaining_s = principal.expires_s - principal.access.clock.wall_s()
+        if remaining_s > 0:
+            timer = loop.call_later(min(remaining_s + 0.001, EXPIRY_CHECK_S_MAX), check_time)
+        else:
+            callback()
+
+    timer = loop.call_soon(check_time)
+    context.add_done_callback(lambda _: timer.cancel())
+
+
+def _resource_check(principal: "Principal", permission: Permission | None) -> Callable[[Resource], bool] | None:
+    """Returns the check for an admitted client's further requests, or None if their content does not matter."""
+    if permission is None or permission.resource is None or permission.is_partial or not permission.actions:
+        return None
+    policy = principal.policy
+    return policy.compile_check(permission.actions, permission.kind) if policy is not None else lambda _: False
+
+
+def _credentials_of(context: CallContext) -> tuple[str, str]:
+    """Returns a call's Authorization value and the common name of its certificate. Either may be empty."""
+    for key, value in context.invocation_metadata() or ():
+        if key in ("authorization", "token"):  # etcd's clients send `token`.
+            if value:
+                return cast(str, value), ""
+            break
+    for name in context.auth_context().get("x509_common_name", ()):
+        return "", name.decode()
+    return "", ""
+
+
+async def _write_responses(responses: Any, context: CallContext) -> None:
+    if not isinstance(responses, AsyncIterator):
+        for response in responses:
+            await context.write(response)
+        return
+    async with aclosing(cast(Any, responses)):
+        async for response in responses:
+            await context.write(response)

@@ -1,0 +1,60 @@
+"""The description of a gRPC call."""
+
+from typing import cast
+from urllib.parse import unquote
+
+import grpc
+
+from cluster.pipeline.operation import Operation
+from cluster.pipeline.outcomes import CANCELLED, DENIED, FAILED, OK, RECEIVED, REJECTED, Outcome
+from cluster.pipeline.request import ClientRequest
+from net.bearer import INTERNAL_CLIENT
+from net.rpc.grpc.server.context import CallContext
+
+_Code = grpc.StatusCode
+_OUTCOMES: dict[grpc.StatusCode, Outcome] = {
+    _Code.OK: OK,
+    _Code.CANCELLED: CANCELLED,
+    _Code.UNAUTHENTICATED: DENIED,
+    _Code.PERMISSION_DENIED: DENIED,
+    _Code.UNKNOWN: FAILED,
+    _Code.DEADLINE_EXCEEDED: FAILED,
+    _Code.RESOURCE_EXHAUSTED: FAILED,
+    _Code.INTERNAL: FAILED,
+    _Code.UNAVAILABLE: FAILED,
+    _Code.DATA_LOSS: FAILED,
+}
+
+
+def outcome_of_grpc_status(code: grpc.StatusCode) -> Outcome:
+    """Returns the outcome that a gRPC status implies."""
+    return _OUTCOMES.get(code, REJECTED)
+
+
+class GrpcRequest(ClientRequest):
+    """A gRPC call in the pipeline."""
+
+    def __init__(self, operation: Operation, context: CallContext) -> None:
+        super().__init__(operation, unquote(context.peer().removeprefix("ipv4:").removeprefix("ipv6:")))
+        self._metadata = context.invocation_metadata() or ()
+        if context.principal is not None:
+            self.identify(context.principal)
+
+    @property
+    def claims_internal(self) -> bool:
+        return any(key.endswith("user-agent") and INTERNAL_CLIENT in cast(str, value) for key, value in self._metadata)
+
+    def finish_call(self, context: CallContext) -> None:
+        """Finishes the request with the status of its call, which has ended."""
+        code = _Code.CANCELLED if context.cancelled() else cast("_Code | None", context.code()) or _Code.OK
+        if code is not _Code.OK:
+            self.set_error(code.name, context.details() or "")
+        self.finish(outcome_of_grpc_status(code))
+
+
+def report_message(operation: Operation, context: CallContext, message: object) -> None:
+    """Reports a message on a request stream if it names resources, as a new watch does."""
+    request = GrpcRequest(operation, context)
+    request.describe(message)
+    if request.resources:
+        request.finish(RECEIVED)
