@@ -1,5 +1,6 @@
 """The sender of a request, and the checks of its grants that all protocols share."""
 
+from contextvars import ContextVar
 from enum import Enum
 from typing import TYPE_CHECKING
 
@@ -37,6 +38,10 @@ class AccessDenied(Exception):
     @property
     def http_status(self) -> int:
         return _HTTP_STATUSES.get(self.reason, 401)
+
+
+CURRENT_CALLER: "ContextVar[Caller | None]" = ContextVar("caller", default=None)
+"""The gRPC call that a task serves while the pipeline is active. It gets the denials of `Principal.authorize`."""
 
 
 class Caller:
@@ -88,6 +93,10 @@ class Caller:
         else:
             reason = DenialReason.MISSING_GRANT
         return AccessDenied(reason, self.user, action, resource)
+
+    def accepts_denials_of(self, principal: "Principal") -> bool:
+        """Returns whether this is a request in progress that records a principal's denials in the audit log."""
+        return False
 
     def _record_denial(self, detail: str) -> None:
         if self.principal is not None:

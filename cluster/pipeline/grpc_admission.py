@@ -11,13 +11,12 @@ from typing import TYPE_CHECKING, Any, cast
 
 import grpc
 
-from cluster.pipeline.caller import AccessDenied, DenialReason
+from cluster.pipeline.caller import CURRENT_CALLER, AccessDenied, DenialReason
 from cluster.pipeline.chain import Pipeline
 from cluster.pipeline.grpc_request import GrpcRequest
 from cluster.pipeline.operation import Operation
 from cluster.pipeline.outcomes import RECEIVED
 from cluster.pipeline.permissions import Permission, Resource
-from cluster.pipeline.request import ClientRequest
 from cluster.users.tokens import SIGNED_PREFIX
 from net.rpc.grpc.server.context import CallContext, NetworkCall
 from net.rpc.grpc.server.method import Behavior, Method
@@ -90,7 +89,7 @@ class GrpcAdmission:
             return context.abort(*self._status_of(error))
         return context.method.servicer(message, context)
 
-    async def _log_in_and_start(self, request: ClientRequest, message: object, context: CallContext) -> object:
+    async def _log_in_and_start(self, request: GrpcRequest, message: object, context: CallContext) -> object:
         assert self._pipeline.authenticator is not None
         try:
             if not context.method.streams_requests:
@@ -107,11 +106,14 @@ class GrpcAdmission:
         await _write_responses(result, context)
         return None
 
-    def _admit(self, request: ClientRequest, message: object, context: CallContext) -> None:
+    def _admit(self, request: GrpcRequest, message: object, context: CallContext) -> None:
         method, permission, principal = context.method, request.operation.permission, request.principal
         subject = None if method.streams_requests else message
         request.admit(subject)
         context.principal = principal
+        if principal is not None and context.client_request is not None and not principal.holds_cluster_key:
+            request.has_open_request_stream = method.streams_requests
+            CURRENT_CALLER.set(request)
         if not _is_long_lived(method, permission):
             if principal is not None and context.head is not None:
                 context.head.admission = principal.access.epoch, principal, _resource_check(principal, permission)
@@ -128,13 +130,16 @@ class GrpcAdmission:
         default = _DENIAL_CODES.get(error.reason, _Code.UNAUTHENTICATED), str(error)
         return self.denial_statuses.get(error.reason, default)
 
-    def _end_when_revoked(self, request: ClientRequest, subject: object, context: CallContext) -> None:
-        from cluster.pipeline.authorization import Authorization  # Imported lazily: most clusters have no users.
+    def _end_when_revoked(self, request: GrpcRequest, subject: object, context: CallContext) -> None:
+        from cluster.pipeline.authorization import Authorization, permits  # Most clusters have no users.
 
         task, principal = asyncio.current_task(), request.principal
         assert principal is not None
 
         def check_again() -> None:
+            if permits(principal, request.operation.permission, subject):
+                return
+            request.has_open_request_stream = False  # This denial ends the whole call.
             try:
                 Authorization().on_admission(request, subject)
             except AccessDenied as error:

@@ -1,6 +1,7 @@
 """The description of a gRPC call."""
 
-from typing import cast
+from copy import copy
+from typing import TYPE_CHECKING, cast
 from urllib.parse import unquote
 
 import grpc
@@ -10,6 +11,9 @@ from cluster.pipeline.outcomes import CANCELLED, DENIED, FAILED, OK, RECEIVED, R
 from cluster.pipeline.request import ClientRequest
 from net.bearer import INTERNAL_CLIENT
 from net.rpc.grpc.server.context import CallContext
+
+if TYPE_CHECKING:
+    from cluster.users.access import Principal
 
 _Code = grpc.StatusCode
 _OUTCOMES: dict[grpc.StatusCode, Outcome] = {
@@ -34,6 +38,10 @@ def outcome_of_grpc_status(code: grpc.StatusCode) -> Outcome:
 class GrpcRequest(ClientRequest):
     """A gRPC call in the pipeline."""
 
+    has_open_request_stream = False
+    """Whether the call was admitted and streams requests, so that a denial concerns one of its messages."""
+    _has_ended = False
+
     def __init__(self, operation: Operation, context: CallContext) -> None:
         super().__init__(operation, unquote(context.peer().removeprefix("ipv4:").removeprefix("ipv6:")))
         self._metadata = context.invocation_metadata() or ()
@@ -44,8 +52,24 @@ class GrpcRequest(ClientRequest):
     def claims_internal(self) -> bool:
         return any(key.endswith("user-agent") and INTERNAL_CLIENT in cast(str, value) for key, value in self._metadata)
 
+    def accepts_denials_of(self, principal: "Principal") -> bool:
+        return principal is self.principal and not self._has_ended
+
+    def _record_denial(self, detail: str) -> None:
+        if not self.has_open_request_stream:
+            super()._record_denial(detail)
+            return
+        # The stream may stay open after a denied message, so the message gets its own entry.
+        message = copy(self)
+        message.has_open_request_stream = False
+        message.started_s = self.operation.pipeline.now_s()
+        message.span = None
+        message.deny(detail)
+        message.finish(DENIED)
+
     def finish_call(self, context: CallContext) -> None:
         """Finishes the request with the status of its call, which has ended."""
+        self._has_ended = True
         code = _Code.CANCELLED if context.cancelled() else cast("_Code | None", context.code()) or _Code.OK
         if code is not _Code.OK:
             self.set_error(code.name, context.details() or "")

@@ -5,6 +5,7 @@ import hmac
 import logging
 from collections.abc import Callable, Sequence
 
+from cluster.pipeline.caller import CURRENT_CALLER
 from cluster.pipeline.permissions import Resource
 from cluster.users import tokens
 from cluster.users.audit import DENIED, LOGIN_FAILED, AuditLog
@@ -92,8 +93,11 @@ class Principal:
         return (policy := self.policy) is None or policy.denies(action, resource, kind)
 
     def audit_denial(self, detail: str, peer: str = "") -> None:
-        """Records a denied request of this client in the audit log."""
-        self._access.audit.record(DENIED, self.name, peer, detail)
+        """Records a denied request of this client in the audit log, and in the request log if it is on."""
+        if (caller := CURRENT_CALLER.get()) is not None and caller.accepts_denials_of(self):
+            caller.deny(detail)
+        else:
+            self._access.audit.record(DENIED, self.name, peer, detail)
 
 
 class AccessControl:

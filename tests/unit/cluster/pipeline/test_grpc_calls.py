@@ -7,10 +7,13 @@ import pytest
 
 from cluster.pipeline.grpc_calls import GrpcInterceptor
 from cluster.pipeline.permissions import READ, WRITE
+from cluster.users.records import Grant
 from net.bearer import as_internal
 from net.rpc.factories import create_channel, create_server, listen
+from net.rpc.in_process import RequestIterator
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness
-from tests.unit.cluster.pipeline.standalone import Recorder, new_pipeline
+from tests.unit.cluster.pipeline.standalone import Recorder, intercepted_server, new_pipeline, pipeline_with_users
+from tests.unit.cluster.users.local_users import LocalUsers
 from tests.waiting import until
 
 PERMISSIONS = {"S/Put": WRITE.on(bytes), "S/Watch": READ.checked_by_servicer().on(bytes)}
@@ -85,3 +88,59 @@ async def test_a_stream_is_reported_when_it_opens_and_when_it_ends(served):
     stream.cancel()
     await until(lambda: len(recorder.requests) == 2)
     assert [each.outcome for each in recorder.requests] == ["received", "cancelled"]
+
+
+class ServerWithUsers:
+    """An in-process server whose servicers check keys themselves. Its client may read the keys that start with `a`."""
+
+    def __init__(self):
+        self.users = LocalUsers("lock", SystemClock())
+        self.users.set_user("ann", Grant("lock", ("read",)).for_prefix(b"a"))
+        token = self.users.commit(lambda change: change.add_token("ann"))[1]
+        self.metadata = (("authorization", f"Bearer {token}"),)
+        self.pipeline = pipeline_with_users(self.users, {"S/Get": READ.checked_by_servicer(), **PERMISSIONS})
+        self.recorder = Recorder(self.pipeline)
+        self.server = intercepted_server(self.pipeline)
+        handlers = {
+            "Get": grpc.unary_unary_rpc_method_handler(self._get),
+            "Watch": grpc.stream_stream_rpc_method_handler(self._watch),
+        }
+        self.server.add_registered_method_handlers("p.S", handlers)
+
+    async def _get(self, request, context):
+        if not context.principal.authorize("read", request):
+            await context.abort(grpc.StatusCode.PERMISSION_DENIED)
+
+    async def _watch(self, requests, context):
+        async for request in requests:
+            await context.write(context.principal.authorize("read", request))
+        await asyncio.Event().wait()
+
+    def watch(self, *keys):
+        return self.server.call_streaming("/p.S/Watch", RequestIterator(keys), metadata=self.metadata)
+
+    def denials(self):
+        return [(each.denial, each.code) for each in self.recorder.requests if each.outcome == "denied"]
+
+
+def audited_operations(caplog):
+    return [getattr(record, "operation", None) for record in caplog.records if hasattr(record, "audit")]
+
+
+async def test_a_denial_by_the_servicer_names_the_grant_and_the_operation(caplog):
+    served = ServerWithUsers()
+    for _ in range(2):
+        with pytest.raises(grpc.aio.AioRpcError):
+            await served.server.call_unary("/p.S/Get", b"b", metadata=served.metadata)
+        served.pipeline.remove(served.recorder)
+    assert served.denials() == [("read resource b'b'", "PERMISSION_DENIED")]
+    assert audited_operations(caplog) == ["S/Get", None]  # The second call is not attributed to the first.
+
+
+async def test_a_denied_message_is_reported_while_its_stream_is_open(caplog):
+    served = ServerWithUsers()
+    stream = served.watch(b"a", b"b")
+    assert [await anext(stream), await anext(stream)] == [True, False]
+    assert served.denials() == [("read resource b'b'", "")]
+    assert audited_operations(caplog) == ["S/Watch"]
+    await stream.aclose()
