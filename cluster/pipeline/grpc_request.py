@@ -70,7 +70,9 @@ class GrpcRequest(ClientRequest):
     def finish_call(self, context: CallContext) -> None:
         """Finishes the request with the status of its call, which has ended."""
         self._has_ended = True
-        code = _Code.CANCELLED if context.cancelled() else cast("_Code | None", context.code()) or _Code.OK
+        code = cast("_Code | None", context.code()) or _Code.OK
+        if code is _Code.OK and context.cancelled():
+            code = _Code.CANCELLED
         if code is not _Code.OK:
             self.set_error(code.name, context.details() or "")
         self.finish(outcome_of_grpc_status(code))

@@ -82,10 +82,10 @@ class InProcessServer(MethodTable):
         response: object = None
         try:
             if deadline is None:
-                response = await self._invoke_servicer(path, metadata, context, request)
+                response = await self._invoke_servicer(path, metadata, context)
             else:
                 async with deadline:
-                    response = await self._invoke_servicer(path, metadata, context, request)
+                    response = await self._invoke_servicer(path, metadata, context)
         except TimeoutError as error:
             if deadline is not None and deadline.expired():
                 context.fail(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
@@ -128,10 +128,10 @@ class InProcessServer(MethodTable):
             context.fail(code, details)
             context.finish()
 
-    async def _invoke_servicer(self, path: str, metadata: Pairs, context: InProcessContext, request: object) -> object:
+    async def _invoke_servicer(self, path: str, metadata: Pairs, context: InProcessContext) -> object:
         method = await self._resolve_method(path, metadata, context)
         context.start_call(method, self._metrics)
-        response = method.behavior(request, context)
+        response = method.behavior(context.request, context)
         return await response if hasattr(response, "__await__") else response
 
     async def _resolve_method(self, path: str, metadata: Pairs, context: InProcessContext) -> Method:
@@ -156,7 +156,6 @@ class ResponseStream:
         loop = asyncio.get_running_loop()
         self._find = find
         self._metrics = metrics
-        self._request = request
         self._metadata = metadata
         self._ready: deque[object] = deque()
         self._ended = False
@@ -224,7 +223,7 @@ class ResponseStream:
         try:
             method = await self._find(context.method_path, self._metadata, context)
             context.start_call(method, self._metrics)
-            result = method.behavior(self._request, context)
+            result = method.behavior(context.request, context)
             if hasattr(result, "__anext__"):
                 responses = cast(AsyncIterator[object], result)
                 try:

@@ -1,7 +1,9 @@
 """The servicer context for in-process calls."""
 
 import asyncio
+import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from functools import partial
 from typing import cast
 
 import grpc
@@ -12,6 +14,22 @@ from net.rpc.grpc.server.context import CallContext
 from net.rpc.grpc.server.method import Method
 from net.rpc.grpc.server.metrics import CallMetrics
 from net.rpc.grpc.status import OK
+
+
+class _ObservedRequests:
+    """A request stream that passes each message to a callback."""
+
+    def __init__(self, requests: AsyncIterator[object], observe: Callable[[object], None]) -> None:
+        self._requests = requests
+        self._observe = observe
+
+    def __aiter__(self) -> "_ObservedRequests":
+        return self
+
+    async def __anext__(self) -> object:
+        request = await anext(self._requests)
+        self._observe(request)
+        return request
 
 
 class InProcessContext(CallContext):
@@ -38,7 +56,7 @@ class InProcessContext(CallContext):
         """
         self.method_path = method_path
         self._metadata = metadata
-        self._request = request
+        self.request = request
         self._peer = peer
         self._deadline_s = deadline_s
         self._write = write
@@ -51,6 +69,8 @@ class InProcessContext(CallContext):
         self._metrics = metrics
         if metrics is not None:
             metrics.on_call_started(self)
+        if method.on_message is not None and isinstance(self.request, AsyncIterator):
+            self.request = _ObservedRequests(self.request, partial(method.on_message, weakref.proxy(self)))
 
     def finish(self, *, cancelled: bool = False) -> None:
         """Ends the call, records its metrics and runs the done callbacks."""
@@ -89,7 +109,7 @@ class InProcessContext(CallContext):
 
     async def read(self) -> object:
         """Returns the next request, or `grpc.aio.EOF`."""
-        return await anext(self._request, grpc.aio.EOF) if isinstance(self._request, AsyncIterator) else grpc.aio.EOF
+        return await anext(self.request, grpc.aio.EOF) if isinstance(self.request, AsyncIterator) else grpc.aio.EOF
 
     async def write(self, message: object) -> None:
         """Sends one response, waiting under backpressure."""

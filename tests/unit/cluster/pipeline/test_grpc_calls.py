@@ -144,3 +144,17 @@ async def test_a_denied_message_is_reported_while_its_stream_is_open(caplog):
     assert served.denials() == [("read resource b'b'", "")]
     assert audited_operations(caplog) == ["S/Watch"]
     await stream.aclose()
+
+
+async def test_a_json_stream_reports_its_messages_and_its_revocation():
+    served = ServerWithUsers()
+    stream = served.watch(b"a")
+    await anext(stream)
+    served.users.set_user("ann")
+    with pytest.raises(grpc.aio.AioRpcError):
+        await anext(stream)
+    assert served.recorder.summary() == [
+        ("S/Watch", [], "received", ""),
+        ("S/Watch", [b"a"], "received", ""),
+        ("S/Watch", [], "denied", "PERMISSION_DENIED"),
+    ]
