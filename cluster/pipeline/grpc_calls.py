@@ -44,6 +44,7 @@ class GrpcInterceptor:
         self._servers: list[MethodTable] = []
         self.series = GrpcSeries(on_new_method=self.operation_of)
         self.metrics = CallMetrics(self.series, clock)
+        self.metrics.on_unknown_method = self._begin  # The pipeline counts these calls.
         self.admission = GrpcAdmission(pipeline, self.operation_of)
         pipeline.activity_observers.append(self._on_activity_change)
         self._on_activity_change()

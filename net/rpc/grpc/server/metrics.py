@@ -21,6 +21,8 @@ class CallMetrics:
         self._now_s = clock.monotonic_s
         self.on_start: Callable[[CallContext], None] | None = None
         """An interceptor's callback for every call, including those that are rejected before they reach a method."""
+        self.on_unknown_method: Callable[[CallContext], None] | None = None
+        """An interceptor's callback for calls to unknown methods, which applies while there is no `on_start`."""
 
     def on_call_started(self, call: CallContext) -> None:
         """Counts a call to a known method. Counting unknown ones would let callers create arbitrary series."""
@@ -33,6 +35,8 @@ class CallMetrics:
                 method.path, streams_requests=method.streams_requests, streams_responses=method.streams_responses
             )
         if series is None:
+            if self.on_start is None and self.on_unknown_method is not None:
+                self.on_unknown_method(call)
             return
         series.started += 1
         call.observed_s = self._now_s()

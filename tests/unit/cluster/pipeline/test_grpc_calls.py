@@ -158,3 +158,11 @@ async def test_a_json_stream_reports_its_messages_and_its_revocation():
         ("S/Watch", [b"a"], "received", ""),
         ("S/Watch", [], "denied", "PERMISSION_DENIED"),
     ]
+
+
+async def test_calls_to_unknown_methods_are_counted_while_the_pipeline_is_inactive(served):
+    pipeline, _, channel = served
+    with pytest.raises(grpc.aio.AioRpcError):
+        await channel.unary_unary("/p.S/Missing")(b"")
+    results = [key for each in pipeline.protocol("grpc").operations for key in each.durations]
+    assert results == [("rejected", 0, "UNIMPLEMENTED", False)]
