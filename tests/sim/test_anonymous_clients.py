@@ -139,7 +139,8 @@ class Survey:
             if binding.path in paths and binding.path.rpartition(".")[2] not in PUBLIC_METHODS:
                 body = b"{}" if binding.body == "*" else b""
                 await self._check_request(address, binding.http_method, example_path(binding.template.text), [], body)
-        if (routes := self._routes(is_admin=False)) and self.service != "tables":
+        routes = self._routes(is_admin=False) - PUBLIC_ROUTES["kv"]  # Every cluster with users has kv.
+        if self.service == "kv" or (routes and self.service != "tables"):
             unknown = {"GET /unknown", "OPTIONS /unknown", "GET /v3/kv/range"}
             await self._check_routes(address, routes - PUBLIC_ROUTES.get(self.service, set()) | unknown)
 
