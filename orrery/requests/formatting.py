@@ -24,6 +24,11 @@ def format_entry(entry: LogEntry, node_width: int, *, shows_traces: bool = False
     return f"{clock}  {entry.node:<{node_width}}  {outcome} {_format_duration(entry.duration_s):>8}  {request}"
 
 
+def format_node_count(count: int) -> str:
+    """Returns a number of nodes with its noun."""
+    return "1 node" if count == 1 else f"{count} nodes"
+
+
 def _cause(entry: LogEntry) -> str:
     code = entry.code or (f"status {entry.status}" if entry.status >= 400 else "")
     return ": ".join(dict.fromkeys(filter(None, (code, entry.denial, entry.message))))

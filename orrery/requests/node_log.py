@@ -27,26 +27,27 @@ class Lease(NamedTuple):
 
 @dataclass(slots=True)
 class NodeLog:
-    """A reader's position in one node's log."""
+    """A reader's position in one node's log. Instances are equal if they have the same address and credentials."""
 
     name: str
     host: str
     port: int
     certificate: ClientCertificate | None
     token: str
-    operations: dict[str, list[str]] = field(default_factory=dict)
-    """The names of the node's operations, by protocol. It is empty until the node has responded."""
-    was_recording: bool = False
+    protocols: frozenset[str] = field(default=frozenset(), compare=False)
+    """The protocols that the node has reported. A node that is starting reports only some."""
+    was_recording: bool = field(default=False, compare=False)
     """Whether the node was recording when the last read began."""
-    overwritten: int = 0
+    overwritten: int = field(default=0, compare=False)
     """The number of entries that the node overwrote between the last two reads."""
-    _incarnation: str = ""
-    _next: int = 0
+    _incarnation: str = field(default="", compare=False)
+    _next: int = field(default=0, compare=False)
 
-    def open(self) -> None:
-        """Learns the node's operations. Raises Unreachable."""
+    def open(self) -> dict[str, list[str]]:
+        """Returns the names of the node's operations, by protocol. Raises Unreachable."""
         page = self._fetch({})
-        self.operations, self.was_recording = page.protocols, page.is_recording
+        self.protocols = self.protocols.union(page.protocols)
+        return page.protocols
 
     def read(self, lease: Lease | None = None) -> list[LogEntry]:
         """Returns the entries that have not been read yet, and takes or renews a lease. Raises Unreachable."""
@@ -72,6 +73,13 @@ class NodeLog:
             if self._next >= page.end:
                 break
         return entries
+
+    def skip(self, lease: Lease) -> list[LogEntry]:
+        """Takes a lease, and moves to the end of the log without reading. Returns no entries. Raises Unreachable."""
+        page = self._fetch(lease._asdict())
+        self._incarnation = page.incarnation
+        self._next = page.end
+        return []
 
     def renew(self, lease: Lease) -> None:
         """Takes, renews or ends a lease without reading. Raises Unreachable."""

@@ -1,0 +1,137 @@
+"""`orrery requests --follow`: keeps the nodes recording, and prints their new entries."""
+
+import os
+import select
+import signal
+import sys
+import time
+from concurrent.futures import Future, wait
+from contextlib import suppress
+from itertools import chain
+
+from cluster.pipeline.log_entry import LogEntry
+from orrery.errors import OperatorError
+from orrery.requests.cluster_log import ClusterLog
+from orrery.requests.formatting import format_node_count
+from orrery.requests.node_log import Lease, NodeLog
+from orrery.requests.printer import EntryPrinter
+from runtime.terminal import print_error
+
+POLL_S = 0.25
+LEASE_S = 10.0
+"""Seconds after which the nodes stop recording if the command is killed."""
+POLLS_PER_PROBE = 8
+"""The interval at which a node without a selected protocol is asked again, because it may have been starting."""
+REPEATED_SIGNAL_S_MIN = 0.5
+"""Seconds after which a second signal interrupts the command. `timeout` sends two at once, which count as one."""
+_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+
+
+class Follower:
+    """Polls the nodes. Each node has at most one call in progress, so a slow one does not delay the others."""
+
+    def __init__(self, cluster: ClusterLog, printer: EntryPrinter, details: str = "") -> None:
+        self._cluster = cluster
+        self._printer = printer
+        self._lease = Lease(os.urandom(8).hex(), LEASE_S, details)
+        self._started_s = time.time()
+        self._initial_nodes: set[str] = set()
+        """The nodes that `start` has read. The logs of the others can begin with earlier entries."""
+        self._reads: dict[str, Future[list[LogEntry] | None]] = {}
+        self._held: list[LogEntry] = []
+        self._polls = 0
+        self._stop_signal = 0
+        self._signalled_s = 0.0
+
+    def run(self, lines: int) -> int:
+        """Prints entries until a signal arrives or the output is closed. Returns the exit code."""
+        handlers = {number: signal.signal(number, self._on_signal) for number in _STOP_SIGNALS}
+        try:
+            self.start(lines)
+            while not self._stop_signal and not _is_output_closed():
+                time.sleep(POLL_S)
+                self.poll()
+        finally:
+            remaining = self.stop()
+            for number, handler in handlers.items():
+                signal.signal(number, handler)
+        self._printer.print(remaining)
+        return 128 + self._stop_signal if self._stop_signal else 0
+
+    def _on_signal(self, number: int, _: object) -> None:
+        # The first signal raises no exception, which could interrupt a poll between reading and printing.
+        if not self._stop_signal:
+            self._stop_signal = number
+            self._signalled_s = time.monotonic()
+        elif time.monotonic() - self._signalled_s > REPEATED_SIGNAL_S_MIN:
+            raise KeyboardInterrupt
+
+    def start(self, lines: int) -> None:
+        """Starts recording, and prints the last `lines` earlier entries."""
+        earlier = self._cluster.on_selected_nodes(lambda node: (node.read if lines else node.skip)(self._lease))
+        self._initial_nodes = set(earlier)
+        self._printer.print(chain.from_iterable(earlier.values()), last=lines)
+        print(f"Recording on {format_node_count(len(earlier))}. Press Ctrl-C to stop.", file=sys.stderr, flush=True)
+
+    def poll(self) -> None:
+        """Renews the leases, and prints the entries that finished before this call."""
+        cluster = self._cluster
+        with suppress(OperatorError, FileNotFoundError):  # The cluster's directory is being replaced.
+            cluster.refresh_nodes()
+        polled_s = time.time()
+        self._polls += 1
+        probes = self._polls % POLLS_PER_PROBE == 0
+        for name, node in cluster.nodes.items():
+            if name not in self._reads and (probes or not node.protocols or cluster.is_selected(node)):
+                self._reads[name] = cluster.pool.submit(self._read_if_selected, node)
+        wait(self._reads.values(), timeout=POLL_S)
+        new = self._take_finished_reads()
+        # An entry that finished during this poll waits for the next, which can bring an earlier one of another node.
+        due = [*self._held, *(entry for entry in new if _finished_s(entry) < polled_s)]
+        self._held = [entry for entry in new if _finished_s(entry) >= polled_s]
+        self._printer.print(due)
+
+    def stop(self) -> list[LogEntry]:
+        """Ends the leases, and returns the entries that have not been printed."""
+        wait(self._reads.values())  # A late renewal would start the recording again.
+        remaining = [*self._held, *self._take_finished_reads()]
+        for name, entries in self._cluster.on_selected_nodes(self._read_and_end_lease).items():
+            remaining += self._accept(name, entries)
+        return remaining
+
+    def _read_if_selected(self, node: NodeLog) -> list[LogEntry] | None:
+        if not self._cluster.is_selected(node):
+            node.open()
+        return node.read(self._lease) if self._cluster.is_selected(node) else None
+
+    def _read_and_end_lease(self, node: NodeLog) -> list[LogEntry]:
+        return node.read(self._lease._replace(record_s=0))
+
+    def _take_finished_reads(self) -> list[LogEntry]:
+        finished = {name: self._reads.pop(name) for name, future in tuple(self._reads.items()) if future.done()}
+        results = self._cluster.collect(finished)
+        return [
+            each for name, entries in results.items() if entries is not None for each in self._accept(name, entries)
+        ]
+
+    def _accept(self, name: str, entries: list[LogEntry]) -> list[LogEntry]:
+        """Warns of gaps before the entries of a read, and returns those that are new."""
+        if (node := self._cluster.nodes.get(name)) is not None:
+            if not node.was_recording:
+                print_error(f"warning: {name} records from now on; its requests before now may be missing")
+            if node.overwritten:
+                print_error(f"warning: {name} overwrote {node.overwritten} requests before they were read")
+        if name in self._initial_nodes:
+            return entries
+        return [entry for entry in entries if _finished_s(entry) >= self._started_s]
+
+
+def _finished_s(entry: LogEntry) -> float:
+    return entry.time + entry.duration_s
+
+
+def _is_output_closed() -> bool:
+    """Returns whether the reader of a pipe, such as `head`, has exited, without writing to it."""
+    poller = select.poll()
+    poller.register(sys.stdout, select.POLLERR)
+    return any(events & (select.POLLERR | select.POLLHUP) for _, events in poller.poll(0))
