@@ -88,7 +88,8 @@ class RegistryServicer:
 
         async def handle(request: Any, context: Any) -> object:
             principal, servicer = context.principal, self
-            caller = context.client_request or Caller(principal)
+            caller = context.client_request or Caller()
+            caller.identify(principal)  # A cached admission does not identify the `client_request`.
             if not principal.holds_cluster_key:
                 servicer = copy_object(self)
                 servicer._client = principal

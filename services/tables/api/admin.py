@@ -65,8 +65,11 @@ def make_behavior(method: Callable[..., Awaitable[object]]) -> Behavior:
     """Returns a gRPC behavior that passes the request and the caller, and converts errors to statuses."""
 
     async def call(request: Any, context: Any) -> object:
+        caller = context.client_request or Caller()
+        if context.principal is not None:
+            caller.identify(context.principal)  # A cached admission does not identify the `client_request`.
         try:
-            return await method(request, context.client_request or Caller(context.principal))
+            return await method(request, caller)
         except AccessDenied as error:
             return await context.abort(grpc.StatusCode.PERMISSION_DENIED, str(error))
         except CatalogError as error:

@@ -28,9 +28,11 @@ class Visibility:
 
 def caller_of(context: CallContext) -> Caller:
     """Returns the client of a call. While the pipeline is active, this is the call's `ClientRequest`."""
-    request: Caller | None = getattr(context, "client_request", None)
     principal = getattr(context, "principal", None)
-    return request or Caller(principal, "" if principal is None else context.peer())
+    caller = getattr(context, "client_request", None) or Caller(connection="" if principal is None else context.peer())
+    if principal is not None:
+        caller.identify(principal)  # A cached admission does not identify the `client_request`.
+    return caller
 
 
 def require_grant(caller: Caller, action: str, name: str, kind: str, message: str) -> None:
