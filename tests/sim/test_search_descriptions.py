@@ -3,9 +3,11 @@
 import gzip
 import json
 
+import pytest
+
 from cluster.users.records import Grant
 from net.http import Headers, Request
-from services.search.api.index_names import EXAMINED_BYTES_MAX, name_finder
+from services.search.api.index_names import EXAMINED_BYTES_MAX, EXAMINED_ITEMS_MAX, name_finder
 from tests.sim.test_grants import ALL, Session, simulate
 from tests.unit.cluster.pipeline.standalone import Recorder
 
@@ -63,3 +65,17 @@ def test_requests_are_described_and_each_denial_is_audited_once(caplog) -> None:
 def test_names_are_found_in_a_compressed_body() -> None:
     http = Request("POST", "/_bulk", Headers([("content-encoding", "gzip")]), gzip.compress(BULK.encode()), "1.1")
     assert list(name_finder("bulk")(http, {})) == ["a", "b"]
+
+
+@pytest.mark.parametrize(
+    ("operation", "body"),
+    [
+        ("msearch", "\n\n" * EXAMINED_ITEMS_MAX + lines({"index": "late"})),
+        ("bulk", lines({}, {}) * EXAMINED_ITEMS_MAX + lines({"delete": {"_index": "late"}})),
+        ("bulk", lines({"delete": {"_index": "a," * EXAMINED_ITEMS_MAX + "late"}})),
+        ("mget", lines({"docs": [{}] * EXAMINED_ITEMS_MAX + [{"_index": "late"}]})),
+    ],
+    ids=["headers", "actions", "names", "documents"],
+)
+def test_only_the_first_items_are_examined_before_authentication(operation: str, body: str) -> None:
+    assert "late" not in name_finder(operation)(Request("POST", "/", Headers([]), body.encode(), "1.1"), {})

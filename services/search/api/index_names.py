@@ -5,6 +5,7 @@ Only the start of a large body is examined. An operation records further indexes
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import islice
 from typing import Any
 
 import msgspec
@@ -15,6 +16,8 @@ from net.rpc.grpc.framing import CallDataError, decompress_in_steps
 from services.search.options import as_list
 
 EXAMINED_BYTES_MAX = 64 << 10
+EXAMINED_ITEMS_MAX = 1000
+"""The maximum number of lines, and of names, that are examined. A few compressed bytes can hold many more."""
 _decode = msgspec.json.Decoder().decode
 
 
@@ -25,8 +28,8 @@ def name_finder(operation: str) -> NameFinder:
     def find(http: Request, parameters: Parameters) -> Iterator[str]:
         yield from _split([parameters.get("index"), parameters.get("name") if names_alias else None])
         if find_in_body is not None:
-            for names in find_in_body(_start_of_body(http)):
-                yield from _split(as_list(names))
+            fields = islice(find_in_body(_start_of_body(http)), EXAMINED_ITEMS_MAX)
+            yield from islice((name for each in fields for name in _split(as_list(each))), EXAMINED_ITEMS_MAX)
 
     return find
 
@@ -50,8 +53,12 @@ def _fields(value: Any) -> dict[str, Any]:
     return value if isinstance(value, dict) else {}
 
 
+def _lines(body: bytes) -> list[bytes]:
+    return body.split(b"\n", EXAMINED_ITEMS_MAX)[:EXAMINED_ITEMS_MAX]
+
+
 def _in_bulk(body: bytes) -> Iterator[Any]:
-    for line in (lines := iter(body.split(b"\n"))):
+    for line in (lines := iter(_lines(body))):
         if line.strip():
             action = _fields(_decode(line))
             yield from (_fields(metadata).get("_index") for metadata in action.values())
@@ -60,7 +67,7 @@ def _in_bulk(body: bytes) -> Iterator[Any]:
 
 
 def _in_msearch(body: bytes) -> Iterator[Any]:
-    for line in body.split(b"\n")[::2]:
+    for line in _lines(body)[::2]:
         yield from map(_fields(_decode(line.strip() or b"{}")).get, ("index", "indices"))
 
 
