@@ -16,7 +16,7 @@ from services.tables import errors
 from services.tables.api.operations import TRANSACTION_TABLES_MAX, Call, Operation, Operations, json_response
 from services.tables.catalog import Catalog
 from services.tables.errors import CatalogError, require
-from services.tables.metadata.documents import REQUEST_BYTES_MAX, Document
+from services.tables.metadata.documents import REQUEST_BYTES_MAX, REQUEST_VALUES_MAX, Document, count_values
 from services.tables.names import SEPARATOR, Identifier, Levels
 from services.tables.state import Failure, RecordFailure
 
@@ -46,7 +46,7 @@ def _find_names(http: Request, parameters: Parameters) -> Iterator[str]:
     namespace = parameters.get("namespace", "").replace(SEPARATOR, ".")
     if name := parameters.get("table") or parameters.get("view"):
         yield f"{namespace}.{name}"
-    elif http.method != "POST" or len(http.body) > REQUEST_BYTES_MAX:
+    elif http.method != "POST" or len(http.body) > REQUEST_BYTES_MAX or count_values(http.body) > REQUEST_VALUES_MAX:
         yield namespace or parse_qs(http.query).get("parent", [""])[0].replace(SEPARATOR, ".")
     else:
         try:

@@ -35,11 +35,14 @@ def decode(data: bytes | msgspec.Raw, kind: type[T]) -> T:
         raise CatalogError(BAD_REQUEST, f"Invalid JSON document: {error}") from None
 
 
+def count_values(data: bytes) -> int:
+    """Returns an upper bound of the number of values inside a JSON document, without allocating them."""
+    return data.count(b",") + data.count(b"[") + data.count(b"{")  # Each value follows one of these characters.
+
+
 def check_limits(data: bytes, values_max: int) -> None:
     """Raises CatalogError unless `data` is JSON with at most `values_max` values and DEPTH_MAX levels."""
-    # Each value but the first follows one of these characters. Counting them needs no allocation.
-    values = data.count(b",") + data.count(b"[") + data.count(b"{")
-    require(values <= values_max, f"A JSON document may have at most {values_max} values")
+    require(count_values(data) <= values_max, f"A JSON document may have at most {values_max} values")
     level: list[Any] = [[decode(data, object)]]
     for _ in range(DEPTH_MAX + 1):
         children = (child for each in level for child in (each.values() if type(each) is dict else each))

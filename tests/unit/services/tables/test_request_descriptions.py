@@ -3,6 +3,7 @@
 import pytest
 
 from cluster.users.records import Grant
+from services.tables.metadata.documents import REQUEST_VALUES_MAX
 from tests.unit.cluster.pipeline.standalone import Recorder
 from tests.unit.services.tables.local_catalog import SCHEMA, TABLES, LocalCatalog, commit
 from tests.unit.services.tables.test_rest import log_in
@@ -43,6 +44,13 @@ MISSING, INVALID, UNSUPPORTED = "NoSuchTableException", "BadRequestException", "
             "POST transactions/commit",
             TRANSACTION,
             ("commitTransaction", ["db.t", "db.u"], "rejected", MISSING),
+            True,
+            "commit_transaction",
+        ),
+        (
+            "POST transactions/commit",  # A body with too many values is not decoded before authentication either.
+            {"table-changes": [{"identifier": T}, *[{}] * REQUEST_VALUES_MAX]},
+            ("commitTransaction", [], "rejected", INVALID),
             True,
             "commit_transaction",
         ),
