@@ -49,7 +49,7 @@ class GatewayRequests:
         self._errors: defaultdict[tuple[bytes, int], Counter[str]] = defaultdict(Counter)
         """The numbers of the gateway's own errors among `durations`, by method and status, and then by code."""
         self._in_progress: dict[Exchange, ClientRequest] = {}
-        """The admitted or denied requests. When the pipeline becomes inactive, the proxy stops reporting their end."""
+        """The admitted or denied requests. It is empty while the pipeline is inactive, because no end is reported."""
         pipeline.activity_observers.append(self._in_progress.clear)
 
     # Counters
@@ -95,7 +95,7 @@ class GatewayRequests:
         request = self._describe(exchange)
         request.user = user
         request.deny(f"{exchange.method.decode('latin-1')} {self._path_of(exchange)}")
-        if not _has_ended(exchange):
+        if self._pipeline.is_active and not _has_ended(exchange):
             self._in_progress[exchange] = request
 
     def finish(self, exchange: Exchange) -> None:
@@ -103,10 +103,10 @@ class GatewayRequests:
         code = exchange.error_code
         if code:
             self._errors[self._method_of(exchange), exchange.status][code] += 1
+        if not self._pipeline.is_active:
+            return
         request = self._in_progress.pop(exchange, None)
         if request is None:
-            if not self._pipeline.is_active:
-                return
             if exchange.server and not code and self._is_for_cluster_service(exchange):
                 return
             request = self._describe(exchange)

@@ -12,6 +12,7 @@ from services.gateway.caching.options import CacheOptions
 from services.gateway.fixed_responses import FixedResponseOptions
 from services.gateway.limits.options import RateLimitOptions
 from services.gateway.proxy import client_requests
+from services.gateway.proxy.exchange import Exchange, Filter
 from services.gateway.proxy.fast_path import FastHeadParser
 from services.gateway.proxy.heads import RequestHead
 from services.gateway.routing.route import Route
@@ -116,6 +117,21 @@ async def test_truncated_response_fails_and_disconnect_cancels() -> None:
             await until(lambda count=count: len(recorder.requests) == count)
             client.close()
     assert [(each.outcome, each.status) for each in recorder.requests] == [("failed", 200), ("cancelled", 0)]
+
+
+async def test_denied_request_is_not_kept_if_the_client_leaves_before_the_rejection() -> None:
+    class SlowDenial(Filter):
+        def on_request(self, exchange: Exchange) -> asyncio.Future[None]:
+            exchange.client.proxy.report_denial(exchange)
+            client.close()
+            return asyncio.get_running_loop().create_future()
+
+    async with running_proxy(respond_with(CACHEABLE), *ROUTES) as run:
+        with patch.object(run.proxy.routing.chains[0], "filters", [SlowDenial()]):
+            _, client = await run.connect()
+            client.write(b"GET /shop/7 HTTP/1.1\r\nhost: localhost\r\n\r\n")
+            await until(lambda: run.proxy.statuses[0] == 1)
+    assert not run.proxy._requests._in_progress
 
 
 async def test_websocket_is_reported_when_it_opens_and_closes() -> None:
