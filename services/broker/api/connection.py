@@ -348,7 +348,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 key = self._api_key(frame)
                 request = self._start_request(key)
                 overlaps = key == PRODUCE
-                response: asyncio.Future[list[Buffer] | None] = loop.create_future()
+                response: asyncio.Future[list[Buffer] | None]
                 try:
                     if not overlaps:
                         if self._in_flight:
@@ -359,12 +359,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
                     if callable(result):
                         response = loop.create_task(result(), name="kafka-request")
                     else:
+                        response = loop.create_future()
                         response.set_result(result)
                 except asyncio.CancelledError:
                     _read_client_id(request, frame)
                     request.finish(CANCELLED)
                     raise
                 except Exception as error:  # noqa: BLE001  # the error is reported in request order.
+                    response = loop.create_future()
                     response.set_exception(error)
                 self._in_flight.append(response)
                 if response.done():

@@ -49,11 +49,13 @@ class ProduceApi:
         if call.client_request is not None:
             call.client_request.may_have_errors = False
         for topic in request.topic_data:
-            await pacer.count()
+            if pacer.should_yield():
+                await asyncio.sleep(0)
             results: list[_Partition] = []
             response.responses.append(ByTopic(topic.name, results))
             for partition in topic.partitions:
-                await pacer.count()
+                if pacer.should_yield():
+                    await asyncio.sleep(0)
                 if len(waiting) == QUEUED_APPENDS_MAX:
                     await self._await_acks(call, response, waiting, None)
                     waiting = []
