@@ -61,7 +61,8 @@ class GrpcAdmission:
 
         def start(message: object, context: Any) -> object:
             head = context.head
-            if head is not None and head.admission is not None:
+            # A call that began while the pipeline was active has a request, which must be identified and admitted.
+            if head is not None and head.admission is not None and context.client_request is None:
                 epoch, principal, check = head.admission
                 if (
                     epoch == access.epoch

@@ -1,11 +1,12 @@
 """The description of a gRPC call."""
 
 from copy import copy
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import unquote
 
 import grpc
 
+from cluster.pipeline.caller import Caller
 from cluster.pipeline.operation import Operation
 from cluster.pipeline.outcomes import CANCELLED, DENIED, FAILED, OK, RECEIVED, REJECTED, Outcome
 from cluster.pipeline.request import ClientRequest
@@ -84,3 +85,11 @@ def report_message(operation: Operation, context: CallContext, message: object) 
     request.describe(message)
     if request.resources:
         request.finish(RECEIVED)
+
+
+def caller_of_call(context: Any) -> Caller:
+    """Returns the client of a call, for a servicer that checks resources itself."""
+    principal, request = context.principal, context.client_request
+    if request is not None and request.principal is principal:
+        return cast("Caller", request)
+    return Caller(principal, "" if principal is None else context.peer())

@@ -11,7 +11,7 @@ import grpc.aio
 from grpc import StatusCode
 
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
-from cluster.pipeline import Caller
+from cluster.pipeline.grpc_request import caller_of_call
 from net.rpc.response_budget import ResponseBudget
 from net.rpc.servicers import Behavior, Unary, add_servicer
 from services.registry import domain, interface, limits, validation
@@ -88,8 +88,7 @@ class RegistryServicer:
 
         async def handle(request: Any, context: Any) -> object:
             principal, servicer = context.principal, self
-            caller = context.client_request or Caller()
-            caller.identify(principal)  # A cached admission does not identify the `client_request`.
+            caller = caller_of_call(context)
             if not principal.holds_cluster_key:
                 servicer = copy_object(self)
                 servicer._client = principal

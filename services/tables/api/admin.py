@@ -8,6 +8,7 @@ import grpc.aio
 
 from cluster.pb.orrery.tables.v1 import tables_pb2 as pb
 from cluster.pipeline import AccessDenied, Caller
+from cluster.pipeline.grpc_request import caller_of_call
 from net.rpc.servicers import Behavior, add_servicer
 from services.tables.catalog import Catalog
 from services.tables.errors import CatalogError
@@ -65,11 +66,8 @@ def make_behavior(method: Callable[..., Awaitable[object]]) -> Behavior:
     """Returns a gRPC behavior that passes the request and the caller, and converts errors to statuses."""
 
     async def call(request: Any, context: Any) -> object:
-        caller = context.client_request or Caller()
-        if context.principal is not None:
-            caller.identify(context.principal)  # A cached admission does not identify the `client_request`.
         try:
-            return await method(request, caller)
+            return await method(request, caller_of_call(context))
         except AccessDenied as error:
             return await context.abort(grpc.StatusCode.PERMISSION_DENIED, str(error))
         except CatalogError as error:

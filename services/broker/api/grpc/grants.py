@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from grpc import StatusCode
 
 from cluster.pipeline import AccessDenied, Caller
+from cluster.pipeline.grpc_request import caller_of_call
 from cluster.users.policy import Policy
 from services.broker.api.grpc.errors import CallContext, GrpcStatusError
 from services.broker.security.operations import TOPIC, compile_operations
@@ -26,15 +27,6 @@ class Visibility:
         return self._operations is not None and self._operations.denies("describe_configs", topic, TOPIC)
 
 
-def caller_of(context: CallContext) -> Caller:
-    """Returns the client of a call. While the pipeline is active, this is the call's `ClientRequest`."""
-    principal = getattr(context, "principal", None)
-    caller = getattr(context, "client_request", None) or Caller(connection="" if principal is None else context.peer())
-    if principal is not None:
-        caller.identify(principal)  # A cached admission does not identify the `client_request`.
-    return caller
-
-
 def require_grant(caller: Caller, action: str, name: str, kind: str, message: str) -> None:
     """Requires a grant on a resource. `message` is the error message for the client."""
     try:
@@ -46,19 +38,21 @@ def require_grant(caller: Caller, action: str, name: str, kind: str, message: st
 def require_queue_grant(context: CallContext, action: str, queue: str) -> None:
     """Requires a grant on a queue, unless its name is empty."""
     if queue:
-        require_grant(caller_of(context), action, queue, "queue", f"a {action} grant on queue {queue!r} is required")
+        require_grant(
+            caller_of_call(context), action, queue, "queue", f"a {action} grant on queue {queue!r} is required"
+        )
 
 
 def require_source_grants(context: CallContext, sources: Iterable[str]) -> None:
     """Requires `write` on the source queues of a dead-letter queue. The error names none, as they may be hidden."""
-    caller = caller_of(context)
+    caller = caller_of_call(context)
     for source in sources:
         require_grant(caller, "write", source, "queue", "a write grant on every source queue is required")
 
 
 def reject_denied_operation(context: CallContext, operation: str, name: str, kind: str) -> None:
     """Applies a denial of a Kafka operation to the equivalent gRPC method."""
-    caller = caller_of(context)
+    caller = caller_of_call(context)
     if caller.denies(operation, name, kind):
         caller.deny(f"{operation} {kind} {name!r}")
         raise GrpcStatusError(StatusCode.PERMISSION_DENIED, f"{operation} on {kind} {name!r} is denied")

@@ -9,9 +9,10 @@ from msgspec.structs import asdict, replace
 from cluster.aws.authentication import ROOT
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from cluster.pb.orrery.broker.v1.broker_pb2_grpc import QueuesServicer
+from cluster.pipeline.grpc_request import caller_of_call
 from cluster.replica.commands import CommandRefused
 from services.broker.api.grpc.errors import CallContext, invalid_argument, map_errors_to_status
-from services.broker.api.grpc.grants import caller_of, require_queue_grant, require_source_grants
+from services.broker.api.grpc.grants import require_queue_grant, require_source_grants
 from services.broker.api.sqs.attributes import allows_redrive_from
 from services.broker.api.sqs.messages import apply_sqs_rules
 from services.broker.node import BrokerNode
@@ -99,7 +100,7 @@ class QueueServicer(QueuesServicer):
         else:
             sources = await self._queues.dead_letter_sources(request.queue)
             require_source_grants(context, sources)
-            allowed_sources = None if caller_of(context).allows("write", None, "queue") else sources
+            allowed_sources = None if caller_of_call(context).allows("write", None, "queue") else sources
         task = await self._queues.start_move(request.queue, request.destination, request.rate, allowed_sources)
         return _task_to_proto(task)
 

@@ -10,6 +10,7 @@ from grpc import StatusCode
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from cluster.pb.orrery.broker.v1.broker_pb2_grpc import TopicsServicer
 from cluster.pipeline import ClientRequest
+from cluster.pipeline.grpc_request import caller_of_call
 from services.broker.api.grpc.consuming import consume, find_topic
 from services.broker.api.grpc.errors import (
     CallContext,
@@ -18,7 +19,7 @@ from services.broker.api.grpc.errors import (
     map_errors_to_status,
     report_corruption,
 )
-from services.broker.api.grpc.grants import Visibility, caller_of, reject_denied_operation, require_grant
+from services.broker.api.grpc.grants import Visibility, reject_denied_operation, require_grant
 from services.broker.catalog import DeleteTopic, Topic
 from services.broker.errors import ErrorCode, KafkaApiError
 from services.broker.node import BrokerNode
@@ -95,7 +96,7 @@ class TopicServicer(TopicsServicer):
         )
 
         async def read_requests() -> None:
-            caller = caller_of(context)
+            caller = caller_of_call(context)
             needs_checks = caller.principal is not None or isinstance(caller, ClientRequest)
             try:
                 async for request in request_iterator:
