@@ -89,7 +89,7 @@ def report_message(operation: Operation, context: CallContext, message: object) 
 
 def caller_of_call(context: Any) -> Caller:
     """Returns the client of a call, for a servicer that checks resources itself."""
-    principal, request = context.principal, context.client_request
+    principal, request = getattr(context, "principal", None), getattr(context, "client_request", None)
     if request is not None and request.principal is principal:
         return cast("Caller", request)
     return Caller(principal, "" if principal is None else context.peer())

@@ -211,7 +211,12 @@ async def serve(
                 lambda: process.presence.is_registered,
             )
         await service.open()
-        for port in (*process.internal_ports, *process.ports):
+        for port in process.internal_ports:
+            await port.start()
+        # A kv with one member cannot serve the users before its tasks run.
+        if process.users is not None and not (kind.name == "kv" and len(config.users.kv_peers) == 1):
+            await process.users.replica.try_first_load()
+        for port in process.ports:
             await port.start()
         await process.presence.start()
         if (membership := process.presence.membership) is not None:

@@ -26,6 +26,8 @@ FILE = "users.copy"
 RETRY_S = 0.25
 SAVE_RETRY_S = 5.0
 STALE_POLL_S = 1.0
+FIRST_LOAD_S_MAX = 1.0
+"""Seconds that a starting process waits for the users. It cannot wait forever, because kv may be starting too."""
 
 _log = logging.getLogger(__name__)
 
@@ -49,6 +51,13 @@ class UserReplica:
         self._unsaved = asyncio.Event()
         self._is_copy_missing = False
         """Whether the last save failed, for example because the disk was full."""
+
+    async def try_first_load(self) -> None:
+        """Reads the users before the client ports open, because clients do not retry a rejected credential."""
+        with suppress(TimeoutError, KvError):
+            async with asyncio.timeout(FIRST_LOAD_S_MAX):
+                values, _ = await self._store.read()
+            self._apply(values)
 
     async def run(self) -> None:
         """Follows kv until it is cancelled."""

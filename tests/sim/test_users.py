@@ -206,3 +206,16 @@ def test_detects_missing_recheck(monkeypatch: pytest.MonkeyPatch, owner: type, s
     monkeypatch.setattr(owner, safeguard, lambda *_: None)
     with pytest.raises(SimulationFailed, match=message):
         simulate(1, revoke_with_open_streams)
+
+
+def test_a_restarted_node_never_rejects_a_valid_token() -> None:
+    async def script(scenario: Scenario) -> None:
+        token = await scenario.add_user("ann")
+        for node in "lock-1", "kv-2":
+            await scenario.check_until_admitted(token, *NODES)
+            scenario.restart(node)
+            while (status := await scenario.status(node, token)) is not StatusCode.OK:
+                assert status in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED), node
+                await asyncio.sleep(0.001)
+
+    simulate(1, script)
