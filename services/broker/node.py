@@ -40,7 +40,7 @@ class BrokerNode:
     """The clock that determines when records, offsets and IDs expire."""
     seems_gone: Callable[[str], bool] = lambda name: False
     """Returns whether membership reports the named broker as failed or departed."""
-    lacks_room: Callable[[], str] = lambda: ""
+    disk_full_reason: Callable[[], str] = lambda: ""
     """A callback that returns why a full disk blocks new records and topics, or an empty string."""
     copying: dict[int, Collection[str]] = field(default_factory=dict)
     """The logs that each broker is still copying, by broker ID. May be a few seconds stale."""
@@ -143,7 +143,7 @@ class BrokerNode:
 
     async def propose_catalog_change(self, command: Command[Catalog, ErrorCode]) -> ErrorAndMessage:
         """Proposes a catalog command and returns its outcome, which is REQUEST_TIMED_OUT if the result is unknown."""
-        if isinstance(command, CreateTopic | AddPartitions) and (reason := self.lacks_room()):
+        if isinstance(command, CreateTopic | AddPartitions) and (reason := self.disk_full_reason()):
             return ErrorCode.KAFKA_STORAGE_ERROR, reason
         try:
             code = await self.catalog_shard.propose(command)

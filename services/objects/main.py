@@ -239,7 +239,7 @@ class ObjectsService(ShardedService[ObjectsConfig]):
             redundancy=self._redundancy,
             sender=self._sender,
             may_send=self._may_send,
-            lacks_room=lambda: self.full_disks.reject_reason,
+            disk_full_reason=lambda: self.full_disks.reject_reason,
             supports=self._features.check,
             users=self.process.users,
             shared_users=None if self.process.users is None else SharedUsers(self.process.users.access),

@@ -85,7 +85,7 @@ class ProduceApi:
     ) -> asyncio.Future[AppendResult]:
         """Validates records and queues the append in connection order. Returns its future. Raises KafkaApiError."""
         topic, shard = self._find_leader_shard(name, number)
-        if reason := self._node.lacks_room():
+        if reason := self._node.disk_full_reason():
             raise KafkaApiError(ErrorCode.KAFKA_STORAGE_ERROR, reason)
         batch = await self._admission.validate(records, TopicSettings.for_topic(topic), self._node.now_ms())
         # The topic or its leader may have changed during validation.

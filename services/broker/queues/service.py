@@ -205,7 +205,7 @@ class QueueService:
 
     async def send(self, name: str, records: Sequence[KafkaRecord], options: Sequence[SendOptions]) -> list[int]:
         """Sends messages to a queue and returns their sequence numbers. Empty `options` selects the defaults."""
-        if self._node.lacks_room():
+        if self._node.disk_full_reason():
             raise CommandRefused("DISK_FULL", name)
         batch = memoryview(encode_batch(records))
         return await self.propose(SendMessages(name, batch, len(records), list(options), self._node.now_ms()))

@@ -60,8 +60,8 @@ class MaintenanceServicer:
         self._calls.quota.update_quota_status()
         identity, full = self._calls.identity, self._calls.full_members
         for member in identity.members:
-            lacks_room = member.id in full or (member.id == identity.member.id and self._calls.no_space_reason)
-            if lacks_room and request.memberID in (0, member.id):
+            is_disk_full = member.id in full or (member.id == identity.member.id and self._calls.no_space_reason)
+            if is_disk_full and request.memberID in (0, member.id):
                 response.alarms.add(memberID=member.id, alarm=pb.NOSPACE)
         return response
 

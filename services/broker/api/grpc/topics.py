@@ -125,7 +125,7 @@ class TopicServicer(TopicsServicer):
 
     def _append_record(self, request: pb.ProduceRequest) -> tuple[int, "asyncio.Future[AppendResult]"]:
         topic = find_topic(self._node, request.topic)
-        if reason := self._node.lacks_room():
+        if reason := self._node.disk_full_reason():
             raise GrpcStatusError(StatusCode.RESOURCE_EXHAUSTED, reason)
         key = request.key if request.HasField("key") else None
         if request.HasField("partition"):

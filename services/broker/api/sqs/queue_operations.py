@@ -55,7 +55,7 @@ class QueueOperations:
         await self._reject_new_denial(name, request.attributes)
         definition = _with_tags(attributes.with_attributes(attributes.new_definition(fifo=fifo), wanted), request.tags)
         await self._validate_dead_letter_queue(call, name, definition)
-        if reason := self._node.lacks_room():
+        if reason := self._node.disk_full_reason():
             raise unavailable(reason)
         actual = attributes.settable_attributes((await self._queues.define(name, definition)).record.definition)
         for attribute, value in wanted.items():

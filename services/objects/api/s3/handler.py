@@ -71,7 +71,7 @@ class S3Handler:
                 check_headers(call.headers)
             if operation.action:
                 await call.authorize(operation.action, call.bucket, call.key, call.version_id)
-            if name in SPACE_CONSUMING_OPERATIONS and (reason := self._store.lacks_room()):
+            if name in SPACE_CONSUMING_OPERATIONS and (reason := self._store.disk_full_reason()):
                 raise S3Error(ErrorCode.INSUFFICIENT_STORAGE, reason)
             answer = await operation.respond(call)
         except S3Error as error:

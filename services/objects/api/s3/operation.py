@@ -70,7 +70,7 @@ class ObjectStore(NamedTuple):
     """The sender of the test events that validate notification targets."""
     may_send: Callable[[User | None, Target], bool] = lambda _user, _target: True
     """A callback that returns whether a user may configure a notification target."""
-    lacks_room: Callable[[], str] = lambda: ""
+    disk_full_reason: Callable[[], str] = lambda: ""
     """A callback that returns why the metadata disk is too full for new objects, or an empty string."""
     supports: Callable[[str], Awaitable[bool]] = lambda _: asyncio.sleep(0, True)
     """An async callback that returns whether all members support the named feature of `features.SUPPORTED`."""

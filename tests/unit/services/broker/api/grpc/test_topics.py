@@ -69,7 +69,7 @@ async def produce(topics: "TopicsAsyncStub", *requests: pb.ProduceRequest) -> li
 
 
 async def test_full_disk_rejects_produce(broker: LocalBroker) -> None:
-    topics = TopicServicer(replace(broker.node, lacks_room=lambda: "the disk is full"), default_partitions=1)
+    topics = TopicServicer(replace(broker.node, disk_full_reason=lambda: "the disk is full"), default_partitions=1)
     context = AsyncMock(abort=AsyncMock(side_effect=RuntimeError), principal=None, client_request=None)
 
     async def requests() -> AsyncIterator[pb.ProduceRequest]:
