@@ -8,6 +8,7 @@ from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import TypeAlias
 
 from prometheus_client.metrics_core import CounterMetricFamily, HistogramMetricFamily, Metric
@@ -76,10 +77,12 @@ class MetricAlias(Collector):
     """The bounds of a histogram, which must be among BUCKETS_S. Empty for a counter."""
     includes: Callable[[Operation, Result], bool] = lambda _, result: bool(result.status)
     """Returns whether the metric counts these requests. By default, it counts those with an HTTP response."""
+    other_protocols: Sequence[ClientProtocol] = ()
+    """Further protocols that the metric counts, because they share a port."""
 
     def collect(self) -> Iterator[Metric]:
         series = defaultdict[tuple[str, ...], Distribution](lambda: Distribution(self.bounds_s))
-        for operation in self.protocol.operations:
+        for operation in chain(self.protocol.operations, *(each.operations for each in self.other_protocols)):
             for key, durations in operation.durations.items():
                 if self.includes(operation, result := Result(*key)):
                     values = tuple(str(label(operation, result)) for label in self.labels.values())
