@@ -1,17 +1,21 @@
-"""The request and response envelopes of the AWS protocols JSON 1.0, Query and REST-JSON, as Smithy specifies them."""
+"""The requests and responses of the AWS protocols JSON 1.0, Query, REST-JSON and REST-XML, as Smithy specifies them."""
 
+import re
+from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 from urllib.parse import parse_qsl
+from zlib import crc32
 
 import msgspec
 
 from net.http import Request, Response
-from net.s3.xml_documents import Content, render
+from net.s3.xml_documents import Content, escape_text, render
 
 JSON_1_0 = "application/x-amz-json-1.0"
 PARAMETERS_MAX = 2000
 """Maximum number of parameters in a query string or form."""
+_find_action = re.compile(rb"&Action=([A-Za-z]{1,64})&").search
 
 
 class AwsProtocol(Enum):
@@ -20,23 +24,40 @@ class AwsProtocol(Enum):
     JSON = "awsJson1_0"
     QUERY = "awsQuery"
     REST_JSON = "restJson1"
+    REST_XML = "restXml"
+
+
+_JSON = AwsProtocol.JSON
+"""Reading a member from an enum's class is slow."""
 
 
 class AwsError(Exception):
     """An error response of an AWS API."""
 
     def __init__(
-        self, code: str, message: str, status: int = 400, *, query_code: str = "", fields: dict[str, Any] | None = None
+        self,
+        code: str,
+        message: str,
+        status: int = 400,
+        *,
+        query_code: str = "",
+        fields: dict[str, Any] | None = None,
+        namespace: str = "",
+        message_field: str = "message",
     ) -> None:
-        """Creates an error. `query_code` is its code in the Query protocol, if that differs. `fields` are further
-        members of a JSON error.
-        """
+        """Creates an error. `code` becomes a metric label, so it must not come from the request."""
         super().__init__(message)
         self.code = code
         self.message = message
         self.status = status
         self.query_code = query_code
+        """The code in the Query protocol, if that differs."""
         self.fields = fields or {}
+        """Further members of a JSON or REST-XML error."""
+        self.namespace = namespace
+        """The prefix of `__type` in JSON 1.0, if it differs from the envelope's."""
+        self.message_field = message_field
+        """The member that has the message in JSON 1.0."""
 
 
 def parse_form(text: str) -> list[tuple[str, str]]:
@@ -55,9 +76,10 @@ def parse_query_request(request: Request) -> tuple[str, dict[str, str]]:
     return action, parameters
 
 
-def parse_json_request(request: Request) -> tuple[str, dict[str, Any]]:
-    """Returns the operation and the input of a JSON 1.0 request. Raises AwsError."""
-    return request.headers.get("x-amz-target", "").rpartition(".")[2], parse_json_body(request.body)
+def find_query_action(request: Request) -> str:
+    """Returns the action of a Query request in its usual spelling, or an empty string. It decodes nothing."""
+    found = _find_action(b"&%b&%b&" % (request.body, request.query.encode()))
+    return found[1].decode() if found else ""
 
 
 def parse_json_body(body: bytes) -> dict[str, Any]:
@@ -68,36 +90,81 @@ def parse_json_body(body: bytes) -> dict[str, Any]:
         raise AwsError("SerializationException", "The request body is not a valid JSON object.") from error
 
 
-def json_response(
-    document: object, request_id: str, protocol: AwsProtocol = AwsProtocol.JSON, status: int = 200
-) -> Response:
-    """Returns a response of the JSON 1.0 or REST-JSON protocol."""
-    content_type = JSON_1_0 if protocol is AwsProtocol.JSON else "application/json"
-    return Response(status, msgspec.json.encode(document), content_type, (("x-amzn-requestid", request_id),))
+@dataclass(frozen=True, slots=True)
+class Envelope:
+    """The format of an API's responses and errors."""
+
+    protocol: AwsProtocol
+    namespace: str = ""
+    """The XML namespace (Query), or the prefix of an error's `__type` (JSON 1.0)."""
+    request_id_header: str = "x-amzn-requestid"
+    has_host_id: bool = False
+    """Whether the request ID is repeated as S3's host ID: the header `x-amz-id-2`, and `HostId` in REST-XML errors."""
+    has_crc32: bool = False
+    """Whether responses have the header `x-amz-crc32`, which DynamoDB's clients verify."""
+
+    def headers(self, request_id: str, body: bytes = b"") -> tuple[tuple[str, str], ...]:
+        """Returns the headers of every response."""
+        identity = self.request_id_header, request_id
+        if self.has_crc32:
+            return identity, ("x-amz-crc32", str(crc32(body)))
+        return (identity, ("x-amz-id-2", request_id)) if self.has_host_id else (identity,)
+
+    def json_response(self, body: bytes, request_id: str) -> Response:
+        """Returns a response of the JSON 1.0 or REST-JSON protocol with an encoded document."""
+        content_type = JSON_1_0 if self.protocol is _JSON else "application/json"
+        return Response(200, body, content_type, self.headers(request_id, body))
+
+    def query_response(self, action: str, result: "Content | None", request_id: str) -> Response:
+        """Returns a response of the Query protocol. `result` is None for an action without output."""
+        content: list[tuple[str, Content]] = [] if result is None else [(f"{action}Result", result)]
+        content.append(("ResponseMetadata", [("RequestId", request_id)]))
+        body = render(f"{action}Response", content, namespace=self.namespace)
+        return Response(200, body, "text/xml", self.headers(request_id, body))
+
+    def error_response(self, error: AwsError, request_id: str) -> Response:
+        """Returns the response for an error."""
+        body = self.error_body(error, request_id)
+        headers = self.headers(request_id, body)
+        match self.protocol:
+            case AwsProtocol.QUERY:
+                return Response(error.status, body, "text/xml", headers)
+            case AwsProtocol.REST_XML:
+                return Response(error.status, body, "", (("content-type", "application/xml"), *headers))
+            case AwsProtocol.REST_JSON:
+                return Response(error.status, body, "application/json", (*headers, ("x-amzn-errortype", error.code)))
+        if error.query_code:
+            headers += (("x-amzn-query-error", f"{error.query_code};{_fault(error)}"),)
+        return Response(error.status, body, JSON_1_0, headers)
+
+    def error_body(self, error: AwsError, request_id: str) -> bytes:
+        """Returns the document that describes an error."""
+        match self.protocol:
+            case AwsProtocol.QUERY:
+                details = [
+                    ("Type", _fault(error)),
+                    ("Code", error.query_code or error.code),
+                    ("Message", error.message),
+                ]
+                return render(
+                    "ErrorResponse", [("Error", details), ("RequestId", request_id)], namespace=self.namespace
+                )
+            case AwsProtocol.REST_XML:
+                fields = {"Code": error.code, "Message": error.message, **error.fields, "RequestId": request_id}
+                return _render_xml_error(fields | {"HostId": request_id} if self.has_host_id else fields)
+            case AwsProtocol.REST_JSON:
+                return msgspec.json.encode({"Message": error.message, **error.fields})
+        namespace = error.namespace or self.namespace
+        kind = f"{namespace}#{error.code}" if namespace else error.code
+        return msgspec.json.encode({"__type": kind, error.message_field: error.message, **error.fields})
 
 
-def query_response(action: str, result: "Content | None", request_id: str, namespace: str) -> Response:
-    """Returns a response of the Query protocol. `result` is None for an action without output."""
-    content: list[tuple[str, Content]] = [] if result is None else [(f"{action}Result", result)]
-    content.append(("ResponseMetadata", [("RequestId", request_id)]))
-    body = render(f"{action}Response", content, namespace=namespace)
-    return Response(200, body, "text/xml", (("x-amzn-requestid", request_id),))
+def _fault(error: AwsError) -> str:
+    return "Sender" if error.status < 500 else "Receiver"
 
 
-def error_response(error: AwsError, protocol: AwsProtocol, request_id: str, namespace: str = "") -> Response:
-    """Returns an error response. `namespace` is the XML namespace (Query) or the prefix of `__type` (JSON 1.0)."""
-    fault = "Sender" if error.status < 500 else "Receiver"
-    headers = [("x-amzn-requestid", request_id)]
-    if protocol is AwsProtocol.QUERY:
-        details = [("Type", fault), ("Code", error.query_code or error.code), ("Message", error.message)]
-        body = render("ErrorResponse", [("Error", details), ("RequestId", request_id)], namespace=namespace)
-        return Response(error.status, body, "text/xml", headers)
-    if protocol is AwsProtocol.REST_JSON:
-        headers.append(("x-amzn-errortype", error.code))
-        body = msgspec.json.encode({"Message": error.message, **error.fields})
-        return Response(error.status, body, "application/json", headers)
-    if error.query_code:
-        headers.append(("x-amzn-query-error", f"{error.query_code};{fault}"))
-    kind = f"{namespace}#{error.code}" if namespace else error.code
-    body = msgspec.json.encode({"__type": kind, "message": error.message, **error.fields})
-    return Response(error.status, body, JSON_1_0, headers)
+def _render_xml_error(fields: dict[str, str]) -> bytes:
+    """Returns an error without a namespace. Quotes and newlines are not escaped, as people often read it unparsed."""
+    elements = "".join(f"<{name}>{escape_text(value)}</{name}>" for name, value in fields.items())
+    elements = elements.replace("&quot;", '"').replace("&#xa;", "\n")
+    return f'<?xml version="1.0" encoding="UTF-8"?>\n<Error>{elements}</Error>'.encode()

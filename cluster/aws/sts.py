@@ -50,14 +50,18 @@ def sts_result(
     if action == "GetSessionToken":
         duration_s = _duration_s(parameters, 43_200, SESSION_DURATION_S_MAX)
         return [("Credentials", _credentials(access, principal, duration_s))]
-    role = parameters.get("RoleArn", "").partition(":role/")[2]
+    role = role_name(parameters)
     if (assumed := access.assume_role(principal, role)) is None:
-        principal.audit_denial(f"AssumeRole {role!r}")
         raise AwsError("AccessDenied", f"User {user} is not authorized to assume this role.", 403)
     return [
         ("Credentials", _credentials(access, assumed, _duration_s(parameters, 3600, 43_200))),
         ("AssumedRoleUser", [("AssumedRoleId", f"{role}:{user}"), ("Arn", assumed_role_arn(role, user))]),
     ]
+
+
+def role_name(parameters: Mapping[str, str]) -> str:
+    """Returns the name of the role to assume, or an empty string."""
+    return parameters.get("RoleArn", "").partition(":role/")[2]
 
 
 def assumed_role_arn(role: str, user: str) -> str:

@@ -13,13 +13,20 @@ from msgspec.structs import replace
 
 from cluster.aws.authentication import AwsAuthenticator
 from cluster.aws.config import AwsSection
-from cluster.aws.protocols import AwsError, parse_json_request, parse_query_request
-from cluster.aws.sts import is_sts_request
+from cluster.aws.protocols import AwsError, find_query_action, parse_query_request
+from cluster.pipeline.http_api import HttpRequest
 from net.http import Headers, Request
 from runtime.real import SystemClock
+from tests.unit.cluster.pipeline.standalone import new_pipeline
 
 PROCESS = SimpleNamespace(runtime=SimpleNamespace(clock=SystemClock()), tls=None, users=None)
 AUTHENTICATOR = AwsAuthenticator(cast(Any, PROCESS), AwsSection(root_secret_key="secret"))
+
+
+def user_of(http: Request, authenticator: AwsAuthenticator = AUTHENTICATOR) -> str:
+    request = HttpRequest(new_pipeline().protocol("test").operation("Action"), http)
+    authenticator.authenticate(request)
+    return request.user
 
 
 def signed(target: str, body: bytes = b"", key: str = "orrery", service: str = "sqs") -> Request:
@@ -32,23 +39,17 @@ def signed(target: str, body: bytes = b"", key: str = "orrery", service: str = "
 @pytest.mark.parametrize("target", ["/", "/tags/arn%3Aaws%2Fa?Keys=b&Keys=a&Keys-1=%20&empty="])
 def test_signature_covers_path_query_and_body(target: str) -> None:
     request = signed(target, b"{}")
-    assert AUTHENTICATOR.authenticate(request).name == "root"
+    assert user_of(request) == "root"
     for changed in replace(request, body=b"[]"), replace(request, target=f"{target}x"):
         with pytest.raises(AwsError, match="does not match"):
-            AUTHENTICATOR.authenticate(changed)
+            user_of(changed)
 
 
 def test_unknown_key_and_missing_signature_are_rejected() -> None:
     with pytest.raises(AwsError, match="is invalid"):
-        AUTHENTICATOR.authenticate(signed("/", key="other"))
+        user_of(signed("/", key="other"))
     with pytest.raises(AwsError, match="missing"):
-        AUTHENTICATOR.authenticate(replace(signed("/"), headers=Headers()))
-
-
-def test_get_caller_identity() -> None:
-    request = signed("/", b"Action=GetCallerIdentity", service="sts")
-    assert is_sts_request(request)
-    assert b"<Arn>arn:aws:iam::000000000000:root</Arn>" in cast(bytes, AUTHENTICATOR.serve_sts(request, "1").body)
+        user_of(replace(signed("/"), headers=Headers()))
 
 
 def test_damaged_requests_raise_only_aws_errors() -> None:
@@ -64,8 +65,8 @@ def test_damaged_requests_raise_only_aws_errors() -> None:
             "POST", damage(valid.target), headers, damage(valid.body.decode()).encode("latin-1") + b"!", "1.1"
         )
         with pytest.raises(AwsError):
-            AUTHENTICATOR.authenticate(request)
-        for parse in parse_json_request, parse_query_request:
+            user_of(request)
+        for parse in find_query_action, parse_query_request:
             with suppress(AwsError):
                 parse(request)
 
@@ -78,14 +79,14 @@ def signed_json(secret: str = "secret", **headers: str) -> Request:
 
 
 def test_a_template_accepts_the_usual_request_without_the_general_check(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert AUTHENTICATOR.authenticate(signed_json(spaces="a  b")).name == "root"
+    assert user_of(signed_json(spaces="a  b")) == "root"
     monkeypatch.delattr(AwsAuthenticator, "_verify")
-    assert AUTHENTICATOR.authenticate(signed_json(other="%s")).name == "root"
+    assert user_of(signed_json(other="%s")) == "root"
 
 
 def test_a_cached_template_does_not_accept_a_changed_request(monkeypatch: pytest.MonkeyPatch) -> None:
     valid = signed_json()
-    assert AUTHENTICATOR.authenticate(valid).name == "root"
+    assert user_of(valid) == "root"
     fields = list(valid.headers)
     changes = [[*fields, ("x-amz-target", "Service.Other")]]
     for at, (name, value) in enumerate(fields):
@@ -94,10 +95,10 @@ def test_a_cached_template_does_not_accept_a_changed_request(monkeypatch: pytest
     requests += replace(valid, body=b"[]"), replace(valid, method="PUT"), replace(valid, target="/a"), signed_json("x")
     for request in requests:
         with pytest.raises(AwsError):
-            AUTHENTICATOR.authenticate(request)
+            user_of(request)
     with pytest.raises(AwsError, match="does not match"):
-        AwsAuthenticator(cast(Any, PROCESS), AwsSection(root_secret_key="rotated")).authenticate(valid)
+        user_of(valid, AwsAuthenticator(cast(Any, PROCESS), AwsSection(root_secret_key="rotated")))
     later_s = SystemClock().wall_s() + 1000
     monkeypatch.setattr(SystemClock, "wall_s", lambda _: later_s)
     with pytest.raises(AwsError, match="expired"):
-        AUTHENTICATOR.authenticate(valid)
+        user_of(valid)
