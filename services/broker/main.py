@@ -41,7 +41,7 @@ from services.broker.api.produce import ProduceApi
 from services.broker.api.replicas import ReplicasApi
 from services.broker.api.route import discover_routes
 from services.broker.api.sqs.denials import denial_warnings
-from services.broker.api.sqs.port import sqs_port
+from services.broker.api.sqs.port import add_sqs_port
 from services.broker.api.topics import TopicsApi
 from services.broker.api.transactions import TransactionsApi
 from services.broker.broker_ids import BrokerIdMap
@@ -207,7 +207,7 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         add_TopicsServicer_to_server(topics, server)
         add_GroupsServicer_to_server(GroupServicer(node, groups), server)
         if self.config.broker.sqs_listen:
-            self.process.ports.append(sqs_port(self.process, self.config, node, queue_service))
+            add_sqs_port(self.process, self.config, node, queue_service)
 
     async def _open_shard_storage(self, group: int) -> LocalShardStorage:
 

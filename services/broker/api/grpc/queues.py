@@ -6,11 +6,11 @@ from functools import partial
 
 from msgspec.structs import asdict, replace
 
-from cluster.aws.authentication import ROOT
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from cluster.pb.orrery.broker.v1.broker_pb2_grpc import QueuesServicer
 from cluster.pipeline.grpc_request import caller_of_call
 from cluster.replica.commands import CommandRefused
+from cluster.users.tokens import ROOT
 from services.broker.api.grpc.errors import CallContext, invalid_argument, map_errors_to_status
 from services.broker.api.grpc.grants import require_queue_grant, require_source_grants
 from services.broker.api.sqs.attributes import allows_redrive_from
@@ -270,7 +270,7 @@ def _apply_sqs_rules(
     attributes: Mapping[str, str], context: CallContext, records: list[KafkaRecord], options: list[SendOptions]
 ) -> tuple[list[KafkaRecord], list[SendOptions]]:
     """Returns the messages as SendMessage would store them. Raises GrpcStatusError."""
-    sender = (getattr(context, "principal", None) or ROOT).name
+    sender = principal.name if (principal := getattr(context, "principal", None)) else ROOT
     pairs = zip(records, options or [_DEFAULT_OPTIONS] * len(records), strict=True)
     try:
         converted = [apply_sqs_rules(attributes, sender, *pair) for pair in pairs]

@@ -1,141 +1,171 @@
-"""Authenticates an SQS request, decodes it from either protocol, and passes it to its operation."""
+"""The SQS API: its operations, and their input and output in the JSON and Query protocols."""
 
-import asyncio
 from collections.abc import Awaitable, Callable
-from itertools import count
-from typing import Any, NamedTuple, get_type_hints
+from typing import Any, NamedTuple
 
 import msgspec
 
 from cluster.aws.authentication import AwsAuthenticator
-from cluster.aws.protocols import (
-    AwsError,
-    AwsProtocol,
-    error_response,
-    json_response,
-    parse_query_request,
-    query_response,
-)
-from cluster.aws.sts import is_sts_request
+from cluster.aws.handler import AwsHandler, AwsRequest
+from cluster.aws.protocols import AwsError, AwsProtocol, Envelope, find_query_action, parse_query_request
+from cluster.pipeline import Operation, Pipeline
 from cluster.replica import ReplicaError
 from cluster.replica.commands import CommandRefused
-from net.http import Request, Response
+from net.http import Response
 from services.broker.api.grpc.errors import report_corruption
-from services.broker.api.sqs import query
+from services.broker.api.sqs import inputs, query
 from services.broker.api.sqs.errors import from_refusal, invalid_parameter, quoted, sqs_error, unavailable
-from services.broker.api.sqs.identifiers import format_uuid
+from services.broker.api.sqs.identifiers import name_in_arn, queue_name
 from services.broker.api.sqs.inputs import Call, Input
 from services.broker.api.sqs.message_operations import MessageOperations
-from services.broker.api.sqs.metrics import UNKNOWN_OPERATION, SqsMetrics
 from services.broker.api.sqs.move_operations import MoveOperations
 from services.broker.api.sqs.queue_operations import QueueOperations
 from services.broker.node import BrokerNode
 from services.broker.queues.service import QueueService
 from storage.log import LogCorrupted
 
-XML_NAMESPACE = "http://queue.amazonaws.com/doc/2012-11-05/"
-JSON_NAMESPACE = "com.amazonaws.sqs"
+_JSON = Envelope(AwsProtocol.JSON, "com.amazonaws.sqs")
+_QUERY = Envelope(AwsProtocol.QUERY, "http://queue.amazonaws.com/doc/2012-11-05/")
 _ROOT_ONLY = ("CreateQueue", "ListQueues")
 """The Query actions that are not valid at a queue's URL."""
 
+_Run = Callable[[Call, Any], Awaitable[dict[str, Any] | None]]
 
-class _Operation(NamedTuple):
-    run: Callable[[Call, Any], Awaitable[dict[str, Any] | None]]
+
+class _Action(NamedTuple):
+    run: _Run
     input_type: type[Input]
     decode_json: Callable[[bytes], Input]
 
 
-class SqsHandler:
-    """The HTTP handler of the SQS port. Each public method of the operation classes is one operation."""
+def _operation_table(
+    messages: MessageOperations, queues: QueueOperations, moves: MoveOperations
+) -> dict[str, tuple[_Run, type[Input]]]:
+    return {
+        "SendMessage": (messages.send_message, inputs.SendMessage),
+        "SendMessageBatch": (messages.send_message_batch, inputs.SendMessageBatch),
+        "ReceiveMessage": (messages.receive_message, inputs.ReceiveMessage),
+        "DeleteMessage": (messages.delete_message, inputs.DeleteMessage),
+        "DeleteMessageBatch": (messages.delete_message_batch, inputs.DeleteMessageBatch),
+        "ChangeMessageVisibility": (messages.change_message_visibility, inputs.ChangeMessageVisibility),
+        "ChangeMessageVisibilityBatch": (messages.change_message_visibility_batch, inputs.ChangeMessageVisibilityBatch),
+        "CreateQueue": (queues.create_queue, inputs.CreateQueue),
+        "DeleteQueue": (queues.delete_queue, inputs.QueueInput),
+        "PurgeQueue": (queues.purge_queue, inputs.QueueInput),
+        "GetQueueUrl": (queues.get_queue_url, inputs.GetQueueUrl),
+        "ListQueues": (queues.list_queues, inputs.ListQueues),
+        "ListDeadLetterSourceQueues": (queues.list_dead_letter_source_queues, inputs.ListDeadLetterSourceQueues),
+        "GetQueueAttributes": (queues.get_queue_attributes, inputs.GetQueueAttributes),
+        "SetQueueAttributes": (queues.set_queue_attributes, inputs.SetQueueAttributes),
+        "ListQueueTags": (queues.list_queue_tags, inputs.QueueInput),
+        "TagQueue": (queues.tag_queue, inputs.TagQueue),
+        "UntagQueue": (queues.untag_queue, inputs.UntagQueue),
+        "AddPermission": (queues.add_permission, inputs.AddPermission),
+        "RemovePermission": (queues.remove_permission, inputs.RemovePermission),
+        "StartMessageMoveTask": (moves.start_message_move_task, inputs.StartMessageMoveTask),
+        "ListMessageMoveTasks": (moves.list_message_move_tasks, inputs.ListMessageMoveTasks),
+        "CancelMessageMoveTask": (moves.cancel_message_move_task, inputs.CancelMessageMoveTask),
+    }
+
+
+class SqsHandler(AwsHandler[AwsRequest, Input]):
+    """The HTTP handler of the SQS port. Resources are queue names."""
+
+    envelope = _JSON
+    request_id_format = "########-####-####-####-%012x"
 
     def __init__(
-        self, node: BrokerNode, queues: QueueService, authenticator: AwsAuthenticator, scheme: str, metrics: SqsMetrics
+        self, pipeline: Pipeline, authenticator: AwsAuthenticator, node: BrokerNode, queues: QueueService, scheme: str
     ) -> None:
         """Creates the handler. `scheme` is `http://` or `https://`."""
-        self._authenticator = authenticator
+        super().__init__(pipeline.protocol("sqs", "SQS"), authenticator, node.random)
         self._scheme = scheme
-        self.metrics = metrics
-        self._request_id_prefix, self._request_numbers = node.random.bytes(8), count()
-        self.operations: dict[str, _Operation] = {}
-        for group in (
+        self._actions: dict[Operation, _Action] = {}
+        table = _operation_table(
             MessageOperations(node, queues),
-            QueueOperations(node, queues, has_users=authenticator.has_users),
+            QueueOperations(node, queues, has_users=self.access is not None),
             MoveOperations(queues),
-        ):
-            for name in vars(type(group)):
-                if not name.startswith("_"):
-                    method = getattr(group, name)
-                    kind = get_type_hints(method)["request"]
-                    operation = _Operation(method, kind, msgspec.json.Decoder(kind).decode)
-                    self.operations[name.title().replace("_", "")] = operation
+        )
+        for name, (run, input_type) in table.items():
+            # ReceiveMessage is a write, because it hides the messages from other consumers.
+            operation = self.add_operation(name, name, is_write=not name.startswith(("Get", "List")))
+            self._actions[operation] = _Action(run, input_type, msgspec.json.Decoder(input_type).decode)
 
-    async def __call__(self, request: Request) -> Response:
-        request_id = format_uuid(self._request_id_prefix + next(self._request_numbers).to_bytes(8))
-        if is_sts_request(request):
-            return self._authenticator.serve_sts(request, request_id)
-        target = request.headers.get("x-amz-target")
-        protocol, namespace = (AwsProtocol.JSON, JSON_NAMESPACE) if target else (AwsProtocol.QUERY, XML_NAMESPACE)
-        clock = asyncio.get_running_loop().time
-        action, started_s = (target or "").rpartition(".")[2], clock()
-        try:
-            call = Call(
-                self._authenticator.authenticate(request),
-                self._scheme + request.headers.get("host", "localhost"),
-                request.headers.get("x-amzn-trace-id", ""),
-            )
-            if target:
-                return await self._serve_json(call, action, request.body, request_id)
-            action, parameters = parse_query_request(request)
-            return await self._serve_query(call, action, parameters, request.path.strip("/"), request_id)
-        except AwsError as error:
-            failure = error
-        except CommandRefused as refusal:
-            failure = from_refusal(refusal, protocol)
-        except ReplicaError as error:
-            failure = unavailable(str(error))
-        except LogCorrupted as damage:
-            failure = unavailable(report_corruption(damage)[1])
-        finally:
-            label = action if action in self.operations else UNKNOWN_OPERATION
-            self.metrics.durations[label].add(clock() - started_s)
-        self.metrics.errors[label, failure.code] += 1
-        if failure.code == "MissingAction":
-            return Response(404, b"<UnknownOperationException/>", "text/xml")
-        return error_response(failure, protocol, request_id, namespace)
+    def route(self, request: AwsRequest) -> str:
+        if target := request.http.headers.get("x-amz-target"):
+            return target.rpartition(".")[2]
+        request.envelope = _QUERY
+        return find_query_action(request.http)
 
-    async def _serve_json(self, call: Call, action: str, body: bytes, request_id: str) -> Response:
-        operation = self.operations.get(action)
-        if operation is None:
-            raise _invalid_action(action)
+    async def decode(self, request: AwsRequest) -> Input:
         try:
-            decoded = operation.decode_json(body or b"{}")
+            decoded = self._decode_json(request) if request.envelope is _JSON else self._decode_query(request)
         except msgspec.ValidationError as error:
             raise invalid_parameter(f"{quoted(error)}.") from error
+        if self.protocol.pipeline.is_active:
+            for name in _queue_names(decoded):
+                request.add_resource(name)
+        return decoded
+
+    def _decode_json(self, request: AwsRequest) -> Input:
+        if (action := self._actions.get(request.operation)) is None:
+            raise _invalid_action(self.route(request))
+        try:
+            return action.decode_json(request.http.body or b"{}")
+        except msgspec.ValidationError:
+            raise
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
             raise sqs_error("SerializationException", "The request body is not valid JSON.") from error
-        return json_response(await operation.run(call, decoded) or {}, request_id)
 
-    async def _serve_query(
-        self, call: Call, action: str, parameters: dict[str, str], path: str, request_id: str
-    ) -> Response:
-        operation = self.operations.get(action)
-        if operation is None or (path and action in _ROOT_ONLY):
-            raise _invalid_action(action)
-        document = query.to_document(action, parameters)
-        if path and "queue_url" in operation.input_type.__struct_fields__:
+    def _decode_query(self, request: AwsRequest) -> Input:
+        name, parameters = parse_query_request(request.http)
+        request.operation = self.operations.get(name, self.unknown)  # The parameter may be encoded or repeated.
+        action = self._actions.get(request.operation)
+        path = request.http.path.strip("/")
+        if action is None or (path and name in _ROOT_ONLY):
+            raise _invalid_action(name)
+        document = query.to_document(name, parameters)
+        if path and "queue_url" in action.input_type.__struct_fields__:
             document.setdefault("QueueUrl", path)
-        try:
-            decoded = msgspec.convert(document, operation.input_type, strict=False)
-        except msgspec.ValidationError as error:
-            raise invalid_parameter(f"{quoted(error)}.") from error
-        output = await operation.run(call, decoded)
-        content = None if output is None else query.to_content(action, output)
-        response = query_response(action, content, request_id, XML_NAMESPACE)
+        return msgspec.convert(document, action.input_type, strict=False)
+
+    async def execute(self, request: AwsRequest, decoded: Input) -> Response:
+        headers = request.http.headers
+        call = Call(request, self._scheme + headers.get("host", "localhost"), headers.get("x-amzn-trace-id", ""))
+        output = await self._actions[request.operation].run(call, decoded)
+        if request.envelope is _JSON:
+            return _JSON.json_response(msgspec.json.encode(output or {}), request.request_id)
+        name = request.operation.name
+        response = _QUERY.query_response(
+            name, None if output is None else query.to_content(name, output), request.request_id
+        )
         if output == {} and isinstance(response.body, bytes):
             # SQS writes an empty result as an empty-element tag, and clients without an XML parser search for it.
-            body = response.body.replace(f"<{action}Result></{action}Result>".encode(), f"<{action}Result/>".encode())
+            body = response.body.replace(f"<{name}Result></{name}Result>".encode(), f"<{name}Result/>".encode())
             return msgspec.structs.replace(response, body=body)
         return response
+
+    def convert_error(self, request: AwsRequest, error: Exception) -> AwsError | None:
+        if isinstance(error, CommandRefused):
+            return from_refusal(error, request.envelope.protocol)
+        if isinstance(error, ReplicaError):
+            return unavailable(str(error))
+        if isinstance(error, LogCorrupted):
+            return unavailable(report_corruption(error)[1])
+        return super().convert_error(request, error)
+
+    def render_error(self, request: AwsRequest, error: Exception) -> Response | None:
+        response = super().render_error(request, error)
+        if request.code == "MissingAction" and request.envelope is _QUERY:
+            return Response(404, b"<UnknownOperationException/>", "text/xml")
+        return response
+
+
+def _queue_names(decoded: Input) -> list[str]:
+    """Returns the queue names in an input's URL, name and ARN fields. Each absent field gives an empty string."""
+    url = getattr(decoded, "queue_url", "")
+    arns = (getattr(decoded, field, "") for field in ("source_arn", "destination_arn"))
+    return [url and queue_name(url), getattr(decoded, "queue_name", ""), *map(name_in_arn, arns)]
 
 
 def _invalid_action(action: str) -> AwsError:

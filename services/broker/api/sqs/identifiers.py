@@ -25,7 +25,7 @@ def queue_name(url: str) -> str:
 
 
 def authorized_queue_name(call: Call, url: str, action: str) -> str:
-    """Returns the name in a queue URL. Raises AwsError unless the caller may perform `action` on that queue."""
+    """Returns the name in a queue URL. Raises AccessDenied unless the caller may perform `action` on it."""
     name = queue_name(url)
     call.require(action, name)
     return name

@@ -4,24 +4,24 @@ from typing import NamedTuple
 
 from msgspec import Struct, field
 
-from cluster.aws.authentication import AwsCaller
+from cluster.pipeline import ClientRequest
 
 
 class Call(NamedTuple):
     """The context of a request."""
 
-    caller: AwsCaller
+    caller: ClientRequest
     origin: str
     """The scheme and host that the client used. Queue URLs start with it."""
     trace_header: str
 
     def allows(self, action: str, queue: str) -> bool:
         """Returns whether the caller may perform `action` (`read`, `write` or `admin`) on a queue."""
-        return self.caller.allows(action, queue, "queue")
+        return self.caller.allows(action, queue or None, "queue")
 
     def require(self, action: str, queue: str) -> None:
-        """Raises AwsError unless the caller may perform `action` on a queue."""
-        self.caller.require(action, queue, "queue")
+        """Raises AccessDenied unless the caller may perform `action` on a queue."""
+        self.caller.require(action, queue or None, "queue")
 
 
 class Input(Struct, frozen=True, forbid_unknown_fields=True, rename="pascal"):

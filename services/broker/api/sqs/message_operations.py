@@ -27,7 +27,7 @@ _VISIBILITY_INPUTS = (inputs.ChangeMessageVisibility, inputs.VisibilityEntry)
 
 
 class MessageOperations:
-    """The message operations. Each raises AwsError, CommandRefused and ReplicaError."""
+    """The message operations. Each raises AccessDenied, AwsError, CommandRefused and ReplicaError."""
 
     def __init__(self, node: BrokerNode, queues: QueueService) -> None:
         self._node = node
@@ -66,7 +66,7 @@ class MessageOperations:
             except AwsError as error:
                 errors[entry.id] = error
         results = await self._send(name, list(prepared.values()), sum(sizes)) if prepared else []
-        return _batch_output([{"Id": key, **each} for key, each in zip(prepared, results, strict=True)], errors)
+        return _batch_output(call, [{"Id": key, **each} for key, each in zip(prepared, results, strict=True)], errors)
 
     async def _send(self, name: str, prepared: Sequence[messages.PreparedMessage], size: int) -> list[Output]:
         numbers = await self._queues.send_batched(name, [(each.record, each.options) for each in prepared], size)
@@ -83,11 +83,9 @@ class MessageOperations:
     async def receive_message(self, call: Call, request: inputs.ReceiveMessage) -> Output:
         name = authorized_queue_name(call, request.queue_url, "read")
         queue = await self._queues.get_cached_queue(name)
-        count, wait_s, visibility_s = (
-            request.max_number_of_messages,
-            request.wait_time_seconds,
-            request.visibility_timeout,
-        )
+        count = request.max_number_of_messages
+        wait_s = request.wait_time_seconds
+        visibility_s = request.visibility_timeout
         if not 1 <= count <= BATCH_ENTRIES_MAX:
             raise invalid_value(
                 "MaxNumberOfMessages", count, f"Must be between 1 and {BATCH_ENTRIES_MAX}, if provided."
@@ -102,6 +100,7 @@ class MessageOperations:
         if queue.leased_count >= IN_FLIGHT_MAX:
             raise sqs_error("OverLimit", f"The queue has {IN_FLIGHT_MAX} messages in flight. Delete some of them.", 403)
         lease_ms = queue.record.settings.lease_ms if visibility_s is None else _visibility_ms(visibility_s)
+        call.caller.is_long_poll = wait_s > 0
         delivered = await self._queues.receive_batched(
             name, count, lease_ms, wait_s, lambda: call.require("read", name)
         )
@@ -129,7 +128,7 @@ class MessageOperations:
     async def _update_batch(self, call: Call, url: str, entries: Sequence[inputs.DeleteEntry]) -> Output:
         _validate_entry_ids([each.id for each in entries])
         errors = await self._update_leases(call, url, {each.id: each for each in entries})
-        return _batch_output([{"Id": each.id} for each in entries if each.id not in errors], errors)
+        return _batch_output(call, [{"Id": each.id} for each in entries if each.id not in errors], errors)
 
     async def _update_leases(self, call: Call, url: str, entries: dict[str, _ReceiptInput]) -> dict[str, AwsError]:
         """Deletes messages or changes their visibility. Returns the errors of the entries that failed, by entry ID."""
@@ -192,7 +191,10 @@ def _validate_entry_ids(ids: Sequence[str]) -> None:
         raise sqs_error("BatchEntryIdsNotDistinct", "Two or more batch entries in the request have the same Id.")
 
 
-def _batch_output(successful: list[Output], errors: dict[str, AwsError]) -> Output:
+def _batch_output(call: Call, successful: list[Output], errors: dict[str, AwsError]) -> Output:
+    if errors:
+        first = next(iter(errors.values()))
+        call.caller.set_error(first.code, first.message)
     failed = [
         {"Id": key, "SenderFault": True, "Code": error.query_code, "Message": error.message}
         for key, error in errors.items()

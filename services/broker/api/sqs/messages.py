@@ -82,7 +82,7 @@ def prepare(call: Call, queue: QueueRecord, message: OutgoingMessage, size: int,
         ):
             raise invalid_parameter("The only message system attribute is AWSTraceHeader, a String of at most 1 KiB.")
         trace_header, digests["MD5OfMessageSystemAttributes"] = value.decode(), attributes_md5(system)
-    key = encode_envelope(Envelope(call.caller.name, message.message_group_id or "", dedup, trace_header, data_types))
+    key = encode_envelope(Envelope(call.caller.user, message.message_group_id or "", dedup, trace_header, data_types))
     return PreparedMessage(KafkaRecord(key, body, now_ms, headers), options, digests)
 
 

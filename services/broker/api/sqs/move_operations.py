@@ -27,7 +27,7 @@ class _TaskHandle(msgspec.Struct, rename="camel", forbid_unknown_fields=True):
 
 
 class MoveOperations:
-    """The move task operations. Each raises AwsError, CommandRefused and ReplicaError."""
+    """The move task operations. Each raises AccessDenied, AwsError, CommandRefused and ReplicaError."""
 
     def __init__(self, queues: QueueService) -> None:
         self._queues = queues

@@ -1,12 +1,12 @@
-"""The SQS listener. It imports the API at the first request, so a broker without SQS clients does not load it."""
-
-from collections.abc import Awaitable
-from functools import cache
+"""The SQS listener and its metrics."""
 
 from cluster.aws.authentication import AwsAuthenticator
+from cluster.pipeline import ClientProtocol
+from cluster.pipeline.metrics import MetricAlias, code_label, operation_label
 from cluster.service import Process
-from net.http import Handler, HttpLimits, HttpServer, Request, Response, with_origin_check
-from services.broker.api.sqs.metrics import SqsMetrics
+from net.http import HttpLimits, with_origin_check
+from net.rpc.grpc_series import BUCKETS_S
+from services.broker.api.sqs.handler import SqsHandler
 from services.broker.config import BrokerConfig
 from services.broker.node import BrokerNode
 from services.broker.queues.service import QueueService
@@ -18,27 +18,31 @@ A disconnect looks like a half-close. It must end a long poll at once, or the po
 """
 
 
-def sqs_port(process: Process, config: BrokerConfig, node: BrokerNode, queues: QueueService) -> HttpServer:
-    """Returns the listener for `broker.sqs_listen`."""
-    authenticator = AwsAuthenticator(process, config.aws)
-    metrics = SqsMetrics()
-    process.metrics.register(metrics)
+def add_sqs_port(process: Process, config: BrokerConfig, node: BrokerNode, queues: QueueService) -> None:
+    """Adds the listener for `broker.sqs_listen`."""
+    api = SqsHandler(process.pipeline, AwsAuthenticator(process, config.aws), node, queues, config.http_scheme)
+    for alias in metric_aliases(api.protocol):
+        process.metrics.register(alias)
+    address = config.broker.sqs_listen
+    process.http_port(process.signed_request_net, address, api, LIMITS, handler=with_origin_check(api, ()))
 
-    @cache
-    def load_handler() -> Handler:
-        from services.broker.api.sqs.handler import SqsHandler
 
-        return SqsHandler(node, queues, authenticator, config.http_scheme, metrics)
-
-    def handle(request: Request) -> Awaitable[Response]:
-        return load_handler()(request)
-
-    return HttpServer(
-        process.signed_request_net,
-        process.runtime.clock,
-        config.broker.sqs_listen,
-        with_origin_check(handle, ()),
-        LIMITS,
-        budget=process.budget,
-        tracer=process.tracer,
-    )
+def metric_aliases(protocol: ClientProtocol) -> list[MetricAlias]:
+    """Returns the request latency and the errors by operation."""
+    return [
+        MetricAlias(
+            protocol,
+            "orrery_broker_sqs_request_seconds",
+            "Latency of SQS requests in seconds, including long polling.",
+            {"operation": operation_label},
+            BUCKETS_S,
+            includes=lambda _operation, _result: True,
+        ),
+        MetricAlias(
+            protocol,
+            "orrery_broker_sqs_errors",
+            "SQS requests that failed, by operation and error code.",
+            {"operation": operation_label, "code": code_label},
+            includes=lambda _, result: result.status >= 400 and bool(result.code),
+        ),
+    ]

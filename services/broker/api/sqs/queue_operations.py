@@ -33,7 +33,7 @@ Output = dict[str, Any]
 
 
 class QueueOperations:
-    """The queue operations. Each raises AwsError, CommandRefused and ReplicaError."""
+    """The queue operations. Each raises AccessDenied, AwsError, CommandRefused and ReplicaError."""
 
     def __init__(self, node: BrokerNode, queues: QueueService, *, has_users: bool) -> None:
         self._has_users = has_users

@@ -7,40 +7,41 @@ from contextlib import asynccontextmanager
 from functools import partial
 from urllib.parse import urlencode
 
-from cluster.aws.protocols import AwsError
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
+from cluster.users.authenticator import Authenticator
 from net.http import Headers, Request
 from services.broker.api.grpc.queues import QueueServicer
 from services.broker.api.sqs.denials import denial_warnings
 from services.broker.api.sqs.handler import SqsHandler
 from services.broker.api.sqs.messages import attributes_md5
-from services.broker.api.sqs.metrics import SqsMetrics
+from services.broker.api.sqs.port import metric_aliases
 from services.broker.wire.records import KafkaRecord
+from tests.unit.cluster.aws.fixed_user import FixedUser
+from tests.unit.cluster.pipeline.standalone import Recorder, new_pipeline
+from tests.unit.cluster.users.local_users import LocalUsers
 from tests.unit.services.broker.local_broker import LocalBroker, run_simulated
 from tests.unit.services.broker.queues.test_service import serving
 
 
-class FakeAuthenticator:
-    """Authenticates every request as itself, a caller with all grants or with the (action, queue) pairs in `grants`."""
+class FakePrincipal:
+    """A user with all grants, or with the (action, queue) pairs in `grants`."""
 
-    name, grants, has_users = "ann", None, True
+    name, grants = "ann", None
 
-    def authenticate(self, request):
-        return self
+    def __init__(self, access):
+        self.access, self.policy = access, object()
 
     def allows(self, action, resource, kind):
         return kind == "queue" and (self.grants is None or (action, resource) in self.grants)
 
-    def require(self, action, resource, kind):
-        if not self.allows(action, resource, kind):
-            raise AwsError("AccessDeniedException", "denied", 403)
-
 
 class Client:
     def __init__(self, node, queues, *, has_users=True):
-        self.queues, self.caller = queues, FakeAuthenticator()
-        self.caller.has_users = has_users
-        self.handler = SqsHandler(node, queues, self.caller, "http://", SqsMetrics())
+        users = LocalUsers("broker", node.clock)
+        self.queues, self.caller = queues, FakePrincipal(users.access)
+        self.pipeline = new_pipeline(authenticator=Authenticator(users.access, users.logins) if has_users else None)
+        self.handler = SqsHandler(self.pipeline, FixedUser(self.caller), node, queues, "http://")
+        self.actions = {operation.name: action for operation, action in self.handler._actions.items()}
 
     async def call(self, action, **document):
         headers = Headers([("host", "sqs"), ("x-amz-target", f"AmazonSQS.{action}")])
@@ -223,7 +224,7 @@ def test_grants_apply_per_queue():
                 "queue_name": ("QueueName", "secret"),
                 "source_arn": ("SourceArn", arn),
             }
-            for action, operation in client.handler.operations.items():
+            for action, operation in client.actions.items():
                 if document := dict(known[each] for each in operation.input_type.__struct_fields__ if each in known):
                     if "entries" in operation.input_type.__struct_fields__:
                         document["Entries"] = [{"Id": "a"}]
@@ -241,7 +242,7 @@ def test_malformed_input_gets_client_errors():
         rng = random.Random(1)
         async with connected() as client:
             assert len(client.handler.operations) == 23
-            for action, operation in [*client.handler.operations.items()] * 20:
+            for action, operation in [*client.actions.items()] * 20:
                 await client.call("CreateQueue", QueueName="jobs")
                 fields = operation.input_type.__struct_encode_fields__
                 text, base = rng.choice(values), {"QueueUrl": "jobs"} if "QueueUrl" in fields else {}
@@ -259,7 +260,8 @@ def test_metrics_count_requests_and_errors_by_operation():
             await client.call("SendMessage", QueueUrl="jobs", MessageBody="a")
             await client.query("SendMessage", {"MessageBody": "a"}, "/0/missing")
             await client.call("Invented")
-            samples = [sample for family in client.handler.metrics.collect() for sample in family.samples]
+            aliases = metric_aliases(client.handler.protocol)
+            samples = [sample for alias in aliases for family in alias.collect() for sample in family.samples]
             counts = {
                 tuple(each.labels.values()): each.value for each in samples if each.name.endswith(("_count", "_total"))
             }
@@ -305,5 +307,39 @@ def test_grpc_sends_use_the_delay_and_deduplication_of_the_queue():
             assert ids[0] < ids[1] == ids[2] < ids[3]
             statistics = (await queues.get_queue("q.fifo")).statistics
             assert (statistics.ready, statistics.delayed, statistics.behind) == (0, 3, 0)
+
+    run_simulated(main)
+
+
+def test_requests_are_described_to_the_pipeline():
+    async def main():
+        async with connected() as client:
+            recorder = Recorder(client.pipeline)
+            await client.call("CreateQueue", QueueName="new")
+            await client.query("SendMessage", {"MessageBody": "a"}, "/0/missing")
+            await client.call("DeleteMessageBatch", QueueUrl="/0/jobs", Entries=[{"Id": "a", "ReceiptHandle": "x"}])
+            await client.call("DeleteMessageBatch", QueueUrl="/0/jobs")
+            for _ in range(2):
+                await client.call("PurgeQueue", QueueUrl="/0/new")
+            await client.query("Invented", {})
+            poll = asyncio.create_task(client.call("ReceiveMessage", QueueUrl="/0/jobs", WaitTimeSeconds=20))
+            await asyncio.sleep(1)
+            poll.cancel()
+            await asyncio.wait([poll])
+            client.caller.grants = set()
+            await client.call("GetQueueUrl", QueueName="jobs")
+            assert recorder.summary() == [
+                ("CreateQueue", ["new"], "ok", ""),
+                ("SendMessage", ["missing"], "rejected", "QueueDoesNotExist"),
+                ("DeleteMessageBatch", ["jobs"], "partial", "ReceiptHandleIsInvalid"),
+                ("DeleteMessageBatch", ["jobs"], "rejected", "EmptyBatchRequest"),
+                ("PurgeQueue", ["new"], "ok", ""),
+                ("PurgeQueue", ["new"], "rejected", "PurgeQueueInProgress"),
+                ("unknown", [], "rejected", "InvalidAction"),
+                ("ReceiveMessage", ["jobs"], "cancelled", ""),
+                ("GetQueueUrl", ["jobs"], "denied", "AccessDeniedException"),
+            ]
+            assert [each.operation.name for each in recorder.requests if each.is_long_poll] == ["ReceiveMessage"]
+            assert recorder.requests[1].operation.span_name == "SQS.SendMessage"
 
     run_simulated(main)
