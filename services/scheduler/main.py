@@ -11,7 +11,7 @@ from cluster.replica.shards import Shard
 from cluster.service import Process
 from cluster.service.features import Features
 from cluster.service.sharded import ShardedService
-from net.http import HttpLimits, HttpServer
+from net.http import HttpLimits
 from net.rpc.factories import RpcOptions
 from runtime.tasks import TaskScope
 from services.scheduler.api.admin import REQUEST_BYTES_MAX, SchedulerApi
@@ -66,20 +66,9 @@ class SchedulerService(ShardedService[SchedulerConfig]):
         )
         access = self.process.users.access if self.process.users is not None else None
         SchedulerApi(self.store, access).register(self._port.server)
-        eventbridge = EventBridgeApi(
-            self.store, AwsAuthenticator(self.process, self.config.aws), runtime.random, access
-        )
-        self.process.ports.append(
-            HttpServer(
-                self.process.signed_request_net,
-                runtime.clock,
-                self.config.scheduler.eventbridge_listen,
-                eventbridge.handle,
-                EVENTBRIDGE_LIMITS,
-                budget=self.process.budget,
-                tracer=self.process.tracer,
-            )
-        )
+        process = self.process
+        api = EventBridgeApi(process.pipeline, AwsAuthenticator(process, self.config.aws), runtime.random, self.store)
+        process.http_port(process.signed_request_net, self.config.scheduler.eventbridge_listen, api, EVENTBRIDGE_LIMITS)
         self._metrics.schedules.set_function(lambda: len(shard.state.cursors))
         self._metrics.pending.set_function(lambda: sum(map(len, shard.state.pending.values())))
         self._metrics.overdue.set_function(self._overdue_s)

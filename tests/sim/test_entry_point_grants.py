@@ -7,14 +7,14 @@ from unittest.mock import patch
 import grpc
 import pytest
 
-from cluster.aws.authentication import AwsCaller
 from cluster.pb.orrery.scheduler.v1 import scheduler_pb2, scheduler_pb2_grpc
 from cluster.users.records import Grant
 from net.http import Headers, Request
 from services.scheduler.api.eventbridge import EventBridgeApi
 from services.search.api.rest import RestApi
 from services.search.searches import Scroll, Searches
-from tests.sim.test_grants import ALL, DENIAL, WRITE, FixedCaller, Session, simulate
+from tests.sim.test_grants import ALL, DENIAL, WRITE, Session, simulate
+from tests.unit.cluster.aws.fixed_user import FixedUser
 
 EVERYTHING = '{"query": {"match_all": {}}}'
 SEARCH_BODIES = {
@@ -140,15 +140,15 @@ def test_every_scheduler_operation_applies_a_denial_and_reveals_nothing_to_a_wri
         for each in scheduler_pb2.DESCRIPTOR.services_by_name["Scheduler"].methods:
             with pytest.raises(grpc.aio.AioRpcError, match="PERMISSION_DENIED"):
                 await getattr(ann, each.name)(requests.get(each.name, named))
-        caller = AwsCaller("ann", session.service.process.users.access.find_token(session.tokens["ann"]))
-        api = EventBridgeApi(session.service.store, FixedCaller(caller), session.runtime.random)
+        caller = FixedUser(session.service.process.users.access.find_token(session.tokens["ann"]))
+        api = EventBridgeApi(session.service.process.pipeline, caller, session.runtime.random, session.service.store)
         target = {"Arn": "arn:aws:sqs:us-east-1:000000000000:jobs", "RoleArn": "arn:aws:iam::000000000000:role/r"}
         body = {"ScheduleExpression": "rate(1 day)", "Target": target, "FlexibleTimeWindow": {"Mode": "OFF"}}
-        for method, path in map(str.split, api._operations):
+        for method, path in map(str.split, api.operations):
             resource = "arn:aws:scheduler:us-east-1:000000000000:schedule-group/a" if path == "/tags/" else "a"
             data = json.dumps(body if path == "/schedules/" else {"Tags": []}).encode()
             request = Request(method, path + resource * path.endswith("/"), Headers([]), data, "1.1")
-            response = await api.handle(request)
+            response = await api(request)
             assert response.status == (403 if path.endswith("/") else 200), (method, path)
             assert b'"a"' not in response.body
 

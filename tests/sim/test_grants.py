@@ -9,7 +9,6 @@ from typing import Any
 import grpc
 import pytest
 
-from cluster.aws.authentication import AwsCaller
 from cluster.pb.etcd.etcdserverpb import rpc_pb2, rpc_pb2_grpc
 from cluster.pb.etcd.v3lockpb import v3lock_pb2, v3lock_pb2_grpc
 from cluster.pb.orrery.broker.v1 import broker_pb2, broker_pb2_grpc
@@ -24,6 +23,8 @@ from runtime import Runtime
 from runtime.sim import SwarmOptions, World, run
 from services.deployment.catalogue import SERVICES
 from services.scheduler.api.eventbridge import EventBridgeApi
+from tests.unit.cluster.aws.fixed_user import FixedUser
+from tests.unit.cluster.pipeline.standalone import Recorder
 
 ALL, WRITE = Grant("*", ("*",)), Grant("*", ("write",))
 DENIAL = Grant("*", ("*",), deny=True)
@@ -196,23 +197,20 @@ def test_a_denial_of_a_search_alias_applies() -> None:
     simulate("search", script)
 
 
-class FixedCaller:
-    def __init__(self, caller: AwsCaller) -> None:
-        self.authenticate = lambda _: caller
-
-
 def test_schedules_of_others_are_neither_listed_nor_deleted() -> None:
     async def script(session: Session) -> None:
-        caller = AwsCaller("ann", session.service.process.users.access.find_token(session.tokens["ann"]))
-        api = EventBridgeApi(session.service.store, FixedCaller(caller), session.runtime.random)
+        caller = FixedUser(session.service.process.users.access.find_token(session.tokens["ann"]))
+        api = EventBridgeApi(session.service.process.pipeline, caller, session.runtime.random, session.service.store)
 
         async def call(method: str, target: str, **body: object) -> tuple[int, Any]:
-            response = await api.handle(Request(method, target, Headers([]), json.dumps(body).encode(), "1.1"))
+            response = await api(Request(method, target, Headers([]), json.dumps(body).encode(), "1.1"))
             return response.status, json.loads(response.body)
 
         target = {"Arn": "arn:aws:sqs:us-east-1:000000000000:jobs", "RoleArn": "arn:aws:iam::000000000000:role/r"}
         schedule = {"ScheduleExpression": "rate(1 day)", "Target": target, "FlexibleTimeWindow": {"Mode": "OFF"}}
         await call("POST", "/schedule-groups/g")
+        assert (await call("POST", "/schedules/a", GroupName="g", **schedule))[0] == 403
+        api.access = None  # The rest of the test concerns the grants on schedules, not those on targets.
         for name in "a", "b", "c", "d":
             assert (await call("POST", f"/schedules/{name}", GroupName="g", **schedule))[0] == 200
         await session.grant_ann(ALL, DENIAL.for_name(b"g/b"), DENIAL.for_name(b"g/d"))
@@ -220,6 +218,18 @@ def test_schedules_of_others_are_neither_listed_nor_deleted() -> None:
         assert ([each["Name"] for each in first["Schedules"]], first["NextToken"]) == (["a"], "g/c")
         last = (await call("GET", "/schedules?MaxResults=1&NextToken=g/c"))[1]
         assert ([each["Name"] for each in last["Schedules"]], last.get("NextToken")) == (["c"], None)
+        recorder = Recorder(session.service.process.pipeline)
         assert (await call("DELETE", "/schedule-groups/g"))[0] == 403
+        await call("PUT", "/schedules/a", GroupName="g", **schedule)
+        await call("GET", "/schedules/absent")
+        await call("GET", "/schedules")
+        await call("GET", "/invented")
+        assert recorder.summary() == [
+            ("DeleteScheduleGroup", ["g/"], "denied", "AccessDeniedException"),
+            ("UpdateSchedule", ["g/a"], "ok", ""),
+            ("GetSchedule", ["absent"], "rejected", "ResourceNotFoundException"),
+            ("ListSchedules", [], "ok", ""),
+            ("unknown", [], "rejected", "UnknownOperationException"),
+        ]
 
     simulate("scheduler", script)

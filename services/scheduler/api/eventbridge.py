@@ -2,26 +2,25 @@
 
 import re
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from contextlib import suppress
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from cluster.aws.authentication import AwsAuthenticator, AwsCaller
-from cluster.aws.protocols import AwsError, AwsProtocol, error_response, json_response, parse_form, parse_json_body
-from cluster.aws.sts import is_sts_request
+from cluster.aws.authentication import AwsAuthenticator
+from cluster.aws.handler import AwsHandler, AwsRequest
+from cluster.aws.protocols import AwsError, AwsProtocol, Envelope, parse_form, parse_json_body
 from cluster.delivery.permissions import TargetDenied, require_send
+from cluster.pipeline import Operation, Pipeline
 from cluster.replica import CommandRefused, ReplicaError
 from cluster.spec import AWS_REGION
-from net.http import Request, Response
+from net.http import Response
 from runtime import Randomness
 from services.scheduler.api import eventbridge_shapes as shapes
 from services.scheduler.commands import CreateGroup, DeleteSchedule, TagGroup
 from services.scheduler.schedule import NAME, Schedule
 from services.scheduler.state import DEFAULT_GROUP, Group
 from services.scheduler.store import PAGE_SCHEDULES_MAX, ScheduleStore
-
-if TYPE_CHECKING:
-    from cluster.users.access import AccessControl
 
 T = TypeVar("T")
 Output = dict[str, Any]
@@ -35,18 +34,17 @@ _ERRORS = {
 
 
 class _Call(NamedTuple):
-    caller: AwsCaller
+    caller: AwsRequest
     resource: str
     """The name or ARN in the URL path."""
     query: list[tuple[str, str]]
-    body: bytes
     region: str
 
     def parameter(self, name: str, default: str = "") -> str:
         return dict(self.query).get(name, default)
 
     def input(self, shape: type[T]) -> T:
-        return msgspec.convert(parse_json_body(self.body), shape)
+        return msgspec.convert(parse_json_body(self.caller.http.body), shape)
 
     def schedule_name(self, action: str, group: str = "") -> str:
         """Returns the qualified name of the requested schedule, if the caller may perform `action` on it."""
@@ -63,6 +61,21 @@ class _Call(NamedTuple):
         self.caller.require(action, f"{name}/")
         return name
 
+    def named_resource(self) -> str:
+        """Returns the requested schedule or `GROUP/` without validating it, or an empty string."""
+        http = self.caller.http
+        if not http.path.startswith("/schedules/"):
+            is_arn = http.path.startswith("/tags/")
+            group = self.resource.partition(":schedule-group/")[2] if is_arn else self.resource
+            return f"{group}/" if (group := group or self.parameter("ScheduleGroup")) else ""
+        group = ""
+        if http.method in ("POST", "PUT"):
+            with suppress(AwsError):
+                group = named if isinstance(named := parse_json_body(http.body).get("GroupName"), str) else ""
+        return self.resource and shapes.qualified_name(
+            group or self.parameter("groupName", DEFAULT_GROUP), self.resource
+        )
+
     def page_size(self) -> int:
         text = self.parameter("MaxResults", str(PAGE_SCHEDULES_MAX))
         if not (text.isascii() and text.isdigit() and len(text) <= 3 and 1 <= int(text) <= PAGE_SCHEDULES_MAX):
@@ -76,59 +89,63 @@ def _checked_name(name: str) -> str:
     return name
 
 
-class EventBridgeApi:
-    """Serves schedules, schedule groups and tags."""
+class EventBridgeApi(AwsHandler[AwsRequest, _Call]):
+    """Serves schedules, schedule groups and tags. Resources are the names of schedules, and `GROUP/` for a group."""
+
+    envelope = Envelope(AwsProtocol.REST_JSON)
 
     def __init__(
-        self,
-        store: ScheduleStore,
-        authenticator: AwsAuthenticator,
-        random: Randomness,
-        access: "AccessControl | None" = None,
+        self, pipeline: Pipeline, authenticator: AwsAuthenticator, random: Randomness, store: ScheduleStore
     ) -> None:
-        self._access = access
-        self._store, self._authenticator, self._random = store, authenticator, random
-        self._operations: dict[str, Callable[[_Call], Awaitable[Output]]] = {
-            "GET /schedules": self._list_schedules,
-            "POST /schedules/": self._create_schedule,
-            "PUT /schedules/": self._update_schedule,
-            "GET /schedules/": self._get_schedule,
-            "DELETE /schedules/": self._delete_schedule,
-            "GET /schedule-groups": self._list_groups,
-            "POST /schedule-groups/": self._create_group,
-            "GET /schedule-groups/": self._get_group,
-            "DELETE /schedule-groups/": self._delete_group,
-            "GET /tags/": self._list_tags,
-            "POST /tags/": self._tag,
-            "DELETE /tags/": self._untag,
+        super().__init__(pipeline.protocol("scheduler", "Scheduler"), authenticator, random)
+        self._store = store
+        self._handlers: dict[Operation, Callable[[_Call], Awaitable[Output]]] = {
+            self.add_operation(route, name, is_write=not route.startswith("GET")): handler
+            for route, name, handler in (
+                ("GET /schedules", "ListSchedules", self._list_schedules),
+                ("POST /schedules/", "CreateSchedule", self._create_schedule),
+                ("PUT /schedules/", "UpdateSchedule", self._update_schedule),
+                ("GET /schedules/", "GetSchedule", self._get_schedule),
+                ("DELETE /schedules/", "DeleteSchedule", self._delete_schedule),
+                ("GET /schedule-groups", "ListScheduleGroups", self._list_groups),
+                ("POST /schedule-groups/", "CreateScheduleGroup", self._create_group),
+                ("GET /schedule-groups/", "GetScheduleGroup", self._get_group),
+                ("DELETE /schedule-groups/", "DeleteScheduleGroup", self._delete_group),
+                ("GET /tags/", "ListTagsForResource", self._list_tags),
+                ("POST /tags/", "TagResource", self._tag),
+                ("DELETE /tags/", "UntagResource", self._untag),
+            )
         }
 
-    async def handle(self, request: Request) -> Response:
-        request_id = self._random.bytes(16).hex()
-        if is_sts_request(request):
-            return self._authenticator.serve_sts(request, request_id)
-        try:
-            return json_response(await self._dispatch(request), request_id, AwsProtocol.REST_JSON)
-        except AwsError as error:
-            failure = error
-        except (ValueError, msgspec.ValidationError) as error:
-            failure = AwsError("ValidationException", str(error)[:500])
-        except CommandRefused as error:
-            code, status = _ERRORS[error.code]
-            failure = AwsError(code, error.message, status)
-        except ReplicaError as error:
-            failure = AwsError("InternalServerException", str(error), 500)
-        return error_response(failure, AwsProtocol.REST_JSON, request_id)
+    def route(self, request: AwsRequest) -> str:
+        collection, _, resource = request.http.path[1:].partition("/")
+        return f"{request.http.method} /{collection}{'/' if resource else ''}"
 
-    async def _dispatch(self, request: Request) -> Output:
-        caller = self._authenticator.authenticate(request)
-        collection, _, resource = request.path[1:].partition("/")
-        operation = self._operations.get(f"{request.method} /{collection}{'/' if resource else ''}")
-        if operation is None:
+    async def decode(self, request: AwsRequest) -> _Call:
+        if request.operation is self.unknown:
             raise AwsError("UnknownOperationException", "The method and path name no operation.", 404)
-        scope = _REGION.search(request.headers.get("authorization", ""))
-        region = scope[1] if scope else AWS_REGION
-        return await operation(_Call(caller, resource, parse_form(request.query), request.body, region))
+        http = request.http
+        scope = _REGION.search(http.headers.get("authorization", ""))
+        call = _Call(
+            request, http.path[1:].partition("/")[2], parse_form(http.query), scope[1] if scope else AWS_REGION
+        )
+        if self.protocol.pipeline.is_active:
+            request.add_resource(call.named_resource())
+        return call
+
+    async def execute(self, request: AwsRequest, decoded: _Call) -> Response:
+        output = await self._handlers[request.operation](decoded)
+        return self.envelope.json_response(msgspec.json.encode(output), request.request_id)
+
+    def convert_error(self, request: AwsRequest, error: Exception) -> AwsError | None:
+        if isinstance(error, ValueError | msgspec.ValidationError):
+            return AwsError("ValidationException", str(error)[:500])
+        if isinstance(error, CommandRefused):
+            code, status = _ERRORS[error.code]
+            return AwsError(code, error.message, status)
+        if isinstance(error, ReplicaError):
+            return AwsError("InternalServerException", str(error), 500)
+        return super().convert_error(request, error)
 
     async def _create_schedule(self, call: _Call) -> Output:
         shape = call.input(shapes.ScheduleInput)
@@ -153,8 +170,9 @@ class EventBridgeApi:
         """Returns the requested schedule, if the caller may write to its targets."""
         schedule = shapes.parse_schedule(name, shape, call.region)
         try:
-            require_send(self._access, call.caller.principal, schedule.targets)
+            require_send(self.access, call.caller.principal, schedule.targets)
         except TargetDenied as error:
+            call.caller.denial = str(error)  # `require_send` has written the audit entry.
             raise AwsError("AccessDeniedException", str(error), 403) from error
         return schedule
 
@@ -199,7 +217,9 @@ class EventBridgeApi:
     async def _delete_group(self, call: _Call) -> Output:
         if (name := call.group_name("write")) == DEFAULT_GROUP:
             raise ValueError("the default schedule group cannot be deleted")
-        call.caller.reject_denial_within("write", f"{name}/")
+        prefix = f"{name}/".encode()
+        if call.caller.denies("write", (prefix, prefix + b"\xff")):
+            raise call.caller.deny(f"write resources '{name}/*'", "write")
         await self._store.delete_group(name)
         return {}
 
