@@ -14,7 +14,7 @@ from cluster.replica.state import LocalReplicatedState
 from cluster.service import Process
 from cluster.service.features import Features
 from cluster.service.sharded import ShardedService
-from net.http import HttpServer, Request, Response
+from net.http import Request, Response
 from net.rpc.factories import RpcOptions
 from runtime.tasks import TaskScope
 from services.documents.api.admin import AdminApi, BackupApi
@@ -27,7 +27,7 @@ from services.documents.execution.space import ShardSpace, is_mostly_garbage
 from services.documents.execution.store import Store
 from services.documents.execution.tables import TableExecutor
 from services.documents.execution.transactions import Coordinator
-from services.documents.metrics import DocumentMetrics, ShardCollector
+from services.documents.metrics import DocumentMetrics, ShardCollector, register_request_metrics
 from services.documents.model import operations
 from services.documents.permissions import PERMISSIONS
 from services.documents.state.catalog import CATALOG_GROUP, STREAM_ORIGINS, Catalog
@@ -83,17 +83,12 @@ class DocumentsService(ShardedService[DocumentsConfig]):
         process.metrics.register(ShardCollector(shards))
         add_DocumentsServicer_to_server(AdminApi(self.store, self.identity, self._read_range), self._admin_port.server)
         add_BackupsServicer_to_server(BackupApi(self.store), self.internal_port.server)
-        process.ports.append(
-            HttpServer(
-                process.signed_request_net,
-                process.runtime.clock,
-                section.dynamodb_listen,
-                self._handle,
-                LIMITS,
-                budget=process.budget,
-                inline=True,
-                tracer=process.tracer,
-            )
+        self._api = DynamoDbApi(
+            process.pipeline, AwsAuthenticator(process, self.config.aws), self.store, process.budget
+        )
+        register_request_metrics(process.metrics, self._api.protocol)
+        process.http_port(
+            process.signed_request_net, section.dynamodb_listen, self._api, LIMITS, handler=self._handle, inline=True
         )
 
     def _handle(self, request: Request) -> Response | Coroutine[Any, Any, Response]:
@@ -106,15 +101,13 @@ class DocumentsService(ShardedService[DocumentsConfig]):
 
     async def _read_range(self, read: operations.RangeRead) -> operations.Response:
         await self._has_started.wait()
-        return await self._items.read_range(read)
+        return await self._api.items.read_range(read)
 
     def start_tasks(self, scope: TaskScope) -> None:
         super().start_tasks(scope)
         store = self.store
         batcher, coordinator = WriteBatcher(store, scope), Coordinator(store, scope)
-        authenticator = AwsAuthenticator(self.process, self.config.aws)
-        self._items = ItemExecutor(store, batcher, coordinator)
-        self._api = DynamoDbApi(store, self._items, authenticator, self.process.budget)
+        self._api.items = ItemExecutor(store, batcher, coordinator)
         self._has_started.set()
         leader_tasks = LeaderTasks(store, batcher, coordinator, self.config.documents)
         scope.spawn(store.shards.run(), name="shards")

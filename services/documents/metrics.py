@@ -3,9 +3,14 @@
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from prometheus_client import CollectorRegistry, Counter, Histogram
+from prometheus_client import CollectorRegistry, Counter
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
+
+from cluster.pipeline import OK, ClientProtocol, Result
+from cluster.pipeline.metrics import BUCKETS_S, MetricAlias, code_label, operation_label
+from cluster.pipeline.operation import UNKNOWN
+from cluster.telemetry.series import Distribution
 
 if TYPE_CHECKING:
     from cluster.replica.range_shards import RangeShards
@@ -15,21 +20,36 @@ PREFIX = "orrery_documents_"
 DURATION_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.1, 0.5, 2.5, 10.0)
 
 
+def register_request_metrics(registry: CollectorRegistry, protocol: ClientProtocol) -> None:
+    """Registers the durations and errors of DynamoDB requests. Each operation has a series from the start."""
+    for operation in protocol.operations:
+        operation.durations.setdefault(Result(OK, 200), Distribution(BUCKETS_S))
+    durations = MetricAlias(
+        protocol,
+        PREFIX + "request_duration_seconds",
+        "Duration of DynamoDB requests, by operation.",
+        {"operation": operation_label},
+        DURATION_BUCKETS_S,
+        includes=lambda operation, result: bool(result.status) and operation.name != UNKNOWN,
+    )
+    errors = MetricAlias(
+        protocol,
+        PREFIX + "request_errors",
+        "Failed DynamoDB requests, by error code.",
+        {"code": code_label},
+        includes=lambda _, result: result.status >= 400 and bool(result.code),
+    )
+    registry.register(durations)
+    registry.register(errors)
+
+
 class DocumentMetrics:
-    """The counters of requests and background work."""
+    """The counters of writes and background work."""
 
     def __init__(self, registry: CollectorRegistry) -> None:
         def counter(name: str, description: str, *labels: str) -> Counter:
             return Counter(PREFIX + name, description, labels, registry=registry)
 
-        self.durations = Histogram(
-            PREFIX + "request_duration_seconds",
-            "Duration of DynamoDB requests, by operation.",
-            ("operation",),
-            buckets=DURATION_BUCKETS_S,
-            registry=registry,
-        )
-        self.errors = counter("request_errors", "Failed DynamoDB requests, by error code.", "code")
         self.batches = counter("write_batches", "Batches of writes that this member proposed.")
         self.batched_writes = counter("batched_writes", "Writes in the batches that this member proposed.")
         self.unknown_outcomes = counter("unknown_outcomes", "Proposals that were repeated to learn their outcome.")

@@ -1,19 +1,24 @@
-"""The HTTP handler of the DynamoDB and DynamoDB Streams APIs: authentication, authorization and dispatch."""
+"""The DynamoDB and DynamoDB Streams APIs: authorization and dispatch. Resources are table names."""
 
 import asyncio
 from collections.abc import Coroutine, Iterable
-from itertools import count
+from contextlib import suppress
 from typing import Any
-from zlib import crc32
 
 import msgspec
 
-from cluster.aws.authentication import ROOT, AwsAuthenticator, AwsCaller
-from cluster.aws.protocols import JSON_1_0, AwsError
-from cluster.aws.sts import is_sts_request
+from cluster.aws.authentication import AwsAuthenticator
+from cluster.aws.handler import AwsHandler, AwsRequest
+from cluster.aws.protocols import AwsError, AwsProtocol, Envelope
+from cluster.pipeline import OK, Caller, ClientRequest, Pipeline, Result
+from cluster.pipeline.http_api import HttpRequest
+from cluster.pipeline.metrics import BUCKETS_S
+from cluster.pipeline.operation import HEALTH
 from cluster.replica.interface import ReplicaError
+from cluster.telemetry.series import Distribution
 from net.http import HttpLimits, Request, Response
 from net.rpc.response_budget import ResponseBudget
+from services.documents.api.errors import dynamodb_error
 from services.documents.execution.items import ItemExecutor
 from services.documents.execution.store import StaleCatalog, Store
 from services.documents.execution.streams import Iterator, StreamExecutor
@@ -38,6 +43,11 @@ CAPACITY_UNITS_MAX = 40_000
 """The capacity that DescribeLimits reports. Capacity is never enforced."""
 _CATALOG_OPERATIONS = (ChangeTable, TableRequest, ListTables, StreamRequest, StatementBatch)
 """The operations that always use the current catalog."""
+_READ_PREFIXES = ("Get", "BatchGet", "TransactGet", "Query", "Scan", "List", "Describe")
+_PARTIQL = ("ExecuteStatement", "BatchExecuteStatement", "ExecuteTransaction")
+_BATCHES = (BatchGet, WriteItems, StatementBatch)
+_ITEM_OPERATIONS = ("GetItem", "PutItem", "UpdateItem", "DeleteItem")
+"""The operations that `handle` authenticates and parses without a coroutine."""
 
 
 def required_grants(operation: Operation | RequestError) -> Iterable[tuple[str, str]]:
@@ -78,28 +88,30 @@ def _is_read(operation: Operation) -> bool:
     return all(action == "read" for action, _ in required_grants(operation)) and not isinstance(operation, WriteItems)
 
 
-def _may_describe(caller: AwsCaller, name: str) -> bool:
-    return any(caller.allows(action, name) for action in ("read", "write", "admin"))
+def _may_describe(caller: Caller, name: str) -> bool:
+    return any(caller.allows(action, name or None) for action in ("read", "write", "admin"))
 
 
 class _TableLookup:
     """Finds the tables that one request names, and remembers the definitions that it returned."""
 
-    __slots__ = ("_tables", "caller", "used")
+    __slots__ = ("_request", "_tables", "used")
 
-    def __init__(self, tables: dict[str, Table], caller: AwsCaller) -> None:
+    def __init__(self, tables: dict[str, Table], request: ClientRequest | None) -> None:
+        """Creates a lookup that checks the grants of `request`, unless that is None."""
         self._tables = tables
-        self.caller = caller
+        self._request = request
         self.used: dict[str, Table | None] = {}
 
     def find(self, name: str) -> Table | None:
-        if self.caller.principal is not None and not _may_describe(self.caller, name):
-            self.caller.require("read", name)
+        request = self._request
+        if request is not None and request.principal is not None and not _may_describe(request, name):
+            request.require("read", name or None)
         table = self.used[name] = self._tables.get(name)
         return table
 
     def parse(self, target: str, body: bytes) -> Operation | RequestError:
-        """Returns the operation of a request, or the error that rejects it. Raises AwsError."""
+        """Returns the operation of a request, or the error that rejects it. Raises AccessDenied."""
         try:
             return parse_request(target, body, self.find)
         except RequestError as error:
@@ -108,134 +120,150 @@ class _TableLookup:
     async def parse_in_thread(self, target: str, body: bytes) -> Operation | RequestError:
         """Returns the result of `parse`. The thread uses a copy of the catalog, and grants are checked afterwards."""
         self._tables = dict(self._tables)
-        unchecked = _TableLookup(self._tables, ROOT)
+        unchecked = _TableLookup(self._tables, None)
         parsed = await asyncio.get_running_loop().run_in_executor(None, unchecked.parse, target, body)
         for name in unchecked.used:
             self.find(name)
         return parsed
 
 
-class DynamoDbApi:
-    """Serves the requests of AWS SDKs."""
+class DynamoDbRequest(AwsRequest):
+    """A DynamoDB request. It is parsed with the local catalog, and again if that may be stale."""
+
+    parsed: Operation | None = None
+    """The operation, if `DynamoDbApi.handle` has parsed it."""
+    has_current_catalog = False
+
+
+class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
+    """Serves the requests of AWS SDKs. The server calls `handle`."""
+
+    envelope = Envelope(AwsProtocol.JSON, "com.amazonaws.dynamodb.v20120810", "x-amzn-RequestId", has_crc32=True)
+    request_type = DynamoDbRequest
+    items: ItemExecutor
+    """The executor of item operations. The service sets it when its tasks start, before it passes on any request."""
 
     def __init__(
-        self, store: Store, items: ItemExecutor, authenticator: AwsAuthenticator, budget: ResponseBudget
+        self, pipeline: Pipeline, authenticator: AwsAuthenticator, store: Store, budget: ResponseBudget
     ) -> None:
+        super().__init__(pipeline.protocol("dynamodb", "DynamoDB"), authenticator, store.random)
+        self._pipeline = pipeline
+        self._authenticate_inline = authenticator.authenticate
         self._budget = budget
         self._parser_thread = asyncio.Lock()
         self._store = store
-        self._items = items
         self._tables = TableExecutor(store)
         self._streams = StreamExecutor(store)
-        self._authenticator = authenticator
-        self._request_prefix = store.new_id().hex()[:20]
-        self._request_numbers = count()
-        self._durations = {target: store.metrics.durations.labels(target.partition(".")[2]) for target in TARGETS}
+        for target in TARGETS:
+            name = target.partition(".")[2]
+            self.add_operation(target, name, is_write=not name.startswith(_READ_PREFIXES))
+        self._item_targets = {each: target for target, each in self.operations.items() if each.name in _ITEM_OPERATIONS}
+        durations = self.operations["DynamoDB_20120810.GetItem"].durations
+        self._inline_durations = durations.setdefault(Result(OK, 200), Distribution(BUCKETS_S))
+        self._health_check = pipeline.protocol(HEALTH).operation("DynamoDB", span_name="GET /")
 
-    def handle(self, request: Request) -> Response | Coroutine[Any, Any, Response]:
-        """Returns the response at once if the local replica can supply it, and otherwise a coroutine for it."""
-        if request.method == "GET" and request.target == "/":
-            return Response(200, b"healthy: dynamodb")
-        if is_sts_request(request):
-            return self._authenticator.serve_sts(request, self._new_request_id())
-        target, began_s = request.headers.get("x-amz-target", ""), self._store.clock.monotonic_s()
-        try:
-            caller = self._authenticator.authenticate(request)
-            lookup = _TableLookup(self._store.catalog.tables, caller)
-            parsed = lookup.parse(target, request.body) if _parses_inline(target, request.body) else None
-            if type(parsed) is GetItem:
-                caller.require("read", parsed.table.name)
-                if (document := self._items.try_read(parsed)) is not None:
-                    return self._respond(200, msgspec.json.encode(document), target, began_s)
-        except AwsError as error:
-            return self._respond_with_error(error, target, began_s)
-        return self._serve(parsed, request, lookup, target, began_s)
+    def handle(self, http: Request) -> Response | Coroutine[Any, Any, Response]:
+        """Returns the response at once if the local replica can supply it, and otherwise a coroutine for it.
 
-    def _new_request_id(self) -> str:
-        return f"{self._request_prefix}{next(self._request_numbers):012x}"
+        A closing connection may discard the coroutine before it starts. Its request is therefore not yet admitted.
+        """
+        if http.method == "GET" and http.target == "/":
+            return HttpRequest(self._health_check, http).finish_with(Response(200, b"healthy: dynamodb"))
+        request = self.begin(http)
+        target = self._item_targets.get(request.operation)
+        if target and len(http.body) <= INLINE_PARSE_BYTES_MAX and not (request.span or self._pipeline.is_active):
+            try:
+                self._authenticate_inline(request)
+                parsed = _TableLookup(self._store.catalog.tables, request).parse(target, http.body)
+                if type(parsed) is GetItem and (response := self._try_read(request, parsed)) is not None:
+                    return response
+            except Exception as error:  # noqa: BLE001 - it is rendered
+                return self.fail(request, error)
+            if not isinstance(parsed, RequestError):
+                request.parsed = parsed
+        return self.complete(request)
 
-    def _respond(self, status: int, body: bytes, target: str, began_s: float) -> Response:
-        if (durations := self._durations.get(target)) is not None:
-            durations.observe(self._store.clock.monotonic_s() - began_s)
-        headers = ("x-amzn-RequestId", self._new_request_id()), ("x-amz-crc32", str(crc32(body)))
-        return Response(status, body, JSON_1_0, headers)
+    def _try_read(self, request: DynamoDbRequest, get: GetItem) -> Response | None:
+        """Returns the response unless the read has to wait. It bypasses the interceptors, and counts the request."""
+        if request.principal is not None:
+            request.require("read", get.table.name)
+        if (document := self.items.try_read(get)) is None:
+            return None
+        response = self.envelope.json_response(msgspec.json.encode(document), request.request_id)
+        self._inline_durations.add(self._pipeline.now_s() - request.started_s)
+        return response
 
-    def _respond_with_error(
-        self, error: RequestError | AwsError | ReplicaError, target: str, began_s: float
-    ) -> Response:
-        if isinstance(error, RequestError):
-            status, document = 400, error.body()
-        elif isinstance(error, AwsError):
-            status, document = 400, {"__type": f"com.amazon.coral.service#{error.code}", "message": error.message}
-        else:
-            status, code = (503, "ServiceUnavailable") if error.definite else (500, "InternalServerError")
-            document = RequestError(code, str(error)).body()
-        self._store.metrics.errors.labels(document["__type"].partition("#")[2]).inc()
-        return self._respond(status, msgspec.json.encode(document), target, began_s)
+    def route(self, request: DynamoDbRequest) -> str:
+        return request.http.headers.get("x-amz-target", "")
 
-    async def _serve(
-        self,
-        parsed: Operation | RequestError | None,
-        request: Request,
-        lookup: _TableLookup,
-        target: str,
-        began_s: float,
-    ) -> Response:
-        """Serves a request with the local catalog, and parses it again if that may be stale. None: not yet parsed."""
-        store, caller = self._store, lookup.caller
-        try:
-            if parsed is None:
-                parsed = await self._parse(lookup, target, request.body)
-            if isinstance(parsed, RequestError):
-                if lookup.used:
-                    await store.refresh_catalog()
-                if all(store.catalog.tables.get(name) == table for name, table in lookup.used.items()):
-                    return self._respond_with_error(parsed, target, began_s)
-            elif isinstance(parsed, _CATALOG_OPERATIONS):
+    async def decode(self, request: DynamoDbRequest) -> Operation:
+        if request.parsed is not None:
+            return request.parsed
+        store = self._store
+        lookup = _TableLookup(store.catalog.tables, request)
+        parsed = await self._parse(request, lookup)
+        if isinstance(parsed, RequestError):
+            if lookup.used:
                 await store.refresh_catalog()
-            else:
-                try:
-                    return self._respond(200, await self._build_body(parsed, request, caller), target, began_s)
-                except StaleCatalog:
-                    await store.refresh_catalog()
-            parsed = await self._parse(_TableLookup(store.catalog.tables, caller), target, request.body)
-            if isinstance(parsed, RequestError):
-                return self._respond_with_error(parsed, target, began_s)
-            return self._respond(200, await self._build_body(parsed, request, caller), target, began_s)
+            if all(store.catalog.tables.get(name) == table for name, table in lookup.used.items()):
+                raise parsed
+        elif isinstance(parsed, _CATALOG_OPERATIONS):
+            await store.refresh_catalog()
+        else:
+            return parsed
+        return await self._parse_with_current_catalog(request)
+
+    async def execute(self, request: DynamoDbRequest, decoded: Operation) -> Response:
+        try:
+            body = msgspec.json.encode(await self._authorize_and_execute(decoded, request))
+            if not self._budget.has_capacity(size := len(body)) and _is_read(decoded):
+                del body  # The read waits until its response fits in the memory budget, and is then repeated.
+                async with self._budget.reserve(size):
+                    body = msgspec.json.encode(await self._authorize_and_execute(decoded, request))
         except StaleCatalog:
-            return self._respond_with_error(not_found(), target, began_s)
-        except (RequestError, AwsError, ReplicaError) as error:
-            return self._respond_with_error(error, target, began_s)
+            if request.has_current_catalog:
+                raise not_found() from None
+            await self._store.refresh_catalog()
+            return await self.execute(request, await self._parse_with_current_catalog(request))
+        return self.envelope.json_response(body, request.request_id)
 
-    async def _parse(self, lookup: _TableLookup, target: str, body: bytes) -> Operation | RequestError:
+    def convert_error(self, request: DynamoDbRequest, error: Exception) -> AwsError | None:
+        known = error if isinstance(error, RequestError | ReplicaError) else super().convert_error(request, error)
+        return None if known is None else dynamodb_error(known)
+
+    async def _parse_with_current_catalog(self, request: DynamoDbRequest) -> Operation:
+        request.has_current_catalog = True
+        parsed = await self._parse(request, _TableLookup(self._store.catalog.tables, request))
+        if isinstance(parsed, RequestError):
+            raise parsed
+        return parsed
+
+    async def _parse(self, request: DynamoDbRequest, lookup: _TableLookup) -> Operation | RequestError:
+        target, body = self.route(request), request.http.body
         if _parses_inline(target, body):
-            return lookup.parse(target, body)
-        async with self._parser_thread:
-            return await lookup.parse_in_thread(target, body)
+            parsed = lookup.parse(target, body)
+        else:
+            async with self._parser_thread:
+                parsed = await lookup.parse_in_thread(target, body)
+        if self._pipeline.is_active:
+            _describe_request(request, parsed, lookup.used)
+        return parsed
 
-    async def _build_body(self, operation: Operation, request: Request, caller: AwsCaller) -> bytes:
-        """Executes an operation. A read whose response exceeds the memory budget waits, and is then repeated."""
-        body = msgspec.json.encode(await self._authorize_and_execute(operation, request, caller))
-        if self._budget.has_capacity(size := len(body)) or not _is_read(operation):
-            return body
-        del body
-        async with self._budget.reserve(size):
-            return msgspec.json.encode(await self._authorize_and_execute(operation, request, caller))
-
-    async def _authorize_and_execute(
-        self, operation: Operation, request: Request, caller: AwsCaller
-    ) -> operations.Response:
-        if caller.principal is not None:
+    async def _authorize_and_execute(self, operation: Operation, request: DynamoDbRequest) -> operations.Response:
+        if request.principal is not None:
             for action, name in dict.fromkeys(required_grants(operation)):
-                caller.require(action, name)
+                request.require(action, name or None)
         if isinstance(operation, WriteItem):
-            return operation.response(*await self._items.write(operation))
+            return operation.response(*await self.items.write(operation))
         if isinstance(operation, ServiceRequest):
-            return _describe_service(operation, request)
-        return await self._execute(operation, caller)
+            return _describe_service(operation, request.http)
+        response = await self._execute(operation, request)
+        if isinstance(operation, _BATCHES):
+            request.set_error(*_first_item_error(response))
+        return response
 
-    async def _execute(self, operation: Operation, caller: AwsCaller) -> operations.Response:
-        items = self._items
+    async def _execute(self, operation: Operation, caller: Caller) -> operations.Response:
+        items = self.items
         match operation:
             case GetItem():
                 return operation.response((await items.read(operation.key, consistent=operation.consistent)).stored)
@@ -248,14 +276,14 @@ class DynamoDbApi:
             case TransactGet():
                 return operation.response(await items.read_snapshot(operation.gets))
             case WriteItems():
-                return await items.write_many(operation, caller.name)
+                return await items.write_many(operation, caller.user)
             case Statement():
                 return operation.response(await self._execute(operation.operation, caller))
             case StatementBatch():
                 return operation.response(await self._try_all(operation, caller))
         return await self._execute_on_catalog(operation, caller)
 
-    async def _execute_on_catalog(self, operation: Operation, caller: AwsCaller) -> operations.Response:
+    async def _execute_on_catalog(self, operation: Operation, caller: Caller) -> operations.Response:
         match operation:
             case CreateTable():
                 return await self._tables.create(operation)
@@ -268,7 +296,7 @@ class DynamoDbApi:
         assert isinstance(operation, StreamRequest)
         return await self._streams.execute(operation, lambda name: caller.allows("read", name))
 
-    async def _try_all(self, batch: StatementBatch, caller: AwsCaller) -> list[operations.Response | RequestError]:
+    async def _try_all(self, batch: StatementBatch, caller: Caller) -> list[operations.Response | RequestError]:
         """Executes a batch. Projections decode whole items, so each gets its own turn of the event loop.
 
         After a failure of replication, the statements that have not started fail, because each would wait again.
@@ -285,7 +313,7 @@ class DynamoDbApi:
             await asyncio.sleep(0)
         return results
 
-    async def _try(self, operation: Operation | RequestError, caller: AwsCaller) -> operations.Response | RequestError:
+    async def _try(self, operation: Operation | RequestError, caller: Caller) -> operations.Response | RequestError:
         """Executes one statement of a batch. It does not raise, because a retry would repeat the other statements."""
         try:
             return operation if isinstance(operation, RequestError) else await self._execute(operation, caller)
@@ -295,6 +323,29 @@ class DynamoDbApi:
             return not_found()
         except ReplicaError as error:
             return RequestError("InternalServerError", str(error))
+
+
+def _describe_request(request: ClientRequest, parsed: Operation | RequestError, tables: Iterable[str]) -> None:
+    """Records the tables of a request, and whether its PartiQL statements write."""
+    for name in tables:
+        request.add_resource(name)
+    with suppress(RequestError):  # The executor rejects an invalid shard iterator.
+        for _, name in required_grants(parsed):
+            request.add_resource(name)
+    if request.operation.name in _PARTIQL and not isinstance(parsed, RequestError):
+        request.is_write = not _is_read(parsed)
+
+
+def _first_item_error(response: operations.Response) -> tuple[str, str]:
+    """Returns the code and the message of the first failed item in the response to a batch, or empty strings."""
+    for member in ("UnprocessedItems", "UnprocessedKeys"):
+        if response.get(member):
+            return member, ""
+    if isinstance(entries := response.get("Responses"), list):
+        for entry in entries:
+            if "Error" in entry:
+                return entry["Error"]["Code"], entry["Error"]["Message"]
+    return "", ""
 
 
 def _describe_service(operation: ServiceRequest, request: Request) -> operations.Response:

@@ -2,18 +2,6 @@
 
 from typing import Any
 
-_SERVICE = "com.amazonaws.dynamodb.v20120810"
-_NAMESPACES = {
-    "ValidationException": "com.amazon.coral.validate",
-    "SerializationException": "com.amazon.coral.service",
-    "UnknownOperationException": "com.amazon.coral.service",
-    "AccessDeniedException": "com.amazon.coral.service",
-}
-_CAPITALIZED = (
-    "TransactionCanceledException",
-    "TransactionInProgressException",
-    "IdempotentParameterMismatchException",
-)
 _REASONS = {"ValidationException": "ValidationError"}
 
 
@@ -25,11 +13,6 @@ class RequestError(Exception):
         self.code = code
         self.message = message
         self.fields = fields or {}
-
-    def body(self) -> dict[str, Any]:
-        """Returns the JSON body of the error response."""
-        name = "Message" if self.code in _CAPITALIZED else "message"
-        return {"__type": f"{_NAMESPACES.get(self.code, _SERVICE)}#{self.code}", name: self.message, **self.fields}
 
     def reason(self) -> dict[str, Any]:
         """Returns the error as a cancellation reason of a transaction or as the error of a batch statement."""

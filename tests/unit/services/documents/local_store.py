@@ -9,7 +9,6 @@ import msgspec
 import pytest
 from prometheus_client import CollectorRegistry
 
-from cluster.aws.authentication import ROOT
 from cluster.replica.command_machine import StructStateMachine
 from cluster.replica.interface import DeferredCommandResult
 from cluster.replica.range_machine import RangeMachine
@@ -33,6 +32,8 @@ from services.documents.metrics import DocumentMetrics
 from services.documents.model.errors import RequestError
 from services.documents.state.catalog import Catalog
 from services.documents.state.shard import ItemShard
+from tests.unit.cluster.aws.fixed_user import FixedUser
+from tests.unit.cluster.pipeline.standalone import new_pipeline
 
 METRICS = DocumentMetrics(CollectorRegistry())
 
@@ -75,9 +76,10 @@ class LocalStore:
         group = LocalReplicatedState([StateReplica(ImmediateReplica(catalog), catalog)])
         randomness = SimpleNamespace(bytes=random.Random(1).randbytes)
         self._store = store = Store(group, shards, SystemClock(), SystemClock(), randomness, METRICS, str, None)
-        items = ItemExecutor(store, WriteBatcher(store, self), Coordinator(store, self))
-        self.caller = ROOT
-        self._api = DynamoDbApi(store, items, SimpleNamespace(authenticate=lambda _: self.caller), ResponseBudget())
+        self.caller = FixedUser()
+        self.pipeline = new_pipeline()
+        self._api = DynamoDbApi(self.pipeline, self.caller, store, ResponseBudget())
+        self._api.items = ItemExecutor(store, WriteBatcher(store, self), Coordinator(store, self))
         self.spawn(deliver_index_changes(store, self._shard), name="indexes")
 
     def spawn(self, work, *, name):

@@ -5,11 +5,10 @@ import random
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from itertools import count, product
 from threading import get_ident
-from types import SimpleNamespace
 
 import pytest
 
-from cluster.aws.authentication import AwsCaller
+from runtime.real import SystemClock
 from services.documents.api import dynamodb
 from services.documents.execution import transactions
 from services.documents.execution.streams import Iterator
@@ -21,6 +20,7 @@ from services.documents.model.numbers import normalize_number
 from services.documents.requests import fields, plain
 from services.documents.requests.dispatch import TARGETS
 from services.documents.state import writes
+from tests.unit.cluster.users.local_users import LocalUsers
 from tests.unit.services.documents.local_store import store_loop  # noqa: F401
 from tests.unit.services.documents.test_document_model import KEY, filled_store, number
 
@@ -220,7 +220,9 @@ def test_a_large_request_is_validated_in_a_thread_and_authorized(monkeypatch):
     assert store.call("GetItem", TableName="things", Key=KEY) == {"Item": KEY}
     with pytest.raises(RequestError, match="not found"):
         store.call("GetItem", TableName="absent", Key=KEY)
-    store.caller = AwsCaller("ann", SimpleNamespace(allows=lambda *_: False, authorize=lambda *_: False))
+    users = LocalUsers("documents", SystemClock())
+    users.set_user("ann")
+    store.caller.principal = users.access.principal(users.directory.users["ann"])
     for action, name in product(("DescribeTable", "PutItem"), ("things", "absent")):
         with pytest.raises(RequestError, match="not authorized"):
             store.call(action, TableName=name, Item=KEY)

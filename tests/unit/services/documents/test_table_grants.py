@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from cluster.aws.authentication import AwsCaller
 from cluster.users.records import Grant
 from runtime.real import SystemClock
 from services.documents.execution.streams import Iterator
@@ -57,7 +56,7 @@ def store_with(*grants: Grant) -> LocalStore:
     store, users = LocalStore(), LocalUsers("documents", SystemClock())
     store.call("CreateTable", **REQUESTS["CreateTable"])
     users.set_user("ann", *grants)
-    store.caller = AwsCaller("ann", users.access.principal(users.directory.users["ann"]))
+    store.caller.principal = users.access.principal(users.directory.users["ann"])
     return store
 
 
