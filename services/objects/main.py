@@ -21,7 +21,6 @@ from cluster.service import Process
 from cluster.service.members import Member
 from cluster.service.sharded import ShardedService
 from cluster.telemetry import Check
-from net.http import HttpServer
 from net.rpc.bulk import BulkServer
 from net.rpc.response_budget import ResponseBudget
 from runtime.tasks import TaskScope
@@ -44,7 +43,7 @@ from services.objects.features import FEATURES
 from services.objects.metadata.cluster import ListDrives
 from services.objects.metadata.interface import Metadata, ShardState
 from services.objects.metadata.replicated import NAME, RemoteMetadata, ReplicatedMetadata
-from services.objects.metrics import RepairMetrics, RequestCounters, ShardMetrics
+from services.objects.metrics import RepairMetrics, ShardMetrics
 from services.objects.notifications.notifier import Notifier
 from services.objects.protection.collector import GarbageCollector
 from services.objects.protection.comparison import find_unreferenced_fragments
@@ -119,7 +118,7 @@ class ObjectsService(ShardedService[ObjectsConfig]):
             self._metadata, self.drives, self.process.runtime.clock, self.identity, self._roster.directory
         )
         add_AdminServicer_to_server(admin, self._admin.server)
-        self.process.ports.append(self._make_s3_server(self._metadata))
+        self._add_s3_port(self._metadata)
 
     def start_tasks(self, scope: TaskScope) -> None:
         super().start_tasks(scope)
@@ -225,7 +224,7 @@ class ObjectsService(ShardedService[ObjectsConfig]):
         ShardMetrics(self.process.metrics, self._shards.shards)
         return ReplicatedMetadata(self._shards.shards)
 
-    def _make_s3_server(self, metadata: Metadata) -> HttpServer:
+    def _add_s3_port(self, metadata: Metadata) -> None:
         section, runtime = self.config.objects, self.process.runtime
         store = ObjectStore(
             metadata,
@@ -244,17 +243,9 @@ class ObjectsService(ShardedService[ObjectsConfig]):
             users=self.process.users,
             shared_users=None if self.process.users is None else SharedUsers(self.process.users.access),
         )
-        handler = S3Handler(store, RequestCounters(self.process.metrics))
-        return HttpServer(
-            self.process.signed_request_net,
-            runtime.clock,
-            section.listen,
-            handler,
-            LIMITS,
-            budget=self.process.budget,
-            streams=True,
-            tracer=self.process.tracer,
-        )
+        handler = S3Handler(self.process.pipeline, store)
+        self.process.metrics.register(handler.metrics)
+        self.process.http_port(self.process.signed_request_net, section.listen, handler, LIMITS, streams=True)
 
     def _may_send(self, user: User | None, target: Target) -> bool:
         if self.process.users is None or (user is not None and user.is_root):

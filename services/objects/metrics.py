@@ -1,14 +1,18 @@
 """Prometheus metrics of the object store, computed at scrape time."""
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from prometheus_client import CollectorRegistry
-from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from cluster.pipeline import ClientProtocol, Operation, Result
+from cluster.pipeline.metrics import MetricAlias, status_label
+from cluster.pipeline.operation import UNKNOWN
 from cluster.replica.shards import Shard
-from cluster.telemetry.series import Distribution, labelled_metric_family
+from cluster.telemetry.series import labelled_metric_family
 from services.objects.metadata.interface import ShardState
 from services.objects.protection.repair_scanner import RepairScanner
 from services.objects.protection.repairs import RepairQueue
@@ -110,36 +114,37 @@ class ShardMetrics(Collector):
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 60.0)
 
 
-class RequestCounters(Collector):
-    """S3 request metrics by operation."""
+class S3Metrics(Collector):
+    """The metrics of the S3 port. They count all IAM and STS requests as the operation `ManageUsers`."""
 
-    def __init__(self, registry: CollectorRegistry) -> None:
-        self.bytes_in = 0
-        self.bytes_out = 0
+    def __init__(self, s3: ClientProtocol, other_protocols: Sequence[ClientProtocol]) -> None:
+        self.received_bytes = 0
+        self.sent_bytes = 0
         """Response body bytes, counted when the response starts."""
-        self._answers: Counter[tuple[str, int]] = Counter()
-        self._durations = defaultdict[str, Distribution](lambda: Distribution(BUCKETS_S))
-        registry.register(self)
 
-    def record_response(self, operation: str, status: int, took_s: float) -> None:
-        """Counts a response. `took_s` is the time to its first byte."""
-        self._answers[operation, status] += 1
-        self._durations[operation].add(took_s)
+        def name(operation: Operation, _: Result) -> str:
+            if operation.protocol is not s3:
+                return "ManageUsers"
+            return "Unknown" if operation.name == UNKNOWN else operation.name
+
+        self._requests = MetricAlias(
+            s3,
+            "orrery_objects_s3_requests",
+            "S3 requests handled, by operation and status.",
+            {"operation": name, "status": status_label},
+            other_protocols=other_protocols,
+        )
+        self._durations = replace(
+            self._requests,
+            name="orrery_objects_s3_request_seconds",
+            text="Seconds from the request head to the response head.",
+            labels={"operation": name},
+            bounds_s=BUCKETS_S,
+        )
 
     def collect(self) -> Iterator[Metric]:
-        text, labels = "S3 requests handled, by operation and status.", ("operation", "status")
-        yield labelled_metric_family(
-            CounterMetricFamily, "orrery_objects_s3_requests", text, labels, self._answers.items()
-        )
-        durations = HistogramMetricFamily(
-            "orrery_objects_s3_request_seconds",
-            "Seconds from the request head to the response head.",
-            labels=("operation",),
-        )
-        for operation, taken in self._durations.items():
-            durations.add_metric((operation,), taken.buckets(), taken.sum_s)
-        yield durations
-        yield CounterMetricFamily(
-            "orrery_objects_s3_received_bytes", "S3 request body bytes received.", value=self.bytes_in
-        )
-        yield CounterMetricFamily("orrery_objects_s3_sent_bytes", "S3 response body bytes sent.", value=self.bytes_out)
+        yield from self._requests.collect()
+        yield from self._durations.collect()
+        text = "S3 request body bytes received."
+        yield CounterMetricFamily("orrery_objects_s3_received_bytes", text, self.received_bytes)
+        yield CounterMetricFamily("orrery_objects_s3_sent_bytes", "S3 response body bytes sent.", self.sent_bytes)

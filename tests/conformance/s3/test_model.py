@@ -11,11 +11,13 @@ from urllib.parse import quote, urlencode
 
 import pytest
 
+from cluster.pipeline.operation import UNKNOWN
 from net.http import BodyStream, Headers, Request
 from services.objects.api.s3 import handler as handler_module
+from services.objects.api.s3.address import S3Address
 from services.objects.api.s3.authentication import AuthenticatedUser
 from services.objects.api.s3.handler import S3Handler
-from services.objects.api.s3.operation import ObjectStore, S3Request
+from services.objects.api.s3.operation import S3Request
 from services.objects.errors import S3Error
 from services.objects.metadata.buckets import CreateBucket
 from services.objects.metadata.interface import Command, Metadata
@@ -23,6 +25,7 @@ from services.objects.metadata.objects import PutObject
 from services.objects.metadata.uploads import BeginUpload
 from services.objects.records import InlineData, Upload, Version
 from tests.conformance.clients import PYTHON, clients_skip_reason
+from tests.unit.cluster.pipeline.standalone import Recorder
 from tests.unit.services.objects.api.s3.client import USER
 from tests.unit.services.objects.api.s3.conftest import drives, handler
 
@@ -138,20 +141,18 @@ async def test_no_operation_or_parameter_is_silently_ignored(
     seen: set[str] = set()
 
     class WatchedCall(S3Request):
-        def __init__(
-            self, store: ObjectStore, request: Request, bucket: str, key: str, query: Mapping[str, str], request_id: str
-        ) -> None:
-            super().__init__(store, request, bucket, key, AccessRecordingDict(query, seen), request_id)
+        def parse(self, address: S3Address) -> None:
+            super().parse(address._replace(query=AccessRecordingDict(address.query, seen)))
+            self.address = address
             self.headers = AccessRecordingDict(self.headers, seen)
 
     async def authenticate(*_: object) -> AuthenticatedUser:
         """Skips signature verification, which would access every header."""
         return AuthenticatedUser(USER, None)
 
-    monkeypatch.setattr(handler_module, "S3Request", WatchedCall)
+    monkeypatch.setattr(S3Handler, "request_type", WatchedCall)
     monkeypatch.setattr(handler_module, "authenticate", authenticate)
-    served: list[str] = []
-    monkeypatch.setattr(handler.counters, "record_response", lambda name, *_: served.append(name))
+    finished = Recorder(handler.protocol.pipeline).requests
     wrong: list[tuple[str, ...]] = []
     for wanted, extra in requests(model()):
         await prepare(handler._store.metadata)
@@ -164,10 +165,11 @@ async def test_no_operation_or_parameter_is_silently_ignored(
         response = await handler(Request(wanted.method, target, headers, b"", "1.1", "", BodyStream.from_bytes(body)))
         assert response.status != 500, (wanted, extra)
         is_refused = isinstance(response.body, bytes) and any(code in response.body for code in REFUSED)
+        served = finished[-1].operation.name
         known = seen | IGNORABLE_PARAMETERS
-        if served[-1] not in ("Unknown", wanted.operation, OPERATION_ALIASES.get(wanted.operation)):
-            wrong.append((wanted.operation, f"becomes {served[-1]}"))
-        elif served[-1] != "Unknown" and not is_refused and not known & {extra, f"{wanted.operation} {extra}"}:
+        if served not in (UNKNOWN, wanted.operation, OPERATION_ALIASES.get(wanted.operation)):
+            wrong.append((wanted.operation, f"becomes {served}"))
+        elif served != UNKNOWN and not is_refused and not known & {extra, f"{wanted.operation} {extra}"}:
             wrong.append((wanted.operation, f"passes over {extra}"))
     assert not wrong, "\n".join(map(str, wrong))
 

@@ -33,8 +33,8 @@ def authorize_initial_acl(call: S3Request, action: str) -> None:
         "bucket-owner-full-control",
     )
     if (
-        call.user is not None
-        and not owns_new_resources(call.user)
+        call.requester is not None
+        and not owns_new_resources(call.requester)
         and (not is_private or has_grant_headers(call.headers))
     ):
         call.require_grant(action)

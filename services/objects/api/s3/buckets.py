@@ -40,11 +40,11 @@ def check_bucket_name(name: str) -> None:
 
 
 async def _list_buckets(call: S3Request) -> S3Response:
-    if call.user is None or is_denied_by_policy(call.creation_request("s3:ListAllMyBuckets")):
+    if call.requester is None or is_denied_by_policy(call.creation_request("s3:ListAllMyBuckets")):
         raise S3Error(ErrorCode.ACCESS_DENIED)
     limit = call.int_parameter("max-buckets", BUCKETS_MAX, BUCKETS_MAX)
     prefix, after = call.query.get("prefix", ""), call.query.get("continuation-token", "")
-    wanted = ListBuckets(owner=call.user.id, prefix=prefix, after=after, limit=limit + 1)
+    wanted = ListBuckets(owner=call.requester.id, prefix=prefix, after=after, limit=limit + 1)
     is_elsewhere = call.query.get("bucket-region", call.store.region) != call.store.region
     found = [] if is_elsewhere else await _visible_buckets(call, wanted)
     # S3 reports regions only if the request has at least one parameter.
@@ -54,7 +54,7 @@ async def _list_buckets(call: S3Request) -> S3Response:
         ("Bucket", [("Name", bucket.name), ("CreationDate", format_iso_time(bucket.created_ms)), *region])
         for bucket in found[:limit]
     ]
-    owner: Content = [("ID", call.user.id), ("DisplayName", call.user.name)]
+    owner: Content = [("ID", call.requester.id), ("DisplayName", call.requester.name)]
     content: list[tuple[str, Content]] = [("Owner", owner), ("Buckets", buckets)]
     if len(found) > limit > 0:
         content.append(("ContinuationToken", found[limit - 1].name))
@@ -65,7 +65,7 @@ async def _list_buckets(call: S3Request) -> S3Response:
 
 async def _visible_buckets(call: S3Request, wanted: ListBuckets) -> list[Bucket]:
     """Returns the user's own buckets, and those that a shared user's grants or IAM policies let it see."""
-    user, metadata = call.user, call.store.metadata
+    user, metadata = call.requester, call.store.metadata
     if user is None or not (isinstance(user, SharedUser) or (user.is_root and call.store.users is not None)):
         return await metadata.query(wanted)
 
@@ -86,7 +86,7 @@ async def _visible_buckets(call: S3Request, wanted: ListBuckets) -> list[Bucket]
 
 
 async def _create_bucket(call: S3Request) -> S3Response:
-    if call.user is None:
+    if call.requester is None:
         raise S3Error(ErrorCode.ACCESS_DENIED)
     check_bucket_name(call.bucket)
     region, tags = _parse_bucket_configuration(await call.read_document())
@@ -94,7 +94,11 @@ async def _create_bucket(call: S3Request) -> S3Response:
         raise S3Error(ErrorCode.INVALID_ARGUMENT, "x-amz-bucket-object-lock-enabled must be true or false.")
     object_lock = lock_header == "true"
     await _authorize_creation(call, region, tags, object_lock=object_lock)
-    owner = ROOT.id if isinstance(call.user, SharedUser) and not owns_new_resources(call.user) else call.user.id
+    owner = (
+        ROOT.id
+        if isinstance(call.requester, SharedUser) and not owns_new_resources(call.requester)
+        else call.requester.id
+    )
     settings = await _initial_settings(call, owner)
     if tags is not None:
         settings[TAGGING] = render_tagging(tags)

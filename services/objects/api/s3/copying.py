@@ -43,15 +43,20 @@ class CopySource(NamedTuple):
     """Whether the client is denied reading the version's tags, if it has any."""
 
 
-async def find_source(call: S3Request) -> CopySource:
-    """Returns the object in `x-amz-copy-source` after checking read access and conditions. Raises S3Error."""
+def parse_source(call: S3Request) -> tuple[str, str, int | None]:
+    """Returns the bucket, the key and the version ID in `x-amz-copy-source`. Raises S3Error."""
     path, _, query = call.headers["x-amz-copy-source"].partition("?")
     bucket, _, key = percent_decode(path).removeprefix("/").partition("/")
     name, _, version = query.partition("=")
     if not bucket or not key or (query and name != "versionId"):
         message = "Copy Source must mention the source bucket and key: sourcebucket/sourcekey"
         raise S3Error(ErrorCode.INVALID_ARGUMENT, message, ArgumentName="x-amz-copy-source", ArgumentValue=path)
-    version_id = parse_version_id(version if query else None)
+    return bucket, key, parse_version_id(version if query else None)
+
+
+async def find_source(call: S3Request) -> CopySource:
+    """Returns the object in `x-amz-copy-source` after checking read access and conditions. Raises S3Error."""
+    bucket, key, version_id = parse_source(call)
     await call.authorize("s3:GetObject", bucket, key, version_id)
     record, found = await call.find_version(bucket, key, version_id)
     call.check_owner(record, "x-amz-source-expected-bucket-owner")
@@ -139,9 +144,9 @@ async def _perform_copy(call: S3Request, source: CopySource) -> S3Response:
     copy = replace(copy, modified_ms=call.store.now_ms(), headers=headers, tags=tags, **stored._asdict())
     put = PutObject(bucket=call.bucket, key=call.key, version=copy, condition=write_condition(call.headers))
     copy = await commit_content(call.store, stored, await with_origin(call, put, "Copy"))
-    answer = xml_response("CopyObjectResult", copy_result_elements(copy.modified_ms, copy.etag, copy.checksum))
-    answer.headers |= version_headers(copy) | encryption_headers(copy.encryption) | source_version_header(source)
-    return answer
+    response = xml_response("CopyObjectResult", copy_result_elements(copy.modified_ms, copy.etag, copy.checksum))
+    response.headers |= version_headers(copy) | encryption_headers(copy.encryption) | source_version_header(source)
+    return response
 
 
 def _is_replace_directive(call: S3Request, name: str) -> bool:

@@ -1,10 +1,17 @@
-"""The S3 request pipeline: parsing, authentication, routing, authorization and execution."""
+"""The S3 handler. It has its own signature verification and policy evaluation. Resources are BUCKET and BUCKET/KEY."""
 
-import logging
+import dataclasses
+from contextlib import suppress
 
+from msgspec.structs import replace
+
+from cluster.aws.handler import AwsHandler
+from cluster.aws.protocols import AwsError, find_query_action
+from cluster.pipeline import DenialReason, Pipeline
+from cluster.pipeline.operation import UNKNOWN
 from net.http import HttpError, HttpLimits, Request, Response
-from net.rpc.trace_context import current_trace
-from net.tracing import set_operation_name
+from services.objects.access.shared_users import SharedUser
+from services.objects.api.s3 import users
 from services.objects.api.s3.address import parse_target
 from services.objects.api.s3.authentication import (
     AuthenticatedUser,
@@ -13,12 +20,20 @@ from services.objects.api.s3.authentication import (
     headers_from_presigned_query,
 )
 from services.objects.api.s3.content import UPLOAD_BYTES_MAX
-from services.objects.api.s3.operation import ObjectStore, ResourceLevel, S3Request, S3Response, error_response
-from services.objects.api.s3.operations import Router
+from services.objects.api.s3.copying import parse_source
+from services.objects.api.s3.operation import (
+    ENVELOPE,
+    ObjectStore,
+    ResourceLevel,
+    S3Operation,
+    S3Request,
+    resource_name,
+    to_aws_error,
+)
+from services.objects.api.s3.operations import OPERATIONS, Router
 from services.objects.api.s3.request_headers import check_headers
-from services.objects.api.s3.users import add_iam_body_digest
 from services.objects.errors import ErrorCode, S3Error
-from services.objects.metrics import RequestCounters
+from services.objects.metrics import S3Metrics
 from services.objects.rules.cors import cors_headers
 
 LIMITS = HttpLimits(
@@ -28,110 +43,169 @@ LIMITS = HttpLimits(
 )
 """The limits of the HTTP server that serves the S3 API. Request bodies are streamed."""
 
-log = logging.getLogger(__name__)
-
 SPACE_CONSUMING_OPERATIONS = frozenset({
     "CopyObject", "CreateBucket", "CreateMultipartUpload", "PostObject", "PutObject", "UploadPart", "UploadPartCopy",
 })  # fmt: skip
 """Operations that are rejected when the disk is full. Completing a multipart upload is still allowed."""
+_SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
+_LOGIN_FAILURES = (ErrorCode.INVALID_ACCESS_KEY_ID, ErrorCode.SIGNATURE_DOES_NOT_MATCH)
 
 
-class S3Handler:
-    """The `net.http` handler for S3 requests."""
+class S3Handler(AwsHandler[S3Request, S3Operation]):
+    """The `net.http` handler of the S3 port, which also serves IAM and STS."""
 
-    def __init__(self, store: ObjectStore, counters: RequestCounters) -> None:
+    envelope = ENVELOPE
+    sts_envelope = dataclasses.replace(users.IAM_ENVELOPE, namespace=AwsHandler.sts_envelope.namespace)
+    request_type = S3Request
+    request_id_format = "########%08X"
+
+    def __init__(self, pipeline: Pipeline, store: ObjectStore) -> None:
+        super().__init__(pipeline.protocol("s3", "S3"), None, store.random)
         self._store = store
-        self.counters = counters
         self._router = Router()
+        iam = pipeline.protocol("iam", "IAM")
+        self._form_operations = self.sts_operations | {
+            name: iam.operation(name, is_write=not name.startswith(("Get", "List", UNKNOWN)))
+            for name in (*users.ACTIONS, UNKNOWN)
+        }
+        """The operations of IAM and STS, by action."""
+        self.operations[users.MANAGE_USERS.name] = self._form_operations[UNKNOWN]
+        for route in OPERATIONS:
+            if route is not users.MANAGE_USERS:
+                self.add_operation(route.name, route.name, is_write=route.method not in _SAFE_METHODS)
+        self.metrics = S3Metrics(self.protocol, (iam, self.sts_protocol))
 
-    async def __call__(self, request: Request) -> Response:
-        began_s = self._store.clock.monotonic_s()
-        request_id = self._store.random.bytes(8).hex().upper()
-        name = "Unknown"
-        call = None
+    async def __call__(self, http: Request) -> Response:
+        call = self.begin(http)
+        response = await self.complete(call)
+        if call.bucket and "origin" in call.headers:
+            response = await _with_cors_headers(call, response)
+        self.metrics.received_bytes += call.http.stream.received_bytes
+        if call.address is not None and call.method != "HEAD":
+            self.metrics.sent_bytes += len(response.body) if isinstance(response.body, bytes) else response.length or 0
+        return response
+
+    def route(self, request: S3Request) -> str:
+        request.store = self._store
         try:
-            request = await add_iam_body_digest(request)
-            address = parse_target(request.target, request.headers.get("host") or "", self._store.domains)
-            call = S3Request(self._store, request, address.bucket, address.key, address.query, request_id)
-            if call.method != "OPTIONS":  # A CORS preflight uses a URL signed for another method.
-                sent = SignedRequest(call.method, address.canonical_path, address.resource, call.query, call.headers)
-                sender = await self._authenticate(call, sent)
-                if sender is not None:
-                    call.user, call.signer = sender
-                    if "authorization" not in call.headers:
-                        call.headers = headers_from_presigned_query(call.query) | call.headers
-            level = ResourceLevel.OBJECT if call.key else ResourceLevel.BUCKET if call.bucket else ResourceLevel.SERVICE
-            operation = self._router.find(
-                call.method, level, address.query, has_source="x-amz-copy-source" in call.headers
+            self._parse(request)
+            request.route = self._find_route(request)
+        except S3Error:
+            return ""  # `authenticate` or `decode` raises it again, so that errors have S3's order.
+        return request.route.name
+
+    def _parse(self, call: S3Request) -> None:
+        address = parse_target(call.http.target, call.http.headers.get("host") or "", self._store.domains)
+        if self.protocol.pipeline.is_active:
+            call.add_resource(resource_name(address.bucket, address.key))
+        call.parse(address)
+
+    def _find_route(self, call: S3Request) -> S3Operation:
+        assert call.address is not None
+        level = ResourceLevel.OBJECT if call.key else ResourceLevel.BUCKET if call.bucket else ResourceLevel.SERVICE
+        return self._router.find(call.method, level, call.address.query, has_source="x-amz-copy-source" in call.headers)
+
+    async def authenticate(self, request: S3Request) -> None:
+        if request.address is None:
+            self._parse(request)
+        assert request.address is not None
+        if request.method == "OPTIONS":
+            return  # A CORS preflight uses a URL signed for another method.
+        if request.method == "POST" and request.http.target == "/":
+            await users.add_body_digest(request)
+            if request.route is users.MANAGE_USERS:
+                request.operation = self._form_operations.get(find_query_action(request.http), request.operation)
+        address = request.address
+        sent = SignedRequest(request.method, address.canonical_path, address.resource, request.query, request.headers)
+        try:
+            sender = await authenticate(
+                self._store.metadata, self._store.clock.wall_s(), sent, self._store.shared_users
             )
-            name = operation.name
-            if current_trace() is not None:
-                set_operation_name(f"S3.{name}")
-            if call.method not in ("GET", "HEAD", "OPTIONS"):
-                check_headers(call.headers)
-            if operation.action:
-                await call.authorize(operation.action, call.bucket, call.key, call.version_id)
-            if name in SPACE_CONSUMING_OPERATIONS and (reason := self._store.disk_full_reason()):
-                raise S3Error(ErrorCode.INSUFFICIENT_STORAGE, reason)
-            answer = await operation.respond(call)
         except S3Error as error:
-            answer = error_response(error, request_id)
-            if call is not None:
-                self._audit(call, name, error.code)
-        except HttpError as error:  # The request body timed out or was malformed.
-            code = ErrorCode.REQUEST_TIMEOUT if error.status == 408 else ErrorCode.INCOMPLETE_BODY
-            answer = error_response(S3Error(code, error.message), request_id)
-        except ConnectionError:
-            raise  # The client has disconnected.
-        except Exception:
-            log.exception("an operation failed", extra={"operation": name, "request_id": request_id})
-            answer = error_response(S3Error(ErrorCode.INTERNAL_ERROR), request_id)
-        if call is not None and call.bucket and "origin" in call.headers:
-            answer.headers |= await _cors_response_headers(call)
-        self.counters.record_response(name, answer.status, self._store.clock.monotonic_s() - began_s)
-        self.counters.bytes_in += request.stream.received_bytes
-        if call is not None and call.method != "HEAD":
-            self.counters.bytes_out += len(answer.body) if isinstance(answer.body, bytes) else answer.length or 0
-        return _to_http_response(answer, request_id)
-
-    def _audit(self, call: S3Request, operation: str, code: ErrorCode) -> None:
-        """Records a failed login or a denied request in the audit log of a cluster with users."""
-        if (users := self._store.users) is None:
-            return
-        if code in (ErrorCode.INVALID_ACCESS_KEY_ID, ErrorCode.SIGNATURE_DOES_NOT_MATCH):
-            users.access.failure("", call.request.peer, "access key")
-        elif code is ErrorCode.ACCESS_DENIED:
-            call.audit_denial(f"{operation} {call.bucket}/{call.key}")
-
-    async def _authenticate(self, call: S3Request, sent: SignedRequest) -> AuthenticatedUser | None:
-        """Returns the user who signed a request, or None if the request is unsigned. Raises S3Error."""
-        metadata, now_s = self._store.metadata, self._store.clock.wall_s()
-        try:
-            return await authenticate(metadata, now_s, sent, self._store.shared_users)
-        except S3Error as error:
-            if error.code is not ErrorCode.SIGNATURE_DOES_NOT_MATCH or "+" not in call.resource:
+            if error.code is not ErrorCode.SIGNATURE_DOES_NOT_MATCH or "+" not in request.path:
                 raise
-        # Clients of other stores sign `+` in a path as a literal plus, whereas AWS treats it as a space.
-        literal = call.resource.replace("+", "%2B")
-        address = parse_target(literal, call.headers.get("host", ""), self._store.domains)
+            sender = await self._authenticate_with_literal_plus(request, sent)
+        if sender is not None:
+            request.set_requester(sender.user)
+            request.signer = sender.signer
+            if "authorization" not in request.headers:
+                request.headers = headers_from_presigned_query(request.query) | request.headers
+                request.route = None  # The query may name a copy source.
+
+    async def _authenticate_with_literal_plus(self, call: S3Request, sent: SignedRequest) -> AuthenticatedUser | None:
+        """Verifies a signature of a client of another store, for which `+` in a path is a plus and not a space."""
+        address = parse_target(call.path.replace("+", "%2B"), call.headers.get("host", ""), self._store.domains)
         call.key = address.key
-        return await authenticate(
-            metadata,
-            now_s,
-            sent._replace(path=address.canonical_path, resource=address.resource),
-            self._store.shared_users,
-        )
+        call.record_keys([call.key])
+        sent = sent._replace(path=address.canonical_path, resource=address.resource)
+        return await authenticate(self._store.metadata, self._store.clock.wall_s(), sent, self._store.shared_users)
+
+    async def decode(self, request: S3Request) -> S3Operation:
+        if (route := request.route) is None:
+            route = self._find_route(request)
+            request.operation = self.operations[route.name]
+        if route.has_source and self.protocol.pipeline.is_active:
+            with suppress(S3Error):
+                request.add_resource(resource_name(*parse_source(request)[:2]))
+        if request.method not in _SAFE_METHODS:
+            check_headers(request.headers)
+        if route.action:
+            await request.authorize(route.action, request.bucket, request.key, request.version_id)
+        if route.name in SPACE_CONSUMING_OPERATIONS and (reason := self._store.disk_full_reason()):
+            raise S3Error(ErrorCode.INSUFFICIENT_STORAGE, reason)
+        if route.decode is not None:
+            request.decoded = await route.decode(request)
+            if route is users.MANAGE_USERS:
+                self._describe_form(request, request.decoded)
+        return route
+
+    def _describe_form(self, call: S3Request, form: dict[str, str]) -> None:
+        call.operation = self._form_operations.get(form.get("Action", ""), self._form_operations[UNKNOWN])
+        if call.operation.protocol is self.sts_protocol:
+            self.describe_sts(call, form)
+        else:
+            call.add_resource(form.get("UserName", ""))
+
+    async def execute(self, request: S3Request, decoded: S3Operation) -> Response:
+        if request.operation.protocol is self.sts_protocol and (requester := request.requester) is not None:
+            root = self.access.root if self.access is not None and requester.is_root else None
+            principal = requester.principal if isinstance(requester, SharedUser) else root
+            request.user = requester.id if principal is None else principal.name
+            return self.execute_sts(request, request.decoded, principal)
+        response = await decoded.respond(request)
+        response.headers.update(ENVELOPE.headers(request.request_id))
+        return Response(response.status, response.body, "", tuple(response.headers.items()), response.length)
+
+    def convert_error(self, request: S3Request, error: Exception) -> AwsError | None:
+        if isinstance(error, S3Error):
+            self._record_denial(request, error.code)
+            return to_aws_error(error)
+        if isinstance(error, HttpError):  # The request body timed out or was malformed.
+            code = ErrorCode.REQUEST_TIMEOUT if error.status == 408 else ErrorCode.INCOMPLETE_BODY
+            return to_aws_error(S3Error(code, error.message))
+        if isinstance(error, AwsError):
+            request.envelope = users.IAM_ENVELOPE
+        return super().convert_error(request, error)
+
+    def render_internal_error(self, request: S3Request) -> Response:
+        request.code = ErrorCode.INTERNAL_ERROR.value
+        return ENVELOPE.error_response(to_aws_error(S3Error(ErrorCode.INTERNAL_ERROR)), request.request_id)
+
+    def _record_denial(self, call: S3Request, code: ErrorCode) -> None:
+        """Records a failed login or a denial, if the error is one."""
+        if code is ErrorCode.ACCESS_DENIED and not call.denial:
+            call.deny(f"{call.operation.name} {call.bucket}/{call.key}")
+        elif code in _LOGIN_FAILURES or code is ErrorCode.REQUEST_TIME_TOO_SKEWED:
+            call.denial = DenialReason.INVALID_CREDENTIALS.value
+            if code in _LOGIN_FAILURES and self.access is not None:
+                self.access.failure("", call.connection, "access key")
 
 
-async def _cors_response_headers(call: S3Request) -> dict[str, str]:
-    """Returns the CORS headers for the response, including error responses."""
+async def _with_cors_headers(call: S3Request, response: Response) -> Response:
+    """Adds the bucket's CORS headers to a response, which may be an error."""
     try:
-        return cors_headers(await call.find_bucket(), call.method, call.headers)
+        cors = cors_headers(await call.find_bucket(), call.method, call.headers)
     except S3Error:
-        return {}
-
-
-def _to_http_response(answer: S3Response, request_id: str) -> Response:
-    headers = answer.headers
-    headers["x-amz-request-id"] = headers["x-amz-id-2"] = request_id
-    return Response(answer.status, answer.body, "", tuple(headers.items()), answer.length)
+        return response
+    *headers, request_id, host_id = response.headers
+    return replace(response, headers=(*(dict(headers) | cors).items(), request_id, host_id))

@@ -8,7 +8,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Coroutine
 
-from services.objects.api.s3.operation import XML, S3Request, S3Response, error_response
+from services.objects.api.s3.operation import ENVELOPE, XML, S3Request, S3Response, to_aws_error
 from services.objects.errors import ErrorCode, S3Error
 
 log = logging.getLogger(__name__)
@@ -19,7 +19,7 @@ _DECLARATION = b'<?xml version="1.0" encoding="UTF-8"?>\n'
 
 async def with_keepalive(call: S3Request, work: Coroutine[None, None, S3Response]) -> S3Response:
     """Returns the XML response of `work` if it finishes quickly, otherwise a streamed keep-alive response."""
-    task = asyncio.get_running_loop().create_task(work, name="long-answer")
+    task = asyncio.get_running_loop().create_task(work, name="slow operation")
     try:
         done, _ = await asyncio.wait([task], timeout=KEEPALIVE_INTERVAL_S)
     except asyncio.CancelledError:
@@ -34,13 +34,13 @@ async def _keepalive_body(call: S3Request, task: asyncio.Task[S3Response]) -> As
         while not (await asyncio.wait([task], timeout=KEEPALIVE_INTERVAL_S))[0]:
             yield b" "
         try:
-            answer = task.result()
+            body = task.result().body
         except S3Error as error:
-            answer = error_response(error, call.request_id)
+            body = ENVELOPE.error_body(to_aws_error(error), call.request_id)
         except Exception:
             log.exception("an operation failed", extra={"request_id": call.request_id})
-            answer = error_response(S3Error(ErrorCode.INTERNAL_ERROR), call.request_id)
-        assert isinstance(answer.body, bytes)
-        yield answer.body.removeprefix(_DECLARATION)
+            body = ENVELOPE.error_body(to_aws_error(S3Error(ErrorCode.INTERNAL_ERROR)), call.request_id)
+        assert isinstance(body, bytes)
+        yield body.removeprefix(_DECLARATION)
     finally:
         task.cancel()

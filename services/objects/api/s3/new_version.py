@@ -44,7 +44,7 @@ async def new_version(call: S3Request) -> Version:
     if has_acl and is_denied_by_policy(call.creation_request("s3:PutObjectAcl")):
         raise S3Error(ErrorCode.ACCESS_DENIED)
     # Uploads of anonymous clients, root and shared users belong to the bucket owner, so that it can manage them.
-    writer = call.user.id if call.user is not None and owns_new_resources(call.user) else bucket.owner
+    writer = call.requester.id if call.requester is not None and owns_new_resources(call.requester) else bucket.owner
     owner = owner_of_new_object(bucket, writer, headers)
     authorize_initial_acl(call, "s3:PutObjectAcl")
     retention, legal_hold = resolve_version_lock(bucket, headers, now_ms)

@@ -30,7 +30,7 @@ async def with_origin(call: S3Request, command: Command[ResultT], operation: str
     """Returns `command` with the request's details for its event, or unchanged if the bucket has no notifications."""
     if SETTING not in (await call.find_bucket()).settings:
         return command
-    address = call.request.peer.rpartition(":")[0].strip("[]")
+    address = call.http.peer.rpartition(":")[0].strip("[]")
     return attach_origin(command, EventOrigin(call.store.now_ms(), call.owner, address, call.request_id, operation))
 
 
@@ -45,7 +45,8 @@ async def _put_configuration(call: S3Request) -> S3Response:
     if rules and not await store.supports(NOTIFICATIONS):
         raise S3Error(ErrorCode.NOT_IMPLEMENTED, "Notifications are available once all members have been upgraded.")
     for rule in rules:
-        if not store.may_send(call.user, rule.target):
+        if not store.may_send(call.requester, rule.target):
+            call.denial = f"write {rule.target!r}"  # `may_send` has written the audit entry.
             raise S3Error(ErrorCode.ACCESS_DENIED, f"The user may not write to {rule.target!r}.")
     if call.headers.get("x-amz-skip-destination-validation", "").lower() != "true":
         distinct = {rule.target: rule for rule in rules}.values()

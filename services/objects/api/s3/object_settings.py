@@ -134,11 +134,11 @@ async def _get_attributes(call: S3Request) -> S3Response:
         content.append(("StorageClass", version.headers.get("x-amz-storage-class", "STANDARD")))
     if "ObjectSize" in names:
         content.append(("ObjectSize", version.size))
-    answer = xml_response("GetObjectAttributesResponse", content)
-    answer.headers["last-modified"] = headers_for_read_response(version)["last-modified"]
+    response = xml_response("GetObjectAttributesResponse", content)
+    response.headers["last-modified"] = headers_for_read_response(version)["last-modified"]
     if version.id or call.version_id is not None:
-        answer.headers["x-amz-version-id"] = format_version_id(version.id)
-    return answer
+        response.headers["x-amz-version-id"] = format_version_id(version.id)
+    return response
 
 
 async def _list_parts(call: S3Request, version: Version, content: Parts) -> list[tuple[str, Content]]:

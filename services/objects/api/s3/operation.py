@@ -1,14 +1,14 @@
 """The request context, response and operation types that all S3 operations share."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
+from cluster.aws.handler import AwsRequest
+from cluster.aws.protocols import AwsError, AwsProtocol, Envelope
 from cluster.delivery import Target, TargetSender
-from cluster.users.audit import DENIED
-from net.http import Request
 from net.s3.signature import ChunkSignatureVerifier
 from runtime import Clock, Randomness
 from services.objects.access.authorization import (
@@ -20,6 +20,7 @@ from services.objects.access.authorization import (
 from services.objects.access.policy import PolicyVerdict
 from services.objects.access.request import AccessRequest, ConditionContext
 from services.objects.access.shared_users import SharedUser, SharedUsers
+from services.objects.api.s3.address import S3Address
 from services.objects.api.s3.object_headers import format_version_id, parse_version_id
 from services.objects.api.s3.payload import Payload
 from services.objects.data.blobs import BlobStore
@@ -29,11 +30,12 @@ from services.objects.metadata.buckets import GetBucket
 from services.objects.metadata.interface import Metadata, WriteCondition, query_local_first
 from services.objects.metadata.objects import GetObject, VersionLookup
 from services.objects.records import Bucket, User, Version
-from services.objects.xml_documents import Content, escape_text, render
+from services.objects.xml_documents import Content, render
 
 if TYPE_CHECKING:
     from cluster.users.process_users import ProcessUsers
 
+ENVELOPE = Envelope(AwsProtocol.REST_XML, request_id_header="x-amz-request-id", has_host_id=True)
 XML = "application/xml"
 DOCUMENT_BYTES_MAX = 1 << 20
 LIST_BYTES_MAX = 8 << 20
@@ -87,66 +89,70 @@ class ObjectStore(NamedTuple):
         return int(self.agreed_clock.wall_s() * 1000)
 
 
-class S3Request:
-    """The context of one S3 request."""
+class S3Request(AwsRequest):
+    """The context of one S3 request. The handler sets `store`, and calls `parse` before any other method."""
 
-    __slots__ = (
-        "_authorized_bucket_number",
-        "_cached_bucket",
-        "_cached_lookup",
-        "bucket",
-        "context",
-        "headers",
-        "key",
-        "method",
-        "query",
-        "request",
-        "request_id",
-        "signer",
-        "store",
-        "user",
-        "version_id",
-    )  # fmt: skip
+    store: ObjectStore
+    address: S3Address | None = None
+    """The parsed target, or None if it is invalid."""
+    route: "S3Operation | None" = None
+    bucket = ""
+    """The bucket name, or empty for a service-level request."""
+    requester: User | None = None
+    """The authenticated user, or None for an anonymous request."""
+    signer: ChunkSignatureVerifier | None = None
+    """The verifier of chunk signatures. Set only if the request is signed in the Authorization header."""
+    decoded: Any = None
+    """The result of the operation's `decode` function."""
+    _authorized_bucket_number: int | None = None
+    """The number of the request's bucket at its first authorization."""
+    _cached_bucket: Bucket | None = None
+    _cached_lookup: tuple[tuple[str, str, int | None], VersionLookup] | None = None
+    """The result of the object lookup that was made during authorization."""
 
-    def __init__(
-        self, store: ObjectStore, request: Request, bucket: str, key: str, query: Mapping[str, str], request_id: str
-    ) -> None:
-        self.store = store
-        self.request = request
-        self.request_id = request_id
-        self.method = request.method
-        self.bucket = bucket
-        """The bucket name, or empty for a service-level request."""
-        self.key = key
-        self.version_id = parse_version_id(query.get("versionId"))
+    def parse(self, address: S3Address) -> None:
+        """Reads the request's target and headers. Raises S3Error (InvalidArgument) for an invalid version ID."""
+        self.version_id = parse_version_id(address.query.get("versionId"))
         """The `versionId` query parameter, or None if the request specifies no version."""
-        self.query = query
+        self.address = address
+        self.method = self.http.method
+        self.bucket = address.bucket
+        self.key = address.key
+        self.query: Mapping[str, str] = address.query
         headers: dict[str, str] = {}
-        for name, value in request.headers.fields:
+        for name, value in self.http.headers.fields:
             headers[name] = f"{headers[name]},{value}" if name in headers else value
         self.headers = headers
         """The request headers, keyed by lower-case name."""
         self.context: ConditionContext = {}
         """The condition keys of the whole request that do not come from its headers or query."""
-        self.user: User | None = None
-        """The authenticated user, or None for an anonymous request."""
-        self.signer: ChunkSignatureVerifier | None = None
-        """The verifier of chunk signatures. Set only if the request is signed in the Authorization header."""
-        self._authorized_bucket_number: int | None = None
-        """The number of the request's bucket at its first authorization."""
-        self._cached_bucket: Bucket | None = None
-        self._cached_lookup: tuple[tuple[str, str, int | None], VersionLookup] | None = None
-        """The result of the object lookup that was made during authorization."""
+
+    def set_requester(self, requester: User) -> None:
+        self.requester = requester
+        self.user = requester.name
+
+    def record_keys(self, keys: Iterable[str]) -> None:
+        """Replaces the recorded resources by keys of the request's bucket."""
+        if self.operation.pipeline.is_active:
+            self.resources = ()
+            for key in keys:
+                self.add_resource(resource_name(self.bucket, key))
+
+    def record_error(self, error: S3Error) -> AwsError:
+        """Records an error that the operation renders itself, and returns it for the envelope."""
+        converted = to_aws_error(error)
+        self.set_error(converted.code, converted.message)
+        return converted
 
     @property
     def owner(self) -> str:
         """The owner of resources that this request creates."""
-        return self.user.id if self.user is not None else "anonymous"
+        return self.requester.id if self.requester is not None else "anonymous"
 
     @property
-    def resource(self) -> str:
+    def path(self) -> str:
         """The request's URL path, exactly as the client sent it."""
-        return self.request.target.partition("?")[0]
+        return self.http.target.partition("?")[0]
 
     def int_parameter(self, name: str, default: int, largest: int) -> int:
         """Returns an integer query parameter, capped at `largest`. Raises S3Error (InvalidArgument)."""
@@ -167,10 +173,10 @@ class S3Request:
         headers: Mapping[str, str] = self.headers
         if not has_checksum:
             headers = {name: value for name, value in headers.items() if "-checksum-" not in name}
-        stream = self.request.stream
+        stream = self.http.stream
         if self.key and self.method == "PUT" and stream.length == 0 and "content-length" not in headers:
             raise S3Error(ErrorCode.MISSING_CONTENT_LENGTH)
-        may_stream = self.signer is not None or self.user is None
+        may_stream = self.signer is not None or self.requester is None
         return Payload(stream, headers, self.signer, algorithm, may_stream=may_stream)
 
     async def read_document(self, *, has_checksum: bool = True, size_max: int = DOCUMENT_BYTES_MAX) -> bytes:
@@ -213,7 +219,7 @@ class S3Request:
         version action is checked. `context` has the condition keys that apply only to this action.
         """
         if not bucket or action == "s3:CreateBucket":
-            if self.user is None:
+            if self.requester is None:
                 raise S3Error(ErrorCode.ACCESS_DENIED)
             if bucket:
                 self.require_grant(action)
@@ -233,9 +239,9 @@ class S3Request:
 
     def require_grant(self, action: str) -> None:
         """Raises S3Error (AccessDenied) if a shared user may not perform `action` on the resource that it creates."""
-        if isinstance(self.user, SharedUser) and not self.user.is_root:
+        if isinstance(self.requester, SharedUser) and not self.requester.is_root:
             request = self.creation_request(action)
-            if self.user.evaluate(request) is not PolicyVerdict.ALLOWED or is_explicitly_denied(request):
+            if self.requester.evaluate(request) is not PolicyVerdict.ALLOWED or is_explicitly_denied(request):
                 raise S3Error(ErrorCode.ACCESS_DENIED)
 
     def reject_if_denied(self, action: str) -> None:
@@ -248,7 +254,7 @@ class S3Request:
         if condition.matches in ("", "*"):
             return
         bucket, version = await self.find_bucket(), None
-        if applicable_policies(self.user, bucket):  # A policy can depend on the object's tags.
+        if applicable_policies(self.requester, bucket):  # A policy can depend on the object's tags.
             version = (await self.store.metadata.query(GetObject(bucket=self.bucket, key=key))).version
         if is_explicitly_denied(self.access_request("s3:GetObject", bucket, key, version)):
             raise S3Error(ErrorCode.ACCESS_DENIED)
@@ -276,9 +282,9 @@ class S3Request:
         if key and version_id is not None:
             action = _VERSION_ACTIONS.get(action, action)
             context = {**context, "s3:versionid": [format_version_id(version_id)]}
-        shared = self.user if isinstance(self.user, SharedUser) else None
+        shared = self.requester if isinstance(self.requester, SharedUser) else None
         return AccessRequest(
-            user=self.user,
+            user=self.requester,
             session=None if shared is None else shared.session,
             credentials_expire_s=0 if shared is None else shared.principal.expires_s,
             action=action,
@@ -289,16 +295,11 @@ class S3Request:
             query=self.query,
             context=context,
             region=self.store.region,
-            source_address=self.request.peer.rpartition(":")[0].strip("[]"),
+            source_address=self.http.peer.rpartition(":")[0].strip("[]"),
             is_secure=self.store.scheme == "https",
             now_ms=self.store.now_ms(),
             is_head_bucket=self.method == "HEAD" and not self.key,
         )
-
-    def audit_denial(self, detail: str) -> None:
-        """Records a denied request in the audit log of a cluster with users."""
-        if (users := self.store.users) is not None:
-            users.access.audit.record(DENIED, self.user.name if self.user else "anonymous", self.request.peer, detail)
 
     def check_owner(self, bucket: Bucket, header: str) -> None:
         """Raises S3Error (AccessDenied) if the request's `header` is set and differs from the bucket's owner."""
@@ -365,29 +366,14 @@ def xml_response(root: str, content: Content, more: str = "") -> S3Response:
     return S3Response(200, {"content-type": XML}, render(root, content, more))
 
 
-def error_message_of(error: S3Error) -> str:
-    """Returns the error's message, or the default message of its code."""
-    return error.message or error.code.message
+def resource_name(bucket: str, key: str) -> str:
+    """Returns the name of a bucket or an object in the request log."""
+    return f"{bucket}/{key}" if key else bucket
 
 
-def error_response(error: S3Error, request_id: str) -> S3Response:
-    """Returns the response for a failed request."""
-    # Without a namespace, unlike all other documents of S3.
-    fields = {
-        "Code": error.code,
-        "Message": error_message_of(error),
-        **error.details,
-        "RequestId": request_id,
-        "HostId": request_id,
-    }
-    body = "".join(f"<{name}>{_escape_error_text(value)}</{name}>" for name, value in fields.items())
-    document = f'<?xml version="1.0" encoding="UTF-8"?>\n<Error>{body}</Error>'.encode()
-    return S3Response(error.code.status, {"content-type": XML}, document)
-
-
-def _escape_error_text(text: str) -> str:
-    """Escapes text for XML but keeps quotes and newlines, because people often read errors unparsed."""
-    return escape_text(text).replace("&quot;", '"').replace("&#xa;", "\n")
+def to_aws_error(error: S3Error) -> AwsError:
+    """Returns the error to send. Without a message of its own, it has the default message of its code."""
+    return AwsError(error.code.value, error.message or error.code.message, error.code.status, fields=error.details)
 
 
 class ResourceLevel(IntEnum):
@@ -418,3 +404,5 @@ class S3Operation(NamedTuple):
     """Whether the operation applies to requests that have the `x-amz-copy-source` header."""
     parameters: tuple[str, ...] = ()
     """The query parameters besides `subresource` that a write request for this operation may have."""
+    decode: Callable[[S3Request], Awaitable[object]] | None = None
+    """The function that reads the part of the body that names resources or the user. It runs before admission."""

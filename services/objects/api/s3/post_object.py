@@ -47,8 +47,9 @@ class _FormFile(BodySource):
         return size
 
 
-async def _post_object(call: S3Request) -> S3Response:
-    form = MultipartForm(call.request.stream.read, call.headers.get("content-type", ""))
+async def _decode_form(call: S3Request) -> tuple[dict[str, str], _FormFile]:
+    """Reads and authorizes the fields of a form, and returns them with the unread file. Raises S3Error."""
+    form = MultipartForm(call.http.stream.read, call.headers.get("content-type", ""))
     fields = await form.read_fields()
     if not fields.get("key"):
         message = "Bucket POST must contain a field named 'key', before the file."
@@ -57,16 +58,22 @@ async def _post_object(call: S3Request) -> S3Response:
     key_bytes += fields["key"].count("${filename}") * (len(form.file_name.encode()) - len("${filename}"))
     check_key_size(key_bytes)
     fields["key"] = call.key = fields["key"].replace("${filename}", form.file_name)
+    call.record_keys([call.key])
     policy = None
     if "policy" in fields:
-        call.user = await _authenticate_form(call, fields)
+        call.set_requester(await _authenticate_form(call, fields))
         call.context = form_signature_context(fields, call.store.now_ms())
         policy = PostPolicy(fields["policy"])
         policy.check(fields, call.bucket, call.store.now_ms())
     kept = {name: call.headers[name] for name in _KEPT_HEADERS if name in call.headers}
     call.headers = {"host": ""} | _headers_from_fields(fields) | kept
     await call.authorize("s3:PutObject", call.bucket, call.key)
-    version = await put_version(call, Payload(_FormFile(form, policy), call.headers, None), "Post")
+    return fields, _FormFile(form, policy)
+
+
+async def _post_object(call: S3Request) -> S3Response:
+    fields, file = call.decoded
+    version = await put_version(call, Payload(file, call.headers, None), "Post")
     return _post_response(call, fields, headers_for_write_response(version))
 
 
@@ -107,7 +114,7 @@ def _headers_from_fields(fields: dict[str, str]) -> dict[str, str]:
 
 def _post_response(call: S3Request, fields: dict[str, str], written: dict[str, str]) -> S3Response:
     etag = written["etag"]
-    location = f"{call.store.scheme}://{call.headers['host']}{call.resource.rstrip('/')}/{quote(call.key)}"
+    location = f"{call.store.scheme}://{call.headers['host']}{call.path.rstrip('/')}/{quote(call.key)}"
     redirect = fields.get("success_action_redirect") or fields.get("redirect", "")
     if redirect.startswith(("http://", "https://")):
         joint = "&" if "?" in redirect else "?"
@@ -126,4 +133,4 @@ def _post_response(call: S3Request, fields: dict[str, str], written: dict[str, s
     return S3Response(200 if status == "200" else 204, headers)
 
 
-OPERATIONS = (S3Operation("PostObject", "POST", ResourceLevel.BUCKET, "", _post_object),)
+OPERATIONS = (S3Operation("PostObject", "POST", ResourceLevel.BUCKET, "", _post_object, decode=_decode_form),)

@@ -11,7 +11,7 @@ from services.objects.api.s3.object_headers import (
     format_version_id,
     headers_for_read_response,
 )
-from services.objects.api.s3.operation import ResourceLevel, S3Operation, S3Request, S3Response, error_response
+from services.objects.api.s3.operation import ENVELOPE, XML, ResourceLevel, S3Operation, S3Request, S3Response
 from services.objects.api.s3.request_headers import ByteRange, parse_range
 from services.objects.errors import ErrorCode, S3Error
 from services.objects.metadata.objects import GetParts
@@ -96,12 +96,13 @@ def _delete_marker_response(call: S3Request, version: Version) -> S3Response:
         error = S3Error(ErrorCode.METHOD_NOT_ALLOWED, Method=call.method, ResourceType="DeleteMarker")
     else:
         error = S3Error(ErrorCode.NO_SUCH_KEY, Key=call.key)
-    answer = error_response(error, call.request_id)
-    answer.headers["x-amz-delete-marker"] = "true"
-    answer.headers["x-amz-version-id"] = format_version_id(version.id)
+    body = ENVELOPE.error_body(call.record_error(error), call.request_id)
+    response = S3Response(error.code.status, {"content-type": XML}, body)
+    response.headers["x-amz-delete-marker"] = "true"
+    response.headers["x-amz-version-id"] = format_version_id(version.id)
     if call.version_id is not None:
-        answer.headers["last-modified"] = headers_for_read_response(version)["last-modified"]
-    return answer
+        response.headers["last-modified"] = headers_for_read_response(version)["last-modified"]
+    return response
 
 
 def _apply_header_overrides(call: S3Request, headers: dict[str, str]) -> None:
@@ -109,7 +110,7 @@ def _apply_header_overrides(call: S3Request, headers: dict[str, str]) -> None:
         return
     for parameter, name in _OVERRIDES.items():
         if parameter in call.query:
-            if call.user is None:
+            if call.requester is None:
                 message = "Request specific response headers cannot be used for anonymous GET requests."
                 raise S3Error(ErrorCode.INVALID_REQUEST, message)
             value = call.query[parameter]

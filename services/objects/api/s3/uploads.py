@@ -67,12 +67,12 @@ async def _create_upload(call: S3Request) -> S3Response:
     )
     await call.store.metadata.propose(BeginUpload(bucket=call.bucket, upload=upload))
     content = [("Bucket", call.bucket), ("Key", call.key), ("UploadId", _encode_upload_id(upload.id))]
-    answer = xml_response("InitiateMultipartUploadResult", content)
-    answer.headers |= encryption_headers(template.encryption)
+    response = xml_response("InitiateMultipartUploadResult", content)
+    response.headers |= encryption_headers(template.encryption)
     if "x-amz-checksum-algorithm" in call.headers:
-        answer.headers["x-amz-checksum-algorithm"] = algorithm
-        answer.headers["x-amz-checksum-type"] = checksum_kind(is_composite=is_composite)
-    return answer
+        response.headers["x-amz-checksum-algorithm"] = algorithm
+        response.headers["x-amz-checksum-type"] = checksum_kind(is_composite=is_composite)
+    return response
 
 
 def _requested_checksum_type(call: S3Request) -> tuple[str, bool]:
@@ -160,9 +160,9 @@ async def _copy_part(call: S3Request) -> S3Response:
     async def copy() -> S3Response:
         stored = await store_copy(call, source, start, end, upload.checksum_algorithm, sealed)
         part = await _put_part(call, upload, number, stored, sealed)
-        answer = xml_response("CopyPartResult", copy_result_elements(part.modified_ms, part.etag, part.checksum))
-        answer.headers |= encryption_headers(upload.template.encryption) | source_version_header(source)
-        return answer
+        response = xml_response("CopyPartResult", copy_result_elements(part.modified_ms, part.etag, part.checksum))
+        response.headers |= encryption_headers(upload.template.encryption) | source_version_header(source)
+        return response
 
     return await with_keepalive(call, copy())
 
@@ -228,7 +228,7 @@ async def _complete_upload(call: S3Request) -> S3Response:
             raise
         failpoint(AFTER_COMPLETE)
         content: list[tuple[str, Content]] = [
-            ("Location", f"{call.store.scheme}://{call.headers.get('host', '')}{call.resource}"),
+            ("Location", f"{call.store.scheme}://{call.headers.get('host', '')}{call.path}"),
             ("Bucket", call.bucket),
             ("Key", call.key),
             ("ETag", f'"{version.etag}"'),
@@ -236,9 +236,9 @@ async def _complete_upload(call: S3Request) -> S3Response:
         if version.checksum is not None:
             content.append((f"Checksum{version.checksum.algorithm}", version.checksum.value))
             content.append(("ChecksumType", checksum_kind(is_composite=version.checksum.is_composite)))
-        answer = xml_response("CompleteMultipartUploadResult", content)
-        answer.headers |= version_headers(version) | encryption_headers(version.encryption)
-        return answer
+        response = xml_response("CompleteMultipartUploadResult", content)
+        response.headers |= version_headers(version) | encryption_headers(version.encryption)
+        return response
 
     return await with_keepalive(call, commit_and_respond())
 

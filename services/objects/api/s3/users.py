@@ -6,6 +6,7 @@
 Only the root user may call them. The tag `email` gives a user an email address that ACLs can refer to.
 """
 
+import dataclasses
 from base64 import b32encode, b64encode
 from collections.abc import Awaitable, Callable
 from hashlib import sha256
@@ -13,11 +14,10 @@ from urllib.parse import parse_qsl
 
 from msgspec.structs import replace
 
-from cluster.aws import sts
-from cluster.aws.protocols import AwsError, query_response
-from net.http import BodyStream, Headers, Request
-from services.objects.access.shared_users import SharedUser
-from services.objects.api.s3.operation import ResourceLevel, S3Operation, S3Request, S3Response
+from cluster.aws.protocols import AwsError, AwsProtocol
+from net.http import BodyStream
+from net.s3.xml_documents import NAMESPACE
+from services.objects.api.s3.operation import ENVELOPE, ResourceLevel, S3Operation, S3Request, S3Response
 from services.objects.errors import ErrorCode, S3Error
 from services.objects.metadata.cluster import (
     DeleteAccessKey,
@@ -29,51 +29,46 @@ from services.objects.metadata.cluster import (
 )
 from services.objects.records import AccessKey, User
 from services.objects.times import format_iso_time
-from services.objects.xml_documents import Content, render
+from services.objects.xml_documents import Content
 
 FORM_BYTES_MAX = 64 * 1024
+ACTIONS = (
+    "CreateUser", "GetUser", "DeleteUser", "ListUsers", "CreateAccessKey", "DeleteAccessKey", "ListAccessKeys",
+    "PutUserPolicy", "GetUserPolicy", "DeleteUserPolicy", "ListUserPolicies", "ImportUsers",
+)  # fmt: skip
+"""The supported actions. The last five need the user store."""
+IAM_ENVELOPE = dataclasses.replace(ENVELOPE, protocol=AwsProtocol.QUERY, namespace=NAMESPACE)
 _DIGEST = "x-amz-content-sha256"
 
 
-async def add_iam_body_digest(request: Request) -> Request:
-    """Reads the body of an IAM request and adds its digest header, which IAM clients sign but do not send. Raises
-    S3Error.
+async def add_body_digest(call: S3Request) -> None:
+    """Reads the body of a request to `POST /` and adds its digest header, which IAM clients sign but do not send.
+
+    The body is then both buffered and readable as a stream. Raises S3Error.
     """
-    if request.method != "POST" or request.target != "/" or request.headers.get(_DIGEST) is not None:
-        return request
+    if _DIGEST in call.headers:
+        return
     buffer = memoryview(bytearray(FORM_BYTES_MAX + 1))
-    form = bytes(buffer[: await request.stream.read_into(buffer)])
+    form = bytes(buffer[: await call.http.stream.read_into(buffer)])
     if len(form) > FORM_BYTES_MAX:
         raise S3Error(ErrorCode.ENTITY_TOO_LARGE)
-    headers = Headers([*request.headers, (_DIGEST, sha256(form).hexdigest())])
-    return replace(request, headers=headers, stream=BodyStream.from_bytes(form))
+    call.headers[_DIGEST] = sha256(form).hexdigest()
+    call.http = replace(call.http, body=form, stream=BodyStream.from_bytes(form))
 
 
-async def _handle_iam_request(call: S3Request) -> S3Response:
-    form = dict(parse_qsl((await call.read_document()).decode(errors="replace"), keep_blank_values=True))
+async def _read_form(call: S3Request) -> dict[str, str]:
+    """Returns the parameters of an IAM or STS request. Raises S3Error."""
+    return dict(parse_qsl((await call.read_document()).decode(errors="replace"), keep_blank_values=True))
+
+
+async def _manage_users(call: S3Request) -> S3Response:
+    if call.requester is None or not call.requester.is_root:
+        call.deny(f"{call.operation.span_name} needs the root user")
+        raise AwsError("AccessDenied", "Only the root user can manage users.", 403)
+    form: dict[str, str] = call.decoded
     action = form.get("Action", "")
-    try:
-        if action in sts.ACTIONS and call.user is not None:
-            return _sts_response(call, call.user, form)
-        if call.user is None or not call.user.is_root:
-            call.audit_denial(f"IAM {action}")
-            raise AwsError("AccessDenied", "Only the root user can manage users.", 403)
-        result = await _run_action(call, action, form)
-    except AwsError as refused:
-        error = [("Type", "Sender"), ("Code", refused.code), ("Message", refused.message)]
-        return _iam_response("ErrorResponse", [("Error", error), ("RequestId", call.request_id)], refused.status)
-    metadata: Content = [("RequestId", call.request_id)]
-    return _iam_response(f"{action}Response", [(f"{action}Result", result), ("ResponseMetadata", metadata)])
-
-
-def _sts_response(call: S3Request, user: User, form: dict[str, str]) -> S3Response:
-    access = call.store.users.access if call.store.users is not None else None
-    root = access.root if access is not None and user.is_root else None
-    principal = user.principal if isinstance(user, SharedUser) else root
-    result = sts.sts_result(form, user.id if principal is None else principal.name, access, principal)
-    response = query_response(form["Action"], result, call.request_id, sts.NAMESPACE)
-    assert isinstance(response.body, bytes)
-    return S3Response(200, {"content-type": "text/xml"}, response.body)
+    response = IAM_ENVELOPE.query_response(action, await _run_action(call, action, form), call.request_id)
+    return S3Response(200, {"content-type": response.content_type}, response.body)
 
 
 async def _run_action(call: S3Request, action: str, form: dict[str, str]) -> Content:
@@ -84,13 +79,9 @@ async def _run_action(call: S3Request, action: str, form: dict[str, str]) -> Con
             return result
         if "UserPolic" in action:
             await _find_user(call, form)
-    if action not in _ACTIONS:
+    if action not in _HANDLERS:
         raise AwsError("InvalidAction", f"The action {action!r} is not supported.")
-    return await _ACTIONS[action](call, form)
-
-
-def _iam_response(root: str, content: Content, status: int = 200) -> S3Response:
-    return S3Response(status, {"content-type": "text/xml"}, render(root, content))
+    return await _HANDLERS[action](call, form)
 
 
 async def _find_user(call: S3Request, form: dict[str, str]) -> User:
@@ -171,7 +162,7 @@ def _access_key_elements(key: AccessKey) -> list[tuple[str, Content]]:
     ]
 
 
-_ACTIONS: dict[str, Callable[[S3Request, dict[str, str]], Awaitable[Content]]] = {
+_HANDLERS: dict[str, Callable[[S3Request, dict[str, str]], Awaitable[Content]]] = {
     "CreateUser": _create_user,
     "GetUser": _get_user,
     "DeleteUser": _delete_user,
@@ -181,4 +172,6 @@ _ACTIONS: dict[str, Callable[[S3Request, dict[str, str]], Awaitable[Content]]] =
     "ListAccessKeys": _list_access_keys,
 }
 
-OPERATIONS = (S3Operation("ManageUsers", "POST", ResourceLevel.SERVICE, "", _handle_iam_request),)
+MANAGE_USERS = S3Operation("ManageUsers", "POST", ResourceLevel.SERVICE, "", _manage_users, decode=_read_form)
+"""The route of all IAM and STS actions. The request pipeline knows each action by its own name."""
+OPERATIONS = (MANAGE_USERS,)

@@ -20,7 +20,6 @@ from services.objects.api.s3.operation import (
     S3Operation,
     S3Request,
     S3Response,
-    error_message_of,
     xml_response,
 )
 from services.objects.api.s3.payload import Payload, checksum_from_headers
@@ -94,17 +93,23 @@ async def _delete(
     return deleted
 
 
-async def _delete_objects(call: S3Request) -> S3Response:
+async def _decode_deletions(call: S3Request) -> Element:
     if "content-md5" not in call.headers and checksum_from_headers(call.headers) is None:
         message = "Missing required header for this request: Content-MD5 OR x-amz-checksum-*"
         raise S3Error(ErrorCode.INVALID_REQUEST, message)
     document = check_elements(await parse_large(await call.read_document(size_max=LIST_BYTES_MAX), "Delete"))
-    wanted = list(document.find_all("Object"))
-    if not 1 <= len(wanted) <= DELETIONS_MAX:
+    entries = list(document.find_all("Object"))
+    if not 1 <= len(entries) <= DELETIONS_MAX:
         raise malformed_xml_error()
+    call.record_keys(key.text for entry in entries if (key := entry.find("Key")) is not None)
+    return document
+
+
+async def _delete_objects(call: S3Request) -> S3Response:
+    document: Element = call.decoded
     is_quiet = (document.child_text("Quiet") or "").lower() == "true"
     # Each entry is authorized separately, which takes milliseconds with a large policy. They then start in groups.
-    policies = applicable_policies(call.user, await call.find_bucket())
+    policies = applicable_policies(call.requester, await call.find_bucket())
     group_size = POLICY_CHECKS_AT_ONCE if policies else DELETIONS_MAX
 
     async def delete_in_turn(position: int, entry: Element) -> tuple[str, Content]:
@@ -112,28 +117,28 @@ async def _delete_objects(call: S3Request) -> S3Response:
             await asyncio.sleep(0)
         return await _delete_batch_entry(call, entry)
 
-    results = await asyncio.gather(*starmap(delete_in_turn, enumerate(wanted)))
+    results = await asyncio.gather(*starmap(delete_in_turn, enumerate(document.find_all("Object"))))
     return xml_response("DeleteResult", [result for result in results if result[0] == "Error" or not is_quiet])
 
 
-async def _delete_batch_entry(call: S3Request, wanted: Element) -> tuple[str, Content]:
+async def _delete_batch_entry(call: S3Request, entry: Element) -> tuple[str, Content]:
     """Deletes one entry of a DeleteObjects request and returns its `DeleteResult` or `Error` element."""
-    key = wanted.find("Key")
+    key = entry.find("Key")
     if key is None or not key.text:
         raise malformed_xml_error()
-    named = wanted.child_text("VersionId")
+    named = entry.child_text("VersionId")
     version: list[tuple[str, Content]] = [("VersionId", named)] if named else []
     try:
-        matches = (wanted.child_text("ETag") or "").strip('"')
-        if not matches and wanted.find("ETag") is not None:
+        matches = (entry.child_text("ETag") or "").strip('"')
+        if not matches and entry.find("ETag") is not None:
             raise S3Error(ErrorCode.INVALID_ARGUMENT, "The ETag to match is empty.")
-        condition = condition_of(matches, "", wanted.child_text("Size"), wanted.child_text("LastModifiedTime"))
-        context = {"s3:if-match": [wanted.child_text("ETag") or ""] if matches else None}
+        condition = condition_of(matches, "", entry.child_text("Size"), entry.child_text("LastModifiedTime"))
+        context = {"s3:if-match": [entry.child_text("ETag") or ""] if matches else None}
         deleted = await _delete(call, key.text, parse_version_id(named or None), condition, context)
     except S3Error as error:
         if error.code is ErrorCode.ACCESS_DENIED:
-            call.audit_denial(f"DeleteObjects {call.bucket}/{key.text}")
-        message = error_message_of(error)
+            call.deny(f"DeleteObjects {call.bucket}/{key.text}")
+        message = call.record_error(error).message
         return "Error", [("Key", key.text), *version, ("Code", error.code), ("Message", message)]
     marker: list[tuple[str, Content]] = []
     if deleted.is_marker:
@@ -146,5 +151,5 @@ async def _delete_batch_entry(call: S3Request, wanted: Element) -> tuple[str, Co
 OPERATIONS = (
     S3Operation("PutObject", "PUT", ResourceLevel.OBJECT, "s3:PutObject", _put_object),
     S3Operation("DeleteObject", "DELETE", ResourceLevel.OBJECT, "", _delete_object, parameters=("versionId",)),
-    S3Operation("DeleteObjects", "POST", ResourceLevel.BUCKET, "", _delete_objects, "delete"),
+    S3Operation("DeleteObjects", "POST", ResourceLevel.BUCKET, "", _delete_objects, "delete", decode=_decode_deletions),
 )

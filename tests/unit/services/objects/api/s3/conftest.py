@@ -1,7 +1,6 @@
 """Fixtures for the S3 API on an in-memory object store."""
 
 import pytest
-from prometheus_client import CollectorRegistry
 
 from net.rpc.response_budget import ResponseBudget
 from runtime.real import SystemClock, SystemRandomness
@@ -11,8 +10,8 @@ from services.objects.data.blobs import BlobStore
 from services.objects.data.drive_set import DriveSet
 from services.objects.metadata.cluster import PutAccessKey, PutUser
 from services.objects.metadata.replicated import local_metadata
-from services.objects.metrics import RequestCounters
 from services.objects.records import Drive
+from tests.unit.cluster.pipeline.standalone import new_pipeline
 from tests.unit.services.objects.api.s3.client import ANN, ANN_KEY, BOB, BOB_KEY, KEY, USER, S3Client
 from tests.unit.services.objects.memory_drive import MemoryDrive
 
@@ -34,7 +33,7 @@ async def handler(drives: list[MemoryDrive]) -> S3Handler:
         await metadata.propose(PutUser(user=user))
         await metadata.propose(PutAccessKey(key=key))
     store = ObjectStore(metadata, data, SystemClock(), SystemRandomness(), SystemClock())
-    return S3Handler(store, RequestCounters(CollectorRegistry()))
+    return S3Handler(new_pipeline(), store)
 
 
 @pytest.fixture

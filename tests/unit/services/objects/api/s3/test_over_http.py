@@ -67,6 +67,6 @@ async def test_100_continue_is_sent_for_empty_body(address: str) -> None:
 async def test_traffic_is_counted(s3: S3Client, handler: S3Handler, address: str) -> None:
     await s3("PUT", "/bkt/k", LARGE)
     await s3("GET", "/bkt/k", range="bytes=0-99999")
-    counted = {sample.name: sample.value for metric in handler.counters.collect() for sample in metric.samples}
+    counted = {sample.name: sample.value for metric in handler.metrics.collect() for sample in metric.samples}
     assert counted["orrery_objects_s3_received_bytes_total"] == len(LARGE)
     assert counted["orrery_objects_s3_sent_bytes_total"] >= 100_000

@@ -22,6 +22,7 @@ from services.objects.api.s3.handler import S3Handler
 from services.objects.api.s3.operation import S3Request
 from services.objects.api.s3.writing import POLICY_CHECKS_AT_ONCE
 from services.objects.records import AccessKey, Bucket, User
+from tests.unit.cluster.pipeline.standalone import new_pipeline
 from tests.unit.cluster.users.local_users import LocalUsers
 from tests.unit.services.objects.api.s3.client import ANN_KEY, Reply, S3Client
 from tests.unit.services.objects.api.s3.test_access import policy
@@ -110,7 +111,7 @@ async def test_version_id_comes_from_a_batch_entry_or_a_copy_source(ann: S3Clien
 async def test_entries_of_a_batch_are_authorized_in_groups(ann: S3Client, monkeypatch: pytest.MonkeyPatch) -> None:
     await deny(ann, "s3:DeleteObject")
     turn, checks = 0, Counter[int]()
-    monkeypatch.setattr(S3Request, "audit_denial", lambda *_: checks.update([turn]))
+    monkeypatch.setattr(S3Request, "deny", lambda *_: checks.update([turn]))
     body = "".join(f"<Object><Key>{number}</Key></Object>" for number in range(200))
     request = asyncio.ensure_future(ann("POST", "/anns?delete", f"<Delete>{body}</Delete>".encode()))
     while not request.done():
@@ -330,7 +331,7 @@ def shared_user(handler: S3Handler, *grants: Grant, **denial: Any) -> Callable[.
         users.commit(lambda change: change.update_user("eve", attributes={f"{POLICY_PREFIX}p": document}))
     session = users.access.session_credentials(users.access.principal(users.directory.users["eve"]), 900)
     client = S3Client(
-        S3Handler(handler._store._replace(shared_users=SharedUsers(users.access)), handler.counters),
+        S3Handler(new_pipeline(), handler._store._replace(shared_users=SharedUsers(users.access))),
         AccessKey(id=session.id, secret=session.secret, user="eve", created_ms=0),
     )
 

@@ -1,0 +1,90 @@
+"""S3's requests as the pipeline sees them."""
+
+import pytest
+
+from cluster.pipeline import ClientRequest, Interceptor
+from services.objects.api.s3.handler import S3Handler
+from services.objects.records import AccessKey
+from tests.unit.cluster.pipeline.standalone import Recorder
+from tests.unit.services.objects.api.s3.client import KEY, S3Client
+from tests.unit.services.objects.api.s3.test_grants import FORM
+
+DELETIONS = b"<Delete><Object><Key>a</Key></Object><Object><Key>b</Key></Object></Delete>"
+
+
+class Events(Interceptor):
+    """Keeps the resources of each request at its admission, and the details of denials."""
+
+    def __init__(self, handler: S3Handler) -> None:
+        self.admitted: list[list[object]] = []
+        self.denials: list[str] = []
+        handler.protocol.pipeline.install(self)
+
+    def on_admission(self, request: ClientRequest, subject: object) -> None:
+        self.admitted.append(list(request.resources))
+
+    def on_denial(self, request: ClientRequest, detail: str) -> None:
+        self.denials.append(detail)
+
+
+@pytest.fixture
+def recorder(handler: S3Handler, s3: S3Client) -> Recorder:
+    return Recorder(handler.protocol.pipeline)
+
+
+async def test_all_resources_are_known_at_admission(handler: S3Handler, s3: S3Client, recorder: Recorder) -> None:
+    events = Events(handler)
+    await s3("PUT", "/bkt/a", b"value")
+    await s3("PUT", "/bkt/b", x_amz_copy_source="/bkt/a")
+    await s3("GET", "/bkt?list-type=2")
+    await s3("POST", "/bkt?delete", DELETIONS)
+    await s3("POST", "/bkt", FORM, content_type="multipart/form-data; boundary=b")
+    assert recorder.summary() == [
+        ("PutObject", ["bkt/a"], "ok", ""),
+        ("CopyObject", ["bkt/b", "bkt/a"], "ok", ""),
+        ("ListObjectsV2", ["bkt"], "ok", ""),
+        ("DeleteObjects", ["bkt/a", "bkt/b"], "ok", ""),
+        ("PostObject", ["bkt/secret"], "ok", ""),
+    ]
+    assert events.admitted == [resources for _, resources, _, _ in recorder.summary()]
+    assert [each.operation.is_write for each in recorder.requests] == [True, True, False, True, True]
+    assert recorder.requests[0].operation.span_name == "S3.PutObject"
+
+
+async def test_failures(handler: S3Handler, s3: S3Client, ann: S3Client, recorder: Recorder) -> None:
+    events = Events(handler)
+    await S3Client(handler, AccessKey(id=KEY.id, secret="wrong", user="root", created_ms=0))("GET", "/bkt/a")
+    await ann("PUT", "/bkt/a")
+    await ann("POST", "/bkt?delete", DELETIONS)
+    await s3("GET", "/bkt/a")
+    await s3("GET", "/bkt/a?torrent")
+    await S3Client(handler, None)("GET", "/bkt/%ff")
+    assert recorder.summary() == [
+        ("GetObject", ["bkt/a"], "denied", "SignatureDoesNotMatch"),
+        ("PutObject", ["bkt/a"], "denied", "AccessDenied"),
+        ("DeleteObjects", ["bkt/a", "bkt/b"], "partial", "AccessDenied"),
+        ("GetObject", ["bkt/a"], "rejected", "NoSuchKey"),
+        ("unknown", ["bkt/a"], "rejected", "NotImplemented"),
+        ("unknown", [], "rejected", "InvalidURI"),
+    ]
+    assert [each.user for each in recorder.requests[:3]] == ["", "ann", "ann"]
+    assert events.denials == ["PutObject bkt/a", "DeleteObjects bkt/a", "DeleteObjects bkt/b"]
+
+
+async def test_iam_and_sts_have_their_own_protocols(
+    handler: S3Handler, s3: S3Client, ann: S3Client, recorder: Recorder
+) -> None:
+    await s3("POST", "/", b"Action=CreateUser&UserName=eve")
+    await ann("POST", "/", b"Action=ListUsers")
+    await s3("POST", "/", b"Action=Invented")
+    await ann("POST", "/", b"Action=GetCallerIdentity")
+    assert recorder.summary() == [
+        ("CreateUser", ["eve"], "ok", ""),
+        ("ListUsers", [], "denied", "AccessDenied"),
+        ("unknown", [], "rejected", "InvalidAction"),
+        ("GetCallerIdentity", [], "ok", ""),
+    ]
+    assert [each.operation.protocol.name for each in recorder.requests] == ["iam", "iam", "iam", "sts"]
+    samples = [each for family in handler.metrics.collect() for each in family.samples]
+    counts = {each.labels["operation"]: each.value for each in samples if each.name.endswith("_seconds_count")}
+    assert counts == {"CreateBucket": 1, "ManageUsers": 4}
