@@ -37,9 +37,10 @@ def encode(tag: bytes, message: Message) -> bytes:
 
 
 def parse_plain_put(command: bytes) -> tuple[bytes, bytes] | None:
-    """Fast path for a put with only a key and a value: returns the key, and the value in `mvcc.wire.value_fields` form.
+    """Fast path for a put with only a key and a value: returns the key and the encoded value.
 
-    Returns None for any other command or invalid bytes, which the protobuf parser then handles.
+    The value has the form that `mvcc.wire.encode_value_fields` returns. Returns None for any other command or invalid
+    bytes, which the protobuf parser then handles.
     """
     size = len(command)
     key_at = _field_prefix_bytes(size) + 2

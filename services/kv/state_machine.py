@@ -175,7 +175,7 @@ class KvStateMachine:
             self._changes += transaction.commit()
             puts.clear()
 
-    def _apply_command(self, data: bytes, is_asked: bool) -> Result | DeferredCommandResult[Result]:
+    def _apply_command(self, data: bytes, needs_response: bool) -> Result | DeferredCommandResult[Result]:
         if not data:
             return None
         try:
@@ -191,11 +191,11 @@ class KvStateMachine:
                     next(validation)
                 except StopIteration as end:
                     if end.value <= KEYS_AT_ONCE_MAX:
-                        return run_to_completion(long_action(command, is_asked, self.store.begin_transaction))
-                work = long_action(command, is_asked, self._begin_staged_transaction)
+                        return run_to_completion(long_action(command, needs_response, self.store.begin_transaction))
+                work = long_action(command, needs_response, self._begin_staged_transaction)
                 return DeferredCommandResult(partial(self._apply_in_steps, validation, work))
             action = self._actions.get(kind)
-            return errors.MALFORMED_COMMAND if action is None else action(command, is_asked)
+            return errors.MALFORMED_COMMAND if action is None else action(command, needs_response)
         except errors.RequestRejected as refused:
             return refused.refusal
 
@@ -240,42 +240,44 @@ class KvStateMachine:
         leases = [self.store.leases.get(lease_id) for lease_id in ids]
         return sum(len(lease.keys) for lease in leases if lease is not None)
 
-    def _put(self, command: Command, is_asked: bool) -> Result:
+    def _put(self, command: Command, needs_response: bool) -> Result:
         request = command.put
         check_put(request)
         if request.lease or request.ignore_value or request.ignore_lease:
             transactions.check_put(self.store, request)
         transaction = self.store.begin_transaction()
-        answer = transactions.put(transaction, request, is_asked=is_asked)
+        answer = transactions.put(transaction, request, needs_response=needs_response)
         self._changes += transaction.commit()
         return answer
 
-    def _delete_range(self, command: Command, is_asked: bool, begin: Begin) -> Steps[Result]:
+    def _delete_range(self, command: Command, needs_response: bool, begin: Begin) -> Steps[Result]:
         validate_delete_range(command.delete_range)
         transaction = begin()
         answer = yield from transactions.delete_range(
-            transaction, command.delete_range, WorkBudget(), is_asked=is_asked
+            transaction, command.delete_range, WorkBudget(), needs_response=needs_response
         )
         self._changes += transaction.commit()
         return answer
 
-    def _txn(self, command: Command, is_asked: bool, begin: Begin) -> Steps[Result]:
+    def _txn(self, command: Command, needs_response: bool, begin: Begin) -> Steps[Result]:
         transaction = begin()
         try:
-            answer = yield from transactions.execute_txn(transaction, command.txn, WorkBudget(), is_asked=is_asked)
+            answer = yield from transactions.execute_txn(
+                transaction, command.txn, WorkBudget(), needs_response=needs_response
+            )
         except errors.RequestRejected:
             transaction.commit()  # It has written nothing.
             raise
         self._changes += transaction.commit()
         return answer
 
-    def _compact(self, command: Command, is_asked: bool) -> Result:
+    def _compact(self, command: Command, needs_response: bool) -> Result:
         self.store.compact(command.compact.revision)
         response = pb.CompactionResponse()
         response.header.revision = self.store.revision
         return response
 
-    def _lease_grant(self, command: Command, is_asked: bool) -> Result:
+    def _lease_grant(self, command: Command, needs_response: bool) -> Result:
         request = command.lease_grant
         if request.ID == 0:
             return errors.LEASE_NOT_FOUND
@@ -293,7 +295,7 @@ class KvStateMachine:
         response.header.revision = self.store.revision
         return response
 
-    def _lease_revoke(self, command: Command, is_asked: bool, begin: Begin) -> Steps[Result]:
+    def _lease_revoke(self, command: Command, needs_response: bool, begin: Begin) -> Steps[Result]:
         lease = self.store.leases.get(command.lease_revoke.ID)
         if lease is not None and command.HasField("writable_keys"):
             yield from check_writable(lease.keys, command.writable_keys)
@@ -303,13 +305,13 @@ class KvStateMachine:
         response.header.revision = self.store.revision
         return response
 
-    def _apply_lease_expiry(self, command: Command, is_asked: bool, begin: Begin) -> Steps[Result]:
+    def _apply_lease_expiry(self, command: Command, needs_response: bool, begin: Begin) -> Steps[Result]:
         if command.lease_expire.epoch == self.store.leases.epoch:
             for lease_id in command.lease_expire.ids:
                 yield from self._end_lease(lease_id, begin)
         return None
 
-    def _lease_checkpoint(self, command: Command, is_asked: bool) -> Result:
+    def _lease_checkpoint(self, command: Command, needs_response: bool) -> Result:
         if command.lease_checkpoint.epoch == self.store.leases.epoch:
             for checkpoint in command.lease_checkpoint.checkpoints:
                 lease = self.store.leases.get(checkpoint.ID)
@@ -319,7 +321,7 @@ class KvStateMachine:
                         self.backend.mark_lease_dirty(lease.id)
         return None
 
-    def _apply_lessor_epoch(self, command: Command, is_asked: bool) -> Result:
+    def _apply_lessor_epoch(self, command: Command, needs_response: bool) -> Result:
         epoch = command.lessor_epoch.epoch
         if epoch > self.store.leases.epoch:
             self.store.leases.epoch = epoch
@@ -327,13 +329,13 @@ class KvStateMachine:
                 observer.on_lessor_epoch(epoch)
         return None
 
-    def _apply_member_attributes(self, command: Command, is_asked: bool) -> Result:
+    def _apply_member_attributes(self, command: Command, needs_response: bool) -> Result:
         attributes = command.member_attributes
         if attributes.id in self.members or len(self.members) < MEMBERS_MAX:
             self._store_member(merge_published_attributes(attributes, self.members))
         return None
 
-    def _apply_member_change(self, command: Command, is_asked: bool) -> Result:
+    def _apply_member_change(self, command: Command, needs_response: bool) -> Result:
         for member in entries_written_by_change(command.member_change, self.members):
             self._store_member(member)
         for observer in self._observers:

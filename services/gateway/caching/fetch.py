@@ -297,10 +297,10 @@ class Fetch:
         return compute_reuse_policy(
             head.status,
             join_repeated_headers(head.fields),
-            is_for_one=self._is_authenticated,
+            is_authenticated=self._is_authenticated,
             has_cookie=self._has_cookie,
             wall_s=cache.clock.wall_s(),
-            took_s=self._at_s - self._begun_s,
+            response_delay_s=self._at_s - self._begun_s,
             stale_s=cache.options.stale_s,
         )
 

@@ -21,7 +21,7 @@ from services.gateway.caching.variants import parse_vary
 
 _UNCACHEABLE_STATUSES = frozenset({206, 304})
 """Statuses that are never cached because they carry no complete body: 206 and 304."""
-_FOR_ONE_CLIENT = frozenset({b"set-cookie", b"proxy-authenticate", b"proxy-authentication-info"})
+_PRIVATE_HEADERS = frozenset({b"set-cookie", b"proxy-authenticate", b"proxy-authentication-info"})
 _SHARED_CACHE_DIRECTIVES = (b"public", b"must-revalidate", b"s-maxage")
 """Directives that allow storing the response to an authenticated request (RFC 9111, 3.5)."""
 
@@ -36,7 +36,7 @@ class ReusePolicy(NamedTuple):
     error_s: float = 0
     """The `stale-if-error` window in seconds, which starts when the freshness lifetime ends."""
     must_validate: bool = False
-    withheld: frozenset[bytes] = _FOR_ONE_CLIENT
+    withheld: frozenset[bytes] = _PRIVATE_HEADERS
     """The response headers that are sent only to the client that caused the fetch, never from the cache."""
     varies: tuple[bytes, ...] = ()
     """Request headers that select this variant (Vary)."""
@@ -59,10 +59,10 @@ def compute_reuse_policy(
     status: int,
     fields: Mapping[bytes, bytes],
     *,
-    is_for_one: bool,
+    is_authenticated: bool,
     has_cookie: bool,
     wall_s: float,
-    took_s: float,
+    response_delay_s: float,
     stale_s: int,
 ) -> ReusePolicy | None:
     """Returns the reuse conditions of a response, or None if it must not be stored or could never be reused.
@@ -71,8 +71,8 @@ def compute_reuse_policy(
     public. The RFC also allows heuristic lifetimes (4.2.2) and revalidating any response by ETag (4.3), but that would
     show one user's page to another user whose ETag or date happens to match.
 
-    `is_authenticated`: whether the request was authenticated. `has_cookie`: whether it had a cookie. `took_s`: the time
-    from request to response. `stale_s`: the default `stale-if-error` window.
+    `is_authenticated`: whether the request was authenticated. `has_cookie`: whether it had a cookie.
+    `response_delay_s`: the time from request to response. `stale_s`: the default `stale-if-error` window.
     """
     directives, is_targeted = _response_directives(fields)
     if b"must-understand" in directives:
@@ -83,13 +83,11 @@ def compute_reuse_policy(
     if status < 200 or status in _UNCACHEABLE_STATUSES or b"*" in fields.get(b"vary", b""):
         return None
     # Both directives may list headers, and then apply only to those.
-    private, no_cache = (
-        parse_header_names(directives.get(b"private", b"")),
-        parse_header_names(directives.get(b"no-cache", b"")),
-    )
+    private = parse_header_names(directives.get(b"private", b""))
+    no_cache = parse_header_names(directives.get(b"no-cache", b""))
     if b"private" in directives and not private:
         return None
-    if is_for_one and not any(name in directives for name in _SHARED_CACHE_DIRECTIVES):
+    if is_authenticated and not any(name in directives for name in _SHARED_CACHE_DIRECTIVES):
         return None
     must_validate = b"no-cache" in directives and not no_cache
     date_s = parse_http_date(fields.get(b"date", b""))
@@ -99,8 +97,8 @@ def compute_reuse_policy(
     if not fresh_s and (b"public" not in directives or (b"etag" not in fields and b"last-modified" not in fields)):
         return None
     # Servers often set Expires on all responses, including personalized ones.
-    is_for_all = any(name in directives for name in (b"public", b"s-maxage", b"max-age"))
-    if has_cookie and not is_for_all:
+    is_explicitly_shared = any(name in directives for name in (b"public", b"s-maxage", b"max-age"))
+    if has_cookie and not is_explicitly_shared:
         return None
     # A non-numeric Age is ignored, and the first of several applies (RFC 9111, 5.1).
     age_header_s = parse_seconds(fields.get(b"age", b"").partition(b",")[0]) or 0
@@ -113,29 +111,29 @@ def compute_reuse_policy(
         elif fresh_s and b"s-maxage" not in directives:  # s-maxage also forbids stale use by default.
             error_s = stale_s
     return ReusePolicy(
-        max(0, wall_s - date_s, age_header_s + took_s),
+        max(0, wall_s - date_s, age_header_s + response_delay_s),
         fresh_s,
         refresh_s,
         error_s,
         must_validate,
-        _FOR_ONE_CLIENT | private | no_cache,
-        parse_vary(fields.get(b"vary", b"") + (b"" if is_for_all else b", cookie")),
+        _PRIVATE_HEADERS | private | no_cache,
+        parse_vary(fields.get(b"vary", b"") + (b"" if is_explicitly_shared else b", cookie")),
     )
 
 
-def decide_reuse(policy: ReusePolicy, age_s: float, demands: RequestDirectives) -> ReuseDecision:
+def decide_reuse(policy: ReusePolicy, age_s: float, request: RequestDirectives) -> ReuseDecision:
     """Returns whether a cached response of age `age_s` is fresh, may be served stale, or needs revalidation."""
-    if policy.must_validate or age_s > demands.age_s_max:
+    if policy.must_validate or age_s > request.age_s_max:
         return ReuseDecision.VALIDATED
-    left_s = policy.fresh_s - age_s
-    if left_s > demands.fresh_s_min:
+    remaining_s = policy.fresh_s - age_s
+    if remaining_s > request.fresh_s_min:
         return ReuseDecision.FRESH
-    if demands.fresh_s_min:
+    if request.fresh_s_min:
         return ReuseDecision.VALIDATED
-    if left_s + policy.refresh_s > 0:
+    if remaining_s + policy.refresh_s > 0:
         return ReuseDecision.REFRESHED
     # Directives that forbid stale responses override the client's max-stale.
-    return ReuseDecision.FRESH if policy.error_s and left_s + demands.stale_s_max > 0 else ReuseDecision.VALIDATED
+    return ReuseDecision.FRESH if policy.error_s and remaining_s + request.stale_s_max > 0 else ReuseDecision.VALIDATED
 
 
 def may_serve_stale(policy: ReusePolicy, age_s: float) -> bool:

@@ -62,11 +62,11 @@ class Branch(msgspec.Struct):
     operations: list[_Operation]
 
 
-def put(transaction: WriteTransaction, request: pb.PutRequest, *, is_asked: bool) -> KvResponse:
+def put(transaction: WriteTransaction, request: pb.PutRequest, *, needs_response: bool) -> KvResponse:
     """Executes a put that has passed `check_put`."""
     parts: list[Part] = []
     value, lease = request.value, request.lease
-    wants_previous = request.prev_kv and is_asked
+    wants_previous = request.prev_kv and needs_response
     if wants_previous or request.ignore_value or request.ignore_lease:
         history = transaction.live.get(request.key)
         # A nested transaction may have deleted the key since the check, leaving no previous value.
@@ -98,11 +98,11 @@ def _check_key_exists(store: MvccStore, request: pb.PutRequest) -> None:
 
 
 def delete_range(
-    transaction: WriteTransaction, request: pb.DeleteRangeRequest, effort: WorkBudget, *, is_asked: bool
+    transaction: WriteTransaction, request: pb.DeleteRangeRequest, effort: WorkBudget, *, needs_response: bool
 ) -> Steps[KvResponse]:
-    """Executes a DeleteRange request. Returns `prev_kvs` only if `is_asked`: a client awaits the response."""
+    """Executes a DeleteRange request. Returns `prev_kvs` only if `needs_response`: a client awaits the response."""
     low, high = key_range(request.key, request.range_end)
-    previous = ReadView(transaction) if request.prev_kv and is_asked else None
+    previous = ReadView(transaction) if request.prev_kv and needs_response else None
     deleted = 0
     if not request.range_end:
         deleted = int(transaction.delete(request.key))
@@ -126,44 +126,44 @@ def _encode_previous_pairs(
 
 
 def execute_txn(
-    transaction: WriteTransaction, request: pb.TxnRequest, effort: WorkBudget, *, is_asked: bool
+    transaction: WriteTransaction, request: pb.TxnRequest, effort: WorkBudget, *, needs_response: bool
 ) -> Steps[KvResponse]:
     """Executes a transaction. Raises RequestRejected without changing anything."""
     chosen = yield from choose_branches(transaction, request, effort)
     yield from _check_branch(transaction.store, chosen, effort)
-    answer = yield from _execute_branch(transaction, chosen, effort, is_asked=is_asked)
-    return KvResponse(transaction.revision, answer.body)
+    response = yield from _execute_branch(transaction, chosen, effort, needs_response=needs_response)
+    return KvResponse(transaction.revision, response.body)
 
 
 def _execute_branch(
-    transaction: WriteTransaction, branch: Branch, effort: WorkBudget, *, is_asked: bool
+    transaction: WriteTransaction, branch: Branch, effort: WorkBudget, *, needs_response: bool
 ) -> Steps[KvResponse]:
-    answers: list[tuple[bytes, KvResponse]] = []
+    responses: list[tuple[bytes, KvResponse]] = []
     for kind, operation in branch.operations:
         if kind == "request_put":
-            answer = put(transaction, operation, is_asked=is_asked)
+            response = put(transaction, operation, needs_response=needs_response)
         elif kind == "request_delete_range":
-            answer = yield from delete_range(transaction, operation, effort, is_asked=is_asked)
+            response = yield from delete_range(transaction, operation, effort, needs_response=needs_response)
         elif kind == "request_txn":
-            answer = yield from _execute_branch(transaction, operation, effort, is_asked=is_asked)
+            response = yield from _execute_branch(transaction, operation, effort, needs_response=needs_response)
             if effort.should_yield(OPERATION_UNITS * (1 + len(operation.operations))):
                 yield
-        elif not is_asked:
+        elif not needs_response:
             continue
         else:
-            answer = read_range(transaction, operation)
-        if is_asked:
-            answers.append((wire.RESPONSE_OP[kind], answer))
-    if not is_asked:
+            response = read_range(transaction, operation)
+        if needs_response:
+            responses.append((wire.RESPONSE_OP[kind], response))
+    if not needs_response:
         return KvResponse(0, [])
-    small = _encode_small_response(branch.succeeds, answers)
-    return KvResponse(0, partial(_txn_response_parts, branch.succeeds, answers) if small is None else [small])
+    small = _encode_small_response(branch.succeeds, responses)
+    return KvResponse(0, partial(_txn_response_parts, branch.succeeds, responses) if small is None else [small])
 
 
-def _encode_small_response(succeeds: bool, answers: list[tuple[bytes, KvResponse]]) -> bytes | None:
+def _encode_small_response(succeeds: bool, responses: list[tuple[bytes, KvResponse]]) -> bytes | None:
     """Serializes a TxnResponse without its header at once. Returns None if a part is large or is not computed yet."""
     encoded = wire.TXN_RESPONSE_SUCCEEDED if succeeds else b""
-    for tag, (revision, parts) in answers:
+    for tag, (revision, parts) in responses:
         if not isinstance(parts, list) or len(encoded) + sum(map(len, parts)) > SMALL_TXN_RESPONSE_BYTES_MAX:
             return None
         body = _encode_operation_header(revision) + b"".join(cast("list[bytes]", parts))
@@ -177,13 +177,13 @@ def _encode_operation_header(revision: int) -> bytes:
 
 
 def _txn_response_parts(
-    succeeds: bool, answers: list[tuple[bytes, KvResponse]], effort: WorkBudget
+    succeeds: bool, responses: list[tuple[bytes, KvResponse]], effort: WorkBudget
 ) -> Steps[list[Part]]:
     """Returns the parts of a TxnResponse without its header."""
     parts: list[Part] = [wire.TXN_RESPONSE_SUCCEEDED] if succeeds else []
-    for tag, answer in answers:
-        body = yield from measure_body_parts(answer.body, effort)
-        operation = encode_embedded_message(tag, [_encode_operation_header(answer.revision), *body])
+    for tag, response in responses:
+        body = yield from measure_body_parts(response.body, effort)
+        operation = encode_embedded_message(tag, [_encode_operation_header(response.revision), *body])
         parts += encode_embedded_message(wire.TXN_RESPONSE_RESPONSES, operation)
         if effort.should_yield(OPERATION_UNITS):
             yield
@@ -195,8 +195,8 @@ def read_txn(view: ReadView, request: pb.TxnRequest, effort: WorkBudget) -> Step
     chosen = yield from choose_branches(view, request, effort)
     # A compaction must not run between this check and the creation of the ranges' views.
     run_to_completion(_check_branch(view.store, chosen, effort))
-    answers = [(wire.RESPONSE_OP[kind], read_range(view, operation)) for kind, operation in chosen.operations]
-    return (yield from _txn_response_parts(chosen.succeeds, answers, effort))
+    responses = [(wire.RESPONSE_OP[kind], read_range(view, operation)) for kind, operation in chosen.operations]
+    return (yield from _txn_response_parts(chosen.succeeds, responses, effort))
 
 
 class _PutSizes:

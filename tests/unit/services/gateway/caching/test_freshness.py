@@ -21,20 +21,26 @@ def date(offset_s: int) -> bytes:
 
 
 def policy_for(
-    status: int = 200, *, is_for_one: bool = False, has_cookie: bool = False, **fields: bytes
+    status: int = 200, *, is_authenticated: bool = False, has_cookie: bool = False, **fields: bytes
 ) -> ReusePolicy | None:
     named = {name.replace("_", "-").encode(): value for name, value in fields.items()}
     return compute_reuse_policy(
-        status, named, is_for_one=is_for_one, has_cookie=has_cookie, wall_s=NOW_S, took_s=0, stale_s=60
+        status,
+        named,
+        is_authenticated=is_authenticated,
+        has_cookie=has_cookie,
+        wall_s=NOW_S,
+        response_delay_s=0,
+        stale_s=60,
     )
 
 
 def required_policy(
-    status: int = 200, *, is_for_one: bool = False, has_cookie: bool = False, **fields: bytes
+    status: int = 200, *, is_authenticated: bool = False, has_cookie: bool = False, **fields: bytes
 ) -> ReusePolicy:
-    terms_ = policy_for(status, is_for_one=is_for_one, has_cookie=has_cookie, **fields)
-    assert terms_ is not None
-    return terms_
+    policy = policy_for(status, is_authenticated=is_authenticated, has_cookie=has_cookie, **fields)
+    assert policy is not None
+    return policy
 
 
 def request_directives(cache_control: bytes) -> RequestDirectives:
@@ -90,8 +96,8 @@ def test_age_is_maximum_of_date_and_age_headers() -> None:
 def test_private_response_is_not_stored() -> None:
     fresh = b"max-age=100"
     assert policy_for(cache_control=fresh + b", private") is None
-    assert policy_for(cache_control=fresh, is_for_one=True) is None
-    assert policy_for(cache_control=fresh + b", public", is_for_one=True) is not None
+    assert policy_for(cache_control=fresh, is_authenticated=True) is None
+    assert policy_for(cache_control=fresh + b", public", is_authenticated=True) is not None
     assert policy_for(cache_control=fresh, vary=b"a, *") is None
     assert {b"a", b"b", b"set-cookie"} <= required_policy(cache_control=fresh + b', private="A", no-cache="b"').withheld
 
@@ -146,26 +152,32 @@ REPLIES = st.fixed_dictionaries(
 
 
 @given(REPLIES, st.sampled_from([200, 206, 404, 599]), st.booleans())
-def test_reusability_decreases_with_age(fields: dict[bytes, bytes], status: int, is_for_one: bool) -> None:
+def test_reusability_decreases_with_age(fields: dict[bytes, bytes], status: int, is_authenticated: bool) -> None:
     def policy_with(**more: bytes) -> ReusePolicy | None:
-        told = fields | {name.replace("_", "-").encode(): value for name, value in more.items()}
+        headers = fields | {name.replace("_", "-").encode(): value for name, value in more.items()}
         return compute_reuse_policy(
-            status, told, is_for_one=is_for_one, has_cookie=False, wall_s=NOW_S, took_s=0.5, stale_s=60
+            status,
+            headers,
+            is_authenticated=is_authenticated,
+            has_cookie=False,
+            wall_s=NOW_S,
+            response_delay_s=0.5,
+            stale_s=60,
         )
 
     control = fields[b"cache-control"]
     assert policy_with(cache_control=control + b", no-store") is None
     assert policy_with(cache_control=b"private, " + control) is None
-    terms_ = policy_with()
-    if terms_ is None:
+    policy = policy_with()
+    if policy is None:
         return
-    assert terms_.age_s >= 0
-    assert terms_.fresh_s >= 0
+    assert policy.age_s >= 0
+    assert policy.fresh_s >= 0
     order = [ReuseDecision.FRESH, ReuseDecision.REFRESHED, ReuseDecision.VALIDATED]
-    uses = [order.index(decide_reuse(terms_, age_s, NO_DIRECTIVES)) for age_s in range(120)]
+    uses = [order.index(decide_reuse(policy, age_s, NO_DIRECTIVES)) for age_s in range(120)]
     assert uses == sorted(uses)
-    assert all(use for age_s, use in enumerate(uses) if age_s >= terms_.fresh_s)
-    stands_in = [may_serve_stale(terms_, age_s) for age_s in range(120)]
+    assert all(use for age_s, use in enumerate(uses) if age_s >= policy.fresh_s)
+    stands_in = [may_serve_stale(policy, age_s) for age_s in range(120)]
     assert stands_in == sorted(stands_in, reverse=True)
     if b"must-revalidate" in control:
-        assert not any(stands_in[int(terms_.fresh_s) + 1 :])
+        assert not any(stands_in[int(policy.fresh_s) + 1 :])
