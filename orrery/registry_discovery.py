@@ -117,7 +117,7 @@ class RegistryDiscovery:
         addresses = {name: Address(value) for name, value in instance["Meta"].items() if name in spec.ports}
         ports = {"client": port} | {name: address.port for name, address in addresses.items()}
         for name in ("admin", PEER) if spec.has_members else ("admin",):
-            # Releases up to 22bb1ed0 register no peer port. Assume the layout of containers or of `orrery up`.
+            # Releases up to 0.3 register no peer port. Assume the layout of containers or of `orrery up`.
             wanted = spec.ports[name]
             ports.setdefault(name, wanted.standard if port == spec.standard_port else port + wanted.offset)
         return RegisteredNode(

@@ -31,7 +31,7 @@ BACKUP_SCRATCH = "orrery-backup-scratch"
 """The directory in `data` for a backup's temporary files. Leftovers in it are deleted, so its name is distinctive."""
 
 MOVED_NODES = {"objects-5": 190}
-"""The former port offset of each node that release 22bb1ed0 moved. Existing clusters keep those ports."""
+"""The former port offset of each node that release 0.3 moved. Existing clusters keep those ports."""
 
 Desired = Literal["running", "stopped", "killed"]
 
@@ -183,7 +183,7 @@ class ClusterDirectory:
         del document["unknown"]
         for name in ("member_ids", "left", "users_keys_file"):
             if not document[name]:
-                del document[name]  # Release d5739ede rejects unknown fields.
+                del document[name]  # Release 0.2 rejects unknown fields.
         document["first_ports"] = {name: port for name, port in state.first_ports.items() if name in state.nodes}
         if not MOVED_NODES.keys() & state.nodes:
             del document["first_ports"]

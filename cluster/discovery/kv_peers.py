@@ -26,7 +26,7 @@ class KvPeerSource(BackgroundEndpointSource):
 
     def __init__(self, peers: Sequence[str], clients: Sequence[str] = (), *, net: Net, random: Randomness) -> None:
         """Initializes the source. `peers` are `host:port` peer addresses, which are always in the endpoint set.
-        `clients` are client addresses, which configurations of release `cb829ca8` give instead. `net` must reach these
+        `clients` are client addresses, which configurations of release 0.1 give instead. `net` must reach these
         ports.
         """
         super().__init__(EndpointSet.from_endpoints(map(Endpoint, peers)) if peers else UNKNOWN)

@@ -9,7 +9,7 @@ from cluster.version import VERSION
 from net.http.address import join_address, split_address
 
 PEER = "peer"
-"""The metadata key of a member's peer address. Releases up to `22bb1ed0` do not register it."""
+"""The metadata key of a member's peer address. Releases up to 0.3 do not register it."""
 
 
 def is_orrery_process(instance_id: str, node: str, metadata: Mapping[str, str]) -> bool:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 GENERATION_BYTES = 4
 ORIGINAL_GENERATION = 0
-"""The restore generation of data that was never restored. Releases up to `22bb1ed0` know no other."""
+"""The restore generation of data that was never restored. Releases up to 0.3 know no other."""
 
 
 class RestoreGeneration:

@@ -2,7 +2,7 @@
 
 The lock is a lease in a file that is only changed by conditional writes, so a successful renewal proves that no other
 process has held the lock since it was acquired. Storage cannot fence deletions, so the holder renews the lease before
-it commits or deletes anything. The file keeps the name and the fields that release 22bb1ed0 reads and writes.
+it commits or deletes anything. The file keeps the name and the fields that release 0.3 reads and writes.
 """
 
 import asyncio

@@ -33,7 +33,7 @@ PASSPHRASE_VARIABLE = "BACKUP_PASSPHRASE"  # noqa: S105 - the name of a variable
 TIME_FORMAT = "%Y%m%dT%H%M%SZ"
 _MANIFEST = re.compile(rf"{MANIFESTS}/([0-9]{{8}}T[0-9]{{6}}Z(?:-[0-9]{{1,18}})?)\.json")
 """Matches a manifest's path and captures the backup name: a timestamp and, since format 2, a sequence number. Release
-22bb1ed0 ignores names with a sequence number, so its `--keep` cannot delete these backups.
+0.3 ignores names with a sequence number, so its `--keep` cannot delete these backups.
 """
 
 

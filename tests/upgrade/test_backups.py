@@ -1,4 +1,4 @@
-"""Release 22bb1ed0, which writes backups of format 1, shares a repository with today's code."""
+"""Release 0.3, which writes backups of format 1, shares a repository with today's code."""
 
 import asyncio
 from contextlib import closing

@@ -1,4 +1,4 @@
-"""The cache of release 22bb1ed0 is upgraded node by node under traffic, and each release reads the other's data.
+"""The cache of release 0.3 is upgraded node by node under traffic, and each release reads the other's data.
 
 The traffic includes clients in cluster mode, so that shards are delegated between the releases. A node that returns
 triggers a consistency check, which must find no difference, whichever release the primary runs.

@@ -1,4 +1,4 @@
-"""Commands that release 22bb1ed0 lacks never break its replicas, and field expiration starts after the upgrade."""
+"""Commands that release 0.3 lacks never break its replicas, and field expiration starts after the upgrade."""
 
 from contextlib import closing
 

@@ -1,4 +1,4 @@
-"""Upgrades a cluster of release dcfef0c4 that an oversized move command stops at every start.
+"""Upgrades a cluster of release 0.4 that an oversized move command stops at every start.
 
 Goal: the broker recovers, and OTLP streams continue the series that the release stored without owners. Method: the
 release runs both services in one process until it stops, and the current code then starts on its data.

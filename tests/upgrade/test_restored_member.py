@@ -1,4 +1,4 @@
-"""A backup that release 22bb1ed0 made through the registry restores, and its members reject a restored one."""
+"""A backup that release 0.3 made through the registry restores, and its members reject a restored one."""
 
 import base64
 import json

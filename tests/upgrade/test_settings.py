@@ -32,7 +32,7 @@ COMMENTED = re.compile(r"^# (?=\w+ = )", re.MULTILINE)
 
 
 def default_settings(release: Release) -> dict[str, dict[str, object]]:
-    """Returns the release's default settings by service. Release d5739ede provides them as TOML templates."""
+    """Returns the release's default settings by service. Release 0.2 provides them as TOML templates."""
     has_templates = (release.root / "orrery" / "services.py").exists()
     program = PRINT_TEMPLATES if has_templates else PRINT_DEFAULTS
     done = subprocess.run((release.python, "-c", program), cwd=release.root, stdout=subprocess.PIPE, check=True)

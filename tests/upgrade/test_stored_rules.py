@@ -1,4 +1,4 @@
-"""Lifecycle rules and Lua libraries that release dcfef0c4 stored, and that the current code treats differently."""
+"""Lifecycle rules and Lua libraries that release 0.4 stored, and that the current code treats differently."""
 
 import json
 from contextlib import closing

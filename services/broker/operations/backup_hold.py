@@ -31,7 +31,7 @@ class ClusterHold:
         self._has_expired = False
         self._markers: dict[PeerReplicaHost, bytes] = {}
         self._lacks_markers = False
-        """Whether no broker returned a marker because those that responded run release dcfef0c4 or an earlier one."""
+        """Whether no broker returned a marker because those that responded run release 0.4 or an earlier one."""
 
     @asynccontextmanager
     async def held(self) -> AsyncIterator[None]:

@@ -385,7 +385,7 @@ class StartMove(QueueCommand[MoveTask], tag="StartMove"):
     rate: int
     now_ms: int
     allowed_sources: list[str] | None = None
-    """The value of `MoveTask.allowed_sources`. A broker of release dcfef0c4 ignores it."""
+    """The value of `MoveTask.allowed_sources`. A broker of release 0.4 ignores it."""
 
     def apply_to_queue(self, queue: Queue, state: Queues) -> MoveTask:
         if queue.record.running_move is not None:

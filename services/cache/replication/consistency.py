@@ -33,7 +33,7 @@ class PrimaryDigests(Command[CacheState, None], tag="Compared"):
 
     mark: StreamSequenceNumber
     branches: list[bytes]
-    """Empty digests, sent only for compatibility: they make release 22bb1ed0 skip the comparison."""
+    """Empty digests, sent only for compatibility: they make release 0.3 skip the comparison."""
     digests: tuple[bytes, ...] = ()
     """One digest per slot range; empty for a range that the primary has delegated to another node."""
 

@@ -82,7 +82,7 @@ class Coordinator:
             "redis": section.advertise or section.listen,
             "sentinel": section.advertised_address(section.sentinel_listen),
             "cluster": section.advertised_address(section.cluster_listen),
-            # Release 22bb1ed0 keeps unknown entries here, also in its snapshots, but would drop a new command field.
+            # Release 0.3 keeps unknown entries here, also in its snapshots, but would drop a new command field.
             FEATURES: "hash-field-expiration",
         }
         state.node.has_old_release_members = self._has_old_release_members

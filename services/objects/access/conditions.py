@@ -29,7 +29,7 @@ class NullCondition:
     key: str
     is_expected: bool
     is_lowercase: bool
-    """Whether the policy's value is in lowercase, which release dcfef0c4 requires."""
+    """Whether the policy's value is in lowercase, which release 0.4 requires."""
 
     @property
     def holds_without_key(self) -> bool:

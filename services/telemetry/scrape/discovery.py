@@ -90,7 +90,7 @@ async def _fetch_target_groups(
         request = prepare_request(parse_url(f"{url}?{query}"), headers=headers)
         return await fetch(net, request, within_s=TIMEOUT_S, limits=limits, tls=tls)
 
-    if (response := await get(_LABELS)).status == 400:  # A registry of release dcfef0c4 rejects the parameter `label`.
+    if (response := await get(_LABELS)).status == 400:  # A registry of release 0.4 rejects the parameter `label`.
         response = await get(())
     if response.status != 200:
         raise FetchFailed(f"HTTP status {response.status}")

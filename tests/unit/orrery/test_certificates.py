@@ -75,7 +75,7 @@ def test_certificates_pass_strict_verification(tmp_path: Path) -> None:
 
 
 def issue_as_earlier_release(directory: Path) -> tuple[CertificateAuthority, Certificate, Certificate]:
-    """Returns a CA, a server's certificate and a user's, without the extensions that dcfef0c4 omits."""
+    """Returns a CA, a server's certificate and a user's, without the extensions that release 0.4 omits."""
     add_extension = x509.CertificateBuilder.add_extension
     newer = x509.KeyUsage | x509.SubjectKeyIdentifier | x509.AuthorityKeyIdentifier
     with pytest.MonkeyPatch.context() as patch:

@@ -29,7 +29,7 @@ async def test_an_unknown_outcome_is_reported(definite: bool, error: type[Except
 
 @pytest.mark.parametrize(("keys_file", "version"), [("", 1), ("membership.keys", 2)])
 def test_released_versions_cannot_read_a_cluster_with_users(tmp_path: Path, keys_file: str, version: int) -> None:
-    """Release 22bb1ed0 accepts format 1 and ignores unknown fields, so it would start the nodes without users."""
+    """Release 0.3 accepts format 1 and ignores unknown fields, so it would start the nodes without users."""
     directory = ClusterDirectory(str(tmp_path))
     directory.save(ClusterState("127.0.0.1", 20000, "small", "token", users_keys_file=keys_file))
     assert json.loads(directory.state_file.read_text())["format"] == version

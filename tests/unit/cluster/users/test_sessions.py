@@ -53,7 +53,7 @@ def test_session_of_root_ends_with_its_role() -> None:
 
 
 def test_role_without_generation_keeps_its_sessions() -> None:
-    # The release dcfef0c4 stored this role and issued this session of root, which expires at 4600 s.
+    # Release 0.4 stored this role and issued this session of root, which expires at 4600 s.
     role = b"\x01\x83\xa4type\xa4role\xa4name\xa6photos\xa6grants\x91\x82\xa7service\xa1*\xa7actions\x91\xa4read"
     key = "ASIA705A49911ABBB2AA45269F793D45387B", "WyJyb290IiwgIiIsIDAsIDQ2MDAsICIiLCAicGhvdG9zIl0"
     store = Store()

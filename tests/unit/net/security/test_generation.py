@@ -12,7 +12,7 @@ KEY, CALLER, LISTENER = b"k" * 32, b"c" * 32, b"l" * 32
 
 
 def released_proof(role: bytes, nonces: bytes) -> bytes:
-    """The proof as release 22bb1ed0 computes it."""
+    """The proof as release 0.3 computes it."""
     return hmac.digest(KEY, HELLO + role + nonces, "sha256")
 
 

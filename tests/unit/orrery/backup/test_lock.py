@@ -19,7 +19,7 @@ from tests.unit.orrery.backup.memory_storage import MemoryStorage
 
 
 def old_lease(host="elsewhere", start="", age_s=0.0):
-    """Returns a lock file as release 22bb1ed0 writes it."""
+    """Returns a lock file as release 0.3 writes it."""
     return json.dumps({"host": host, "pid": os.getpid(), "start": start, "told_s": time.time() - age_s}).encode()
 
 

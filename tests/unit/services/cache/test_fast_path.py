@@ -57,7 +57,7 @@ class _RecordingNode:
             self.replies.append(encode_error(error))
 
     def replica(self, *, in_bulk: bool) -> Node:
-        """Applies the effects as this release does, or through the command handlers like release 22bb1ed0."""
+        """Applies the effects as this release does, or through the command handlers like release 0.3."""
         node = Node(self.clock, SeededRandomness(), databases=1)
         node.is_replicated, node.keyspace.now_ms = True, 0
         if in_bulk:

@@ -74,7 +74,7 @@ def test_dump_writes_the_oldest_encoding_that_holds_the_value(client):
     assert [(payload[0], dump_payload_version(payload)) for payload in payloads] == [(4, 9), (19, 10), (24, 12)]
 
 
-def test_a_stream_dumped_by_release_22bb1ed0_restores(client):
+def test_a_stream_dumped_by_release_0_3_restores(client):
     client("RESTORE", "s", 0, STREAM_OF_22BB1ED0)
     assert client("XRANGE", "s", "-", "+") == [[b"1-1", (b"f", b"v")]]
     assert client("XPENDING", "s", "g") == [1, b"1-1", b"1-1", [[b"c", b"1"]]]

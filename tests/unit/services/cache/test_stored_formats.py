@@ -1,4 +1,4 @@
-"""Log entries and snapshots written by release 22bb1ed0 are readable, and this release writes the same entries."""
+"""Log entries and snapshots written by release 0.3 are readable, and this release writes the same entries."""
 
 import asyncio
 import json

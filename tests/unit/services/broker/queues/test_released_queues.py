@@ -28,7 +28,7 @@ def test_stored_queue_behaves_as_in_its_release(release):
     assert [list(each[:6]) for each in queue.dead_letters(0, 100)] == recorded["dead"]
 
 
-def test_move_task_of_dcfef0c4_opens_and_may_return_messages_to_any_queue():
+def test_move_task_of_release_0_4_opens_and_may_return_messages_to_any_queue():
     stored = bytes.fromhex(
         "88a26964c41074747474747474747474747474747474ab64657374696e6174696f6ea0a47261746505aa737461727465645f6d73cd03e8"
         "a5746f74616c03a56d6f76656401a6737461747573a752554e4e494e47a76661696c757265a0"

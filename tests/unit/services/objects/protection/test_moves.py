@@ -146,7 +146,7 @@ async def test_a_late_mover_of_an_older_release_cannot_delete_committed_fragment
     assert list(store.drives[1].shards) == [name]
 
 
-def test_blob_records_are_compatible_with_release_22bb1ed0():
+def test_blob_records_are_compatible_with_release_0_3():
     class Released(msgspec.Struct, array_like=True):
         blob: Blob
         bucket: str = ""
