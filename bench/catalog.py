@@ -50,7 +50,6 @@ BENCHMARKS = {
         "--seconds 4",
         "--seconds 0.2",
         (needs.ETCD,),
-        readme_rows=1,
     ),
     "cache": Benchmark(
         "Cache",
@@ -62,7 +61,7 @@ BENCHMARKS = {
         "--requests 500 --rounds 1 --memory-keys 20000",
         (needs.REDIS, needs.REDIS_TOOLS),
         timeout_s=540,
-        readme_rows=2,
+        readme_rows=1,
     ),
     "cache-masters": Benchmark(
         "Cache in cluster mode",
@@ -111,7 +110,7 @@ BENCHMARKS = {
         "--quick --seconds 1 --load 1200",
         (needs.SEAWEEDFS, needs.NGINX, needs.WRK),
         timeout_s=420,
-        readme_rows=2,
+        readme_rows=1,
     ),
     "gateway": Benchmark(
         "Gateway",
@@ -152,7 +151,6 @@ BENCHMARKS = {
         "--seconds 2",
         "--seconds 0.2",
         (needs.ETCD,),
-        readme_rows=1,
     ),
     "registry": Benchmark(
         "Registry",
@@ -162,7 +160,6 @@ BENCHMARKS = {
         "--instances 5000 --queries 2000",
         "--instances 100 --queries 50",
         (needs.ETCD,),
-        readme_rows=1,
     ),
     "registry-dns": Benchmark(
         "Registry DNS",
@@ -188,7 +185,6 @@ BENCHMARKS = {
         "--series 2000 --scrapes 24 --queries 1 --span-requests 12 --idle-seconds 1",
         (needs.PROMETHEUS, needs.JAEGER),
         timeout_s=360,
-        readme_rows=1,
     ),
     "documents": Benchmark(
         "Documents",
@@ -202,7 +198,6 @@ BENCHMARKS = {
         "--requests 200 --rounds 1",
         (needs.DYNALITE, needs.NODE),
         timeout_s=300,
-        readme_rows=1,
     ),
     "search": Benchmark(
         "Search",
@@ -221,7 +216,6 @@ BENCHMARKS = {
         "--documents 2000 --queries 200 --rounds 1 --loads 1 --warm-up-rounds 0 --idle-seconds 0",
         (needs.OPENSEARCH,),
         timeout_s=600,
-        readme_rows=2,
     ),
     "scheduler": Benchmark(
         "Scheduler",
@@ -248,7 +242,6 @@ BENCHMARKS = {
         "--requests 3 --rounds 1 --warm-up-seconds 0",
         (needs.ICEBERG, needs.JAVA),
         timeout_s=420,
-        readme_rows=1,
     ),
     "tables-mirror": Benchmark(
         "Topic mirror",

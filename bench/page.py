@@ -27,7 +27,10 @@ INTRODUCTION = """\
 Orrery, its peers and the load generator share one machine and communicate over loopback. Each system starts with empty
 storage. A ratio above 1 means that Orrery is faster or smaller. The systems do not always give the same guarantees, so
 read a benchmark's section before you compare them. On a virtual machine with a shared host, rates can differ by a
-factor of two between runs. Ratios also vary, so repeat a benchmark before you rely on a small difference."""
+factor of two between runs. Ratios also vary, so repeat a benchmark before you rely on a small difference.
+
+A rate in `/s` is per second of elapsed time. A rate in `/CPU s` is per second of CPU time that the server used, and
+`CPU ms` is the server's CPU time for one request."""
 INSTRUCTIONS = f"""\
 ## Running the benchmarks
 

@@ -17,7 +17,7 @@ from cluster.spec import ServiceSpec
 from orrery.layout import PORT_BASE, cluster_nodes
 from orrery.state import ClusterState, NodeState
 from runtime.config import iter_values, load
-from services.deployment.catalogue import SERVICES, config_class, default_services
+from services.deployment.catalogue import SERVICES, config_class
 from services.deployment.topology import Node
 from tools.compose import compose_file
 from tools.dashboards import dashboards
@@ -93,7 +93,7 @@ def test_added_pod_reads_member_id_from_documented_entry() -> None:
 
 def test_the_page_on_systemd_configures_all_services_for_one_machine() -> None:
     files = dict(re.findall(r"### (\w+)\.toml\n\n```toml\n(.+?)```", (ROOT / "docs/systemd.md").read_text(), re.DOTALL))
-    assert list(files) == default_services()
+    assert list(files) == list(SERVICES)
     addresses = []
     for service, text in files.items():
         config = load(config_class(SERVICES[service]), text, {"ORRERY_MEMBERSHIP__KEYS_FILE": "membership.keys"})

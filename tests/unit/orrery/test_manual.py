@@ -42,8 +42,8 @@ def test_the_index_has_each_decision_under_its_title() -> None:
     pages = sorted(DECISIONS.glob("[0-9]*.md"))
     titles = [re.sub(r"^# \d+[.:] ", "", page.read_text().partition("\n")[0]) for page in pages]
     index = (DECISIONS / "README.md").read_text()
-    rows = re.findall(r"^\| \[(\d+)\]\((.+?)\) \| (.+?) \| (?:holds|replaced)\b", index, re.MULTILINE)
-    assert rows == [(page.name[:4], page.name, title) for page, title in zip(pages, titles, strict=True)]
+    rows = re.findall(r"^\| \[(\d+)\]\((.+?)\) \| \**(.+?)\** \|", index, re.MULTILINE)
+    assert sorted(rows) == [(page.name[:4], page.name, title) for page, title in zip(pages, titles, strict=True)]
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))

@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from orrery.main import main
+from orrery.reference import format_default_value
 from runtime.config import describe_settings, parse
 from services.deployment.catalogue import SERVICES, config_class
 from tools.settings_page import FILE, settings_page
@@ -14,6 +15,17 @@ from tools.settings_page import FILE, settings_page
 
 def test_settings_page_is_up_to_date() -> None:
     assert FILE.read_text() == settings_page(), "run `make settings-page`"
+
+
+def test_settings_page_lists_shared_settings_once_and_omits_none() -> None:
+    page = settings_page()
+    assert page.count(".election_ms`<br>") == page.count("`aws.root_access_key`<br>") == 1
+    assert "`documents.snapshot_trailing_entries`" in page, "an overridden setting keeps its own row"
+    for service, spec in SERVICES.items():
+        for setting in describe_settings(config_class(spec)):
+            keys = (setting.key, setting.key.replace(f"{service}.", "SERVICE.", 1))
+            rows = [row for row in page.splitlines() if row.startswith(tuple(f"| `{key}`" for key in keys))]
+            assert any(f"`{format_default_value(setting)}`" in row for row in rows), setting.key
 
 
 @pytest.mark.parametrize("service", SERVICES)
@@ -30,9 +42,9 @@ def test_each_setting_is_described_and_its_variable_is_read(service: str) -> Non
 def test_config_for_one_service_imports_no_others() -> None:
     program = "import sys\nfrom orrery.main import main\nmain(['config', 'lock', '--json'])\nprint(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, timeout=20)
-    told, modules = done.stdout.splitlines()
-    assert [row["key"] for row in json.loads(told) if row["variable"] == "ORRERY_LOCK__DRAIN_MS"] == ["lock.drain_ms"]
-    assert {row["service"] for row in json.loads(told)} == {"lock"}
+    output, modules = done.stdout.splitlines()
+    assert [row["key"] for row in json.loads(output) if row["variable"] == "ORRERY_LOCK__DRAIN_MS"] == ["lock.drain_ms"]
+    assert {row["service"] for row in json.loads(output)} == {"lock"}
     loaded = {name for name in modules.split() if name.startswith("services.") and name.count(".") > 1}
     others = {name for name in loaded if name.split(".")[1] not in ("lock", "deployment")}
     assert all(name.endswith(".spec") for name in others)
@@ -40,8 +52,8 @@ def test_config_for_one_service_imports_no_others() -> None:
 
 def test_common_settings_are_printed_once(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["config"]) == 0
-    told = capsys.readouterr().out
-    assert told.count('\nlog.level = "info"\n    debug or info or warning or error; ORRERY_LOG__LEVEL\n') == 1
+    output = capsys.readouterr().out
+    assert output.count('\nlog.level = "info"\n    debug or info or warning or error; ORRERY_LOG__LEVEL\n') == 1
     assert main(["config", "kv"]) == 0
     assert 'log.level = "info"' in capsys.readouterr().out
 
