@@ -1,12 +1,18 @@
-"""Fixture for the old release that the tests upgrade from."""
+"""Fixture for the old releases that the tests upgrade from."""
+
+import os
 
 import pytest
 
-from tests.upgrade.release import Release, make_release, release_skip_reason
+from tests.upgrade.release import DEFAULT_RELEASES, Release, make_release, release_skip_reason
+
+SELECTED = os.environ.get("UPGRADE_FROM")
+"""The number or commit in `make upgrade FROM=...`, which replaces the default releases."""
 
 
-@pytest.fixture(scope="session")
-def release() -> Release:
-    if reason := release_skip_reason():
-        pytest.skip(reason)
-    return make_release()
+@pytest.fixture(scope="module", params=[SELECTED] if SELECTED else DEFAULT_RELEASES)
+def release(request: pytest.FixtureRequest) -> Release:
+    if reason := release_skip_reason(request.param):
+        # A mistyped name must not pass as a run without failures.
+        (pytest.fail if SELECTED else pytest.skip)(reason)
+    return make_release(request.param)

@@ -7,14 +7,26 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 
+from services.deployment.catalogue import SERVICES
+
 ROOT = Path(__file__).resolve().parents[2]
-COMMIT = os.environ.get("UPGRADE_FROM") or "d5739eded62de9fae14bd87db48f28eb361fd9be"
-"""The release that the tests of kv, the broker, the object store and the settings upgrade from."""
-CACHE_RELEASE_COMMIT = "22bb1ed0681ebb875b6fe72cef93dbc770479114"
+COMMITS = {
+    "0.1": "cb829ca8251bc9902b656e58ea41dbe7cf8b59a1",
+    "0.2": "d5739eded62de9fae14bd87db48f28eb361fd9be",
+    "0.3": "22bb1ed0681ebb875b6fe72cef93dbc770479114",
+    "0.4": "dcfef0c4b98b8a50db77422870f5465bd2b13e23",
+}
+"""The commit of each release, as in docs/upgrading.md."""
+DEFAULT_RELEASES = ("0.2", "0.4")
+"""The releases that the tests upgrade from by default: the oldest that allows a rolling upgrade, and the newest."""
+CACHE_RELEASE = "0.3"
 """The first release that has the cache."""
+LAUNCHER = '#!/bin/sh\nunset PYTHONPATH\nexec {command} "$@"\n'
+"""The release's `orrery` executable. With PYTHONPATH, it and its nodes could import the current code."""
 LOCK = "requirements/dev.lock"
 
 
@@ -34,32 +46,60 @@ class Release:
         """The release's `orrery` executable."""
         return self.python.with_name("orrery")
 
+    @property
+    def environment(self) -> dict[str, str]:
+        """The environment variables with which `python` imports the release's code."""
+        return {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
 
-def release_skip_reason(commit: str = COMMIT) -> str | None:
-    """Returns a skip reason if the commit is not in this clone, otherwise None."""
+    @property
+    def version(self) -> str:
+        """The version that the release reports, which is 0.1.0 up to release 0.4."""
+        return str(tomllib.loads((self.root / "pyproject.toml").read_text())["project"]["version"])
+
+    @property
+    def services(self) -> list[str]:
+        """The names of the release's services."""
+        return [name for name in SERVICES if (self.root / "services" / name).is_dir()]
+
+    @property
+    def has_users(self) -> bool:
+        """Whether the release supports `--users`, as 0.4 and later do."""
+        return (self.root / "cluster/users").is_dir()
+
+    @property
+    def has_sqs(self) -> bool:
+        """Whether the release's broker has the SQS API, as in 0.4 and later."""
+        return (self.root / "services/broker/api/sqs").is_dir()
+
+
+def release_skip_reason(name: str) -> str | None:
+    """Returns a skip reason if the release, given by its number or commit, is not in this clone, otherwise None."""
+    commit = COMMITS.get(name, name)
     known = subprocess.run(
         ("git", "cat-file", "-e", f"{commit}^{{commit}}"), cwd=ROOT, capture_output=True, check=False
     )
     if known.returncode != 0:
-        return f"the release {commit[:8]} is not in this clone's history: git fetch --unshallow"
+        return f"release {name} is not in this clone's history: git fetch --unshallow"
     return None
 
 
-def make_release(commit: str = COMMIT) -> Release:
-    """Builds the release in `build/` if necessary, and returns it. Concurrent tests share the build."""
+def make_release(name: str) -> Release:
+    """Builds a release, given by its number or commit, in `build/` if necessary. Concurrent tests share the build."""
+    commit = COMMITS.get(name, name)
     releases = ROOT / "build" / "releases"
     releases.mkdir(parents=True, exist_ok=True)
     root = releases / commit[:8]
-    made, borrowed = root / ".made", (ROOT / LOCK).read_text()
+    stamp = root / ".made"
+    inputs = LAUNCHER + (ROOT / LOCK).read_text()
     with (releases / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not made.exists() or made.read_text() != borrowed:
+        if not stamp.exists() or stamp.read_text() != inputs:
             shutil.rmtree(root, ignore_errors=True)
             root.mkdir()
             archive = subprocess.run(("git", "archive", commit), cwd=ROOT, stdout=subprocess.PIPE, check=True)
             subprocess.run(("tar", "-x"), cwd=root, input=archive.stdout, check=True)
             _make_environment(Release(root))
-            made.write_text(borrowed)
+            stamp.write_text(inputs)
     return Release(root)
 
 
@@ -80,9 +120,9 @@ def _make_environment(release: Release) -> None:
     # A `#!` line cannot name an interpreter whose path has a space.
     script = release.orrery.with_name("orrery-script.py")
     script.write_text("import sys\nfrom orrery.main import main\nsys.exit(main())\n")
-    release.orrery.write_text(f'#!/bin/sh\nexec {shlex.join(map(str, (release.python, script)))} "$@"\n')
+    release.orrery.write_text(LAUNCHER.format(command=shlex.join(map(str, (release.python, script)))))
     release.orrery.chmod(0o755)
-    subprocess.run((sys.executable, "tools/proto.py"), cwd=root, check=True)
+    subprocess.run((sys.executable, "tools/proto.py"), cwd=root, env=release.environment, check=True)
 
 
 def _requirements(root: Path) -> dict[str, str]:
@@ -92,5 +132,5 @@ def _requirements(root: Path) -> dict[str, str]:
 
 
 if __name__ == "__main__":
-    for each in (COMMIT, CACHE_RELEASE_COMMIT):
+    for each in (*DEFAULT_RELEASES, CACHE_RELEASE):
         print(release_skip_reason(each) or make_release(each).root)

@@ -2,30 +2,38 @@
 
 import asyncio
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from orrery.chaos.plan import START_S_MAX, Action, Fault
 from orrery.chaos.run import local_cluster_access
 from orrery.chaos.runner import ChaosOutcome, ChaosRun
+from orrery.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
 from orrery.errors import OperatorError
 from orrery.state import ClusterDirectory
 from services.deployment.catalogue import services_with_module
+from tests.upgrade.release import Release
 
 Step = tuple[Path, Sequence[str], Action]
 """A release's `orrery` executable, the nodes to restart with it, and the action that ends them: `stop` or `wipe`."""
+TrafficFactory = Callable[[ClusterAccess, OperationHistoryFile], Traffic]
 
 
-def replace_nodes(cluster: Path, steps: Sequence[Step]) -> ChaosOutcome:
+def replace_nodes(
+    cluster: Path, release: Release, steps: Sequence[Step], extra_traffic: Mapping[str, TrafficFactory] | None = None
+) -> ChaosOutcome:
     """Ends the nodes of each step, and restarts them with the step's release. After each step, every service must
     acknowledge writes. Finally, all data is read back through each process and the histories are checked.
+
+    `release` is the older of the releases. `extra_traffic` has further workloads, by the name of their history.
     """
     directory = ClusterDirectory(str(cluster))
     state = directory.require_state()
     histories = cluster / "histories"
     histories.mkdir()
     site = local_cluster_access(directory, state, "upgrade")
-    site.addresses.get("broker.sqs", []).clear()  # The earlier releases have no SQS API, so no SQS clients run.
+    if not release.has_sqs:
+        site.addresses.get("broker.sqs", []).clear()  # Without addresses, no SQS clients run.
     run = ChaosRun(
         directory,
         site,
@@ -33,6 +41,8 @@ def replace_nodes(cluster: Path, steps: Sequence[Step]) -> ChaosOutcome:
         histories,
         print,
     )
+    for name, make_traffic in (extra_traffic or {}).items():
+        run.traffic.append(make_traffic(site, OperationHistoryFile(histories / f"{name}.jsonl")))
 
     async def run_steps() -> None:
         for orrery, nodes, end in steps:

@@ -19,15 +19,15 @@ from tests.conformance.backup.commands import (
 from tests.conformance.clusters import OrreryCluster, free_block
 from tests.upgrade.release import make_release, release_skip_reason
 
-COMMIT = "22bb1ed0681ebb875b6fe72cef93dbc770479114"
+RELEASE = "0.3"
 
 pytestmark = pytest.mark.timeout(600)
 
 
 def test_backups_of_format_1_are_restored_verified_and_pruned(tmp_path):
-    if reason := release_skip_reason(COMMIT):
+    if reason := release_skip_reason(RELEASE):
         pytest.skip(reason)
-    old, folder, repository = make_release(COMMIT).orrery, tmp_path / "cluster", tmp_path / "repository"
+    old, folder, repository = make_release(RELEASE).orrery, tmp_path / "cluster", tmp_path / "repository"
 
     def back_up(*options, **program):
         return orrery_json("backup", repository, "--data-dir", folder, *options, **program)[0]["copy"]

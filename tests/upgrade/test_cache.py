@@ -16,7 +16,7 @@ import pytest
 from orrery.chaos.plan import stop_nodes, wipe_nodes
 from orrery.state import ClusterDirectory
 from tests.conformance.clusters import ORRERY, OrreryCluster, wait_for
-from tests.upgrade.release import CACHE_RELEASE_COMMIT, make_release, release_skip_reason
+from tests.upgrade.release import CACHE_RELEASE, make_release, release_skip_reason
 from tests.upgrade.rolling_replace import make_start_action, replace_nodes
 
 pytestmark = pytest.mark.timeout(400)
@@ -79,9 +79,9 @@ def metric(cluster, name):
 
 @pytest.fixture
 def release():
-    if reason := release_skip_reason(CACHE_RELEASE_COMMIT):
+    if reason := release_skip_reason(CACHE_RELEASE):
         pytest.skip(reason)
-    return make_release(CACHE_RELEASE_COMMIT)
+    return make_release(CACHE_RELEASE)
 
 
 @pytest.fixture
@@ -99,7 +99,7 @@ def test_rolling_upgrade_under_traffic(release, cluster, tmp_path):
         (release.orrery, ["cache-3"], wipe_nodes),  # The old release receives its data from today's.
         (ORRERY, ["cache-3"], stop_nodes),
     ]
-    outcome = replace_nodes(tmp_path, steps)
+    outcome = replace_nodes(tmp_path, release, steps)
     assert outcome.verdict == "yes", outcome
     wait_for("all nodes have the old data", lambda: all_nodes_have_data(cluster, "old"), LIMIT_S, every=0.5)
 

@@ -7,7 +7,7 @@ import pytest
 from tests.conformance.cache.servers import Connection
 from tests.conformance.clusters import ORRERY, OrreryCluster, wait_for
 from tests.unit.services.cache.test_rdb import NACKED_STREAM_OF_REDIS_8_8
-from tests.upgrade.release import CACHE_RELEASE_COMMIT, make_release, release_skip_reason
+from tests.upgrade.release import CACHE_RELEASE, make_release, release_skip_reason
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -22,11 +22,9 @@ def run_commands(row, protocol, *commands):
 
 
 def test_old_replicas_follow_a_new_primary(tmp_path):
-    if reason := release_skip_reason(CACHE_RELEASE_COMMIT):
+    if reason := release_skip_reason(CACHE_RELEASE):
         pytest.skip(reason)
-    with closing(
-        OrreryCluster(tmp_path, services="cache", orrery=make_release(CACHE_RELEASE_COMMIT).orrery)
-    ) as cluster:
+    with closing(OrreryCluster(tmp_path, services="cache", orrery=make_release(CACHE_RELEASE).orrery)) as cluster:
         cluster.orrery = ORRERY
         old, *upgraded = sorted(cluster.status(), key=lambda row: row["role"] == "leader")
         cluster.command("restart", *(row["node"] for row in upgraded))

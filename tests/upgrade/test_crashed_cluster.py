@@ -21,7 +21,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from tests.conformance.clusters import ORRERY, OrreryCluster, wait_for
 from tests.upgrade.release import make_release, release_skip_reason
 
-COMMIT = "dcfef0c4"
+RELEASE = "0.4"
 """The last release that limits the batches of move tasks only by count and body size, and has no owners of series."""
 SERVICES = "broker,telemetry"
 COUNT = 20
@@ -131,11 +131,11 @@ def wait_for_metric_block(cluster: OrreryCluster) -> None:
 
 @pytest.fixture(scope="module")
 def upgraded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Upgraded]:
-    if reason := release_skip_reason(COMMIT):
+    if reason := release_skip_reason(RELEASE):
         pytest.skip(reason)
     folder = tmp_path_factory.mktemp("cluster")
     with closing(
-        OrreryCluster(folder, services=SERVICES, options=OPTIONS, orrery=make_release(COMMIT).orrery)
+        OrreryCluster(folder, services=SERVICES, options=OPTIONS, orrery=make_release(RELEASE).orrery)
     ) as cluster:
         env = json.loads(cluster.command("env", "--json"))
         sqs, telemetry = connect(env), Telemetry(env)

@@ -12,7 +12,7 @@ from orrery.state import ClusterDirectory
 from tests.conformance.backup.commands import orrery, orrery_json
 from tests.conformance.clusters import OrreryCluster, free_block, wait_for
 from tests.upgrade.release import make_release, release_skip_reason
-from tests.upgrade.test_backups import COMMIT
+from tests.upgrade.test_backups import RELEASE
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -33,9 +33,9 @@ def balance(address):
 
 
 def test_old_members_reject_a_restored_member(tmp_path):
-    if reason := release_skip_reason(COMMIT):
+    if reason := release_skip_reason(RELEASE):
         pytest.skip(reason)
-    old, folder, repository = make_release(COMMIT).orrery, tmp_path / "cluster", tmp_path / "repository"
+    old, folder, repository = make_release(RELEASE).orrery, tmp_path / "cluster", tmp_path / "repository"
     directory, options = ClusterDirectory(str(folder)), ("--set", "objects.shards=5")
     with closing(OrreryCluster(folder, services="registry,objects", options=options, orrery=old)) as cluster:
         first, second, third = cluster.client_addresses

@@ -1,37 +1,40 @@
 """Rolling upgrade of all services under load.
 
 Goal: no acknowledged write is lost, and every service stays available with any mix of old and new members and
-dependencies. The old release's CLI, client library and metric names keep working. Method: the old release starts a
-cluster of all its services. Under load, each process is stopped and restarted with the current code. Then the old
-release's programs run against the cluster.
+dependencies. Users keep their credentials and denials. The old release's CLI, client library and metric names keep
+working. Method: the old release starts a cluster of all its services, with users if it supports them. Under load, each
+process is stopped and restarted with the current code. Then the old release's programs run against the cluster.
 """
 
 import json
-import os
 import re
+import shlex
 import subprocess
 import urllib.request
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from cluster.version import VERSION
 from orrery.chaos.plan import stop_nodes
 from orrery.chaos.runner import ChaosOutcome
 from tests.conformance.clusters import ORRERY, OrreryCluster, wait_for
+from tests.upgrade.extra_traffic import GatewayTraffic, SqsTraffic
+from tests.upgrade.limited_user import ALLOWED, DENIED, LimitedUser
 from tests.upgrade.release import Release
-from tests.upgrade.rolling_replace import replace_nodes
+from tests.upgrade.rolling_replace import TrafficFactory, replace_nodes
 
-SERVICES = "kv,lock,registry,broker,objects,gateway"
-"""The services of the old release."""
 STEPS = (
-    ("kv-1", "lock-1", "registry-1", "broker-1", "objects-1", "gateway-1"),
-    ("kv-2", "broker-2", "objects-2"),
+    "kv-1 lock-1 registry-1 broker-1 objects-1 cache-1 gateway-1 telemetry-1 scheduler-1 search-1 documents-1 tables-1",
+    "kv-2 broker-2 objects-2 cache-2 telemetry-2 search-2 documents-2",
     # From here on, some old services depend on fully upgraded ones.
-    ("kv-3", "broker-3", "objects-3"),
-    ("registry-2", "registry-3", "lock-2", "gateway-2"),
+    "kv-3 broker-3 objects-3 cache-3 telemetry-3 search-3 documents-3 scheduler-2 tables-2",
+    "registry-2 registry-3 lock-2 gateway-2 scheduler-3 tables-3",
 )
+"""The nodes that are upgraded together. Those of services that the old release lacks are skipped."""
 UNSERVED_S_MAX = 15.0
 EXAMPLES = ("configuration", "discovery", "leader", "one_worker", "seats", "work_queue")
 """Example programs of the old release, which use its client library."""
@@ -51,34 +54,66 @@ class Upgraded:
     outcome: ChaosOutcome
     series: dict[str, set[str]]
     """The metric names of each node before the upgrade."""
+    user: LimitedUser | None
+    """A user that the old release created, if it supports users."""
 
 
 @pytest.fixture(scope="module")
 def upgraded(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Upgraded]:
     folder = tmp_path_factory.mktemp("cluster")
-    cluster = OrreryCluster(folder, services=SERVICES, orrery=release.orrery)
+    # `--services all` is as old as `--users`.
+    services, options = ("all", ["--users"]) if release.has_users else (",".join(release.services), [])
+    cluster = OrreryCluster(folder, services=services, options=options, orrery=release.orrery)
     try:
+        old_versions = versions(cluster)
+        assert set(old_versions.values()) == {release.version}, "the old release must run its own code"
+        extra_traffic: dict[str, TrafficFactory] = {"gateway": GatewayTraffic}
+        user = LimitedUser(cluster) if release.has_users else None
+        if user is not None:
+            assert_permissions_hold(user)
+            extra_traffic["sqs"] = partial(SqsTraffic, user=user)
         series = metric_names(cluster)
-        outcome = replace_nodes(folder, [(ORRERY, nodes, stop_nodes) for nodes in STEPS])
-        yield Upgraded(folder, cluster, outcome, series)
+        steps = [(ORRERY, [node for node in step.split() if node in old_versions], stop_nodes) for step in STEPS]
+        yield Upgraded(folder, cluster, replace_nodes(folder, release, steps, extra_traffic), series, user)
     finally:
         cluster.close()
+
+
+def versions(cluster: OrreryCluster) -> dict[str, str]:
+    """Returns the version that each node reports."""
+    found = {}
+    for row in cluster.status():
+        with urllib.request.urlopen(f"{row['endpoints']['admin']}/info", timeout=10) as response:
+            found[row["node"]] = json.load(response)["version"]
+    return found
+
+
+def assert_permissions_hold(user: LimitedUser) -> None:
+    assert {api: results for api, results in user.probe_permissions().items() if results != (ALLOWED, DENIED)} == {}
 
 
 def metric_names(cluster: OrreryCluster) -> dict[str, set[str]]:
     """Returns the metric names of each node, except for the `_created` timestamps."""
     found = {}
     for row in cluster.status():
-        with urllib.request.urlopen(f"{row['endpoints']['admin']}/metrics", timeout=10) as answer:
-            names = re.findall(r"^# TYPE (\S+)", answer.read().decode(), re.MULTILINE)
+        with urllib.request.urlopen(f"{row['endpoints']['admin']}/metrics", timeout=10) as response:
+            names = re.findall(r"^# TYPE (\S+)", response.read().decode(), re.MULTILINE)
         found[row["node"]] = {name for name in names if not name.endswith("_created")}
     return found
 
 
-def test_upgrade_keeps_data_and_availability(upgraded: Upgraded) -> None:
+def test_upgrade_keeps_data_and_availability(upgraded: Upgraded, release: Release) -> None:
     outcome = upgraded.outcome
     assert outcome.verdict == "yes", outcome
+    assert set(outcome.services) == {*release.services, *(["sqs"] if release.has_sqs else [])}
+    assert set(versions(upgraded.cluster).values()) == {VERSION}
     assert all(max(each.unserved_s.values()) < UNSERVED_S_MAX for each in outcome.episodes), outcome.episodes
+
+
+def test_user_keeps_its_credentials_and_denials(upgraded: Upgraded) -> None:
+    if upgraded.user is None:
+        pytest.skip("the release has no users")
+    assert_permissions_hold(upgraded.user)
 
 
 def test_no_metric_is_removed(upgraded: Upgraded) -> None:
@@ -95,14 +130,15 @@ def test_old_cli_works_with_upgraded_cluster(upgraded: Upgraded) -> None:
 
 
 def test_status_json_keeps_all_old_fields(upgraded: Upgraded) -> None:
-    told = json.loads(subprocess.check_output((ORRERY, "status", "--json", "--data-dir", upgraded.folder)))
+    rows = json.loads(subprocess.check_output((ORRERY, "status", "--json", "--data-dir", upgraded.folder)))
     assert [
-        missing for old, new in zip(upgraded.cluster.status(), told, strict=True) if (missing := old.keys() - new)
+        missing for old, new in zip(upgraded.cluster.status(), rows, strict=True) if (missing := old.keys() - new)
     ] == []
 
 
 def test_old_example_programs_still_work(upgraded: Upgraded, release: Release) -> None:
-    exports = dict(re.findall(r"^export (\w+)=(.*)$", upgraded.cluster.command("env"), re.MULTILINE))
+    lines = re.findall(r"^export (\w+=.*)$", upgraded.cluster.command("env"), re.MULTILINE)
+    exports = dict(shlex.split(line)[0].split("=", 1) for line in lines)
     programs = {
         name: subprocess.Popen(
             (release.python, release.root / "examples" / f"{name}.py"),
@@ -110,9 +146,9 @@ def test_old_example_programs_still_work(upgraded: Upgraded, release: Release) -
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            env={**os.environ, **exports},
+            env=release.environment | exports,
         )
         for name in EXAMPLES
     }
-    told = {name: program.communicate(timeout=PROGRAM_S_MAX)[0] for name, program in programs.items()}
-    assert {name: told[name] for name, program in programs.items() if program.returncode} == {}
+    outputs = {name: program.communicate(timeout=PROGRAM_S_MAX)[0] for name, program in programs.items()}
+    assert {name: outputs[name] for name, program in programs.items() if program.returncode} == {}

@@ -24,7 +24,8 @@ print(json.dumps({name: describe(config_class(spec)) for name, spec in SERVICES.
 PRINT_DEFAULTS = """
 import json
 from services.deployment.catalogue import SERVICES, config_class
-from runtime.config import settings
+from runtime import config
+settings = getattr(config, "describe_settings", None) or config.settings  # Release 0.4 renamed the function.
 print(json.dumps({name: {s.key: s.default for s in settings(config_class(spec))} for name, spec in SERVICES.items()}))
 """
 COMMENTED = re.compile(r"^# (?=\w+ = )", re.MULTILINE)
@@ -35,8 +36,8 @@ def default_settings(release: Release) -> dict[str, dict[str, object]]:
     """Returns the release's default settings by service. Release 0.2 provides them as TOML templates."""
     has_templates = (release.root / "orrery" / "services.py").exists()
     program = PRINT_TEMPLATES if has_templates else PRINT_DEFAULTS
-    done = subprocess.run((release.python, "-c", program), cwd=release.root, stdout=subprocess.PIPE, check=True)
-    found = json.loads(done.stdout)
+    output = subprocess.check_output((release.python, "-c", program), cwd=release.root, env=release.environment)
+    found = json.loads(output)
     return {name: tomllib.loads(COMMENTED.sub("", text)) for name, text in found.items()} if has_templates else found
 
 

@@ -11,7 +11,7 @@ from tests.conformance.clusters import ORRERY, OrreryCluster, wait_for
 from tests.upgrade.release import make_release, release_skip_reason
 from tests.upgrade.test_cache import Connection
 
-COMMIT = "dcfef0c4"
+RELEASE = "0.4"
 SERVICES = "objects,cache"
 OPTIONS = ("--profile", "small")
 RULES = [
@@ -48,9 +48,9 @@ def misspell_prefix(params, **_):
 
 @pytest.fixture(scope="module")
 def env(tmp_path_factory):
-    if reason := release_skip_reason(COMMIT):
+    if reason := release_skip_reason(RELEASE):
         pytest.skip(reason)
-    folder, release = tmp_path_factory.mktemp("cluster"), make_release(COMMIT)
+    folder, release = tmp_path_factory.mktemp("cluster"), make_release(RELEASE)
     with closing(OrreryCluster(folder, services=SERVICES, options=OPTIONS, orrery=release.orrery)) as cluster:
         env = json.loads(cluster.command("env", "--json"))
         s3 = connect(env)
