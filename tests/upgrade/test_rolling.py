@@ -42,7 +42,7 @@ PROGRAM_S_MAX = 120.0
 COMMANDS = ("broker topic list", "objects drives", "gateway routes")
 """Commands that query the processes, not just the state file."""
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = pytest.mark.timeout(900)  # The first test includes the upgrade of 34 processes.
 
 
 @dataclass(frozen=True)
