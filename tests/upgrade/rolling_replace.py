@@ -14,6 +14,8 @@ from orrery.state import ClusterDirectory
 from services.deployment.catalogue import services_with_module
 from tests.upgrade.release import Release
 
+RUN_S_MAX = 600.0
+"""Ends a slow run before the timeout of test_rolling.py, which cancels all tasks at once and can hang a lock client."""
 Step = tuple[Path, Sequence[str], Action]
 """A release's `orrery` executable, the nodes to restart with it, and the action that ends them: `stop` or `wipe`."""
 TrafficFactory = Callable[[ClusterAccess, OperationHistoryFile], Traffic]
@@ -48,7 +50,7 @@ def replace_nodes(
         for orrery, nodes, end in steps:
             await run.inject_and_heal("replace", Fault(end, make_start_action(orrery)), list(nodes), hold_s=0.0)
 
-    asyncio.run(run.run_under_traffic(run_steps))
+    asyncio.run(asyncio.wait_for(run.run_under_traffic(run_steps), RUN_S_MAX))
     return run.check_histories()
 
 
