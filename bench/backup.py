@@ -30,7 +30,7 @@ from cluster.clients.objects import Credentials, S3Client
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import PutRequest, RequestOp, TxnRequest
 from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import KVStub
 from net.http import HttpClient, parse_url
-from orrery.backup.concurrency import run_concurrently
+from plugin.backup.concurrency import run_concurrently
 from runtime.real import EventLoopNet, SystemClock
 
 FACTOR, TIME_RATIO_MAX = 10, 12

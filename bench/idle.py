@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from bench import procfs
 from bench.report import print_table
-from orrery.state import ClusterDirectory
+from plugin.local.state import ClusterDirectory
 
 ORRERY = Path(sys.executable).parent / "orrery"
 START_S_MAX = 300

@@ -30,6 +30,7 @@ COPY services services
 # The default rules of the telemetry service are a symbolic link to this file, which `cp -L` follows.
 COPY deploy/prometheus/alerts.yml deploy/prometheus/alerts.yml
 COPY lab lab
+COPY plugin plugin
 COPY orrery orrery
 COPY pyproject.toml LICENSE ./
 # The application runs from its sources, not from a wheel: a .pth file is all that its environment needs to know.
@@ -42,7 +43,7 @@ RUN set -eu; \
     rm -rf "$packages"/pip "$packages"/pip-* "$packages"/setuptools* "$packages"/pkg_resources "$packages"/_distutils_hack \
         "$packages"/distutils-precedence.pth; \
     mkdir /opt/orrery/app; \
-    cp -rL structures runtime storage net cluster services lab orrery pyproject.toml LICENSE /opt/orrery/app/; \
+    cp -rL structures runtime storage net cluster lab plugin services orrery pyproject.toml LICENSE /opt/orrery/app/; \
     echo /opt/orrery/app >"$packages/orrery.pth"; \
     printf '%s\n' '#!/opt/orrery/venv/bin/python' 'import sys' 'from orrery.main import main' 'sys.exit(main())' \
         >/opt/orrery/venv/bin/orrery; \

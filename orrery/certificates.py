@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import pkcs12
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from orrery.state import write_atomically
+from plugin.local.state import write_atomically
 
 AUTHORITY_DAYS = 3650
 CERTIFICATE_DAYS = 825

@@ -2,7 +2,7 @@
 
 import argparse
 
-from services.deployment.catalogue import import_project_module
+from cluster.deployment.catalog import import_project_module
 
 COMPLETE = "__complete"
 """The hidden command that completion scripts call."""

@@ -5,12 +5,12 @@ import time
 from collections.abc import Sequence
 
 from orrery.chaos import faults
-from orrery.errors import OperatorError
-from orrery.layout import resolve_node
 from orrery.owned_files import remove_owned_files
 from orrery.rolling import rolling_restart
-from orrery.state import ClusterDirectory, ClusterState
 from orrery.supervisor import Supervisor
+from plugin.errors import OperatorError
+from plugin.local.nodes import resolve_node
+from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.terminal import Progress, print_error
 
 KEPT_NAMES_MAX = 10

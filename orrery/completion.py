@@ -5,11 +5,11 @@ import os
 from collections.abc import Sequence
 from contextlib import suppress
 
-from orrery.arguments import DATA_DIR
+from cluster.deployment.catalog import SERVICES
 from orrery.command_parser import COMPLETE, LazyCommandParser
-from orrery.errors import OperatorError
-from orrery.state import ClusterDirectory
-from services.deployment.catalogue import SERVICES
+from plugin.arguments import DATA_DIR
+from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory
 
 SCRIPTS = {
     "bash": f"""\

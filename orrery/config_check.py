@@ -3,11 +3,11 @@
 import json
 import shlex
 
-from orrery.errors import OperatorError
+from cluster.deployment.catalog import SERVICES, config_class
+from plugin.errors import OperatorError
 from runtime.config import TOML_BYTES_MAX, load
 from runtime.real.text_file import decode_text, read_bytes_blocking
 from runtime.toml import parse_toml
-from services.deployment.catalogue import SERVICES, config_class
 
 
 def check_file(file: str, *, as_json: bool) -> int:

@@ -14,16 +14,17 @@ from dataclasses import asdict, dataclass, replace
 from email.utils import parsedate_to_datetime
 from pathlib import Path
 
+from cluster.deployment.catalog import default_services
 from cluster.service.free_space import DiskSection
-from orrery.admin_client import Unreachable, admin_get
-from orrery.errors import OperatorError
-from orrery.layout import PORT_BASE, cluster_nodes, node_names
+from orrery.layout import PORT_BASE, node_names
 from orrery.ports import port_unavailable_reason
-from orrery.processes import is_alive, is_process_suspended
-from orrery.state import ClusterDirectory, ClusterState, NodeState
+from plugin.admin_client import Unreachable, admin_get
+from plugin.errors import OperatorError
+from plugin.local.liveness import is_alive, is_process_suspended
+from plugin.local.nodes import cluster_nodes
+from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 from runtime.platform import sync_file
 from runtime.terminal import colourize
-from services.deployment.catalogue import default_services
 
 PYTHON_MIN = (3, 11)
 FILES_MIN, FILES_GOOD = 256, 4096

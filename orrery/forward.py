@@ -10,7 +10,7 @@ from typing import NamedTuple, cast
 
 from cluster.spec import ADMIN
 from net.http.address import join_address, split_address
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 from runtime.loopback import is_loopback
 from runtime.process import StopSignal, run_process
 

@@ -3,7 +3,7 @@
 import os
 import sys
 
-from orrery.admin_client import Unreachable, admin_get
+from plugin.admin_client import Unreachable, admin_get
 
 
 def health(admin: str) -> int:

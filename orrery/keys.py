@@ -8,7 +8,7 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 from runtime.platform import sync_file
 
 KEY_BYTES = 32

@@ -5,20 +5,23 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import cast
 
-from orrery.errors import OperatorError
-from orrery.stable_addresses import shared_port_settings, shared_ports
-from orrery.state import ClusterDirectory, ClusterState
+from cluster.deployment.catalog import SERVICES
+from cluster.deployment.topology import PORTS_PER_NODE, Node, build_node_config
+from orrery.stable_addresses import shared_port_settings
+from plugin.errors import OperatorError
+from plugin.local.nodes import (
+    cluster_nodes,
+    console_address,
+    console_url,
+    shared_ports,
+)
+from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.toml_writer import Document, Value, to_toml
-from services.deployment.catalogue import SERVICES
-from services.deployment.topology import PORTS_PER_NODE, Address, Node, build_node_config, join_address
 
 PORT_BASE = 23790
 """The etcd client port of kv-1. The standard port 2379 stays free for a real etcd."""
-CONSOLE_PORT = 190
-"""The console's port, as an offset from the cluster's port base."""
 PORT_SPAN = 1000
 """All ports of the largest supported cluster lie within this many ports from the port base."""
-PORT_MAX = 65_535
 PROFILES = ("standard", "small")
 
 
@@ -48,49 +51,10 @@ def services_with_dependencies(services: Sequence[str]) -> list[str]:
     return list(found)
 
 
-def resolve_node(state: ClusterState, name: str) -> Node:
-    """Returns a node with its addresses. Raises OperatorError, which lists the known nodes, for an unknown name."""
-    known = state.nodes.get(name)
-    if known is None:
-        raise OperatorError(f"there is no node {name!r}; there are: {', '.join(state.nodes)}", code=2)
-    node = replace(
-        Node.on_shared_host(name, known.service, state.host, state.port_base, state.certificates),
-        member_id=state.member_ids.get(name, ""),
-        users_keys_file=state.users_keys_file,
-    )
-    if name in state.first_ports:
-        shift = state.port_base + state.first_ports[name] - node.ports["client"]
-        node = replace(node, ports={key: port + shift for key, port in node.ports.items()})
-    if max(node.ports.values()) > PORT_MAX:
-        raise OperatorError(f"--port-base {state.port_base} leaves too few ports below {PORT_MAX}", code=2)
-    return node
-
-
-def cluster_nodes(state: ClusterState) -> list[Node]:
-    """Returns all nodes of the local cluster, with their addresses."""
-    return [resolve_node(state, name) for name in state.nodes]
-
-
 def required_port_count(state: ClusterState) -> int:
     """Returns how many ports from the port base the current nodes and the console need."""
     last = max(console_address(state).port, *(node.ports["client"] for node in cluster_nodes(state)))
     return last - state.port_base + PORTS_PER_NODE
-
-
-def console_address(state: ClusterState) -> Address:
-    """Returns the console's address. It uses another port if a node of an older release has the default port."""
-    offset = CONSOLE_PORT + PORTS_PER_NODE - 1 if CONSOLE_PORT in state.first_ports.values() else CONSOLE_PORT
-    return join_address(state.host, state.port_base + offset)
-
-
-def console_url(state: ClusterState) -> str:
-    """Returns the URL of the web console."""
-    return f"{'https' if state.certificates else 'http'}://{console_address(state)}/"
-
-
-def console_url_with_key(directory: ClusterDirectory, state: ClusterState) -> str:
-    """Returns the console's URL with the operator key in the fragment, which browsers do not send."""
-    return f"{console_url(state)}#{directory.console_key.read_text(encoding='utf-8').strip()}"
 
 
 def render_config(directory: ClusterDirectory, state: ClusterState, node: Node) -> str:

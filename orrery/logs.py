@@ -9,8 +9,8 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
-from orrery.errors import OperatorError
-from orrery.state import ClusterDirectory
+from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory
 from runtime.terminal import MULTILINE_WHITESPACE, NODE_COLOURS, colourize, escape_unprintable, has_colour
 
 TAIL_BYTES_MAX = 1024 * 1024

@@ -9,9 +9,9 @@ from functools import partial
 from importlib import import_module
 from typing import cast
 
-from orrery.arguments import add_data_dir
+from cluster.deployment.catalog import SERVICES
 from orrery.command_parser import COMPLETE, LazyCommandParser
-from services.deployment.catalogue import SERVICES
+from plugin.arguments import add_data_dir
 
 COMMANDS = {
     "users": ("orrery.users.command", "manage users, roles and credentials, and read the audit log"),
@@ -99,11 +99,11 @@ def _run_command(command: str, options: dict[str, object]) -> int:
         from orrery.keys import make_key_command
 
         return make_key_command(cast("list[str]", options["files"]))
-    from orrery.errors import OperatorError
+    from plugin.errors import OperatorError
     from runtime.terminal import print_error
 
     if command in OPERATOR_COMMANDS:
-        from orrery.container_credentials import warn_if_user_token_is_ignored
+        from plugin.credentials import warn_if_user_token_is_ignored
 
         warn_if_user_token_is_ignored()
     try:
@@ -113,7 +113,7 @@ def _run_command(command: str, options: dict[str, object]) -> int:
             return config(**options)  # type: ignore[arg-type]  # names and types are those of command_parser
         run = cast("Callable[..., int] | None", options.pop("run", None))
         if run is None:
-            from orrery.state import ClusterDirectory
+            from plugin.local.state import ClusterDirectory
 
             directory = ClusterDirectory(str(options.pop("data_dir")))
             run = partial(getattr(import_module(f"orrery.{MODULES.get(command, 'commands')}"), command), directory)

@@ -8,6 +8,7 @@ import grpc
 import grpc.aio
 
 from cluster.clients.registry.calls import RegistryClient, RegistryError, RegistryRefused
+from cluster.deployment.topology import Node
 from cluster.membership.internal_net import wrap_with_cluster_auth
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as etcd
 from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import ClusterStub
@@ -15,17 +16,16 @@ from cluster.pb.orrery.registry.v1.registry_pb2 import DeregisterRequest
 from cluster.replica import CommandRefused, ReplicaError
 from cluster.service.member_client import MemberClient
 from net.bearer import with_token
-from orrery.backup.source import RPC_TIMEOUT_S, PeerClient, PeerReplicaHost, missing_key_hint
-from orrery.connection import create_authenticated_net, create_client_net, load_membership_keys
-from orrery.container_credentials import token_from_environment
-from orrery.errors import OperatorError
 from orrery.registry_discovery import RegistryDiscovery
-from orrery.state import ClusterDirectory
-from orrery.wait_reporter import WaitReporter
+from plugin.backup.source import RPC_TIMEOUT_S, PeerClient, PeerReplicaHost, missing_key_hint
+from plugin.connection import create_authenticated_net, create_client_net, load_membership_keys
+from plugin.credentials import token_from_environment
+from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory
+from plugin.wait_reporter import WaitReporter
 from runtime import Net
 from runtime.real import SystemRandomness
 from runtime.terminal import print_error, show_status
-from services.deployment.topology import Node
 
 KV = "kv"
 """The name of the kv service, whose membership is changed through etcd's Cluster API."""

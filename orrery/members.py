@@ -3,15 +3,15 @@
 import shutil
 from collections.abc import Sequence
 
-from orrery.errors import OperatorError
-from orrery.layout import cluster_nodes, resolve_node
+from cluster.deployment.catalog import SERVICES
+from cluster.deployment.topology import Node
 from orrery.owned_files import reject_foreign_data
 from orrery.registry_discovery import RegistryDiscovery, parse_addresses
-from orrery.state import ClusterDirectory, ClusterState, NodeState
 from orrery.supervisor import Supervisor
+from plugin.errors import OperatorError
+from plugin.local.nodes import cluster_nodes, resolve_node
+from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 from runtime.terminal import Progress, print_error
-from services.deployment.catalogue import SERVICES
-from services.deployment.topology import Node
 
 EXTRA_NODES_MAX = 3
 """The number of processes that a service can have in its second port range (`ServiceSpec.further_port`)."""

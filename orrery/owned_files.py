@@ -10,9 +10,9 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from orrery.errors import OperatorError
-from orrery.state import BACKUP_SCRATCH
-from services.deployment.catalogue import SERVICES
+from cluster.deployment.catalog import SERVICES
+from plugin.errors import OperatorError
+from plugin.local.state import BACKUP_SCRATCH
 
 _IGNORE_FILE = ".gitignore"
 _IGNORE_HEADER = "# Created by Orrery: a cluster's directory contains secrets.\n"

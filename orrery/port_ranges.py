@@ -7,9 +7,10 @@ import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
-from orrery.errors import OperatorError
-from orrery.layout import PORT_BASE, PORT_MAX, PORT_SPAN
+from orrery.layout import PORT_BASE, PORT_SPAN
 from orrery.ports import address_family, probe_port
+from plugin.errors import OperatorError
+from plugin.local.nodes import PORT_MAX
 
 RANGE_VARIABLE = "ORRERY_PORT_RANGE"
 AUTO_RANGE = "10000-32767"

@@ -7,8 +7,8 @@ import gc
 from collections.abc import Sequence
 from importlib import import_module
 
-from services.deployment.catalogue import service_class
-from services.deployment.topology import Node
+from cluster.deployment.catalog import service_class
+from cluster.deployment.topology import Node
 
 _COMMON_MODULES = ("orrery.serve", "encodings.idna", "encodings.utf_8_sig")
 """The modules that every node needs. Python loads the codecs on first use, for host names and configuration files."""

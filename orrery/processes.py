@@ -1,4 +1,4 @@
-"""Starts, identifies and signals local processes without ever signaling an unrelated one.
+"""Starts and signals local processes without ever signaling an unrelated one.
 
 Process ids are reused, so a process is identified by its id and its start time, and both are compared before each
 signal. On Linux the signal goes through a pidfd that was opened before the comparison and stays bound to that process.
@@ -7,60 +7,21 @@ signal. On Linux the signal goes through a pidfd that was opened before the comp
 import gc
 import os
 import signal
-import subprocess
 import sys
 import time
 import traceback
 from collections.abc import Callable, Mapping
-from functools import cache
 from pathlib import Path
 
-from runtime.platform import boot_id, close_descriptors_from, signal_process
+from plugin.local.liveness import (
+    _PROC,
+    is_alive,
+    process_start_time,
+)
+from runtime.platform import close_descriptors_from, signal_process
 
-_PROC = Path("/proc")
-_IS_LINUX: bool = (_PROC / "self/stat").exists()
 _WAIT_STEP_S = 0.02
 _started: "list[ChildProcess]" = []
-
-
-@cache
-def _boot_id_prefix() -> str:
-    """Returns a prefix of the boot id. Start times in /proc are relative to the boot, so they are unique
-    only with it.
-    """
-    return boot_id()[:8]
-
-
-def process_start_time(pid: int) -> str | None:
-    """Returns the start time of the process with this id, or None if there is none or it is a zombie."""
-    state, started = _read_state_and_start_time(pid)
-    return None if not started or state in ("Z", "X") else started
-
-
-def is_process_suspended(pid: int) -> bool:
-    """Returns whether the process is stopped by a signal."""
-    return _read_state_and_start_time(pid)[0] == "T"
-
-
-def _read_state_and_start_time(pid: int) -> tuple[str, str]:
-    """Returns a process's state letter, as in ps(1), and its start time. Both are empty if it does not exist."""
-    if _IS_LINUX:
-        try:
-            fields = (_PROC / str(pid) / "stat").read_bytes().rpartition(b")")[2].split()
-        except OSError:
-            return "", ""
-        # proc_pid_stat(5): after the name come the state (field 3) and, 19 further, the start in clock ticks.
-        return fields[0].decode(), f"{_boot_id_prefix()}:{fields[19].decode()}"
-    # The start time identifies the process, so its text must not depend on the caller's time zone or language.
-    command, environment = ["ps", "-o", "stat=,lstart=", "-p", str(pid)], os.environ | {"TZ": "UTC", "LC_ALL": "C"}
-    found = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    state, _, started = found.stdout.strip().partition(" ")
-    return state[:1], started.strip()
-
-
-def is_alive(pid: int | None, start: str) -> bool:
-    """Returns whether the process with this id and start time is still running."""
-    return pid is not None and process_start_time(pid) == start
 
 
 def send_signal(pid: int | None, start: str, number: signal.Signals) -> bool:

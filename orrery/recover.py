@@ -2,7 +2,7 @@
 
 import argparse
 
-from orrery.arguments import add_data_dir
+from plugin.arguments import add_data_dir
 
 
 def add_arguments(command: argparse.ArgumentParser) -> None:
@@ -23,10 +23,10 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
     from cluster.raft.driver.quorum_loss import counts_in_any_quorum, force_single_voter
     from cluster.service.members import member_id
     from orrery.commands import confirm
-    from orrery.errors import OperatorError
-    from orrery.layout import resolve_node
-    from orrery.state import ClusterDirectory
     from orrery.supervisor import Supervisor, unready_reason
+    from plugin.errors import OperatorError
+    from plugin.local.nodes import resolve_node
+    from plugin.local.state import ClusterDirectory
     from runtime.real import real_runtime
     from runtime.terminal import Progress
 

@@ -6,11 +6,11 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
+from cluster.deployment.catalog import SERVICES, config_class, find_spec
 from orrery.config_check import check_file
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 from runtime.config import Setting, describe_settings
 from runtime.terminal import print_error
-from services.deployment.catalogue import SERVICES, config_class, find_spec
 
 COMMON_SETTINGS_HEADING = "Every service"
 WIDTH_MAX = 120

@@ -6,12 +6,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from cluster.deployment.catalog import SERVICES
+from cluster.deployment.topology import Address, ClientCertificate, Node
 from cluster.spec import CERTIFICATE_VARIABLES, ServiceSpec
-from orrery.admin_client import Unreachable, admin_get
-from orrery.container_credentials import token_from_environment
-from orrery.errors import OperatorError
-from services.deployment.catalogue import SERVICES
-from services.deployment.topology import Address, ClientCertificate, Node
+from plugin.admin_client import Unreachable, admin_get
+from plugin.credentials import token_from_environment
+from plugin.errors import OperatorError
 
 TIMEOUT_S = 5.0
 PEER = "peer"

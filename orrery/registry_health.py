@@ -7,9 +7,9 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from orrery.admin_client import Unreachable, admin_get
-from orrery.container_credentials import token_from_environment
-from services.deployment.topology import Node
+from cluster.deployment.topology import Node
+from plugin.admin_client import Unreachable, admin_get
+from plugin.credentials import token_from_environment
 
 REGISTRY = "registry"
 TIMEOUT_S = 1.0

@@ -3,10 +3,10 @@
 import time
 from collections.abc import Sequence
 
-from orrery.errors import OperatorError
-from orrery.layout import resolve_node
-from orrery.state import ClusterState
 from orrery.supervisor import POLL_S, ProgressCallback, Supervisor, unready_reason
+from plugin.errors import OperatorError
+from plugin.local.nodes import resolve_node
+from plugin.local.state import ClusterState
 from runtime.terminal import print_error
 
 

@@ -8,18 +8,18 @@ from pathlib import Path
 
 import msgspec
 
+from cluster.deployment.catalog import SERVICES, config_class, find_spec, require_installed, service_class
 from cluster.service import Service, ServiceConfig
 from cluster.service import run as run_service
 from cluster.service.colocation import StartupCoordinator
 from cluster.spec import CERTIFICATE_VARIABLES
 from orrery.log_file import LogFile
-from orrery.value_files import resolve_value_files
+from plugin.value_files import resolve_value_files
 from runtime.config import iter_values, load
 from runtime.logs import LOG_IDENTITY, configure_logs
 from runtime.loopback import is_loopback
 from runtime.process import StopSignal, run_process
 from runtime.real.text_file import decode_text
-from services.deployment.catalogue import SERVICES, config_class, find_spec, require_installed, service_class
 
 STOP_S_MAX = 10.0
 """The shutdown timeout of a service in seconds. It is shorter than `supervisor.STOP_S_MAX`."""

@@ -9,13 +9,13 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import cast
 
+from cluster.deployment.catalog import config_class, find_spec
 from cluster.spec import ServiceSpec
-from orrery.errors import OperatorError
 from orrery.layout import get_by_dotted_path
+from plugin.errors import OperatorError
 from runtime.config import ConfigError, load, parse
 from runtime.config import describe_settings as all_settings
 from runtime.toml_writer import Document, Value
-from services.deployment.catalogue import config_class, find_spec
 
 Settings = dict[str, dict[str, Value]]
 """Values by service, and then by the key's path in the service's configuration, such as `kv.engine`."""

@@ -9,28 +9,29 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
-from pathlib import Path
 
 import msgspec
 
-from cluster.spec import CERTIFICATE_VARIABLES, TOKEN_VARIABLE
-from orrery.admin_client import Unreachable, admin_get
+from cluster.deployment.catalog import SERVICES
+from cluster.deployment.topology import Node
 from orrery.aws_overrides import AWS_OVERRIDES
-from orrery.layout import cluster_nodes, console_url_with_key, pending_settings
+from orrery.layout import pending_settings
 from orrery.logs import find_exit_cause
-from orrery.processes import is_alive, is_process_suspended
 from orrery.registry_health import RegistryHealth, fetch_registry_health
-from orrery.stable_addresses import node_with_stable_addresses
-from orrery.state import ClusterDirectory, ClusterState
 from orrery.supervisor import unready_reason
+from plugin.admin_client import Unreachable, admin_get
+from plugin.local.environment import (
+    CONSOLE_VARIABLE,
+    client_variables_with_secrets,
+)
+from plugin.local.liveness import is_alive, is_process_suspended
+from plugin.local.nodes import cluster_nodes
+from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.decode_errors import DECODE_ERRORS
 from runtime.terminal import MULTILINE_WHITESPACE, escape_unprintable, format_elapsed, format_table, print_error
 from runtime.toml_writer import Value
-from services.deployment.catalogue import SERVICES, import_service_module, services_with_module
-from services.deployment.topology import Node, client_certificate
 
 CONCURRENT_REQUESTS_MAX = 16
-CONSOLE_VARIABLE = "ORRERY_CONSOLE_URL"
 VOTING_ROLES = ("leader", "follower")
 
 
@@ -282,56 +283,6 @@ def _format_table(rows: list[StatusRow]) -> str:
         for row in rows
     ]
     return format_table(header, cells, sys.stdout)
-
-
-def client_environment(directory: ClusterDirectory, state: ClusterState) -> dict[str, str]:
-    """Returns the environment variables that clients of the cluster's services read, except secrets."""
-    certificate = client_certificate(state.certificates)
-    variables = {} if certificate is None else dict(zip(CERTIFICATE_VARIABLES, certificate, strict=True))
-    for service in state.services:
-        nodes = [node for node in cluster_nodes(state) if node.service.name == service]
-        one = node_with_stable_addresses(directory, state, nodes)
-        for variable in SERVICES[service].environment:
-            if variable.secret or variable.is_token:
-                continue
-            if variable.file:
-                if certificate is not None:
-                    variables[variable.name] = getattr(certificate, variable.file)
-                continue
-            named = nodes if variable.takes_all else [one]
-            variables[variable.name] = variable.value or ",".join(node.endpoints[variable.endpoint] for node in named)
-    return variables
-
-
-def secret_env_variables(directory: ClusterDirectory, state: ClusterState) -> dict[str, str]:
-    """Returns the environment variables, with their values, for the secrets that have been generated."""
-    variables = [variable for service in state.services for variable in SERVICES[service].environment]
-    files = {variable.name: directory.secrets / variable.secret for variable in variables if variable.secret}
-    found = {name: file.read_text(encoding="utf-8").strip() for name, file in files.items() if file.exists()}
-    if token := cluster_nodes(state)[0].token if state.users_keys_file else "":
-        found[TOKEN_VARIABLE] = token
-        found["ETCDCTL_USER"] = f"root:{token}"
-        if "registry" in state.services:
-            found["CONSUL_HTTP_TOKEN"] = token
-        if "telemetry" in state.services:
-            found["OTEL_EXPORTER_OTLP_HEADERS"] = f"authorization=Bearer%20{token}"
-        found |= {variable.name: token for variable in variables if variable.is_token}
-        for name in (variable.name for variable in variables if variable.has_credentials):
-            found[name] = client_environment(directory, state)[name].replace("://", f"://root:{token}@")
-    return found | (
-        {CONSOLE_VARIABLE: console_url_with_key(directory, state)} if directory.console_key.exists() else {}
-    )
-
-
-def client_variables_with_secrets(directory: ClusterDirectory, state: ClusterState) -> dict[str, str]:
-    """Returns all environment variables that clients read, including secrets."""
-    variables = client_environment(directory, state) | secret_env_variables(directory, state)
-    # A restored cluster has no certificates until it starts.
-    if (certificate := client_certificate(state.certificates)) and Path(certificate.ca).exists():
-        for service in services_with_module("operations.environment"):
-            if service in state.services:
-                variables |= import_service_module(service, "operations.environment").secure_variables(certificate)
-    return variables
 
 
 def env(directory: ClusterDirectory, *, as_json: bool = False) -> int:

@@ -3,8 +3,8 @@
 import json
 from dataclasses import asdict
 
-from orrery.state import ClusterDirectory
 from orrery.status import collect_status, format_status
+from plugin.local.state import ClusterDirectory
 
 
 def status(directory: ClusterDirectory, *, as_json: bool, registry: str | None = None) -> int:

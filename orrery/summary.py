@@ -10,12 +10,11 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import Self
 
-from orrery.layout import cluster_nodes
-from orrery.stable_addresses import node_with_stable_addresses
-from orrery.state import ClusterDirectory, ClusterState
+from cluster.deployment.topology import Node, client_certificate
 from orrery.status import StatusReport, StatusRow
+from plugin.local.nodes import cluster_nodes, node_with_stable_addresses
+from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.terminal import colourize, escape_unprintable, format_table
-from services.deployment.topology import Node, client_certificate
 
 LINES_MAX = 29
 """Maximum number of lines in the cluster summary. In the foreground, `orrery up` prints one more."""

@@ -15,22 +15,24 @@ from functools import partial
 from itertools import chain
 from pathlib import Path
 
+from cluster.deployment.catalog import SERVICES, default_services, require_installed
+from cluster.deployment.topology import Address, Node
 from orrery import layout, processes
-from orrery.admin_client import Unreachable, admin_get
 from orrery.chaos import faults
 from orrery.console.idle import CERTIFICATE, exec_idle_listener, open_listening_socket
-from orrery.errors import OperatorError
 from orrery.keys import create_key_file
 from orrery.logs import format_log_line, last_lines, node_of_line
 from orrery.owned_files import reject_foreign_data
 from orrery.ports import port_unavailable_reason
 from orrery.preload import preload_services
 from orrery.stable_addresses import find_shared_port_conflicts
-from orrery.state import ClusterDirectory, ClusterState, NodeState, write_atomically
+from plugin.admin_client import Unreachable, admin_get
+from plugin.errors import OperatorError
+from plugin.local.liveness import is_alive, is_process_suspended, process_start_time
+from plugin.local.nodes import cluster_nodes, console_address, console_url_with_key, resolve_node
+from plugin.local.state import ClusterDirectory, ClusterState, NodeState, write_atomically
 from runtime.loopback import is_loopback
 from runtime.toml_writer import Value
-from services.deployment.catalogue import SERVICES, default_services, require_installed
-from services.deployment.topology import Address, Node
 
 READY_S_MAX = 60.0
 STOP_S_MAX = 15.0
@@ -86,7 +88,7 @@ class Supervisor:
     # Inspection.
 
     def is_running(self, node: NodeState) -> bool:
-        return processes.is_alive(node.pid, node.start)
+        return is_alive(node.pid, node.start)
 
     def running_nodes(self, state: ClusterState) -> list[str]:
         return [name for name, node in state.nodes.items() if self.is_running(node)]
@@ -156,7 +158,7 @@ class Supervisor:
                 state.nodes[name] = there.get(name) or NodeState(service)
         for path in map(self.directory.data_path, sorted(state.nodes.keys() - earlier_names)):
             reject_foreign_data(path)
-        layout.cluster_nodes(state)  # Validates the port range.
+        cluster_nodes(state)  # Validates the port range.
         self._merge_settings(state, settings or {}, there)
         return state
 
@@ -167,7 +169,7 @@ class Supervisor:
             # Imported lazily: it loads a service's configuration class, and few commands change settings.
             from orrery.settings import reject_derived_setting, reject_immutable_changes, validate_node_config
 
-            nodes = [node for node in layout.cluster_nodes(state) if node.service.name == service]
+            nodes = [node for node in cluster_nodes(state) if node.service.name == service]
             if not nodes:
                 raise OperatorError(f"--set: {service} is not a service of this cluster", code=2)
             for node in nodes:
@@ -187,12 +189,12 @@ class Supervisor:
         """
         faults.heal_all(self.directory, state)
         names = [name for name in state.nodes if not self.is_running(state.nodes[name])]
-        self.require_free_ports(state, [layout.resolve_node(state, name) for name in names])
+        self.require_free_ports(state, [resolve_node(state, name) for name in names])
         if names and state.profile == "small" and (running := self.running_nodes(state)):
             # A service was added. All nodes share one process, which must restart to include it.
             self.stop(state, running)
             names = list(state.nodes)
-        preload_services([layout.resolve_node(state, name) for name in names])
+        preload_services([resolve_node(state, name) for name in names])
         try:
             for name in names:
                 if not self.is_running(state.nodes[name]):
@@ -209,14 +211,14 @@ class Supervisor:
 
     def spawn(self, state: ClusterState, name: str) -> None:
         """Starts a node's process and records it in the state."""
-        nodes = [layout.resolve_node(state, other) for other in state.colocated_nodes(name)]
+        nodes = [resolve_node(state, other) for other in state.colocated_nodes(name)]
         for node in nodes:
             self._write_node_files(state, node)
         log = self.directory.log_path(nodes[0].name)
         root = Path(__file__).resolve().parents[1]
         main = partial(serve_nodes, self.directory, nodes, log)
         child = processes.fork(main, log, environment_for_nodes(os.environ), root)
-        start = processes.process_start_time(child.pid) or "ended"
+        start = process_start_time(child.pid) or "ended"
         for node in nodes:
             self.children[node.name] = child
             known = state.nodes[node.name]
@@ -243,15 +245,15 @@ class Supervisor:
         Returns the new state.
         """
         state = self.directory.require_state()
-        layout.resolve_node(state, name)
+        resolve_node(state, name)
         node = state.nodes[name]
         if node.pid is not None and self.is_running(node):
-            if not processes.is_process_suspended(node.pid):
+            if not is_process_suspended(node.pid):
                 raise OperatorError(f"{name} is already running (pid {node.pid})")
             processes.send_signal(node.pid, node.start, signal.SIGCONT)
             report(name, "resuming", "")
             return state
-        nodes = [layout.resolve_node(state, other) for other in state.colocated_nodes(name)]
+        nodes = [resolve_node(state, other) for other in state.colocated_nodes(name)]
         self.require_free_ports(state, nodes)
         preload_services(nodes)
         self.spawn(state, name)
@@ -260,16 +262,16 @@ class Supervisor:
 
     def start_console(self, state: ClusterState) -> str:
         """Starts the console unless it is running, and returns its URL with the key. Raises OperatorError."""
-        address = layout.console_address(state)
+        address = console_address(state)
         create_key_file(self.directory.console_key)
-        nodes = layout.cluster_nodes(state)
+        nodes = cluster_nodes(state)
         certificate = nodes[0].client_certificate
         asks = {
             "nodes": {node.name: (node.host, node.ports["admin"]) for node in nodes},
             "certificate": certificate and certificate._asdict(),
         }
         write_atomically(self.directory.console_targets_path, json.dumps(asks))
-        if not processes.is_alive(state.console_pid, state.console_start):
+        if not is_alive(state.console_pid, state.console_start):
             if problem := port_unavailable_reason(address.host, address.port):
                 raise OperatorError(f"there is no console: {problem}")
             if state.certificates:
@@ -281,13 +283,13 @@ class Supervisor:
             main = partial(exec_console, self.directory, address)
             root = Path(__file__).resolve().parents[1]
             child = processes.fork(main, self.directory.log_path("console"), environment_for_nodes(os.environ), root)
-            state.console_pid, state.console_start = child.pid, processes.process_start_time(child.pid) or "ended"
+            state.console_pid, state.console_start = child.pid, process_start_time(child.pid) or "ended"
             try:
                 self.directory.save(state)
             except BaseException:
                 self.stop_console(state)  # `orrery down` cannot find a process that the state file does not list.
                 raise
-        return layout.console_url_with_key(self.directory, state)
+        return console_url_with_key(self.directory, state)
 
     def stop_console(self, state: ClusterState) -> bool:
         """Stops the console and waits for it to exit. Returns False if it was not running."""
@@ -323,7 +325,7 @@ class Supervisor:
                     how = f" with code {code}" if code is not None and code >= 0 else ""
                     how = f" on signal {-code}" if code is not None and code < 0 else how
                     raise NodeFailed(name, f"{name} exited{how} before it was ready", self.log_tail(state, name))
-                why = unready_reason(layout.resolve_node(state, name))
+                why = unready_reason(resolve_node(state, name))
                 if why is None:
                     del waiting[name]
                     report(name, "ready", "green")
@@ -378,7 +380,7 @@ class Supervisor:
     def kill(self, name: str) -> None:
         """Kills a node with SIGKILL. It stays down until it is started."""
         state = self.directory.require_state()
-        layout.resolve_node(state, name)
+        resolve_node(state, name)
         node = state.nodes[name]
         if not self.is_running(node):
             raise OperatorError(f"{name} is not running")

@@ -10,15 +10,15 @@ from typing import Literal
 
 from net.http.address import is_wildcard_address
 from orrery import layout, processes
-from orrery.errors import OperatorError
 from orrery.owned_files import find_conflicts, hide_from_git
 from orrery.port_ranges import reserve_ports
 from orrery.rolling import rolling_restart
 from orrery.settings import Settings, parse_settings
-from orrery.state import ClusterDirectory, ClusterState
 from orrery.status import StatusReport, collect_status
 from orrery.summary import StartProgress, format_summary
 from orrery.supervisor import POLL_S, NodeFailed, Supervisor
+from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.loopback import is_loopback
 from runtime.terminal import colourize, print_error
 

@@ -5,11 +5,12 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
+from cluster.deployment.catalog import SERVICES
+from cluster.deployment.topology import Node, build_node_config
 from cluster.spec import ServiceSpec
-from orrery.layout import CONSOLE_PORT, PORT_BASE, node_names, services_with_dependencies
+from orrery.layout import PORT_BASE, node_names, services_with_dependencies
+from plugin.local.nodes import CONSOLE_PORT
 from runtime.toml_writer import Document
-from services.deployment.catalogue import SERVICES
-from services.deployment.topology import Node, build_node_config
 
 FILE = Path(__file__).resolve().parent.parent / "docker-compose.yml"
 TOKEN = "${ORRERY_CLUSTER_TOKEN:-orrery-compose}"  # noqa: S105 - a name, not a secret

@@ -4,8 +4,8 @@ import json
 import sys
 from pathlib import Path
 
-from services.deployment.catalogue import import_service_module, services_with_module
-from services.deployment.panels import Panel, RequestMetricSpec
+from cluster.deployment.catalog import import_service_module, services_with_module
+from plugin.panels import Panel, RequestMetricSpec
 
 FOLDER = Path(__file__).resolve().parent.parent / "deploy" / "grafana" / "dashboards"
 DATASOURCE = {"type": "prometheus", "uid": "prometheus"}

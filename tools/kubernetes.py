@@ -7,10 +7,10 @@ from pathlib import Path
 
 import yaml
 
+from cluster.deployment.catalog import SERVICES, default_services
+from cluster.deployment.topology import Node
 from cluster.spec import ServiceSpec
 from orrery.layout import node_names
-from services.deployment.catalogue import SERVICES, default_services
-from services.deployment.topology import Node
 from tools.kubernetes_workloads import (
     PART_OF,
     Manifest,

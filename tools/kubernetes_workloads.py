@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import Any, TypeAlias
 
+from cluster.deployment.topology import Node, build_node_config
 from cluster.spec import ServiceSpec
-from services.deployment.topology import Node, build_node_config
 from tools.compose import KEYS_FILE, as_variables
 
 Manifest: TypeAlias = dict[str, Any]

@@ -21,7 +21,19 @@ from pathlib import Path
 from typing import Any
 
 parser: Any = importlib.import_module("re._parser")
-FOLDERS = ("structures", "runtime", "storage", "net", "cluster", "services", "lab", "orrery", "clients", "tools")
+FOLDERS = (
+    "structures",
+    "runtime",
+    "storage",
+    "net",
+    "cluster",
+    "lab",
+    "plugin",
+    "services",
+    "orrery",
+    "clients",
+    "tools",
+)
 REPEATS_MAX = 16
 """A repetition with an upper bound up to this is not treated as a loop, because its cost is bounded."""
 ANYWHERE = frozenset({"search", "sub", "subn", "split", "findall", "finditer"})

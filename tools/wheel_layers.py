@@ -10,7 +10,7 @@ from importlib import import_module, util
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 
-LAYERS = ("structures", "runtime", "storage", "net", "cluster", "services", "lab")
+LAYERS = ("structures", "runtime", "storage", "net", "cluster", "lab", "plugin", "services")
 PREFIX = "orrery._layers."
 
 

@@ -13,6 +13,8 @@ from typing import Any
 import grpc.aio
 import msgspec
 
+from cluster.deployment.catalog import config_class, service_class
+from cluster.deployment.topology import Node, build_node_config
 from cluster.membership.config import MembershipSection
 from cluster.membership.internal_net import wrap_with_cluster_auth
 from cluster.raft.core.errors import RaftInvariantViolation
@@ -23,8 +25,6 @@ from net.rpc.factories import create_channel
 from runtime import Runtime, SyncFailed
 from runtime.process import StopSignal
 from runtime.sim import SimHost, World
-from services.deployment.catalogue import config_class, service_class
-from services.deployment.topology import Node, build_node_config
 
 RESTART_DELAY_S = 0.5
 INVARIANT_FAILURES_MAX = 3

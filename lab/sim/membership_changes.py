@@ -6,6 +6,7 @@ from contextlib import AbstractContextManager, suppress
 from typing import Any, TypeVar
 from unittest.mock import patch
 
+from cluster.deployment.topology import Node
 from cluster.raft.core.configuration import ChangeKind, MemberChange
 from cluster.replica import CommandRefused, ReplicaError
 from cluster.replica.member_table import AddMember, MemberTable
@@ -17,7 +18,6 @@ from lab.sim.faults.network import Isolate, IsolateLeader
 from lab.sim.faults.processes import Kill, Pause
 from lab.sim.scenario_config import InvariantViolation
 from runtime import Runtime
-from services.deployment.topology import Node
 
 ResultT = TypeVar("ResultT")
 
@@ -81,8 +81,8 @@ MEMBER_SAFEGUARDS: Mapping[str, Callable[[], AbstractContextManager[object]]] = 
 async def replace_members_under_faults(
     cluster: SimCluster,
     newcomers: Sequence[str],
-    whole: Callable[[], Awaitable[None]],
-    serves: Callable[[], Awaitable[object]],
+    wait_for_all: Callable[[], Awaitable[None]],
+    wait_for_quorum: Callable[[], Awaitable[object]],
     add: Callable[[str], Awaitable[str]],
     remove: Callable[[str], Awaitable[None]],
 ) -> None:
@@ -93,7 +93,7 @@ async def replace_members_under_faults(
     returns a new member's id in hexadecimal.
     """
     random = cluster.world.random
-    await whole()
+    await wait_for_all()
     for name in newcomers:
         old = random.choice([member for member in cluster.members if member.name not in newcomers])
         async with random.choice((Kill, Pause, Isolate, IsolateLeader))().on(cluster):
@@ -107,55 +107,55 @@ async def replace_members_under_faults(
             cluster.boot(newcomer)
         async with random.choice((Kill, Pause, Isolate, IsolateLeader))().on(cluster):
             await asyncio.sleep(random.uniform(0, OVERLAP_S_MAX))
-        await whole()
+        await wait_for_all()
         await remove(old.name)
         cluster.remove_member(old.name)
-    await whole()
+    await wait_for_all()
     lost, dead = random.sample(cluster.members, 2)
     lost.kill()
     lost.wipe()
     cluster.boot(lost)
     with suppress(TimeoutError):
         async with asyncio.timeout(RECOVERY_S_MAX):
-            await whole()
+            await wait_for_all()
     dead.kill()
-    await require_cluster_available(serves, "has lost its disk reaches no peer, and")
+    await require_cluster_available(wait_for_quorum, "has lost its disk reaches no peer, and")
 
 
-async def require_cluster_available(serves: Callable[[], Awaitable[object]], who: str) -> None:
-    """Waits until the remaining members serve requests, or raises InvariantViolation. `who` describes the absent member
-    in the error message.
+async def require_cluster_available(wait_for_quorum: Callable[[], Awaitable[object]], absence: str) -> None:
+    """Waits until the remaining members serve requests, or raises InvariantViolation. `absence` describes the absent
+    member in the error message.
     """
     await asyncio.sleep(OVERLAP_S_MAX)
     try:
-        await serves()
+        await wait_for_quorum()
     except InvariantViolation as error:
-        raise InvariantViolation("audit", f"a member that {who} counts for the majority") from error
+        raise InvariantViolation("audit", f"a member that {absence} counts for the majority") from error
 
 
 async def kill_during_membership_change(
     cluster: SimCluster,
     newcomer: str,
     changes: "MembershipOperator",
-    whole: Callable[[], Awaitable[None]],
-    serves: Callable[[], Awaitable[None]],
+    wait_for_all: Callable[[], Awaitable[None]],
+    wait_for_quorum: Callable[[], Awaitable[None]],
 ) -> None:
     """Kills one of three members while a fourth is slow to join, and again while another is being removed. The
     remaining members must stay available both times.
     """
-    await whole()
+    await wait_for_all()
     member_id = await changes.add(newcomer)
     async with Kill().on(cluster):
-        await require_cluster_available(serves, "has not started yet")
+        await require_cluster_available(wait_for_quorum, "has not started yet")
     cluster.add_member(newcomer, member_id)
-    await whole()
+    await wait_for_all()
     await changes.remove(newcomer)
     cluster.remove_member(newcomer)
     await changes.replay_stale_add(newcomer, member_id)
     dead, leaving = cluster.world.random.sample(cluster.members, 2)
     dead.crash()  # Peers are not notified.
     removal = asyncio.create_task(changes.remove(leaving.name))
-    await require_cluster_available(serves, "is dead")
+    await require_cluster_available(wait_for_quorum, "is dead")
     cluster.boot(dead)
     await removal
     cluster.remove_member(leaving.name)
@@ -175,7 +175,7 @@ class MembershipOperator:
         return f"{await self._retry_change(lambda members: members.add(name, address)):x}"
 
     async def remove(self, name: str) -> None:
-        await self._retry_change(lambda members: members.remove(name), but=name)
+        await self._retry_change(lambda members: members.remove(name), excluded=name)
 
     async def replay_stale_add(self, name: str, member_id: str) -> None:
         """Replays a removed member's AddMember command. Raises InvariantViolation if the member is added again."""
@@ -193,11 +193,11 @@ class MembershipOperator:
         if await self._retry_change(try_readd):
             raise InvariantViolation("audit", f"{name} rejoined with its old ID")
 
-    async def _retry_change(self, change: Callable[[MemberClient], Awaitable[ResultT]], but: str = "") -> ResultT:
+    async def _retry_change(self, change: Callable[[MemberClient], Awaitable[ResultT]], excluded: str = "") -> ResultT:
         results: list[ResultT] = []
 
         async def run_operator(runtime: Runtime) -> None:
-            others = [host.name for host in self._cluster.hosts_of_service(self._service) if host.name != but]
+            others = [host.name for host in self._cluster.hosts_of_service(self._service) if host.name != excluded]
             channels = [self._cluster.channel(runtime, name, "peer") for name in others]
             members = MemberClient(self._service, channels, runtime.random)
             while not results:

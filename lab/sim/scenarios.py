@@ -6,7 +6,7 @@ A service defines them in `services/NAME/simulation`. `names.py` has the descrip
 
 from typing import TYPE_CHECKING, cast
 
-from services.deployment.catalogue import find_spec, import_service_module, require_installed, services_with_module
+from cluster.deployment.catalog import find_spec, import_service_module, require_installed, services_with_module
 
 if TYPE_CHECKING:
     from lab.sim.scenario_config import MutationTest, ScenarioConfig

@@ -5,12 +5,13 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from orrery.backup.lock import hold_lock
-from orrery.backup.manifest import DamagedBackup, Manifest
+from orrery.backup.manifest import Manifest
 from orrery.backup.repository import TIME_FORMAT, Repository, open_repository
 from orrery.backup.retention import collect_garbage, remove_backups
 from orrery.backup.secret_files import restore_secrets
 from orrery.backup.verify import verify
-from orrery.errors import OperatorError
+from plugin.backup.files import DamagedBackup
+from plugin.errors import OperatorError
 from runtime.terminal import format_size, print_error, print_rows
 
 

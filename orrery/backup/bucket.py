@@ -3,9 +3,9 @@
 from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 
+from net.s3.client.bucket import BucketClient, Download
+from net.s3.client.errors import StoreError
 from orrery.backup.storage import PreconditionFailed, StoredFile
-from orrery.s3.client import BucketClient, Download
-from orrery.s3.errors import StoreError
 
 RANGE_BYTES = 16 << 20
 _CONFLICT, _PRECONDITION_FAILED, _RANGE_NOT_SATISFIABLE, _NOT_IMPLEMENTED = 409, 412, 416, 501

@@ -6,8 +6,9 @@ from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 import msgspec
 
 from orrery.backup.encryption import Cipher, DecryptionFailed
-from orrery.backup.manifest import Chunk, DamagedBackup
+from orrery.backup.manifest import Chunk
 from orrery.backup.storage import Storage, read_all
+from plugin.backup.files import DamagedBackup
 from runtime.decode_errors import DECODE_ERRORS
 
 CHUNKS_FOLDER = "orrery-chunks"

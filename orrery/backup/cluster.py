@@ -5,19 +5,20 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import NamedTuple
 
+from cluster.deployment.topology import Node
 from cluster.membership.config import membership_keys
 from cluster.membership.internal_net import wrap_with_cluster_auth
 from orrery.backup.identity import cluster_identity
 from orrery.backup.manifest import BackedUpCluster
 from orrery.backup.settings import ReportedSettings, read_settings
-from orrery.backup.source import PeerClient
-from orrery.connection import create_authenticated_net, create_client_net, load_membership_keys
-from orrery.layout import cluster_nodes, services_with_dependencies
+from orrery.layout import services_with_dependencies
 from orrery.registry_discovery import RegistryDiscovery, parse_addresses
-from orrery.state import BACKUP_SCRATCH, ClusterDirectory
+from plugin.backup.source import PeerClient
+from plugin.connection import create_authenticated_net, create_client_net, load_membership_keys
+from plugin.local.nodes import cluster_nodes
+from plugin.local.state import BACKUP_SCRATCH, ClusterDirectory
 from runtime import Net
 from runtime.real import SystemRandomness
-from services.deployment.topology import Node
 
 
 class SourceCluster(NamedTuple):

@@ -5,8 +5,8 @@ import re
 import shlex
 from pathlib import Path
 
-from orrery.arguments import add_data_dir
-from orrery.errors import OperatorError
+from plugin.arguments import add_data_dir
+from plugin.errors import OperatorError
 
 SERVICES_HELP = "only these services and the services that store their data (default: all)"
 REPOSITORY_HELP = "the repository: a folder, or s3://BUCKET/PREFIX with the usual AWS_* variables"
@@ -117,7 +117,7 @@ def run(
 
     from orrery.backup.cluster import discover_cluster, local_cluster
     from orrery.backup.create import create_backup
-    from orrery.state import ClusterDirectory
+    from plugin.local.state import ClusterDirectory
 
     async def back_up() -> None:
         cluster = local_cluster(ClusterDirectory(data_dir)) if registry is None else discover_cluster(registry)

@@ -10,23 +10,23 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from cluster.deployment.catalog import SERVICES
 from cluster.raft.driver import ReplicaCorrupted
 from orrery.backup.cluster import SourceCluster
-from orrery.backup.files import InClusterRepository
 from orrery.backup.lock import LOCK_FILE, RepositoryLock
-from orrery.backup.manifest import DamagedBackup, Manifest
+from orrery.backup.manifest import Manifest
 from orrery.backup.repository import FOLDERS, Repository
 from orrery.backup.secret_files import read_secrets
 from orrery.backup.service import USER_STORE, report_backup_time, service_backup
-from orrery.backup.source import PeerClient
 from orrery.backup.storage import BucketStorage, Storage
 from orrery.backup.transaction import begin_backup
-from orrery.errors import OperatorError
 from orrery.layout import services_with_dependencies
-from orrery.processes import process_start_time
+from plugin.backup.files import DamagedBackup, InClusterRepository
+from plugin.backup.source import PeerClient
+from plugin.errors import OperatorError
+from plugin.local.liveness import process_start_time
 from runtime.real import RealDisk
 from runtime.terminal import print_error, show_status
-from services.deployment.catalogue import SERVICES
 
 
 class BackupResult(NamedTuple):

@@ -1,11 +1,10 @@
-"""Reads and writes the files of one backup. A file's name starts with its service, as in `kv/1/8812-3`."""
+"""Implements the interfaces of `plugin.backup.files` on a repository."""
 
 import asyncio
 import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
 
 import msgspec
 
@@ -19,34 +18,15 @@ from orrery.backup.chunks import (
     to_damaged_backup_error,
 )
 from orrery.backup.disk_map import DiskMap
-from orrery.backup.manifest import LEGACY_DATA_FOLDER, Chunk, DamagedBackup, LegacyFile, Manifest
-from orrery.backup.storage import READ_BYTES, Storage
-from runtime import Disk
-from runtime.terminal import format_size, show_status
+from orrery.backup.manifest import LEGACY_DATA_FOLDER, Chunk, LegacyFile, Manifest
+from orrery.backup.storage import Storage
+from plugin.backup.files import (
+    BackupReader,
+    BackupWriter,
+    DamagedBackup,
+)
 
 _INTACT = b"intact"
-
-
-class BackupReader:
-    """Reads the files of one backup from the repository."""
-
-    def __init__(self) -> None:
-        self._progress_bytes = 0
-
-    def read(self, name: str) -> AsyncGenerator[bytes, None]:
-        """Yields a file's content, which is verified only once the iteration ends. Raises DamagedBackup, OSError."""
-        raise NotImplementedError
-
-    async def copy_to_disk(self, name: str, disk: Disk, path: str) -> None:
-        """Copies a file to a new file on `disk`. Raises DamagedBackup, OSError."""
-        await write_stream_to_disk(self.read(name), disk, path)
-
-    def close(self) -> None:
-        """Releases temporary files."""
-
-    def _show_progress(self, name: str, size: int) -> None:
-        self._progress_bytes += size
-        show_status(f"{format_size(self._progress_bytes)}: {name}")
 
 
 class LegacyReader(BackupReader):
@@ -101,14 +81,7 @@ class ChunkedReader(BackupReader):
             self._entries.put(entry.name, msgspec.json.encode(entry))
 
 
-class InClusterRepository(NamedTuple):
-    """The location of a repository that is stored in the cluster that is being backed up."""
-
-    bucket: str
-    prefixes: tuple[str, ...]
-
-
-class BackupWriter(ChunkedReader):
+class ChunkedWriter(ChunkedReader, BackupWriter):
     """Writes the files of a new backup, one service after another. The caller must hold the repository lock.
 
     Every chunk that the backup refers to was either written by this process or read back and checked by it.
@@ -126,7 +99,6 @@ class BackupWriter(ChunkedReader):
         set, the writer assumes that an existing chunk of the right size is intact.
         """
         super().__init__(chunks, previous, scratch)
-        self.excluded: InClusterRepository | None = None
         self.new_bytes = 0
         self.repaired = 0
         """The number of existing chunks that were damaged and have been rewritten."""
@@ -140,14 +112,9 @@ class BackupWriter(ChunkedReader):
             self._stored.put(file.name, b"%d" % file.size)
 
     def begin_service(self) -> None:
-        """Starts or retries the backup of a service. `try_reuse_file` can reuse the files of a failed attempt."""
         self._files.clear()
 
     async def try_reuse_file(self, name: str) -> bool:
-        """Adds file `name` from an earlier backup or attempt.
-
-        Returns False if no intact copy exists. The name must determine the content, as a blob's random ID does.
-        """
         entry = await self._find_entry(name)
         if entry is None:
             return False
@@ -159,7 +126,6 @@ class BackupWriter(ChunkedReader):
         return True
 
     async def add_file(self, name: str, pieces: AsyncIterator[bytes]) -> None:
-        """Adds a file. Raises OSError, and the errors of `pieces`."""
         await self._find_entry(name)  # The previous index must not be loaded over this entry later.
         line = msgspec.json.encode(IndexEntry(name, await self._store_chunks(name, pieces)))
         self._entries.put(name, line)
@@ -230,29 +196,3 @@ async def read_legacy_file(storage: Storage, path: str, expected: LegacyFile | N
         raise to_damaged_backup_error(error, path) from error
     if LegacyFile(size, digest.hexdigest()) != expected:
         raise DamagedBackup(f"{path} is damaged")
-
-
-async def write_stream_to_disk(pieces: AsyncIterator[bytes], disk: Disk, path: str) -> None:
-    """Writes a stream to a file on `disk`, replacing any file of that name."""
-    if await disk.exists(path):
-        await disk.remove(path)
-    file = await disk.open(path, create=True)
-    position = 0
-    try:
-        async for piece in pieces:
-            await file.pwrite([piece], position)
-            position += len(piece)
-        await file.sync()
-    finally:
-        await file.close()
-
-
-async def read_stream_from_disk(disk: Disk, path: str) -> AsyncIterator[bytes]:
-    """Yields the content of a file on `disk`."""
-    file, position = await disk.open(path), 0
-    try:
-        while piece := await file.pread(READ_BYTES, position):
-            position += len(piece)
-            yield piece
-    finally:
-        await file.close()

@@ -7,23 +7,22 @@ cluster that is rebuilt on empty disks gets a new one, even with the same keys a
 
 import asyncio
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
+from cluster.deployment.topology import Node
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import KVStub
 from cluster.service.data_directory import FILE as OWNER_FILE
-from orrery.backup.source import RPC_TIMEOUT_S, PeerClient, PeerReplicaHost
-from orrery.errors import OperatorError
-from orrery.state import write_atomically
+from plugin.backup.source import RPC_TIMEOUT_S, PeerClient, PeerReplicaHost
+from plugin.backup.system_keys import IDENTITY_KEY
+from plugin.errors import OperatorError
+from plugin.local.state import write_atomically
 from runtime import Net
 from runtime.terminal import print_error
-from services.deployment.catalogue import import_service_module, services_with_module
-from services.deployment.topology import Node
 
-KEY = b"/orrery/cluster/identity"
 FILE = "cluster-identity"
 KV = "kv"
 IDENTITY_BYTES = 8
@@ -56,10 +55,10 @@ def cluster_identity(nodes: Sequence[Node], net: Net, data_dirs: Sequence[Path] 
 
 async def _get_or_store_identity(nodes: Sequence[Node], net: Net, candidate: str) -> str:
     """Returns the cluster identity in kv, first storing `candidate` if there is none. Raises OperatorError."""
-    read = pb.RangeRequest(key=KEY)
+    read = pb.RangeRequest(key=IDENTITY_KEY)
     create = pb.TxnRequest(
-        compare=[pb.Compare(key=KEY, target=pb.Compare.CREATE, result=pb.Compare.EQUAL, create_revision=0)],
-        success=[pb.RequestOp(request_put=pb.PutRequest(key=KEY, value=candidate.encode()))],
+        compare=[pb.Compare(key=IDENTITY_KEY, target=pb.Compare.CREATE, result=pb.Compare.EQUAL, create_revision=0)],
+        success=[pb.RequestOp(request_put=pb.PutRequest(key=IDENTITY_KEY, value=candidate.encode()))],
     )
 
     async def try_member(member: PeerReplicaHost) -> str:
@@ -73,17 +72,3 @@ async def _get_or_store_identity(nodes: Sequence[Node], net: Net, candidate: str
         return await source.call_any_member(try_member)
     finally:
         await source.close()
-
-
-def obsolete_system_keys(stored: Mapping[bytes, bytes]) -> list[bytes]:
-    """Returns the keys of kv's system group that a restore deletes because they describe the old cluster.
-
-    A service that stores such keys selects them with `obsolete_keys` in its `operations/restore.py`.
-    """
-    part = "operations.restore"
-    keys = [
-        key
-        for service in services_with_module(part)
-        for key in import_service_module(service, part).obsolete_keys(stored)
-    ]
-    return [*keys, KEY] if KEY in stored else keys

@@ -5,10 +5,11 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from orrery.backup.storage import CONCURRENT_TRANSFERS, FolderStorage, Storage
-from orrery.errors import OperatorError
-from orrery.s3.errors import StoreError
-from orrery.s3.urls import SCHEME, is_s3_url, split_bucket
+from net.s3.client.errors import StoreConfigError, StoreError
+from net.s3.client.urls import SCHEME, is_s3_url, split_bucket
+from orrery.backup.storage import FolderStorage, Storage
+from plugin.backup.concurrency import CONCURRENT_TRANSFERS
+from plugin.errors import OperatorError
 
 _URL = re.compile(r"\s*(?:[a-z][a-z0-9+._-]*:/|s3:)|.*://", re.IGNORECASE | re.DOTALL)
 """A pattern for locations that look like URLs, including `s3:/bucket` and restic's `s3:host/bucket`."""
@@ -23,9 +24,9 @@ async def open_storage(text: str) -> AsyncIterator[Storage]:
     try:
         if is_s3_url(text):
             # Importing botocore takes a while, and a backup to a folder does not need it.
+            from net.s3.client.bucket import open_bucket
+            from net.s3.client.config import config_from_shell
             from orrery.backup.bucket import S3Storage
-            from orrery.s3.client import open_bucket
-            from orrery.s3.config import config_from_shell
 
             bucket, prefix = split_bucket(text, text[len(SCHEME) :].strip("/"))
             # Two more requests than transfers, so that the renewal of the lock never waits for one.
@@ -41,6 +42,8 @@ async def open_storage(text: str) -> AsyncIterator[Storage]:
             raise OperatorError("the backup location is empty", code=2)
         else:
             yield FolderStorage(Path(text))
+    except StoreConfigError as error:
+        raise OperatorError(str(error), code=2) from error
     except StoreError as error:
         raise OperatorError(f"{text}: {error}") from error
     except OSError as error:

@@ -17,8 +17,8 @@ from pathlib import Path
 import msgspec
 
 from orrery.backup.storage import PreconditionFailed, Storage
-from orrery.errors import OperatorError
-from orrery.processes import is_alive, process_start_time
+from plugin.errors import OperatorError
+from plugin.local.liveness import is_alive, process_start_time
 from runtime.decode_errors import DECODE_ERRORS
 
 LOCK_FILE = "orrery-copies/running"

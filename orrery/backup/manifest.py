@@ -8,16 +8,13 @@ import msgspec
 from msgspec.structs import replace
 
 from orrery.backup.encryption import Cipher, DecryptionFailed, WrappedKey
+from plugin.backup.files import DamagedBackup, GroupRecord
 from runtime.decode_errors import DECODE_ERRORS
 from runtime.terminal import format_size
 
 FORMAT, LEGACY_FORMAT = 2, 1
 LEGACY_DATA_FOLDER = "orrery-data"
 _CONTEXT = "manifest"
-
-
-class DamagedBackup(Exception):
-    """A file of a backup is missing or differs from what was written. The message names the file."""
 
 
 class Chunk(msgspec.Struct, frozen=True, array_like=True):
@@ -32,17 +29,6 @@ class LegacyFile(msgspec.Struct, frozen=True, array_like=True):
 
     size: int
     sha256: str
-
-
-class GroupRecord(msgspec.Struct, frozen=True):
-    """The backup manifest's record of one Raft group's snapshot."""
-
-    file: str
-    """The name of the snapshot file, which has the format of `cluster/raft/driver/snapshots.py`."""
-    index: int
-    term: int
-    taken_ms: tuple[int, int]
-    """The start and end of the interval in which the snapshot was taken, in Unix milliseconds."""
 
 
 class ServiceBackupRecord(msgspec.Struct, frozen=True):

@@ -19,13 +19,15 @@ from cluster.service.restore_generation import write_restore_generation
 from net.security.generation import GENERATION_BYTES, RestoreGeneration
 from net.security.handshake import OTHER_GENERATION
 from net.security.tls import TlsFiles, TlsNet
-from orrery.backup.manifest import DamagedBackup, Manifest
+from orrery.backup.manifest import Manifest
 from orrery.backup.repository import Repository
-from orrery.backup.service import RestoredMember, service_backup
-from orrery.backup.source import RPC_TIMEOUT_S, PeerClient, PeerReplicaHost
+from orrery.backup.service import service_backup
 from orrery.backup.staging import conflicting_file_names, staged_directory
-from orrery.errors import OperatorError
 from orrery.serve import load_service
+from plugin.backup.files import DamagedBackup
+from plugin.backup.service import RestoredMember
+from plugin.backup.source import RPC_TIMEOUT_S, PeerClient, PeerReplicaHost
+from plugin.errors import OperatorError
 from runtime import Net
 from runtime.config import iter_values
 from runtime.real import EventLoopNet, RealDisk, SystemClock, SystemRandomness, real_runtime

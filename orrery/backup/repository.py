@@ -12,18 +12,12 @@ from msgspec.structs import replace
 
 from orrery.backup.chunks import CHUNKS_FOLDER, ChunkStore, to_damaged_backup_error
 from orrery.backup.encryption import Cipher, DecryptionFailed, WrappedKey, generate_cipher, unlock_cipher
-from orrery.backup.files import BackupReader, ChunkedReader, LegacyReader
+from orrery.backup.files import ChunkedReader, LegacyReader
 from orrery.backup.lock import LockLost, RepositoryLock
-from orrery.backup.manifest import (
-    LEGACY_DATA_FOLDER,
-    LEGACY_FORMAT,
-    DamagedBackup,
-    Manifest,
-    decode_manifest,
-    encode_manifest,
-)
+from orrery.backup.manifest import LEGACY_DATA_FOLDER, LEGACY_FORMAT, Manifest, decode_manifest, encode_manifest
 from orrery.backup.storage import PreconditionFailed, Storage, read_all
-from orrery.errors import OperatorError
+from plugin.backup.files import BackupReader, DamagedBackup
+from plugin.errors import OperatorError
 from runtime.terminal import print_error
 
 MANIFESTS = "orrery-copies"

@@ -4,8 +4,8 @@ import argparse
 import os
 import shlex
 
-from orrery.arguments import DATA_DIR
 from orrery.backup.command import REPOSITORY_HELP, SERVICES_HELP, add_passphrase_file_option, split_service_names
+from plugin.arguments import DATA_DIR
 
 
 def add_arguments(command: argparse.ArgumentParser) -> None:
@@ -64,8 +64,8 @@ def run(
     from orrery.backup.manifest import Manifest
     from orrery.backup.repository import open_repository
     from orrery.backup.restoring import restore, restore_foreign_snapshot
-    from orrery.errors import OperatorError
-    from orrery.state import ClusterDirectory
+    from plugin.errors import OperatorError
+    from plugin.local.state import ClusterDirectory
     from runtime.terminal import print_rows
 
     if secrets_dir is not None:
@@ -120,7 +120,7 @@ def _restore_member(
     from orrery.backup.manifest import Manifest
     from orrery.backup.member import has_raft_log, member_config, restore_member
     from orrery.backup.repository import open_repository
-    from orrery.errors import OperatorError
+    from plugin.errors import OperatorError
     from runtime.terminal import print_rows
 
     if not copy:

@@ -5,23 +5,25 @@ from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from typing import Any
 
+from cluster.deployment.catalog import SERVICES, config_class, services_with_module
 from cluster.raft.driver import ReplicaCorrupted
 from cluster.service.members import cluster_id, member_id
-from orrery.backup.manifest import DamagedBackup, Manifest
+from orrery.backup.manifest import Manifest
 from orrery.backup.repository import Repository
 from orrery.backup.secret_files import restore_secrets
-from orrery.backup.service import USER_STORE, RestoredMember, service_backup
+from orrery.backup.service import USER_STORE, service_backup
 from orrery.backup.settings import secret_file_settings
 from orrery.backup.staging import conflicting_file_names, staged_directory
-from orrery.errors import OperatorError
 from orrery.layout import services_with_dependencies
 from orrery.owned_files import hide_from_git
-from orrery.state import ClusterDirectory, ClusterState
 from orrery.supervisor import Supervisor
+from plugin.backup.files import DamagedBackup
+from plugin.backup.service import RestoredMember
+from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.config import iter_values
 from runtime.real import RealDisk, real_runtime
 from runtime.terminal import print_error, show_status
-from services.deployment.catalogue import SERVICES, config_class, services_with_module
 
 HOST = "127.0.0.1"
 

@@ -12,19 +12,17 @@ from contextlib import closing
 from pathlib import Path
 
 from orrery.backup.chunks import CHUNKS_FOLDER, chunk_path
-from orrery.backup.concurrency import for_each_concurrently
 from orrery.backup.disk_map import DiskMap
 from orrery.backup.lock import RepositoryLock
-from orrery.backup.manifest import LEGACY_DATA_FOLDER, LEGACY_FORMAT, DamagedBackup, Manifest
+from orrery.backup.manifest import LEGACY_DATA_FOLDER, LEGACY_FORMAT, Manifest
 from orrery.backup.repository import Repository, manifest_path
 from orrery.backup.storage import StoredFile
 from orrery.backup.verify import BackupVerifier
+from plugin.backup.concurrency import for_each_concurrently
+from plugin.backup.files import DamagedBackup
+from plugin.backup.service import RESTORE_TERM_INCREMENT
 from runtime.terminal import print_error
 
-RESTORE_TERM_INCREMENT = 1_000_000
-"""The amount that a restore adds to each Raft term. The old cluster may have run on after the backup, and derived
-values such as leader epochs must not decrease.
-"""
 _COLLECTABLE = re.compile(rf"{CHUNKS_FOLDER}/[0-9a-f]{{2}}/[0-9a-f]{{64}}|{LEGACY_DATA_FOLDER}/[0-9a-f]{{16}}/")
 """Matches the names of files that backups write. Others are never deleted: they may be a cluster's data."""
 

@@ -6,12 +6,12 @@ The membership key and the certificates are not included: a restored cluster mus
 from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 
+from cluster.deployment.catalog import SERVICES
 from orrery.backup.manifest import BackedUpCluster, Manifest
 from orrery.backup.storage import sync_directory
-from orrery.errors import OperatorError
-from orrery.state import write_atomically
+from plugin.errors import OperatorError
+from plugin.local.state import write_atomically
 from runtime.terminal import print_error
-from services.deployment.catalogue import SERVICES
 
 
 def read_secrets(

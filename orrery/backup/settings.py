@@ -5,12 +5,12 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
+from cluster.deployment.topology import Node
 from cluster.service.settings_page import FILES_PATH, SETTINGS_PATH
 from cluster.spec import ServiceSpec
-from orrery.admin_client import Unreachable, admin_get
-from orrery.container_credentials import token_from_environment
+from plugin.admin_client import Unreachable, admin_get
+from plugin.credentials import token_from_environment
 from runtime.terminal import print_error
-from services.deployment.topology import Node
 
 TIMEOUT_S = 5.0
 USERS_KV_PEERS = "users.kv_peers"

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 from runtime.platform import sync_file
 
 STAGING_DIRECTORY = ".restoring"

@@ -12,10 +12,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol, runtime_checkable
 
+from plugin.backup.files import READ_BYTES
 from runtime.platform import sync_file
 
-CONCURRENT_TRANSFERS = 8
-READ_BYTES = 1 << 20
 FLOCK_WAIT_S_MAX = 10.0
 NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 

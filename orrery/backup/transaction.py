@@ -8,12 +8,13 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from cluster.version import VERSION
-from orrery.backup.files import BackupWriter
+from orrery.backup.files import ChunkedWriter
 from orrery.backup.lock import LockLost, RepositoryLock, hold_lock
-from orrery.backup.manifest import FORMAT, BackedUpCluster, DamagedBackup, GroupRecord, Manifest, ServiceBackupRecord
+from orrery.backup.manifest import FORMAT, BackedUpCluster, Manifest, ServiceBackupRecord
 from orrery.backup.repository import BackupCatalog, Repository, next_backup_name
 from orrery.backup.retention import collect_garbage, find_earlier_backups_of_cluster, find_expired, remove_backups
 from orrery.backup.storage import NO_SPACE
+from plugin.backup.files import DamagedBackup, GroupRecord
 from runtime.terminal import print_error
 
 
@@ -44,7 +45,7 @@ class BackupTransaction:
             if each.format == FORMAT and each.key == self._key and _may_be_same_cluster(each.cluster, cluster)
             for service, record in each.services.items()
         }
-        self.writer = BackupWriter(chunks, previous, scratch, verifies=verifies)
+        self.writer = ChunkedWriter(chunks, previous, scratch, verifies=verifies)
 
     async def finish_service(self, service: str, nodes: Sequence[str], groups: Mapping[int, GroupRecord]) -> None:
         """Records a service whose files have all been passed to `writer`. Raises LockLost, OSError."""

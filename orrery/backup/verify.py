@@ -7,11 +7,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from orrery.backup.chunks import IndexEntry
-from orrery.backup.concurrency import for_each_concurrently, run_concurrently
 from orrery.backup.disk_map import DiskMap
 from orrery.backup.files import read_legacy_file
-from orrery.backup.manifest import DamagedBackup, LegacyFile, Manifest, legacy_files
+from orrery.backup.manifest import LegacyFile, Manifest, legacy_files
 from orrery.backup.repository import Repository
+from plugin.backup.concurrency import for_each_concurrently, run_concurrently
+from plugin.backup.files import DamagedBackup
 from runtime.terminal import show_status
 
 ERRORS_LISTED_MAX = 100

@@ -4,7 +4,7 @@ import argparse
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from orrery.arguments import add_subcommand_parser
+from plugin.arguments import add_subcommand_parser
 
 if TYPE_CHECKING:
     from storage.btree.verify import VerifyReport

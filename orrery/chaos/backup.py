@@ -8,15 +8,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from cluster.deployment.catalog import SERVICES, import_service_module, services_with_module
 from lab.sim.scenario_config import InvariantViolation
-from orrery.chaos.restore_check import RestoreCheck
 from orrery.chaos.runner import FAULT_INTERVAL_S, POLL_INTERVAL_S, STEADY_S_MAX, RecoveryFailed, RestoreResult
-from orrery.chaos.traffic import ClusterAccess
-from orrery.errors import OperatorError
 from orrery.layout import PORT_SPAN
 from orrery.port_ranges import reserve_ports
-from orrery.state import ClusterDirectory, ClusterState
-from services.deployment.catalogue import SERVICES, import_service_module, services_with_module
+from plugin.chaos.restore_check import RestoreCheck
+from plugin.chaos.traffic import ClusterAccess
+from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory, ClusterState
 
 PART = "operations.restore_check"
 STEADY_WRITES = 5

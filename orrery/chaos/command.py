@@ -3,8 +3,8 @@
 import argparse
 from collections.abc import Sequence
 
-from orrery.arguments import add_data_dir
-from services.deployment.catalogue import services_with_module
+from cluster.deployment.catalog import services_with_module
+from plugin.arguments import add_data_dir
 
 FAULTS = ("kill", "pause", "partition", "one-way", "restart", "kill-all", "full-disk", "full-disks")
 LOSSES = ("members", "lose-disk", "wipe")

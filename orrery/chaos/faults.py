@@ -11,9 +11,10 @@ from itertools import permutations
 import msgspec
 
 from orrery import processes
-from orrery.errors import OperatorError
-from orrery.layout import cluster_nodes, resolve_node
-from orrery.state import ClusterDirectory, ClusterState, write_atomically
+from plugin.errors import OperatorError
+from plugin.local.liveness import is_process_suspended
+from plugin.local.nodes import cluster_nodes, resolve_node
+from plugin.local.state import ClusterDirectory, ClusterState, write_atomically
 from runtime.real.cut_links import POLL_INTERVAL_S, BlockedPorts
 
 POLL_MARGIN_S = 0.2
@@ -26,7 +27,7 @@ def pause(directory: ClusterDirectory, names: Sequence[str]) -> None:
     with directory.locked():
         paused = _signal_nodes(directory.require_state(), names, signal.SIGSTOP)
         deadline_s = time.monotonic() + PAUSE_TIMEOUT_S
-        while not all(processes.is_process_suspended(pid) for pid in paused) and time.monotonic() < deadline_s:
+        while not all(is_process_suspended(pid) for pid in paused) and time.monotonic() < deadline_s:
             time.sleep(0.01)
 
 

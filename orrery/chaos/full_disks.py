@@ -8,9 +8,9 @@ import time
 from collections.abc import Sequence
 
 from cluster.service.free_space import POLL_INTERVAL_S_MAX
-from orrery.layout import resolve_node
-from orrery.state import ClusterDirectory, write_atomically
 from orrery.status import fetch_process_info
+from plugin.local.nodes import resolve_node
+from plugin.local.state import ClusterDirectory, write_atomically
 from runtime.real.quota import POLL_INTERVAL_S
 
 FREE_BYTES = 16 << 20

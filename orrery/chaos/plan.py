@@ -9,14 +9,14 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Literal
 
+from cluster.deployment.catalog import SERVICES
 from orrery.chaos import faults
 from orrery.chaos.full_disks import fill_disks
-from orrery.errors import OperatorError
 from orrery.layout import services_with_dependencies
 from orrery.members import unused_node_names
-from orrery.state import ClusterDirectory
 from orrery.supervisor import Supervisor
-from services.deployment.catalogue import SERVICES
+from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory
 
 START_S_MAX = 60.0
 

@@ -17,6 +17,8 @@ from typing import Any
 
 import uvloop
 
+from cluster.deployment.catalog import default_services, services_with_module
+from cluster.deployment.topology import client_certificate
 from cluster.users.tokens import read_root_token
 from lab.checkers.verdict import EXIT_CODES
 from net.bearer import with_token
@@ -24,18 +26,17 @@ from net.security.tls import TlsFiles, TlsNet, TlsSection
 from orrery.chaos.backup import BackupCheck
 from orrery.chaos.plan import DESTRUCTIVE_FAULTS, FAULTS
 from orrery.chaos.runner import POLL_INTERVAL_S, ChaosOutcome, ChaosRun, unready_reasons
-from orrery.chaos.traffic import ClusterAccess, client_addresses
-from orrery.errors import OperatorError
-from orrery.layout import PORT_SPAN, cluster_nodes
+from orrery.layout import PORT_SPAN
 from orrery.owned_files import hide_from_git
 from orrery.port_ranges import reserve_ports
-from orrery.state import ClusterDirectory, ClusterState
-from orrery.status import secret_env_variables
 from orrery.supervisor import Supervisor
+from plugin.chaos.traffic import ClusterAccess, client_addresses
+from plugin.errors import OperatorError
+from plugin.local.environment import secret_env_variables
+from plugin.local.nodes import cluster_nodes
+from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.real import real_runtime
 from runtime.terminal import colourize, format_table
-from services.deployment.catalogue import default_services, services_with_module
-from services.deployment.topology import client_certificate
 
 SEED_MAX = 1_000_000
 HOST = "127.0.0.1"

@@ -10,19 +10,19 @@ from pathlib import Path
 
 import grpc.aio
 
+from cluster.deployment.catalog import import_service_module
+from cluster.deployment.topology import Node
 from lab.checkers.check import check_history
 from lab.checkers.history import read_history
 from lab.checkers.verdict import CheckLimits, Validity
 from lab.sim.scenario_config import InvariantViolation
 from orrery.chaos.plan import DESTRUCTIVE_FAULTS, FAULTS, Fault, choose_targets, fault_schedule, heal_and_restart
-from orrery.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic, client_addresses
-from orrery.errors import OperatorError
-from orrery.layout import cluster_nodes
-from orrery.state import ClusterDirectory
 from orrery.status import fetch_process_info
 from orrery.supervisor import unready_reason
-from services.deployment.catalogue import import_service_module
-from services.deployment.topology import Node
+from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic, client_addresses
+from plugin.errors import OperatorError
+from plugin.local.nodes import cluster_nodes
+from plugin.local.state import ClusterDirectory
 
 STEADY_WRITES = 20
 """Writes that each service must acknowledge before the first fault and after each fault."""

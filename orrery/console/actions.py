@@ -8,9 +8,9 @@ import msgspec
 
 from net.http import HttpError
 from orrery.chaos import faults
-from orrery.errors import OperatorError
-from orrery.state import ClusterDirectory
 from orrery.supervisor import Supervisor
+from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory
 from runtime.decode_errors import DECODE_ERRORS
 
 RUNNING_MAX = 8

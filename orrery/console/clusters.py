@@ -4,13 +4,10 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
+from cluster.deployment.topology import Address, Node
 from net.http import HttpClient
-from orrery.errors import OperatorError
-from orrery.layout import cluster_nodes
 from orrery.registry_discovery import RegistryDiscovery, sort_nodes
 from orrery.registry_health import fetch_registry_health
-from orrery.service_api import ServiceApiClient
-from orrery.state import ClusterDirectory
 from orrery.status import (
     InjectedFaults,
     StatusReport,
@@ -20,7 +17,10 @@ from orrery.status import (
     with_health_and_quorum,
 )
 from orrery.supervisor import unready_reason
-from services.deployment.topology import Address, Node
+from plugin.errors import OperatorError
+from plugin.local.nodes import cluster_nodes
+from plugin.local.state import ClusterDirectory
+from plugin.service_api import ServiceApiClient
 
 CONCURRENT_REQUESTS_MAX = 16
 DISCOVERY_INTERVAL_S = 10.0

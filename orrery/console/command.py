@@ -31,16 +31,16 @@ def run(registry: str, listen: str, *, insecure: bool, login: str = "") -> int:
     import tempfile
 
     from net.security.tls import TlsFiles, TlsSection
-    from orrery.connection import load_membership_keys
     from orrery.console.access_control import AccessControl
     from orrery.console.clusters import DiscoveredCluster
     from orrery.console.idle import open_listening_socket as listen_at
     from orrery.console.login import LoginFile, read_login_options
     from orrery.console.process import STOP_S_MAX, serve
-    from orrery.container_credentials import KEYS_FILE, USERS_KV_PEERS
-    from orrery.errors import OperatorError
     from orrery.registry_discovery import parse_addresses
-    from orrery.state import ClusterDirectory
+    from plugin.connection import load_membership_keys
+    from plugin.credentials import KEYS_FILE, USERS_KV_PEERS
+    from plugin.errors import OperatorError
+    from plugin.local.state import ClusterDirectory
     from runtime.logs import configure_logs
     from runtime.loopback import is_loopback
     from runtime.process import StopSignal, run_process

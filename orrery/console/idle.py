@@ -5,7 +5,7 @@ import socket
 import sys
 from pathlib import Path
 
-from orrery.state import ClusterDirectory
+from plugin.local.state import ClusterDirectory
 
 CERTIFICATE = "console"
 

@@ -7,7 +7,7 @@ import msgspec
 
 from net.http import HttpError
 from orrery.logs import LogFollower, format_log_line, last_lines, node_of_line, parse_log_record
-from orrery.state import ClusterDirectory
+from plugin.local.state import ClusterDirectory
 from runtime.terminal import MULTILINE_WHITESPACE, escape_unprintable
 
 LEVELS = ("debug", "info", "warning", "error", "critical")

@@ -11,17 +11,17 @@ from pathlib import Path
 
 import msgspec
 
+from cluster.deployment.topology import Node
 from orrery.console.clusters import LocalCluster
 from orrery.console.history import HistoryWriter
 from orrery.console.registered_applications import registered_applications
 from orrery.console.samples import MetricsSample, ProcessRates, compute_rates, scrape_metrics
 from orrery.console.snapshot import ApplicationStatus, ClusterSnapshot, HistoryEntry, PlotPoint, build_snapshot
 from orrery.console.waiting import EVERY_S
-from orrery.errors import OperatorError
 from orrery.status import StatusReport
+from plugin.errors import OperatorError
 from runtime.decode_errors import DECODE_ERRORS
 from runtime.tasks import wait_for_event
-from services.deployment.topology import Node
 
 INTERVAL_S = 1.0
 PLOT_POINTS_MAX = 300

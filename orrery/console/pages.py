@@ -1,43 +1,9 @@
-"""Full pages that a service adds to the console.
+"""Finds the pages that services add to the console (`plugin.pages`)."""
 
-A service declares them in `PAGES` of `services/NAME/operations/pages.py`. The console serves their files at
-`/pages/NAME/FILE` and forwards their GET requests from `/api/services/NAME/PATH` to the service.
-`page/pages.js` describes the interface of a page's JavaScript module.
-"""
-
-import re
-from collections.abc import Mapping
-from dataclasses import dataclass, field
 from functools import cache
-from importlib.util import find_spec
-from pathlib import Path
 
-from services.deployment.catalogue import import_service_module, services_with_module
-
-
-@dataclass(frozen=True, slots=True)
-class ServicePages:
-    """The console pages of one service."""
-
-    directory: Path
-    """The directory that contains `style.css` and one ES module, `PAGE.js`, for each page."""
-    titles: Mapping[str, str]
-    """The pages in the navigation bar: the title of each, by name. Other pages are reached by links."""
-    api_paths: re.Pattern[str]
-    """The URL paths that the pages may request with GET. They must not modify data."""
-    libraries: Mapping[str, str] = field(default_factory=dict)
-    """A map from served file names to files of installed Python packages, given as `package/path`."""
-
-    def find_file(self, name: str) -> Path | None:
-        """Returns the file that is served as `name`, or None if there is none. Packages are not imported."""
-        if name not in self.libraries:
-            return next((file for file in self.directory.iterdir() if file.name == name), None)
-        package, _, path = self.libraries[name].partition("/")
-        spec = find_spec(package)
-        if spec is None or spec.origin is None:
-            return None
-        file = Path(spec.origin).parent / path
-        return file if file.is_file() else None
+from cluster.deployment.catalog import import_service_module, services_with_module
+from plugin.pages import ServicePages
 
 
 @cache

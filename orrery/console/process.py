@@ -21,8 +21,8 @@ from orrery.console.clusters import LocalCluster
 from orrery.console.idle import CERTIFICATE, exec_idle_listener
 from orrery.console.login import LoginFile
 from orrery.console.server import LIMITS, Console
-from orrery.container_credentials import token_from_environment
-from orrery.state import ClusterDirectory, ClusterState
+from plugin.credentials import token_from_environment
+from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.logs import configure_logs
 from runtime.process import StopSignal, run_process
 from runtime.real import EventLoopNet, SystemClock

@@ -4,12 +4,12 @@ from collections.abc import Sequence
 
 import msgspec
 
-from orrery.admin_client import Unreachable, admin_get
+from cluster.deployment.catalog import SERVICES
+from cluster.deployment.topology import Node
 from orrery.console.snapshot import ApplicationStatus
 from orrery.registry_health import TIMEOUT_S
+from plugin.admin_client import Unreachable, admin_get
 from runtime.decode_errors import DECODE_ERRORS
-from services.deployment.catalogue import SERVICES
-from services.deployment.topology import Node
 
 APPLICATIONS_MAX = 500
 _BUILT_IN = {*SERVICES, "consul"}

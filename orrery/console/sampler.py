@@ -10,13 +10,13 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
 
-from orrery.admin_client import Unreachable, admin_get
 from orrery.console.history import HistoryWriter
 from orrery.console.samples import ANSWER_S_MAX, MetricsSample, aggregate_by_service, compute_rates, scrape_metrics
-from orrery.processes import is_alive, is_process_suspended
+from plugin.admin_client import Unreachable, admin_get
+from plugin.local.liveness import is_alive, is_process_suspended
 
 if TYPE_CHECKING:
-    from services.deployment.topology import ClientCertificate
+    from cluster.deployment.topology import ClientCertificate
 
 
 class HistorySampler:

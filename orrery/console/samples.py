@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 
 from cluster.pipeline import FAILED
 from cluster.pipeline.operation import HEALTH
-from orrery.admin_client import Unreachable, admin_get
+from plugin.admin_client import Unreachable, admin_get
 
 if TYPE_CHECKING:
-    from services.deployment.topology import ClientCertificate
+    from cluster.deployment.topology import ClientCertificate
 
 _REQUESTS, _LATENCY = "orrery_requests_total", "orrery_request_seconds_bucket"
 _SENT, _RECEIVED = "orrery_peer_sent_bytes_total", "orrery_peer_received_bytes_total"

@@ -10,6 +10,7 @@ from urllib.parse import parse_qsl, unquote
 
 import msgspec
 
+from cluster.deployment.catalog import import_service_module, services_with_module
 from cluster.pipeline import Pipeline
 from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.rest import Parameters, RestDispatcher, Route, RouteHandler
@@ -21,11 +22,10 @@ from orrery.console.login import PERMISSIONS
 from orrery.console.logs import follow_log
 from orrery.console.observer import ClusterObserver
 from orrery.console.pages import pages_by_service
-from orrery.console.views import View, ViewQuery
-from orrery.errors import OperatorError
-from orrery.service_api import ServiceApiClient
+from plugin.errors import OperatorError
+from plugin.service_api import ServiceApiClient
+from plugin.views import View, ViewQuery
 from runtime.real import SystemClock
-from services.deployment.catalogue import import_service_module, services_with_module
 
 LIMITS = HttpLimits(body_bytes_max=64 * 1024, connections_max=128)
 _PAGE = Path(__file__).with_name("page")

@@ -6,9 +6,9 @@ from typing import Literal
 
 import msgspec
 
+from cluster.deployment.topology import Node
 from orrery.console.samples import MetricsSample, ProcessRates, aggregate_by_service
 from orrery.status import StatusReport, StatusRow, has_quorum, missing_replicas_message
-from services.deployment.topology import Node
 
 
 class ProcessStatus(msgspec.Struct, frozen=True):

@@ -7,6 +7,7 @@ from hashlib import sha256
 from pathlib import Path
 
 from cluster.clients.kv import KvClient
+from cluster.deployment.topology import ClientCertificate, client_certificate
 from cluster.membership.config import MembershipSection, membership_keys
 from cluster.membership.internal_net import wrap_with_cluster_auth
 from cluster.oidc.cookies import find_cookie_values
@@ -19,12 +20,11 @@ from cluster.users.replica import UserReplica
 from cluster.users.store import UserStore
 from cluster.users.tokens import derive_secret, read_root_token
 from net.http import HttpError, Request, Response
-from orrery.connection import create_authenticated_net, create_client_net, load_membership_keys
-from orrery.layout import cluster_nodes
-from orrery.state import ClusterDirectory, ClusterState
+from plugin.connection import create_authenticated_net, create_client_net, load_membership_keys
+from plugin.local.nodes import cluster_nodes
+from plugin.local.state import ClusterDirectory, ClusterState
 from runtime import Net
 from runtime.real import SystemClock, SystemRandomness
-from services.deployment.topology import ClientCertificate, client_certificate
 
 SERVICE = "console"
 SESSION_S = 8 * 3600

@@ -4,7 +4,7 @@ import argparse
 from collections.abc import Coroutine
 from pathlib import Path
 
-from orrery.arguments import add_subcommand_parser
+from plugin.arguments import add_subcommand_parser
 
 DAMAGED = 1
 ENTRIES_SHOWN = 20

@@ -6,18 +6,18 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import TypeVar
 
+from cluster.deployment.topology import ClientCertificate
 from cluster.pipeline.request_pattern import RequestPattern
 from cluster.spec import CERTIFICATE_VARIABLES, TOKEN_VARIABLE
 from cluster.users.tokens import read_root_token
 from net.http.address import split_address
-from orrery.admin_client import Unreachable
-from orrery.container_credentials import KEYS_FILE
-from orrery.errors import OperatorError
-from orrery.layout import cluster_nodes
 from orrery.requests.node_log import NodeLog
-from orrery.state import ClusterDirectory
+from plugin.admin_client import Unreachable
+from plugin.credentials import KEYS_FILE
+from plugin.errors import OperatorError
+from plugin.local.nodes import cluster_nodes
+from plugin.local.state import ClusterDirectory
 from runtime.terminal import print_error
-from services.deployment.topology import ClientCertificate
 
 T = TypeVar("T")
 

@@ -6,13 +6,13 @@ from itertools import chain
 
 from cluster.pipeline.log_entry import RECORD_S_MAX
 from cluster.pipeline.request_pattern import RequestPattern
-from orrery.arguments import add_data_dir
-from orrery.errors import OperatorError
 from orrery.requests.cluster_log import ClusterLog, local_nodes, remote_nodes
 from orrery.requests.follower import Follower
 from orrery.requests.formatting import format_node_count
 from orrery.requests.node_log import Lease, NodeLog
 from orrery.requests.printer import EntryPrinter
+from plugin.arguments import add_data_dir
+from plugin.errors import OperatorError
 from runtime.durations import parse_duration
 from runtime.terminal import print_error
 

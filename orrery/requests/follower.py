@@ -10,11 +10,11 @@ from contextlib import suppress
 from itertools import chain
 
 from cluster.pipeline.log_entry import LogEntry
-from orrery.errors import OperatorError
 from orrery.requests.cluster_log import ClusterLog
 from orrery.requests.formatting import format_node_count
 from orrery.requests.node_log import Lease, NodeLog
 from orrery.requests.printer import EntryPrinter
+from plugin.errors import OperatorError
 from runtime.terminal import print_error
 
 POLL_S = 0.25

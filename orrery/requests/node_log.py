@@ -6,9 +6,9 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from cluster.deployment.topology import ClientCertificate
 from cluster.pipeline.log_entry import LOG_PATH, LogEntry, LogPage
-from orrery.admin_client import Unreachable, admin_get
-from services.deployment.topology import ClientCertificate
+from plugin.admin_client import Unreachable, admin_get
 
 TIMEOUT_S = 3.0
 PAGES_PER_READ_MAX = 16

@@ -2,17 +2,13 @@
 
 import sys
 
+from cluster.deployment.catalog import import_service_module
 from lab.sim import cluster, setting
-from services.kv import simulation as kv
-from services.kv.simulation import cluster as kv_cluster
-from services.kv.simulation import faults as kv_faults
-from services.kv.simulation import scenarios as kv_scenarios
 
+kv = import_service_module("kv", "simulation")
+
+sys.modules |= {f"{__name__}.cluster": cluster, f"{__name__}.setting": setting, f"{__name__}.kv": kv}
 sys.modules |= {
-    f"{__name__}.cluster": cluster,
-    f"{__name__}.setting": setting,
-    f"{__name__}.kv": kv,
-    f"{__name__}.kv.cluster": kv_cluster,
-    f"{__name__}.kv.faults": kv_faults,
-    f"{__name__}.kv.scenarios": kv_scenarios,
+    f"{__name__}.kv.{name}": import_service_module("kv", f"simulation.{name}")
+    for name in ("cluster", "faults", "scenarios")
 }

@@ -19,13 +19,15 @@ from dataclasses import asdict
 
 from orrery import layout, processes, status
 from orrery.chaos import faults
-from orrery.errors import OperatorError
 from orrery.owned_files import hide_from_git
 from orrery.port_ranges import reserve_ports
 from orrery.settings import parse_settings
-from orrery.state import ClusterDirectory, ClusterState
 from orrery.supervisor import KILL_S_MAX, POLL_S, Supervisor
 from orrery.up import REGISTERED_S_MAX, wait_until_registered
+from plugin.errors import OperatorError
+from plugin.local.environment import client_variables_with_secrets
+from plugin.local.nodes import cluster_nodes, resolve_node
+from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.platform import disable_fsync
 
 HOST = "127.0.0.1"
@@ -92,8 +94,8 @@ class Controller:
         state = self._initial
         self._start_all(state)
         return {
-            "env": status.client_variables_with_secrets(self._directory, state),
-            "endpoints": {node.name: node.endpoints for node in layout.cluster_nodes(state)},
+            "env": client_variables_with_secrets(self._directory, state),
+            "endpoints": {node.name: node.endpoints for node in cluster_nodes(state)},
         }
 
     def kill(self, nodes: Sequence[str]) -> None:
@@ -132,7 +134,7 @@ class Controller:
             shutil.rmtree(self._directory.root / "data")
             for name in state.nodes:
                 self._directory.partition_rules_path(name).unlink(missing_ok=True)
-            for node in layout.cluster_nodes(state):
+            for node in cluster_nodes(state):
                 for name in node.service.secret_files:
                     (self._directory.secrets / name).unlink(missing_ok=True)
             self._start_all(state)
@@ -141,7 +143,7 @@ class Controller:
         deadline_s = time.monotonic() + self._timeout_s
         while True:
             state = self._directory.require_state()
-            nodes = [node for node in layout.cluster_nodes(state) if node.service.name == service]
+            nodes = [node for node in cluster_nodes(state) if node.service.name == service]
             if not nodes or not nodes[0].service.has_members:
                 raise OperatorError(f"{service!r} is not a replicated service of this cluster")
             active = [node for node in nodes if state.nodes[node.name].is_active]
@@ -170,7 +172,7 @@ class Controller:
             wait_until_registered(self._directory, state, REGISTERED_S_MAX)
 
     def _one_node_per_process(self, state: ClusterState, nodes: Sequence[str]) -> list[str]:
-        return list(dict.fromkeys(state.colocated_nodes(layout.resolve_node(state, name).name)[0] for name in nodes))
+        return list(dict.fromkeys(state.colocated_nodes(resolve_node(state, name).name)[0] for name in nodes))
 
     def _kill_all(self) -> None:
         """Kills the nodes, including those that an `orrery` command started in this directory."""

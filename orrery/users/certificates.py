@@ -5,11 +5,11 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from cluster.clients.kv import KvError
+from cluster.deployment.catalog import SERVICES
 from cluster.users.changes import Change, ChangeRejected
-from orrery.errors import OperatorError
-from orrery.state import ClusterDirectory, ClusterState
+from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory, ClusterState
 from runtime import Randomness
-from services.deployment.catalogue import SERVICES
 
 USER_CHARACTERS_MAX = 39
 """Maximum length of the user's name within a common name, which X.509 limits to 64 characters."""

@@ -4,7 +4,7 @@ import os
 from argparse import ArgumentParser
 from typing import Any
 
-from orrery.arguments import Actions, add_data_dir, add_subcommand_parser
+from plugin.arguments import Actions, add_data_dir, add_subcommand_parser
 
 
 def add_arguments(command: ArgumentParser) -> None:

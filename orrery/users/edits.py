@@ -6,16 +6,16 @@ import time
 from argparse import Namespace
 from typing import Any
 
+from cluster.deployment.catalog import SERVICES
 from cluster.users.access import is_gateway_certificate
 from cluster.users.changes import Change
 from cluster.users.directory import Directory
 from cluster.users.passwords import CREDENTIAL_BYTES_MAX, make_verifiers
 from cluster.users.records import ALL, Grant, Role
-from orrery.errors import OperatorError
 from orrery.users.grant_validation import find_problem, validate_grant
+from plugin.errors import OperatorError
 from runtime import Randomness
 from runtime.terminal import print_error
-from services.deployment.catalogue import SERVICES
 
 Row = dict[str, Any]
 CREDENTIAL_FIELDS = {"tokens": "tokens", "keys": "access_keys", "certificates": "certificates"}

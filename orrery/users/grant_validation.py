@@ -1,30 +1,14 @@
 """Finds grants that can never match a request. A misspelled denial would otherwise deny nothing."""
 
-from string import ascii_letters, digits
+from functools import cache
 
+from cluster.deployment.catalog import import_service_module, services_with_module
 from cluster.users.records import ALL, Grant
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
+from plugin.grants import COMMON_ACTIONS, GrantRules, ResourceRules
 from runtime.terminal import print_error
-from services.broker.security.operations import DENIAL_CODES, Operation
 
-_COMMON_ACTIONS = ("read", "write", "admin", ALL)
-_ACTIONS_BY_SERVICE = {"broker": [each.name.lower() for each in Operation], "cache": ["execute"]}
-_KINDS_BY_SERVICE = {
-    "broker": ["queue", *DENIAL_CODES],
-    "cache": ["key", "channel", "command"],
-    "registry": ["service", "node"],
-}
-_ACTIONS_BY_KIND = {"queue": _COMMON_ACTIONS, "command": ("execute", "admin", ALL)}
-_NAME_CHARACTERS = frozenset(ascii_letters + digits + "._-")
-_CHARACTERS_BY_RESOURCE = {
-    "documents": _NAME_CHARACTERS,
-    "scheduler": _NAME_CHARACTERS | {"/"},
-    "queue": _NAME_CHARACTERS,
-    "topic": _NAME_CHARACTERS,
-}
-"""The characters of resource names, by service or kind."""
-_NOT_IN_INDEX_NAMES = frozenset(' "*,/<>?\\|')
-_SERVICES_WITH_ARBITRARY_NAMES = ("cache", "kv", "lock")
+_PART = "operations.grants"
 
 
 def validate_grant(grant: Grant) -> None:
@@ -43,12 +27,30 @@ def find_problem(grant: Grant) -> str:
     """Returns the reason why a grant is invalid, or an empty string."""
     if problem := _check_spelling(grant):
         return problem
-    if not {*grant.actions} <= {*(own := _ACTIONS_BY_KIND.get(grant.kind, grant.actions))}:
-        return f"the actions on a {grant.kind} are: {', '.join(own)}"
+    resource = _resource_rules(grant)
+    if resource.actions and not {*grant.actions} <= {*resource.actions}:
+        return f"the actions on a {grant.kind or grant.service} are: {', '.join(resource.actions)}"
     if _is_for_range(grant):
         return "the range is empty; START must sort before END" if b"" < grant.end <= grant.start else ""
-    name = grant.start.decode(errors="replace")
-    return _check_name(grant, name) or _check_service_name(grant, name)
+    return _check_name(grant, resource)
+
+
+@cache
+def _service_rules(service: str) -> GrantRules:
+    """Returns a service's rules. Those for ALL have the kinds and the actions of every service."""
+    services = services_with_module(_PART)
+    if service == ALL:
+        every = [_service_rules(name) for name in services]
+        return GrantRules(
+            kinds={kind: resource for rules in every for kind, resource in rules.kinds.items()},
+            extra_actions=[action for rules in every for action in rules.extra_actions],
+        )
+    return import_service_module(service, _PART).GRANT_RULES if service in services else GrantRules()
+
+
+def _resource_rules(grant: Grant) -> ResourceRules:
+    rules = _service_rules(grant.service)
+    return rules.kinds[grant.kind] if grant.kind else rules.default
 
 
 def _is_for_range(grant: Grant) -> bool:
@@ -56,57 +58,36 @@ def _is_for_range(grant: Grant) -> bool:
 
 
 def _check_spelling(grant: Grant) -> str:
-    actions = dict.fromkeys([*_COMMON_ACTIONS, *_values_for(_ACTIONS_BY_SERVICE, grant.service)])
-    kinds = _values_for(_KINDS_BY_SERVICE, grant.service)
+    rules = _service_rules(grant.service)
+    general_actions = [*COMMON_ACTIONS, *rules.extra_actions]
+    kind_by_action = {action: kind for kind, resource in rules.kinds.items() for action in resource.actions}
+    actions = dict.fromkeys([*general_actions, *kind_by_action])
     if unknown := [action for action in grant.actions if action not in actions]:
         return f"{grant.service} has no action {unknown[0]!r}; its actions are: {', '.join(actions)}"
-    if grant.kind and grant.kind not in kinds:
-        advice = f"its kinds are: {', '.join(kinds)}" if kinds else "omit --kind"
+    if grant.kind and grant.kind not in rules.kinds:
+        advice = f"its kinds are: {', '.join(rules.kinds)}" if rules.kinds else "omit --kind"
         return f"{grant.service} has no resource kind {grant.kind!r}; {advice}"
-    if "execute" in grant.actions and grant.kind != "command":
-        return "the action execute requires --kind command"
+    resource = _resource_rules(grant)
+    for action in grant.actions:
+        if action not in general_actions and action not in resource.actions:
+            return f"the action {action} requires --kind {kind_by_action[action]}"
     names = (grant.start + grant.end if _is_for_range(grant) else grant.start).decode(errors="replace")
-    if (grant.service == "registry" or grant.kind in ("service", "node", "command")) and names != names.lower():
+    if resource.is_lowercase and names != names.lower():
         return "the names of services, nodes and commands must be lowercase in a grant"
     return ""
 
 
-def _check_name(grant: Grant, name: str) -> str:
+def _check_name(grant: Grant, resource: ResourceRules) -> str:
+    name = grant.start.decode(errors="replace")
     if grant.is_for_name and not name:
         return "the name is empty"
     if grant.deny and "*" in name:
         return "names are not patterns; use --prefix with the text before the *"
-    if grant.service not in _SERVICES_WITH_ARBITRARY_NAMES and name.startswith(
-        ("arn:", "s3://", "http://", "https://")
-    ):
+    if name.startswith(("arn:", "s3://", "http://", "https://")) and not _service_rules(grant.service).allows_urls:
         return "a grant takes the name of a resource, not its ARN or URL"
-    invalid = {*name} - _CHARACTERS_BY_RESOURCE.get(grant.kind or grant.service, {*name})
-    if grant.service == "search":
-        invalid = {*name} & _NOT_IN_INDEX_NAMES
+    invalid = {*name} & resource.forbidden_characters
+    if resource.allowed_characters is not None:
+        invalid |= {*name} - resource.allowed_characters
     if invalid:
         return f"no {grant.kind or grant.service} name contains {min(invalid)!r}"
-    return ""
-
-
-def _check_service_name(grant: Grant, name: str) -> str:
-    if grant.service == "objects":
-        bucket, slash, key = name.partition("/")
-        if not _NAME_CHARACTERS.issuperset(bucket) or (slash and not bucket):
-            return "the name of an object is BUCKET/KEY"
-        if grant.is_for_name and (not key or (grant.deny and key.endswith("/"))):
-            return f"--name selects one object; for a bucket or a folder, use --prefix {name.removesuffix('/')}/"
-    elif grant.service == "scheduler" and name.startswith("default/"):
-        if name != "default/" or (grant.deny and grant.is_for_prefix):
-            return "the name of a schedule in the default group has no GROUP/ prefix"
-    elif grant.kind == "command":
-        import services.cache.node  # noqa: F401 - imported lazily, because it registers all commands of the cache
-        from services.cache.commands.table import iter_all_commands
-
-        commands = {part for each in iter_all_commands() for part in (each.name, each.name.partition("|")[0])}
-        if not any(each == name if grant.is_for_name else each.startswith(name) for each in commands):
-            return f"the cache has no command {name!r}; a subcommand is written as config|set"
-    return ""
-
-
-def _values_for(values_by_service: dict[str, list[str]], service: str) -> list[str]:
-    return [value for name, values in values_by_service.items() if service in (name, ALL) for value in values]
+    return resource.check_name(grant, name) if resource.check_name else ""

@@ -7,7 +7,7 @@ from cluster.users.changes import Change
 from cluster.users.records import Grant
 from cluster.users.store import UserStore
 from cluster.users.tokens import ROOT
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 
 USER = "prometheus"
 

@@ -11,23 +11,24 @@ from pathlib import Path
 from typing import Any
 
 from cluster.clients.kv import KvClient, KvError
+from cluster.deployment.catalog import SERVICES
+from cluster.deployment.topology import client_certificate
 from cluster.spec import CERTIFICATE_VARIABLES
 from cluster.users.changes import Change, ChangeRejected
 from cluster.users.store import APPLIED_PREFIX, UserStore
 from cluster.users.tokens import ROOT
-from orrery.connection import create_authenticated_net, create_client_net
-from orrery.errors import OperatorError
-from orrery.layout import cluster_nodes
 from orrery.logs import last_lines, parse_log_record
-from orrery.processes import is_alive
-from orrery.state import ClusterDirectory, ClusterState
 from orrery.users.certificates import assign_certificate, check_common_name, issue_certificate
 from orrery.users.edits import Row, edit, list_rows, prepare_password
+from orrery.users.importing import import_all
 from orrery.users.prometheus_token import ensure_token_file
+from plugin.connection import create_authenticated_net, create_client_net
+from plugin.errors import OperatorError
+from plugin.local.liveness import is_alive
+from plugin.local.nodes import cluster_nodes
+from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.real import SystemClock, SystemRandomness
 from runtime.terminal import print_error, print_rows
-from services.deployment.catalogue import SERVICES
-from services.deployment.topology import client_certificate
 
 KV_TIMEOUT_S = 20.0
 
@@ -62,8 +63,6 @@ async def _connect_and_run(options: Namespace) -> None:
         if "list" in (options.action, options.verb):
             print_rows(list_rows(options, await store.load()), as_json=options.json)
         elif options.action == "import":
-            from orrery.users.importing import import_all  # Imported lazily: it loads code of several services.
-
             print_rows(await import_all(store, directory, state), as_json=options.json)
         elif options.action == "prometheus-token":
             is_new = await ensure_token_file(store, Path(options.file))

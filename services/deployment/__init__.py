@@ -1,1 +1,1 @@
-"""The service catalog and the configuration of a cluster's processes."""
+"""Compatibility aliases for `cluster.deployment`, which earlier releases documented under this name."""

@@ -9,8 +9,8 @@ from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
 
+from cluster.deployment.catalog import SERVICES
 from cluster.pipeline import Caller
-from services.deployment.catalogue import SERVICES
 from services.registry.catalogue import MemoryCatalogue
 from services.registry.domain import Instance, fold_case
 from services.registry.hidden_nodes import HiddenNodes

@@ -15,7 +15,7 @@ import grpc
 from cluster.pb.etcd.etcdserverpb import rpc_pb2, rpc_pb2_grpc
 from lab.checkers.check import check_history
 from lab.checkers.history import read_history
-from orrery.chaos.traffic import ClusterAccess, OperationHistoryFile
+from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile
 from runtime.real import real_runtime
 from services.kv.operations.traffic import KvTraffic
 from tests.conformance.clusters import NODES, Cluster

@@ -9,10 +9,10 @@ import pytest
 from orrery.chaos.plan import FAULTS
 from orrery.chaos.run import local_cluster_access
 from orrery.chaos.runner import ChaosRun
-from orrery.chaos.traffic import client_addresses
-from orrery.layout import cluster_nodes
-from orrery.service_api import request_blocking
-from orrery.state import ClusterDirectory
+from plugin.chaos.traffic import client_addresses
+from plugin.local.nodes import cluster_nodes
+from plugin.local.state import ClusterDirectory
+from plugin.service_api import request_blocking
 from tests.chaos.test_backup import command
 from tests.conformance.clusters import OrreryCluster, orrery_skip_reason
 

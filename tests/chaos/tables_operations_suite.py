@@ -13,9 +13,9 @@ import pytest
 from orrery.chaos.plan import FAULTS
 from orrery.chaos.run import local_cluster_access
 from orrery.chaos.runner import ChaosRun
-from orrery.chaos.traffic import client_addresses
-from orrery.layout import cluster_nodes
-from orrery.state import ClusterDirectory
+from plugin.chaos.traffic import client_addresses
+from plugin.local.nodes import cluster_nodes
+from plugin.local.state import ClusterDirectory
 from tests.chaos.test_backup import command
 from tests.conformance.clusters import ORRERY, OrreryCluster, orrery_skip_reason, port_offsets
 from tests.unit.free_ports import free_block

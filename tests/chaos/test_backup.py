@@ -19,7 +19,7 @@ from lab.checkers.verdict import CheckLimits
 from orrery.backup.manifest import decode_manifest
 from orrery.chaos.run import local_cluster_access
 from orrery.chaos.runner import ChaosRun
-from orrery.state import ClusterDirectory
+from plugin.local.state import ClusterDirectory
 from tests.conformance.clusters import ORRERY, OrreryCluster, orrery_skip_reason
 
 SERVICES = ("kv", "lock", "registry", "broker", "objects")

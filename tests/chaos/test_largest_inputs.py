@@ -17,7 +17,7 @@ from functools import partial
 
 import pytest
 
-from services.deployment.catalogue import SERVICES
+from cluster.deployment.catalog import SERVICES
 from tests.chaos.largest_inputs import (
     consul,
     dynamodb,

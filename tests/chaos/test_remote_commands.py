@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from orrery.admin_client import admin_get
+from cluster.deployment.topology import Address, client_certificate
 from orrery.backup.manifest import decode_manifest
-from orrery.state import ClusterDirectory
-from services.deployment.topology import Address, client_certificate
+from plugin.admin_client import admin_get
+from plugin.local.state import ClusterDirectory
 from tests.conformance.clusters import ORRERY, OrreryCluster, addresses, orrery_skip_reason, wait_for
 from tests.unit.free_ports import free_block
 

@@ -16,8 +16,8 @@ from net.s3.signature import Credentials, signing_headers
 from orrery.chaos.plan import FAULTS
 from orrery.chaos.run import local_cluster_access
 from orrery.chaos.runner import ChaosRun
-from orrery.chaos.traffic import ClusterAccess
-from orrery.state import ClusterDirectory
+from plugin.chaos.traffic import ClusterAccess
+from plugin.local.state import ClusterDirectory
 from tests.conformance.clusters import OrreryCluster, orrery_skip_reason, wait_for
 
 pytestmark = [pytest.mark.timeout(400), pytest.mark.skipif(bool(orrery_skip_reason()), reason="orrery cannot run")]

@@ -20,10 +20,10 @@ import pytest
 
 from cluster.clients.lock import Locks
 from cluster.clients.objects import Credentials, S3Client
+from cluster.deployment.catalog import SERVICES
 from net.http import HttpClient, parse_url
-from orrery.layout import CONSOLE_PORT
+from plugin.local.nodes import CONSOLE_PORT
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness
-from services.deployment.catalogue import SERVICES
 from tests.conformance.clusters import (
     NODES,
     addresses,

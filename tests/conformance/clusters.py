@@ -19,11 +19,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
+from cluster.deployment.catalog import SERVICES
+from cluster.deployment.topology import PORTS_PER_NODE, Node
 from orrery.layout import node_names
-from orrery.processes import is_alive
-from orrery.state import ClusterDirectory
-from services.deployment.catalogue import SERVICES
-from services.deployment.topology import PORTS_PER_NODE, Node
+from plugin.local.liveness import is_alive
+from plugin.local.state import ClusterDirectory
 from tests.unit.free_ports import free_block
 
 NODES = ("kv-1", "kv-2", "kv-3")

@@ -15,8 +15,10 @@ import botocore.session
 import grpc
 import pytest
 
+from cluster.deployment.catalog import SERVICES
 from cluster.pipeline.permissions import PUBLIC
 from cluster.pipeline.rest import Route
+from cluster.service.permissions import PUBLIC
 from cluster.service.port import GrpcPort
 from lab.sim.cluster import SimCluster
 from net.http import HttpClient, PathTemplates, parse_url
@@ -25,7 +27,6 @@ from net.rpc.transcoding.bindings import Binding, service_http_bindings
 from net.rpc.transcoding.transcoder import Transcoder
 from runtime import Runtime
 from runtime.sim import SwarmOptions, World, run
-from services.deployment.catalogue import SERVICES
 from services.lock.permissions import PERMISSIONS as LOCK_PERMISSIONS
 
 PUBLIC_METHODS = {"Health/Check", "Health/Watch", "Auth/Authenticate"}

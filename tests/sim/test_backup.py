@@ -21,10 +21,11 @@ from lab.sim.cluster import CLUSTER, MEMBERSHIP, SimCluster
 from lab.sim.histories import HistoryCollection
 from orrery.backup.chunks import ChunkStore
 from orrery.backup.encryption import Cipher
-from orrery.backup.files import BackupWriter, ChunkedReader
-from orrery.backup.manifest import GroupRecord
-from orrery.backup.service import RestoredMember, service_backup
-from orrery.backup.source import PeerClient
+from orrery.backup.files import ChunkedReader, ChunkedWriter
+from orrery.backup.service import service_backup
+from plugin.backup.files import GroupRecord
+from plugin.backup.service import RestoredMember
+from plugin.backup.source import PeerClient
 from runtime import Runtime
 from runtime.sim import SimHost, SwarmOptions, World, run
 from services.broker.operations.backup import BrokerBackup
@@ -62,7 +63,7 @@ async def back_up_wipe_and_restore(
 
     async def take_backup() -> ChunkedReader:
         net = wrap_with_cluster_auth(MEMBERSHIP, runtime.net, runtime.random)
-        writer, indexes = BackupWriter(chunks, {}, None), {}
+        writer, indexes = ChunkedWriter(chunks, {}, None), {}
         for service in services.split(","):
             addresses = {host.name: cluster.address(host.name, "peer") for host in cluster.hosts_of_service(service)}
             source = PeerClient(service, addresses, net, runtime.clock, runtime.random)

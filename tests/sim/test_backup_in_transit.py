@@ -10,16 +10,16 @@ from itertools import cycle
 import grpc
 import pytest
 
+from cluster.deployment.catalog import import_service_module
 from lab.sim.cluster import SimCluster
 from orrery.backup.create import _stateful_services
-from orrery.backup.service import ServiceBackup
-from orrery.chaos.traffic import ClusterAccess, client_addresses
-from orrery.errors import OperatorError
+from plugin.backup.service import ServiceBackup
+from plugin.chaos.traffic import ClusterAccess, client_addresses
+from plugin.errors import OperatorError
 from runtime.sim import SwarmOptions, World, run
 from services.broker.backup_hold import BackupHold
 from services.broker.operations.backup import BrokerBackup
 from services.broker.shard.segment_transfer import SegmentServer
-from services.deployment.catalogue import import_service_module
 from services.objects.simulation.client import KEY
 from services.search.operations.backup import CATALOG_GROUP, SearchBackup
 from services.search.operations.restore_check import SearchRestoreCheck
@@ -37,7 +37,7 @@ SETTINGS = {
 def check_backup(monkeypatch, service, order, before_read=lambda cluster, group: asyncio.sleep(READ_DELAY_S)):
     """Returns the verdict and summary of a service's restore check on a backup of the services in `order`."""
     read_group, results = ServiceBackup.back_up_group, []
-    monkeypatch.setattr("orrery.chaos.restore_check.EFFECTS_S_MAX", 5.0)
+    monkeypatch.setattr("plugin.chaos.restore_check.EFFECTS_S_MAX", 5.0)
     monkeypatch.setattr("services.broker.operations.restore_check.BrokerRestoreCheck.pause_s", READ_DELAY_S)
 
     async def scenario(world: World) -> None:

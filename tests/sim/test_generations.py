@@ -15,9 +15,10 @@ from cluster.service.restore_generation import write_restore_generation
 from lab.sim import cluster as sim_cluster
 from orrery.backup.chunks import ChunkStore
 from orrery.backup.encryption import Cipher
-from orrery.backup.files import BackupWriter, ChunkedReader
-from orrery.backup.service import RestoredMember, service_backup
-from orrery.backup.source import PeerClient
+from orrery.backup.files import ChunkedReader, ChunkedWriter
+from orrery.backup.service import service_backup
+from plugin.backup.service import RestoredMember
+from plugin.backup.source import PeerClient
 from runtime.sim import SwarmOptions, run
 from services.kv.simulation.cluster import KvCluster, connect
 from tests.sim.test_backup import boot_idle_runtime
@@ -45,7 +46,8 @@ class BackedUpCluster:
         runtime, chunks = self.runtime, ChunkStore(MemoryStorage(), Cipher())
         net = wrap_with_cluster_auth(sim_cluster.MEMBERSHIP, runtime.net, runtime.random)
         addresses = {name: self.cluster.address(name, "peer") for name in NAMES}
-        source, writer = PeerClient("kv", addresses, net, runtime.clock, runtime.random), BackupWriter(chunks, {}, None)
+        source = PeerClient("kv", addresses, net, runtime.clock, runtime.random)
+        writer = ChunkedWriter(chunks, {}, None)
         self.groups = await service_backup("kv").back_up(source, writer, runtime.disk)
         index, _ = await writer.write_index()
         writer.close()

@@ -9,6 +9,7 @@ from typing import Any
 import grpc
 import pytest
 
+from cluster.deployment.catalog import SERVICES
 from cluster.pb.etcd.etcdserverpb import rpc_pb2, rpc_pb2_grpc
 from cluster.pb.etcd.v3lockpb import v3lock_pb2, v3lock_pb2_grpc
 from cluster.pb.orrery.broker.v1 import broker_pb2, broker_pb2_grpc
@@ -21,7 +22,6 @@ from net.http import Headers, HttpClient, Request, parse_url
 from net.rpc.factories import create_channel
 from runtime import Runtime
 from runtime.sim import SwarmOptions, World, run
-from services.deployment.catalogue import SERVICES
 from services.scheduler.api.eventbridge import EventBridgeApi
 from tests.unit.cluster.aws.fixed_user import FixedUser
 from tests.unit.cluster.pipeline.standalone import Recorder

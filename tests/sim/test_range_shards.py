@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from cluster.deployment.catalog import SERVICES
 from cluster.raft.core.types import Configuration, SnapshotMeta
 from cluster.raft.driver.startup import GroupOrigin
 from cluster.replica import Command, ProposalTimeout, Query, range_machine, range_shards
@@ -28,10 +29,9 @@ from lab.sim.cluster import SimCluster
 from lab.sim.faults.network import Isolate
 from lab.sim.faults.processes import Kill, Pause
 from lab.sim.membership_changes import MembershipOperator
-from orrery.backup.service import ServiceBackup
+from plugin.backup.service import ServiceBackup
 from runtime.sim import SimulationFailed, SwarmOptions, World, run
 from runtime.tasks import TaskScope
-from services.deployment.catalogue import SERVICES
 from tests.sim.shard_service import KEYS, SPEC, Append, ListsCluster, ListsService, Violation
 from tests.sim.test_backup import back_up_wipe_and_restore
 from tests.waiting import until

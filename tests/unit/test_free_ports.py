@@ -2,8 +2,8 @@
 
 import pytest
 
+from cluster.deployment.catalog import SERVICES
 from orrery.layout import PORT_SPAN
-from services.deployment.catalogue import SERVICES
 from tests.conformance.clusters import port_offsets
 from tests.unit import free_ports
 

@@ -13,7 +13,7 @@ import pytest
 pytestmark = pytest.mark.slow
 
 SOURCE = Path(__file__).parents[2]
-LAYERS = ("structures", "runtime", "storage", "net", "cluster", "services", "lab", "orrery")
+LAYERS = ("structures", "runtime", "storage", "net", "cluster", "lab", "plugin", "services", "orrery")
 
 
 def imported(tree: ast.AST) -> Iterator[tuple[str, str]]:

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
-from services.deployment.catalogue import SERVICES, require_installed
+from cluster.deployment.catalog import SERVICES, require_installed
 
 ROOT = Path(__file__).parents[2]
 

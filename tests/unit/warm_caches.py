@@ -16,7 +16,18 @@ from _pytest.assertion import rewrite
 from hypothesis.internal.constants_ast import constants_from_module
 
 ROOT = Path(__file__).parents[2]
-SOURCE_DIRECTORIES = ("structures", "runtime", "storage", "net", "cluster", "services", "lab", "orrery", "clients")
+SOURCE_DIRECTORIES = (
+    "structures",
+    "runtime",
+    "storage",
+    "net",
+    "cluster",
+    "lab",
+    "plugin",
+    "services",
+    "orrery",
+    "clients",
+)
 TEST_DIRECTORIES = ("tests/unit",)
 
 

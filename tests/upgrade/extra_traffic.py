@@ -12,9 +12,9 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from lab.sim.scenario_config import GuaranteeViolation
 from net.http import HttpError, parse_url
-from orrery.chaos.registers import RegisterTraffic
-from orrery.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
-from orrery.service_api import request_json
+from plugin.chaos.registers import RegisterTraffic
+from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
+from plugin.service_api import request_json
 from services.broker.operations.sqs_checker import MessageKey
 from services.broker.operations.sqs_traffic import ADDRESSES, REQUEST_TIMEOUT_S, RETRY_PAUSE_S, SqsWorkload
 from tests.upgrade.limited_user import LimitedUser

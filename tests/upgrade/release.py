@@ -11,7 +11,7 @@ import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 
-from services.deployment.catalogue import SERVICES
+from cluster.deployment.catalog import SERVICES
 
 ROOT = Path(__file__).resolve().parents[2]
 COMMITS = {

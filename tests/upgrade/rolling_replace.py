@@ -5,13 +5,13 @@ import subprocess
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
+from cluster.deployment.catalog import services_with_module
 from orrery.chaos.plan import START_S_MAX, Action, Fault
 from orrery.chaos.run import local_cluster_access
 from orrery.chaos.runner import ChaosOutcome, ChaosRun
-from orrery.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
-from orrery.errors import OperatorError
-from orrery.state import ClusterDirectory
-from services.deployment.catalogue import services_with_module
+from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
+from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory
 from tests.upgrade.release import Release
 
 RUN_S_MAX = 600.0

@@ -14,7 +14,7 @@ import hiredis
 import pytest
 
 from orrery.chaos.plan import stop_nodes, wipe_nodes
-from orrery.state import ClusterDirectory
+from plugin.local.state import ClusterDirectory
 from tests.conformance.clusters import ORRERY, OrreryCluster, wait_for
 from tests.upgrade.release import CACHE_RELEASE, make_release, release_skip_reason
 from tests.upgrade.rolling_replace import make_start_action, replace_nodes

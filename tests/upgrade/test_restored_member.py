@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from orrery.state import ClusterDirectory
+from plugin.local.state import ClusterDirectory
 from tests.conformance.backup.commands import orrery, orrery_json
 from tests.conformance.clusters import OrreryCluster, free_block, wait_for
 from tests.upgrade.release import make_release, release_skip_reason

@@ -8,8 +8,8 @@ from collections.abc import Iterator, Mapping
 
 import pytest
 
+from cluster.deployment.catalog import SERVICES, config_class
 from runtime.config import ConfigError, parse
-from services.deployment.catalogue import SERVICES, config_class
 from tests.conformance.clusters import ORRERY
 from tests.upgrade.release import Release
 

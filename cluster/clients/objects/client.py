@@ -40,7 +40,7 @@ class S3Reply(NamedTuple):
 
 
 class S3Client:
-    """Sends single requests to this cluster's object store. `orrery.s3` is the client for other stores."""
+    """Sends single requests to this cluster's object store. `net.s3.client` is the client for other stores."""
 
     def __init__(
         self,

@@ -1,5 +1,5 @@
 /** A paginated list of a service's data. It is polled, and only changed rows are redrawn. The service defines the
- *  content (orrery/console/views.py). */
+ *  content (plugin/views.py). */
 
 import { ask } from "./api.js";
 import { make, table } from "./dom.js";

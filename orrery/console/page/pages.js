@@ -1,4 +1,4 @@
-/** Navigation between the overview and the pages that services add (orrery/console/pages.py).
+/** Navigation between the overview and the pages that services add (plugin/pages.py).
  *
  *  The URL of a page is `?page=SERVICE/NAME`, followed by the page's own parameters. The default export of its module is
  *  a function that takes a `Page` and fills `page.element`. */

@@ -17,12 +17,11 @@ from cluster.pb.orrery.broker.v1 import segments_pb2 as pb
 from cluster.pb.orrery.broker.v1.segments_pb2_grpc import SegmentsStub
 from cluster.replica.bootstrap import BootstrapState
 from cluster.replica.sessions import DeduplicationTable
-from orrery.backup.concurrency import run_concurrently
-from orrery.backup.files import BackupReader, BackupWriter, read_stream_from_disk, write_stream_to_disk
-from orrery.backup.manifest import GroupRecord
-from orrery.backup.service import RestoredMember, ServiceBackup, StateChunks
-from orrery.backup.source import PeerClient, PeerReplicaHost
-from orrery.errors import OperatorError
+from plugin.backup.concurrency import run_concurrently
+from plugin.backup.files import BackupReader, BackupWriter, GroupRecord, read_stream_from_disk, write_stream_to_disk
+from plugin.backup.service import RestoredMember, ServiceBackup, StateChunks
+from plugin.backup.source import PeerClient, PeerReplicaHost
+from plugin.errors import OperatorError
 from runtime import Disk
 from services.broker.operations.backup_hold import ClusterHold
 from services.broker.operations.restore_fixups import fix_up_restored_shards

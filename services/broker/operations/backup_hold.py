@@ -10,7 +10,7 @@ import grpc.aio
 
 from cluster.pb.orrery.broker.v1 import segments_pb2 as pb
 from cluster.pb.orrery.broker.v1.segments_pb2_grpc import SegmentsStub
-from orrery.backup.source import RPC_TIMEOUT_S, PeerReplicaHost
+from plugin.backup.source import RPC_TIMEOUT_S, PeerReplicaHost
 from runtime import Clock
 from runtime.terminal import print_error
 

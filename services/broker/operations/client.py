@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Container, Coroutine, Iterable
 from functools import wraps
 from typing import Any, ParamSpec, TypeVar
 
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 from runtime import Clock, Net
 from services.broker.errors import ErrorCode
 from services.broker.wire.client import BrokerResponseError, ClusterUnreachableError, KafkaClient, NoResponseError

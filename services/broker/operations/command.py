@@ -7,7 +7,7 @@ import argparse
 from functools import partial
 from importlib import import_module
 
-from orrery.arguments import Actions, add_addresses_option, add_data_dir, add_subcommand_parser
+from plugin.arguments import Actions, add_addresses_option, add_data_dir, add_subcommand_parser
 
 BOOTSTRAP = "--bootstrap", "ORRERY_KAFKA_BOOTSTRAP", "bootstrap brokers"
 ENDPOINTS = "--endpoints", "ORRERY_BROKER_ENDPOINTS", "gRPC ports of brokers"
@@ -132,8 +132,8 @@ def run(
     import asyncio
     from contextlib import closing
 
-    from orrery.connection import resolve_service
-    from orrery.errors import OperatorError
+    from plugin.connection import resolve_service
+    from plugin.errors import OperatorError
     from runtime.real import SystemClock, SystemRandomness
     from services.broker.wire.client import BrokerResponseError, NoResponseError
 

@@ -8,7 +8,7 @@ import zlib
 from collections import defaultdict
 from collections.abc import Sequence
 
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 from runtime import Clock
 from runtime.terminal import show_status
 from services.broker.operations.client import (

@@ -1,6 +1,6 @@
 """The panels of the broker's dashboard."""
 
-from services.deployment.panels import Panel, RequestMetricSpec
+from plugin.panels import Panel, RequestMetricSpec
 
 REQUESTS = RequestMetricSpec("orrery_broker_request_seconds", "request", "orrery_broker_produce_errors_total{SELECTED}")
 PANELS = (

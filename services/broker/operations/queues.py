@@ -8,7 +8,7 @@ from dataclasses import asdict
 from cluster.clients.queue import Queues
 from cluster.clients.queue.calls import call_with_retries
 from cluster.pb.orrery.broker.v1.broker_pb2 import AcknowledgeRequest, ListQueuesRequest, Receipt, ReceiveRequest
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 from runtime.terminal import escape_unprintable, format_elapsed, print_rows
 
 BATCH_MESSAGES = 100

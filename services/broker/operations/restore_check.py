@@ -6,8 +6,8 @@ from contextlib import suppress
 from typing import Any
 
 from cluster.clients.queue import QueueError
-from orrery.chaos.restore_check import BROKERS, RestoreCheck
-from orrery.chaos.traffic import ClusterAccess
+from plugin.chaos.restore_check import BROKERS, RestoreCheck
+from plugin.chaos.traffic import ClusterAccess
 from services.broker.operations.traffic import SEGMENT_BYTES
 from services.broker.simulation.workload import BrokerWorkload
 

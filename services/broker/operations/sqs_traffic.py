@@ -15,7 +15,7 @@ from lab.sim.scenario_config import GuaranteeViolation
 from net.http import HttpClient, parse_url
 from net.http.body import IncompleteBody
 from net.s3.signature import Credentials, signing_headers
-from orrery.chaos.traffic import ClusterAccess
+from plugin.chaos.traffic import ClusterAccess
 from services.broker.operations.sqs_checker import MessageKey, SqsChecker
 
 ADDRESSES = "broker.sqs"

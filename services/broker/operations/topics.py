@@ -3,7 +3,7 @@
 import json
 from collections.abc import Sequence
 
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 from runtime.terminal import print_rows
 from services.broker.operations.client import BrokerClient, fetch_offsets_for_timestamp, retry_transient_errors
 from services.broker.topics.configs import ConfigOperation, ConfigSource, ResourceType

@@ -4,7 +4,7 @@ from collections.abc import Coroutine, Sequence
 from contextlib import closing, suppress
 from typing import Any
 
-from orrery.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
+from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
 from services.broker.operations.sqs_traffic import ADDRESSES, SqsWorkload
 from services.broker.simulation.client import SimClient
 from services.broker.simulation.workload import BrokerWorkload

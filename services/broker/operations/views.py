@@ -8,8 +8,8 @@ from urllib.parse import quote
 
 import msgspec
 
-from orrery.console.views import ApiTable, ApiView, RowDetails
-from orrery.service_api import ServiceApiClient
+from plugin.service_api import ServiceApiClient
+from plugin.views import ApiTable, ApiView, RowDetails
 
 MESSAGES_MAX = 20
 PARTITIONS_MAX = 32

@@ -3,7 +3,7 @@
 import argparse
 import os
 
-from orrery.arguments import add_data_dir
+from plugin.arguments import add_data_dir
 
 
 def add_arguments(command: argparse.ArgumentParser) -> None:
@@ -64,10 +64,10 @@ def run(
 
 
 def _cluster_environment(data_dir: str) -> dict[str, str]:
-    from orrery.container_credentials import warn_if_user_token_is_ignored
-    from orrery.errors import OperatorError
-    from orrery.state import ClusterDirectory
-    from orrery.status import client_variables_with_secrets
+    from plugin.credentials import warn_if_user_token_is_ignored
+    from plugin.errors import OperatorError
+    from plugin.local.environment import client_variables_with_secrets
+    from plugin.local.state import ClusterDirectory
 
     directory = ClusterDirectory(data_dir)
     variables = client_variables_with_secrets(directory, directory.require_state())

@@ -1,6 +1,6 @@
 """The panels of the cache dashboard."""
 
-from services.deployment.panels import Panel
+from plugin.panels import Panel
 
 REQUESTS = None
 PANELS = (

@@ -2,7 +2,7 @@
 
 from contextlib import closing
 
-from orrery.chaos.restore_check import CALL_S_MAX, RestoreCheck, describe_missing
+from plugin.chaos.restore_check import CALL_S_MAX, RestoreCheck, describe_missing
 from services.cache.protocol.client import Client, NoReply, Reply
 
 KEYS = 16

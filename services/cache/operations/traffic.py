@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 
 from lab.sim.scenario_config import poll_until
-from orrery.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
+from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
 from services.cache.protocol.client import Client, NoReply, Reply
 from services.cache.simulation.cluster_client import ClusterClient
 from services.cache.simulation.workload import CacheWorkload, run_client

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from typing import cast
 
 from net.http import HttpError
-from orrery.connection import create_client_net
-from orrery.console.views import PAGE, Row, RowDetails, RowPage, View, ViewQuery
-from orrery.service_api import ServiceApiClient
+from plugin.connection import create_client_net
+from plugin.service_api import ServiceApiClient
+from plugin.views import PAGE, Row, RowDetails, RowPage, View, ViewQuery
 from runtime.terminal import format_size
 from services.cache.protocol.client import Client, NoReply, Reply
 

@@ -13,11 +13,10 @@ from cluster.pb.orrery.documents.v1 import backups_pb2 as pb
 from cluster.pb.orrery.documents.v1.backups_pb2_grpc import BackupsStub
 from cluster.replica.bootstrap import BootstrapState
 from cluster.replica.commands import encode
-from orrery.backup.files import BackupWriter, read_stream_from_disk, write_stream_to_disk
-from orrery.backup.manifest import GroupRecord
-from orrery.backup.service import ServiceBackup
-from orrery.backup.source import PeerClient, PeerReplicaHost
-from orrery.errors import OperatorError
+from plugin.backup.files import BackupWriter, GroupRecord, read_stream_from_disk, write_stream_to_disk
+from plugin.backup.service import ServiceBackup
+from plugin.backup.source import PeerClient, PeerReplicaHost
+from plugin.errors import OperatorError
 from runtime import Disk
 from services.documents.state.catalog import CATALOG_GROUP, PauseCatalog
 from services.documents.state.maintenance import PauseShard

@@ -4,8 +4,8 @@ import argparse
 from json import dumps
 from typing import Any
 
-from orrery.arguments import add_data_dir, add_subcommand_parser
-from orrery.errors import OperatorError
+from plugin.arguments import add_data_dir, add_subcommand_parser
+from plugin.errors import OperatorError
 from runtime.terminal import escape_unprintable, print_rows
 
 PATH = "/v1/documents"
@@ -24,7 +24,7 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
 
 def run(action: str, data_dir: str, *, json: bool, group: int = 0, at: str = "") -> int:
     """Runs a subcommand and returns its exit code. Raises OperatorError."""
-    from orrery.service_api import request_blocking
+    from plugin.service_api import request_blocking
 
     kind = "tables" if action == "tables" else "shards"
     found = request_blocking("documents", data_dir, f"{PATH}/{kind}")[kind]

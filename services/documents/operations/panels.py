@@ -1,6 +1,6 @@
 """The panels of the document store's dashboard."""
 
-from services.deployment.panels import Panel, RequestMetricSpec
+from plugin.panels import Panel, RequestMetricSpec
 
 REQUESTS = RequestMetricSpec(
     "orrery_documents_request_duration_seconds",

@@ -4,8 +4,8 @@ from contextlib import closing
 
 from cluster.spec import AWS_ROOT_ACCESS_KEY
 from net.s3.signature import Credentials
-from orrery.chaos.restore_check import CALL_S_MAX, RestoreCheck
-from orrery.chaos.traffic import ClusterAccess
+from plugin.chaos.restore_check import CALL_S_MAX, RestoreCheck
+from plugin.chaos.traffic import ClusterAccess
 from services.documents.simulation.audit import audit_table
 from services.documents.simulation.client import RequestFailed, TableClient
 from services.documents.simulation.workload import AccountsWorkload, create_table

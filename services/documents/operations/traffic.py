@@ -6,7 +6,7 @@ from typing import Any
 
 from cluster.spec import AWS_ROOT_ACCESS_KEY
 from net.s3.signature import Credentials
-from orrery.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
+from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
 from services.documents.simulation.audit import audit_table
 from services.documents.simulation.client import RequestFailed, TableClient
 from services.documents.simulation.workload import AccountsWorkload, create_table

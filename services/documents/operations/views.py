@@ -5,8 +5,8 @@ from typing import Any
 from urllib.parse import urlencode
 
 from net.http import HttpError
-from orrery.console.views import PAGE, ApiTable, ApiView, Row, RowDetails, RowPage, View, ViewQuery
-from orrery.service_api import ServiceApiClient
+from plugin.service_api import ServiceApiClient
+from plugin.views import PAGE, ApiTable, ApiView, Row, RowDetails, RowPage, View, ViewQuery
 
 SUMMARY_CHARACTERS_MAX = 200
 FILTERED_PAGE_ITEMS = 1000

@@ -7,17 +7,17 @@ from urllib.parse import quote
 
 import msgspec
 
+from cluster.deployment.catalog import SERVICES
+from cluster.deployment.topology import Node
 from cluster.discovery.route_tags import TAG
 from net.http.address import check_address, split_address
-from orrery.admin_client import Unreachable, admin_get
-from orrery.errors import OperatorError
-from orrery.layout import cluster_nodes
-from orrery.service_api import request_blocking
-from orrery.state import ClusterDirectory
-from orrery.status import client_environment
+from plugin.admin_client import Unreachable, admin_get
+from plugin.errors import OperatorError
+from plugin.local.environment import client_environment
+from plugin.local.nodes import cluster_nodes
+from plugin.local.state import ClusterDirectory
+from plugin.service_api import request_blocking
 from runtime.terminal import print_error, print_rows
-from services.deployment.catalogue import SERVICES
-from services.deployment.topology import Node
 from services.gateway.routing.defaults import DEFAULTS
 from services.gateway.routing.document import parse_routes
 from services.gateway.routing.tags import RejectedTag, parse_route_tag, upstream_name

@@ -2,7 +2,7 @@
 
 import argparse
 
-from orrery.arguments import add_data_dir, add_subcommand_parser
+from plugin.arguments import add_data_dir, add_subcommand_parser
 
 
 def add_arguments(gateway: argparse.ArgumentParser) -> None:

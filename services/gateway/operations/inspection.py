@@ -6,16 +6,16 @@ from typing import TypeVar
 
 import msgspec
 
+from cluster.deployment.topology import Node
 from cluster.oidc.key_set import parse_key_set
-from orrery.admin_client import Unreachable, admin_get
-from orrery.container_credentials import warn_if_user_token_is_ignored
-from orrery.errors import OperatorError
-from orrery.layout import cluster_nodes
-from orrery.state import ClusterDirectory
+from plugin.admin_client import Unreachable, admin_get
+from plugin.credentials import warn_if_user_token_is_ignored
+from plugin.errors import OperatorError
+from plugin.local.nodes import cluster_nodes
+from plugin.local.state import ClusterDirectory
 from runtime.decode_errors import DECODE_ERRORS
 from runtime.real.text_file import decode_text, read_bytes_blocking
 from runtime.terminal import print_error, print_rows
-from services.deployment.topology import Node
 from services.gateway.limits.options import InFlightOptions, RateLimitOptions
 from services.gateway.route_files import load_routes
 from services.gateway.routing.document import BYTES_MAX

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import msgspec
 
-from orrery.errors import OperatorError
-from orrery.state import ClusterDirectory, write_atomically
+from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory, write_atomically
 from runtime.real import SystemRandomness
 from runtime.terminal import print_error, print_rows
 from runtime.toml_writer import to_toml

@@ -1,6 +1,6 @@
 """The gateway's dashboard panels."""
 
-from services.deployment.panels import Panel, RequestMetricSpec
+from plugin.panels import Panel, RequestMetricSpec
 
 REQUESTS = RequestMetricSpec(
     "orrery_gateway_request_seconds", "route", 'orrery_gateway_requests_total{SELECTED, status=~"5.."}'

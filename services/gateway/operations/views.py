@@ -6,8 +6,8 @@ from typing import TypeVar
 import msgspec
 
 from net.http import HttpError
-from orrery.console.views import Row, RowPage, View, ViewQuery
-from orrery.service_api import ServiceApiClient
+from plugin.service_api import ServiceApiClient
+from plugin.views import Row, RowPage, View, ViewQuery
 from services.gateway.operations.inspection import RoutesPage, UpstreamStatus, aggregate_route_rows
 
 T = TypeVar("T")

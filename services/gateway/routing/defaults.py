@@ -4,7 +4,7 @@ import json
 
 import msgspec
 
-from services.deployment.catalogue import SERVICES
+from cluster.deployment.catalog import SERVICES
 from services.gateway.docs.apis import ETCD, builtin_apis
 from services.gateway.routing.route import RouteFile, UpstreamSpec
 

@@ -17,9 +17,9 @@ from cluster.replica.bootstrap import BootstrapState
 from cluster.users.directory import VERSION_KEY
 from cluster.users.records import Record, encode_record, record_key
 from cluster.users.store import PREFIX
-from orrery.backup.identity import obsolete_system_keys
-from orrery.backup.manifest import DamagedBackup
-from orrery.backup.service import RestoredMember, ServiceBackup, StateChunks
+from plugin.backup.files import DamagedBackup
+from plugin.backup.service import RestoredMember, ServiceBackup, StateChunks
+from plugin.backup.system_keys import obsolete_system_keys
 from services.kv import commands
 from services.kv.api.peer import USERS_GROUP
 from services.kv.auth.snapshot_buckets import read_auth_buckets

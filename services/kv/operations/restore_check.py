@@ -3,7 +3,7 @@
 from cluster.clients.kv.ranges import prefix_end
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest
 from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import KVStub
-from orrery.chaos.restore_check import CALL_S_MAX, RestoreCheck, describe_missing
+from plugin.chaos.restore_check import CALL_S_MAX, RestoreCheck, describe_missing
 
 
 class KvRestoreCheck(RestoreCheck):

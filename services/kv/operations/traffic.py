@@ -10,7 +10,7 @@ from typing import Any
 from cluster.clients.kv.ranges import prefix_end
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import DeleteRangeRequest
 from lab.sim.scenario_config import poll_until
-from orrery.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
+from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
 from services.kv.simulation.member_channels import MemberChannels
 from services.kv.simulation.recording import RecordedClient
 from services.kv.simulation.registers import KeyGroups, RegisterClient

@@ -3,8 +3,8 @@
 from base64 import b64decode, b64encode
 
 from cluster.clients.kv.ranges import prefix_end
-from orrery.console.views import PAGE, Row, RowDetails, RowPage, View, ViewQuery
-from orrery.service_api import ServiceApiClient
+from plugin.service_api import ServiceApiClient
+from plugin.views import PAGE, Row, RowDetails, RowPage, View, ViewQuery
 from runtime.terminal import format_size
 
 SHOWN_BYTES = 4000

@@ -2,7 +2,7 @@
 
 from cluster.clients.lock import LockError, Locks
 from lab.sim.scenario_config import GuaranteeViolation
-from orrery.chaos.restore_check import RestoreCheck
+from plugin.chaos.restore_check import RestoreCheck
 
 TTL_S = 3
 

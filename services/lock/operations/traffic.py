@@ -11,9 +11,8 @@ from cluster.clients.lock import LockError, Locks
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import DeleteRangeRequest
 from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import KVStub
 from lab.sim.scenario_config import poll_until
-from orrery.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
+from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
 from runtime import Runtime
-from services.kv.simulation.cluster import connect
 from services.lock.simulation.workload import CALL_S_MAX, DATA, LockWorkload
 
 CLIENTS, LOCKS = 6, 3
@@ -38,7 +37,7 @@ class LockTraffic(Traffic):
     async def _run_client(self, name: str, runtime: Runtime) -> None:
         async with AsyncExitStack() as stack:
             members = self.site.addresses["kv"]
-            channels = [await stack.enter_async_context(connect(runtime, member)) for member in members]
+            channels = [await stack.enter_async_context(self.site.channel(member)) for member in members]
             locks = await stack.enter_async_context(self._make_lock_client(runtime))
             while not self.stopping.is_set():
                 await self._work.run_operation(runtime, name, locks, channels)
@@ -57,7 +56,7 @@ class LockTraffic(Traffic):
     async def clean_up(self) -> None:
         written = DATA + f"{self.site.run}-".encode()
         request = DeleteRangeRequest(key=written, range_end=prefix_end(written))
-        async with connect(self.site.runtime, self.site.addresses["kv"][0]) as channel:
+        async with self.site.channel(self.site.addresses["kv"][0]) as channel:
             await KVStub(channel).DeleteRange(request, timeout=CALL_S_MAX)
 
     async def _try_acquire(self, locks: Locks, name: str, who: str) -> bool:

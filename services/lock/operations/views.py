@@ -1,6 +1,6 @@
 """The lock service's console views."""
 
-from orrery.console.views import ApiTable, ApiView
+from plugin.views import ApiTable, ApiView
 
 VIEWS = (
     ApiView(

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterable
 from typing import TYPE_CHECKING
 
 from cluster.pb.orrery.objects.v1 import objects_pb2 as pb
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 from runtime.terminal import escape_unprintable, format_size, format_table, show_status
 
 if TYPE_CHECKING:

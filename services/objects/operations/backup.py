@@ -13,12 +13,11 @@ from cluster.replica.bootstrap import BootstrapState
 from cluster.replica.record_machine import decode_snapshot_records
 from net.rpc.bulk import BulkChannel
 from net.rpc.response_budget import ResponseBudget
-from orrery.backup.concurrency import run_concurrently
-from orrery.backup.files import BackupReader, BackupWriter, write_stream_to_disk
-from orrery.backup.manifest import GroupRecord
-from orrery.backup.service import RestoredMember, ServiceBackup, StateChunks
-from orrery.backup.source import PeerClient
-from orrery.errors import OperatorError
+from plugin.backup.concurrency import run_concurrently
+from plugin.backup.files import BackupReader, BackupWriter, GroupRecord, write_stream_to_disk
+from plugin.backup.service import RestoredMember, ServiceBackup, StateChunks
+from plugin.backup.source import PeerClient
+from plugin.errors import OperatorError
 from runtime import Disk
 from services.objects.data.blobs import BlobStore
 from services.objects.data.drive_set import DriveSet

@@ -10,7 +10,7 @@ from msgspec.msgpack import Decoder, decode, encode
 
 from cluster.raft.driver.snapshots import SnapshotStore
 from cluster.replica.record_machine import decode_snapshot_records
-from orrery.backup.files import InClusterRepository, read_stream_from_disk
+from plugin.backup.files import InClusterRepository, read_stream_from_disk
 from runtime import Disk
 from services.objects.metadata import keys, versions
 from services.objects.records import BlobIndexEntry, Bucket, InlineData, Parts

@@ -3,7 +3,7 @@
 import argparse
 from collections.abc import Callable, Coroutine
 
-from orrery.arguments import add_addresses_option, add_data_dir, add_subcommand_parser
+from plugin.arguments import add_addresses_option, add_data_dir, add_subcommand_parser
 from services.objects.operations.mirror.command import add_mirror_arguments
 from services.objects.operations.users_command import add_keys_arguments, add_users_arguments
 
@@ -61,9 +61,9 @@ def _run_admin_action(action: str, json: bool, endpoints: str | None, data_dir: 
 
     from cluster.pb.orrery.objects.v1.objects_pb2_grpc import AdminStub
     from net.rpc.factories import create_channel
-    from orrery.connection import create_authenticated_net, resolve_service
-    from orrery.container_credentials import warn_if_user_token_is_ignored
-    from orrery.errors import OperatorError
+    from plugin.connection import create_authenticated_net, resolve_service
+    from plugin.credentials import warn_if_user_token_is_ignored
+    from plugin.errors import OperatorError
     from runtime.real import SystemRandomness
     from services.objects.operations import actions
 

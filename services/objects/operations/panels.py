@@ -1,6 +1,6 @@
 """The object store's dashboard panels."""
 
-from services.deployment.panels import Panel, RequestMetricSpec
+from plugin.panels import Panel, RequestMetricSpec
 
 REQUESTS = RequestMetricSpec(
     "orrery_objects_s3_request_seconds", "operation", 'orrery_objects_s3_requests_total{SELECTED, status=~"5.."}'

@@ -4,7 +4,7 @@ import json
 
 from lab.sim.scenario_config import GuaranteeViolation
 from net.s3.signature import Credentials
-from orrery.chaos.restore_check import ALL_NETWORKS, BROKERS, CALL_S_MAX, RestoreCheck, describe_missing
+from plugin.chaos.restore_check import ALL_NETWORKS, BROKERS, CALL_S_MAX, RestoreCheck, describe_missing
 from services.objects.simulation.client import IndefiniteError, S3Client, S3RejectedError
 from services.objects.spec import REGION, ROOT_ACCESS_KEY
 

@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable, Mapping
 from cluster.clients.objects import S3Failure
 from cluster.clients.objects.environment import create_http_client
 from net.http import HttpClient
-from orrery.container_credentials import warn_if_user_token_is_ignored
-from orrery.errors import OperatorError
-from orrery.state import ClusterDirectory
-from orrery.status import client_environment, secret_env_variables
+from plugin.credentials import warn_if_user_token_is_ignored
+from plugin.errors import OperatorError
+from plugin.local.environment import client_environment, secret_env_variables
+from plugin.local.state import ClusterDirectory
 from runtime import Clock
 from runtime.real import EventLoopNet, SystemClock
 

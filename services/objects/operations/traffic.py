@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from net.s3.signature import Credentials
-from orrery.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
+from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
 from runtime.real import EventLoopNet
 from services.objects.simulation.audit import delete_everything
 from services.objects.simulation.client import S3RejectedError

@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 
 from cluster.clients.objects import S3Client
 from net.s3.xml_documents import Element
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 
 Rows: TypeAlias = "list[dict[str, str]]"
 FORM = "application/x-www-form-urlencoded"
@@ -69,7 +69,7 @@ async def _delete_key(s3: S3Client, key: str) -> Rows:
     raise OperatorError(f"access key {key} does not exist")
 
 
-async def import_users(s3: S3Client) -> Rows:
+async def import_iam_users(s3: S3Client) -> Rows:
     """Moves the object store's own users to the cluster's user store."""
     found = (await _call_iam(s3, "ImportUsers")).find("Users")
     return list(_iam_list_to_rows(found, {"name": "UserName", "result": "Result"}))

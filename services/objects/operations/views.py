@@ -9,17 +9,17 @@ import grpc.aio
 
 from cluster.clients.objects import S3Client, S3Failure
 from cluster.clients.objects.environment import s3_client
+from cluster.deployment.topology import client_certificate
 from cluster.pb.orrery.objects.v1.objects_pb2 import DrivesRequest
 from cluster.pb.orrery.objects.v1.objects_pb2_grpc import AdminStub
 from net.http import HttpError
 from net.rpc.factories import create_channel
-from orrery.connection import create_authenticated_net, create_client_net
-from orrery.console.views import PAGE, Row, RowPage, View, ViewQuery
-from orrery.service_api import ServiceApiClient
-from orrery.status import client_environment, secret_env_variables
+from plugin.connection import create_authenticated_net, create_client_net
+from plugin.local.environment import client_environment, secret_env_variables
+from plugin.service_api import ServiceApiClient
+from plugin.views import PAGE, Row, RowPage, View, ViewQuery
 from runtime.real import SystemClock, SystemRandomness
 from runtime.terminal import format_size
-from services.deployment.topology import client_certificate
 from services.objects.operations.actions import drive_rows, format_degraded_objects
 
 RPC_TIMEOUT_S = 4.0

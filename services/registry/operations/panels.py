@@ -1,6 +1,6 @@
 """The panels of the registry's dashboard."""
 
-from services.deployment.panels import GRPC_REQUESTS, Panel
+from plugin.panels import GRPC_REQUESTS, Panel
 
 REQUESTS = GRPC_REQUESTS
 PANELS = (

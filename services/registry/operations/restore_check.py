@@ -2,7 +2,7 @@
 
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
 from cluster.pb.orrery.registry.v1.registry_pb2_grpc import RegistryStub
-from orrery.chaos.restore_check import CALL_S_MAX, RestoreCheck
+from plugin.chaos.restore_check import CALL_S_MAX, RestoreCheck
 
 
 class RegistryRestoreCheck(RestoreCheck):

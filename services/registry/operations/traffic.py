@@ -12,8 +12,7 @@ from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
 from cluster.pb.orrery.registry.v1.registry_pb2_grpc import RegistryStub
 from lab.checkers.history import Json
 from lab.sim.scenario_config import poll_until
-from orrery.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
-from services.kv.simulation.cluster import connect
+from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
 
 CLIENTS, INSTANCES = 4, 5
 """The number of traffic clients, and the number of service instances that each client owns."""
@@ -40,7 +39,7 @@ class RegistryTraffic(Traffic):
         return [self._run_client(f"client-{number}") for number in range(CLIENTS)]
 
     def _open_channels(self) -> list[grpc.aio.Channel]:
-        return [connect(self.site.runtime, process) for process in self.site.addresses["registry"]]
+        return [self.site.channel(process) for process in self.site.addresses["registry"]]
 
     async def _run_client(self, name: str) -> None:
         random = self.site.runtime.random
@@ -100,7 +99,7 @@ class RegistryTraffic(Traffic):
         return found if known.items() <= found.items() else {}
 
     async def clean_up(self) -> None:
-        async with connect(self.site.runtime, self.site.addresses["registry"][0]) as channel:
+        async with self.site.channel(self.site.addresses["registry"][0]) as channel:
             for instance in await self._fetch_instance_ports(channel, {}):
                 await RegistryStub(channel).Deregister(pb.DeregisterRequest(id=instance), timeout=CALL_S_MAX)
 

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from orrery.console.views import ApiTable, ApiView
+from plugin.views import ApiTable, ApiView
 
 OUTPUT_MAX = 200
 

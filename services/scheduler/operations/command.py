@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from orrery.arguments import add_data_dir, add_subcommand_parser
-from orrery.errors import OperatorError
+from plugin.arguments import add_data_dir, add_subcommand_parser
+from plugin.errors import OperatorError
 from runtime.terminal import escape_unprintable, print_rows
 
 PATH = "/v1/scheduler/schedules"
@@ -57,7 +57,7 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
 
 def run(action: str, name: str, data_dir: str, *, json: bool, **options: Any) -> int:
     """Runs a subcommand and returns its exit code. Raises OperatorError."""
-    from orrery.service_api import request_blocking
+    from plugin.service_api import request_blocking
 
     path = f"{PATH}/{quote(name, safe='')}"
     result: Any

@@ -3,7 +3,7 @@
 from http import HTTPStatus
 from typing import Any
 
-from orrery.chaos.restore_check import ALL_NETWORKS, RestoreCheck, describe_missing
+from plugin.chaos.restore_check import ALL_NETWORKS, RestoreCheck, describe_missing
 
 
 class SchedulerRestoreCheck(RestoreCheck):

@@ -4,7 +4,7 @@ from collections.abc import Coroutine, Sequence
 from dataclasses import replace
 from typing import Any
 
-from orrery.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
+from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
 from runtime.real import EventLoopNet
 from services.scheduler.simulation.workload import SchedulerWorkload
 

@@ -1,6 +1,6 @@
 """The console's view of the schedules, with the upcoming and past runs of each."""
 
-from orrery.console.views import ApiTable, ApiView
+from plugin.views import ApiTable, ApiView
 
 VIEWS = (
     ApiView(

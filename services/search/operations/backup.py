@@ -15,12 +15,11 @@ from cluster.raft.driver.snapshots import SnapshotStore
 from cluster.replica.command_machine import StructStateMachine
 from cluster.replica.record_machine import decode_snapshot_records
 from cluster.replica.sessions import DeduplicationTable
-from orrery.backup.concurrency import run_concurrently
-from orrery.backup.files import BackupWriter, read_stream_from_disk, write_stream_to_disk
-from orrery.backup.manifest import GroupRecord
-from orrery.backup.service import ServiceBackup
-from orrery.backup.source import PeerClient
-from orrery.errors import OperatorError
+from plugin.backup.concurrency import run_concurrently
+from plugin.backup.files import BackupWriter, GroupRecord, read_stream_from_disk, write_stream_to_disk
+from plugin.backup.service import ServiceBackup
+from plugin.backup.source import PeerClient
+from plugin.errors import OperatorError
 from runtime import Disk
 from services.search.catalog import Catalog, Index
 from services.search.records import Header

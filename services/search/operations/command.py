@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from orrery.arguments import add_data_dir, add_subcommand_parser
-from orrery.errors import OperatorError
+from plugin.arguments import add_data_dir, add_subcommand_parser
+from plugin.errors import OperatorError
 from runtime.terminal import (
     colourize,
     escape_unprintable,
@@ -66,7 +66,7 @@ def run(action: str, data_dir: str, *, json: bool, **options: Any) -> int:
 
 def _request(data_dir: str, target: str, body: object = None) -> Any:
     """Sends an idempotent request, and retries it while the service responds that it is unavailable."""
-    from orrery.service_api import request_blocking
+    from plugin.service_api import request_blocking
     from services.search.operations.loading import RETRY_DELAYS_S, RETRYABLE_STATUSES
 
     for delay_s in RETRY_DELAYS_S:

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 from services.search.errors import SearchError
 from services.search.options import decode_json
 

@@ -1,6 +1,6 @@
 """The panels of the search dashboard."""
 
-from services.deployment.panels import Panel, RequestMetricSpec
+from plugin.panels import Panel, RequestMetricSpec
 
 REQUESTS = RequestMetricSpec(
     "orrery_search_request_seconds", "operation", 'orrery_search_requests_total{status=~"429|5..", SELECTED}'

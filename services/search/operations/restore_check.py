@@ -4,7 +4,7 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any
 
-from orrery.chaos.restore_check import RestoreCheck
+from plugin.chaos.restore_check import RestoreCheck
 
 DOCUMENTS = 3
 

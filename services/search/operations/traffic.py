@@ -5,8 +5,8 @@ from http import HTTPStatus
 from typing import Any
 
 from net.http import HttpError, parse_url
-from orrery.chaos.registers import RegisterTraffic
-from orrery.service_api import request_json
+from plugin.chaos.registers import RegisterTraffic
+from plugin.service_api import request_json
 
 
 class SearchTraffic(RegisterTraffic):

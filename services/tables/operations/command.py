@@ -7,8 +7,8 @@ from time import monotonic, sleep
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from orrery.arguments import add_data_dir, add_subcommand_parser
-from orrery.errors import OperatorError
+from plugin.arguments import add_data_dir, add_subcommand_parser
+from plugin.errors import OperatorError
 from runtime.terminal import print_rows
 from services.tables.mirror.definition import COLUMN_TYPES, DEFAULT_INTERVAL_S, MEMORY_BYTES_MAX
 from services.tables.mirror.extra import missing_extra_message
@@ -74,7 +74,7 @@ def run(action: str, data_dir: str, *, json: bool, **options: Any) -> int:
 
 
 def _request(data_dir: str, target: str, body: object = None, method: str = "") -> Any:
-    from orrery.service_api import request_blocking
+    from plugin.service_api import request_blocking
 
     return request_blocking("tables", data_dir, target, body, method)
 

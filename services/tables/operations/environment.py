@@ -4,8 +4,8 @@ import json
 import ssl
 from pathlib import Path
 
-from orrery.state import write_atomically
-from services.deployment.topology import ClientCertificate
+from cluster.deployment.topology import ClientCertificate
+from plugin.local.state import write_atomically
 
 
 def secure_variables(certificate: ClientCertificate) -> dict[str, str]:

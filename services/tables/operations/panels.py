@@ -1,6 +1,6 @@
 """The panels of the tables dashboard."""
 
-from services.deployment.panels import Panel, RequestMetricSpec
+from plugin.panels import Panel, RequestMetricSpec
 
 REQUESTS = RequestMetricSpec(
     "orrery_tables_request_seconds", "operation", 'orrery_tables_requests_total{SELECTED, status=~"5.."}'

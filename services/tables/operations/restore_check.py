@@ -3,7 +3,7 @@
 from http import HTTPStatus
 
 from net.http import HttpError
-from orrery.chaos.restore_check import RestoreCheck
+from plugin.chaos.restore_check import RestoreCheck
 from services.tables.simulation.workload import SCHEMA
 
 PORT = "tables.iceberg"

@@ -14,18 +14,18 @@ import msgspec
 import pyarrow as pa
 from pyiceberg.exceptions import CommitFailedException, NoSuchTableError, RESTError, ValidationError
 
+from cluster.deployment.topology import client_certificate
 from cluster.spec import AWS_REGION
 from net.http import HttpClient
 from net.security.tls import TlsSection
-from orrery.container_credentials import warn_if_user_token_is_ignored
-from orrery.errors import OperatorError
-from orrery.service_api import ServiceApiClient
-from orrery.state import ClusterDirectory
-from orrery.status import client_variables_with_secrets
+from plugin.credentials import warn_if_user_token_is_ignored
+from plugin.errors import OperatorError
+from plugin.local.environment import client_variables_with_secrets
+from plugin.local.state import ClusterDirectory
+from plugin.service_api import ServiceApiClient
 from runtime.real import EventLoopNet
 from runtime.real.memory_limit import MemoryLimit
 from runtime.terminal import escape_unprintable, format_size, print_rows
-from services.deployment.topology import client_certificate
 from services.tables.client.catalog import CatalogClient
 from services.tables.client.connection import Connection
 from services.tables.maintenance.run import MaintenanceResult, maintain

@@ -5,7 +5,7 @@ from typing import Any
 
 from cluster.spec import AWS_ROOT_ACCESS_KEY
 from net.s3.signature import Credentials
-from orrery.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
+from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
 from services.tables.simulation.workload import TablesWorkload
 
 CLIENTS = ("client-1", "client-2", "client-3")

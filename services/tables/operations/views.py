@@ -10,8 +10,8 @@ from urllib.parse import urlencode
 import msgspec
 
 from net.http import HttpError
-from orrery.console.views import PAGE, ApiView, Row, RowDetails, RowPage, View, ViewQuery
-from orrery.service_api import ServiceApiClient
+from plugin.service_api import ServiceApiClient
+from plugin.views import PAGE, ApiView, Row, RowDetails, RowPage, View, ViewQuery
 from services.tables.names import SEPARATOR, split_full_name
 from services.tables.operations.command import MIRRORS_PATH, parse_mirror, status_row
 

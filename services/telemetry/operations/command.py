@@ -9,8 +9,8 @@ from json import dumps
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from orrery.arguments import add_data_dir, add_subcommand_parser
-from orrery.errors import OperatorError
+from plugin.arguments import add_data_dir, add_subcommand_parser
+from plugin.errors import OperatorError
 from runtime.durations import parse_duration
 from runtime.terminal import escape_unprintable, print_error
 from services.telemetry.operations import rule_commands
@@ -68,7 +68,7 @@ def run(action: str, **arguments: Any) -> int:
 
 
 def _run_search(action: str, data_dir: str, since: int | None, *, follow: bool, json: bool, **filters: Any) -> int:
-    from orrery.service_api import request_blocking
+    from plugin.service_api import request_blocking
 
     def request(target: str) -> Any:
         response = request_blocking("telemetry", data_dir, f"/v1/telemetry/{target}")

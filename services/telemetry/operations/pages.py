@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from orrery.console.pages import ServicePages
+from plugin.pages import ServicePages
 
 PAGES = ServicePages(
     directory=Path(__file__).with_name("page"),

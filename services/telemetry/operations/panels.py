@@ -1,6 +1,6 @@
 """The panels of the telemetry dashboard."""
 
-from services.deployment.panels import Panel
+from plugin.panels import Panel
 
 
 def _rate_panel(title: str, counter: str, label: str, unit: str = "short", matchers: str = "SELECTED") -> Panel:

@@ -2,7 +2,7 @@
 
 from contextlib import closing
 
-from orrery.chaos.restore_check import RestoreCheck
+from plugin.chaos.restore_check import RestoreCheck
 from services.telemetry.simulation.client import Kind, Record, TelemetryClient, Unavailable
 
 KINDS: tuple[Kind, ...] = ("span", "log", "sample")

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from orrery.arguments import Actions, add_data_dir, add_subcommand_parser
-from orrery.errors import OperatorError
+from plugin.arguments import Actions, add_data_dir, add_subcommand_parser
+from plugin.errors import OperatorError
 from runtime.terminal import escape_unprintable, print_error, print_rows
 
 ACTIONS = ("rules", "alerts")
@@ -34,7 +34,7 @@ def run(
     delete: str | None = None,
 ) -> int:
     """Runs the rule subcommand `action`, one of `ACTIONS`, and returns its exit code. Raises OperatorError."""
-    from orrery.service_api import request_blocking
+    from plugin.service_api import request_blocking
 
     def call_rule_file_api(name: str, method: str, body: object = None) -> Any:
         target = f"/v1/telemetry/rule-files/{quote(name.removeprefix('api:'), safe='')}"

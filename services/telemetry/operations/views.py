@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from orrery.console.views import ApiTable, ApiView
+from plugin.views import ApiTable, ApiView
 
 
 def _describe_alert(alert: Mapping[str, Any]) -> str:

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from net.http import HttpClient, HttpError
-from orrery.console.views import ViewQuery
-from orrery.service_api import ServiceApiClient
-from orrery.state import ClusterDirectory
+from plugin.local.state import ClusterDirectory
+from plugin.service_api import ServiceApiClient
+from plugin.views import ViewQuery
 from runtime.real import EventLoopNet
 from services.documents.operations.views import VIEWS
 from tests.conformance.clients import PYTHON, clients_skip_reason

@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 import pytest
 
-from orrery import layout
-from orrery.state import ClusterDirectory
+from plugin.local.nodes import cluster_nodes, console_url
+from plugin.local.state import ClusterDirectory
 from tests.conformance.clients import BUILD_DIR, ROOT, build_or_skip
 from tests.conformance.clusters import wait_for
 from tests.unit.free_ports import free_block
@@ -79,8 +79,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         options = ["--detach", "--services", "gateway", "--profile", "small", "--port-base", str(free_block())]
         run_orrery(directory, "up", *options, "--set", f"gateway.routes_file={routes}")
         state = directory.require_state()
-        node = next(node for node in layout.cluster_nodes(state) if node.name == "gateway-1")
-        gateway, console = f"http://{node.address('client')}", layout.console_url(state).removesuffix("/")
+        node = next(node for node in cluster_nodes(state) if node.name == "gateway-1")
+        gateway, console = f"http://{node.address('client')}", console_url(state).removesuffix("/")
         command = ["node", str(scripts / "login.js"), f"{gateway}/oidc/callback", f"{console}/oidc/callback"]
         provider = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
         stack.callback(provider.terminate)

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from services.deployment.catalogue import SERVICES, default_services
+from cluster.deployment.catalog import SERVICES, default_services
 from tests.conformance.clusters import ORRERY, OrreryCluster, orrery_skip_reason, wait_for
 from tests.unit.free_ports import free_port
 from tools.kubernetes import FOLDER, SECRETS

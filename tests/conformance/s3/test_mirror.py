@@ -11,8 +11,8 @@ import pytest
 
 from cluster.clients.objects import Credentials, S3Client
 from net.http import HttpClient, parse_url
-from orrery.s3.client import open_bucket
-from orrery.s3.config import config_from_variables
+from net.s3.client.bucket import open_bucket
+from net.s3.client.config import config_from_variables
 from runtime.real import EventLoopNet, SystemClock
 from tests.conformance.s3.conftest import Variables
 from tests.conformance.s3.minio_server import Minio, minio

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from net.http import HttpClient
-from orrery.console.views import ViewQuery
-from orrery.errors import OperatorError
-from orrery.service_api import ServiceApiClient, request_blocking
-from orrery.state import ClusterDirectory
+from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory
+from plugin.service_api import ServiceApiClient, request_blocking
+from plugin.views import ViewQuery
 from runtime.real import EventLoopNet
 from services.scheduler.operations.views import VIEWS
 from tests.conformance.clients import PYTHON, clients_skip_reason

@@ -9,8 +9,8 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from bench.procfs import all_processes
-from orrery.errors import OperatorError
-from orrery.service_api import request_blocking
+from plugin.errors import OperatorError
+from plugin.service_api import request_blocking
 from services.tables.operations.command import MIRRORS_PATH, parse_mirror
 from tests.conformance.clusters import OrreryCluster, wait_for
 

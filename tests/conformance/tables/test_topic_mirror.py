@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import pytest
 from confluent_kafka import Producer
 
-from orrery.console.views import ViewQuery
-from orrery.state import ClusterDirectory
+from plugin.local.state import ClusterDirectory
+from plugin.views import ViewQuery
 from runtime.real import SystemClock
 from services.tables.client.catalog import CatalogClient
 from services.tables.maintenance.run import maintain

@@ -16,8 +16,8 @@ import pytest
 from cramjam import snappy
 
 from cluster.pb.orrery.telemetry.v1.remote_write_pb2 import Label, Sample, TimeSeries, WriteRequest
-from orrery import layout
-from orrery.state import ClusterDirectory
+from plugin.local.nodes import cluster_nodes, console_url
+from plugin.local.state import ClusterDirectory
 from tests.conformance.clients import ROOT
 from tests.conformance.clusters import port_offsets
 from tests.unit.free_ports import free_block
@@ -43,7 +43,7 @@ class Telemetry:
         assert result.returncode == 0, result.stdout + result.stderr
 
     def url(self, path: str) -> str:
-        return layout.console_url(self.directory.require_state()) + path
+        return console_url(self.directory.require_state()) + path
 
     def export(self, signal: str, service: str, *items: dict[str, Any]) -> None:
         """Sends spans or logs with OTLP."""
@@ -65,7 +65,7 @@ class Telemetry:
 
     def post(self, path: str, body: bytes, headers: dict[str, str]) -> None:
         """Sends a request to telemetry-3, which no test kills. It retries as an exporter does."""
-        nodes = {node.name: node for node in layout.cluster_nodes(self.directory.require_state())}
+        nodes = {node.name: node for node in cluster_nodes(self.directory.require_state())}
         address = nodes["telemetry-3"].address("client")
         request = urllib.request.Request(f"http://{address}{path}", body, headers)
         deadline_s = time.monotonic() + WITHIN_S

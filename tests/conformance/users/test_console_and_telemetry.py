@@ -9,7 +9,7 @@ import urllib3
 
 from cluster.spec import TOKEN_VARIABLE
 from cluster.users.replica import FILE
-from orrery.status import CONSOLE_VARIABLE
+from plugin.local.environment import CONSOLE_VARIABLE
 from tests.conformance.clusters import OrreryCluster, wait_for
 from tests.conformance.users.conftest import AddUser
 

@@ -10,7 +10,7 @@ from orrery import processes
 from orrery import supervisor as supervisor_module
 from orrery import up as up_module
 from orrery.main import main
-from orrery.state import ClusterDirectory
+from plugin.local.state import ClusterDirectory
 from tests.conformance.clusters import port_offsets
 from tests.unit.free_ports import free_block
 from tests.unit.orrery.run_with_fakes import serve_fake

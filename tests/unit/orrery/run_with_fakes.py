@@ -6,10 +6,10 @@ import tomllib
 from collections.abc import Sequence
 from pathlib import Path
 
+from cluster.deployment.topology import Node
 from orrery import supervisor, up
 from orrery.main import main
-from orrery.state import ClusterDirectory
-from services.deployment.topology import Node
+from plugin.local.state import ClusterDirectory
 
 FAKE = Path(__file__).with_name("fake_service.py")
 

@@ -4,11 +4,11 @@ import sys
 
 import msgspec
 
+from cluster.deployment.catalog import SERVICES
 from cluster.service import Service, ServiceConfig
 from cluster.spec import ServiceSpec
 from cluster.telemetry.config import AdminSection
 from orrery.main import main
-from services.deployment.catalogue import SERVICES
 
 
 class Dns(msgspec.Struct, forbid_unknown_fields=True):

@@ -12,8 +12,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 from orrery import certificates
-from orrery.admin_client import admin_get
 from orrery.certificates import Certificate, CertificateAuthority
+from plugin.admin_client import admin_get
 
 
 def test_certificate_lists_hosts_and_keys_are_private(tmp_path: Path) -> None:

@@ -126,7 +126,7 @@ def test_a_file_that_cannot_be_written_is_reported_in_one_line(cluster, capsys, 
         raise OSError(30, "Read-only file system", str(directory.lock_file))
 
     assert cluster.up("--profile", "small") == 0
-    monkeypatch.setattr("orrery.state.ClusterDirectory.locked", read_only)
+    monkeypatch.setattr("plugin.local.state.ClusterDirectory.locked", read_only)
     assert cluster.run("down") == 1
     assert capsys.readouterr().err == f"orrery: cannot use {cluster.directory.lock_file}: Read-only file system\n"
 

@@ -15,10 +15,11 @@ from unittest.mock import Mock
 import pytest
 
 from orrery import processes
-from orrery.layout import CONSOLE_PORT
 from orrery.main import main
-from orrery.state import ClusterDirectory
 from orrery.supervisor import Supervisor
+from plugin.local.liveness import is_alive
+from plugin.local.nodes import CONSOLE_PORT
+from plugin.local.state import ClusterDirectory
 
 
 class Cluster(Protocol):
@@ -234,20 +235,18 @@ def test_process_ignoring_sigterm_is_killed(cluster: Cluster, capsys: Capture, m
     assert cluster.up() == 0
     assert cluster.run("down") == 0
     assert "kv-1  killed because it did not stop in time" in capsys.readouterr().out
-    assert all(
-        not processes.is_alive(node.pid, node.start) for node in cluster.directory.require_state().nodes.values()
-    )
+    assert all(not is_alive(node.pid, node.start) for node in cluster.directory.require_state().nodes.values())
 
 
 def test_down_stops_and_reports_the_console_after_all_nodes_were_killed(cluster: Cluster, capsys: Capture) -> None:
     assert cluster.up("--profile", "small") == 0
     assert cluster.run("kill", "kv-1") == 0
     state = cluster.directory.require_state()
-    assert processes.is_alive(state.console_pid, state.console_start)
+    assert is_alive(state.console_pid, state.console_start)
     capsys.readouterr()
     assert cluster.run("down") == 0
     assert capsys.readouterr().out == "console  stopped\n"
-    assert not processes.is_alive(state.console_pid, state.console_start)
+    assert not is_alive(state.console_pid, state.console_start)
 
 
 def test_console_is_stopped_if_its_pid_cannot_be_saved(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -281,7 +280,7 @@ def test_reset_needs_confirmation_and_keeps_foreign_files(cluster: Cluster, caps
     assert "It is running (kv-1, kv-2, kv-3) and will be stopped" in capsys.readouterr().err
     before = cluster.directory.require_state()
     assert cluster.run("reset", "--yes") == 0
-    assert all(not processes.is_alive(node.pid, node.start) for node in before.nodes.values())
+    assert all(not is_alive(node.pid, node.start) for node in before.nodes.values())
     assert [path.name for path in cluster.directory.root.iterdir()] == ["mine.txt"]
     assert cluster.run("reset", "--yes") == 0
     assert cluster.run("status", "--json") == 1

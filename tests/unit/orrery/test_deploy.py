@@ -13,12 +13,13 @@ from threading import Thread
 import pytest
 import yaml
 
+from cluster.deployment.catalog import SERVICES, config_class
+from cluster.deployment.topology import Node
 from cluster.spec import ServiceSpec
-from orrery.layout import PORT_BASE, cluster_nodes
-from orrery.state import ClusterState, NodeState
+from orrery.layout import PORT_BASE
+from plugin.local.nodes import cluster_nodes
+from plugin.local.state import ClusterState, NodeState
 from runtime.config import iter_values, load
-from services.deployment.catalogue import SERVICES, config_class
-from services.deployment.topology import Node
 from tools.compose import compose_file
 from tools.dashboards import dashboards
 from tools.kubernetes import kubernetes_files

@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from orrery.state import ClusterDirectory
 from orrery.supervisor import Supervisor
+from plugin.local.state import ClusterDirectory
 
 
 def test_ports_and_profile_are_kept_unless_others_are_given(tmp_path: Path) -> None:

@@ -6,8 +6,8 @@ from contextlib import AsyncExitStack, closing, suppress
 
 import pytest
 
-from orrery.errors import OperatorError
 from orrery.forward import Forwarder, Route, run
+from plugin.errors import OperatorError
 from runtime.real.socket_handoff import wait_readable
 from tests.unit.free_ports import free_port
 from tests.waiting import until

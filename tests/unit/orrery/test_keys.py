@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from orrery.errors import OperatorError
 from orrery.keys import KEY_BYTES, create_key_file
 from orrery.main import main
+from plugin.errors import OperatorError
 
 
 def keys_in(path: Path) -> list[bytes]:

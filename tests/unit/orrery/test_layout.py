@@ -5,23 +5,17 @@ from pathlib import Path
 
 import pytest
 
-from orrery import processes
-from orrery.errors import OperatorError
+from cluster.deployment.catalog import SERVICES
 from orrery.keys import create_key_file
-from orrery.layout import (
-    PORT_SPAN,
-    cluster_nodes,
-    console_address,
-    render_config,
-    resolve_node,
-    services_with_dependencies,
-)
+from orrery.layout import PORT_SPAN, render_config, services_with_dependencies
 from orrery.members import unused_node_names
-from orrery.state import ClusterDirectory, ClusterState, NodeState
-from orrery.status import client_environment, client_variables_with_secrets, secret_env_variables
-from orrery.value_files import resolve_value_files
+from plugin.errors import OperatorError
+from plugin.local.environment import client_environment, client_variables_with_secrets, secret_env_variables
+from plugin.local.liveness import process_start_time
+from plugin.local.nodes import cluster_nodes, console_address, resolve_node
+from plugin.local.state import ClusterDirectory, ClusterState, NodeState
+from plugin.value_files import resolve_value_files
 from runtime.config import load
-from services.deployment.catalogue import SERVICES
 from services.kv.config import KvConfig
 from services.lock.config import LockConfig
 from services.objects.config import ObjectsConfig
@@ -137,7 +131,7 @@ def test_secrets_are_exported_and_passed_by_file(tmp_path: Path) -> None:
 def test_environment_uses_node_port_until_shared_port_is_served(tmp_path):
     directory, state = ClusterDirectory(str(tmp_path)), cluster()
     own = state.nodes["registry-2"]
-    own.pid, own.start = os.getpid(), processes.process_start_time(os.getpid()) or ""
+    own.pid, own.start = os.getpid(), process_start_time(os.getpid()) or ""
     told = client_environment(directory, state)
     assert (told["CONSUL_HTTP_ADDR"], told["ORRERY_DNS"]) == ("http://127.0.0.1:20080", "127.0.0.1:20084")
     directory.shared_sockets_dir.mkdir(parents=True)

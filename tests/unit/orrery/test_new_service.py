@@ -1,4 +1,4 @@
-"""The example in docs/adding-a-service.md is a complete service, and the version in the last release still works."""
+"""The example in docs/adding-a-service.md is a complete service, and the versions in earlier releases still work."""
 
 import asyncio
 import os
@@ -15,6 +15,13 @@ import pytest
 
 import cluster.pb.orrery
 import services
+from cluster.deployment.catalog import (
+    SERVICES,
+    config_class,
+    import_service_module,
+    service_class,
+    services_with_module,
+)
 from cluster.pb.orrery.registry.v1 import registry_pb2
 from cluster.pb.orrery.registry.v1.registry_pb2_grpc import RegistryStub
 from cluster.service import run as run_service
@@ -22,26 +29,20 @@ from lab.checkers.check import check_history
 from lab.checkers.history import read_history
 from lab.sim.cluster import SimCluster
 from net.http import HttpClient, parse_url
-from orrery import processes
-from orrery.chaos.traffic import ClusterAccess, OperationHistoryFile
-from orrery.console.views import ViewQuery
-from orrery.layout import render_config, resolve_node
+from orrery.layout import render_config
 from orrery.main import main
-from orrery.service_api import ServiceApiClient, request_json
-from orrery.state import ClusterDirectory, ClusterState, NodeState
 from orrery.status import collect_status
+from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile
+from plugin.local.liveness import process_start_time
+from plugin.local.nodes import resolve_node
+from plugin.local.state import ClusterDirectory, ClusterState, NodeState
+from plugin.service_api import ServiceApiClient, request_json
+from plugin.views import ViewQuery
 from runtime import Runtime
 from runtime.config import load
 from runtime.process import StopSignal
 from runtime.real import EventLoopNet, real_runtime
 from runtime.sim import SwarmOptions, World, run
-from services.deployment.catalogue import (
-    SERVICES,
-    config_class,
-    import_service_module,
-    service_class,
-    services_with_module,
-)
 from tests.unit.free_ports import free_port
 from tests.waiting import until
 from tools import proto
@@ -49,6 +50,7 @@ from tools import proto
 PAGES = {
     "current": Path(__file__).parents[3] / "docs/adding-a-service.md",
     "released": Path(__file__).with_name("released_service.txt"),
+    "dcfef0c4": Path(__file__).with_name("released_service_dcfef0c4.txt"),
 }
 FILE = re.compile(r"^`([\w/]+\.(?:py|proto))`\n\n((?: {4}.*\n|\n)+)", re.MULTILINE)
 """Matches a file's path and its indented content."""
@@ -84,7 +86,7 @@ def test_example_is_under_100_lines(files: dict[str, str]) -> None:
 async def test_a_process_has_status_metrics_a_command_a_view_and_traffic_for_chaos(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    spec, start = SERVICES["seats"], processes.process_start_time(os.getpid()) or ""
+    spec, start = SERVICES["seats"], process_start_time(os.getpid()) or ""
     nodes = {"seats-1": NodeState("seats", "running", os.getpid(), start)}
     state = ClusterState("127.0.0.1", free_port() - spec.first_port, "standard", "token", nodes)
     directory, node = ClusterDirectory(str(tmp_path)), resolve_node(state, "seats-1")

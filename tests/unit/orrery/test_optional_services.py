@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from cluster.deployment.catalog import SERVICES, default_services
+from cluster.deployment.topology import PORTS_PER_NODE
 from cluster.spec import OPTIONAL_PORTS, EnvironmentVariable, ServiceSpec
 from orrery.main import main
-from services.deployment.catalogue import SERVICES, default_services
-from services.deployment.topology import PORTS_PER_NODE
 from tests.unit.free_ports import free_block
 from tools.compose import compose_file
 from tools.kubernetes import kubernetes_files
@@ -61,7 +61,7 @@ def test_optional_service_starts_only_on_request(echo, cluster, monkeypatch):
     # A smaller catalog, whose ports lie within the block that the test owns.
     catalog = {"kv": SERVICES["kv"], "echo": replace(echo, first_port=50)}
     monkeypatch.setitem(SERVICES, "echo", catalog["echo"])
-    monkeypatch.setattr("services.deployment.catalogue.SERVICES", catalog)
+    monkeypatch.setattr("cluster.deployment.catalog.SERVICES", catalog)
     monkeypatch.setattr("orrery.layout.SERVICES", catalog)
     assert cluster.run("up", "--detach", "--port-base", str(cluster.base)) == 0
     assert cluster.directory.require_state().services == ["kv"]

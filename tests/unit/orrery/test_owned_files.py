@@ -4,10 +4,10 @@ import pytest
 
 from cluster.service import data_directory
 from orrery import members
-from orrery.errors import OperatorError
 from orrery.owned_files import find_conflicts, hide_from_git, remove_owned_files
-from orrery.state import ClusterDirectory
 from orrery.supervisor import Supervisor
+from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory
 
 OWNED = (
     "config/kv-1.toml",

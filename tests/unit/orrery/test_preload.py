@@ -10,7 +10,7 @@ _PROGRAM = """
 import json, sys, types
 import orrery.up
 from orrery.preload import preload_services
-from services.deployment.catalogue import SERVICES, default_services
+from cluster.deployment.catalog import SERVICES, default_services
 
 loaded = {}
 for cluster, names in (("none", ()), ("default", default_services()), ("all", SERVICES)):

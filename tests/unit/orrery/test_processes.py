@@ -1,22 +1,10 @@
-"""Process identity and forks on systems that lack Linux features."""
+"""Forks on systems that lack Linux features."""
 
 import os
-import shutil
 
 import pytest
 
 from orrery import processes
-
-
-@pytest.mark.skipif(shutil.which("ps") is None, reason="needs ps")
-def test_without_proc_the_identity_does_not_depend_on_the_time_zone(monkeypatch):
-    monkeypatch.setattr(processes, "_IS_LINUX", False)
-    monkeypatch.setenv("TZ", "AAA+5")
-    start = processes.process_start_time(os.getpid())
-    monkeypatch.setenv("TZ", "BBB-9")
-    assert start is not None
-    # Linux's ps derives the time from the boot time, which can move by a second.
-    assert processes.process_start_time(os.getpid()).split(":")[0] == start.split(":")[0]
 
 
 @pytest.mark.skipif(not os.path.exists("/proc/self/fd"), reason="needs /proc")

@@ -6,10 +6,10 @@ import sys
 
 import pytest
 
+from cluster.deployment.catalog import SERVICES, config_class
 from orrery.main import main
 from orrery.reference import format_default_value
 from runtime.config import describe_settings, parse
-from services.deployment.catalogue import SERVICES, config_class
 from tools.settings_page import FILE, settings_page
 
 

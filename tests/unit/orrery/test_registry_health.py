@@ -6,8 +6,8 @@ from typing import Protocol
 
 import pytest
 
-from orrery.state import ClusterDirectory
 from orrery.status import collect_status
+from plugin.local.state import ClusterDirectory
 
 
 class Cluster(Protocol):

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from orrery.admin_client import admin_get
+from cluster.deployment.catalog import SERVICES, config_class
 from orrery.main import main
 from orrery.serve import RESERVED
-from orrery.status import CONSOLE_VARIABLE
+from plugin.admin_client import admin_get
+from plugin.local.environment import CONSOLE_VARIABLE
 from runtime.config import load
-from services.deployment.catalogue import SERVICES, config_class
 
 pytestmark = pytest.mark.slow
 
@@ -63,14 +63,15 @@ def test_an_unknown_service_is_named(capsys: pytest.CaptureFixture[str]) -> None
 
 
 def test_serve_imports_no_other_commands() -> None:
-    program = "import sys, orrery.serve; print([name for name in sys.modules if name.startswith('orrery')])"
+    program = "import sys, orrery.serve; print([name for name in sys.modules if name.startswith(('orrery', 'plugin'))])"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, timeout=20)
     loaded = set(eval(done.stdout))
     assert loaded == {
         "orrery",
         "orrery.serve",
         "orrery.log_file",
-        "orrery.value_files",
+        "plugin",
+        "plugin.value_files",
     }
 
 

@@ -1,10 +1,10 @@
 import shlex
 import sys
 
-from orrery.state import ClusterDirectory
 from orrery.status import collect_status
 from orrery.summary import format_summary
 from orrery.supervisor import Supervisor
+from plugin.local.state import ClusterDirectory
 
 
 def test_suggested_commands_quote_their_paths(tmp_path, monkeypatch):

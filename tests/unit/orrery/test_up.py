@@ -15,8 +15,8 @@ from typing import Protocol
 
 import pytest
 
-from orrery import processes
-from orrery.state import ClusterDirectory
+from plugin.local.liveness import is_alive
+from plugin.local.state import ClusterDirectory
 
 
 class Cluster(Protocol):
@@ -45,7 +45,7 @@ def killed_on_exit(process: "subprocess.Popen[str]") -> Iterator[None]:
 
 def nothing_runs(cluster: Cluster) -> bool:
     state = cluster.directory.load()
-    return state is None or not any(processes.is_alive(node.pid, node.start) for node in state.nodes.values())
+    return state is None or not any(is_alive(node.pid, node.start) for node in state.nodes.values())
 
 
 def test_up_prints_endpoints_and_is_idempotent(cluster: Cluster, capsys: Capture) -> None:

@@ -4,9 +4,9 @@ from argparse import Namespace
 
 import pytest
 
-from orrery.errors import OperatorError
 from orrery.users.certificates import check_common_name
 from orrery.users.edits import list_rows
+from plugin.errors import OperatorError
 from runtime.real import SystemClock
 from tests.unit.cluster.users.local_users import LocalUsers
 

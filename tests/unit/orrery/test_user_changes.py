@@ -10,9 +10,9 @@ import grpc
 import pytest
 
 from cluster.clients.kv import KvUnavailable
-from orrery.errors import OperatorError
-from orrery.state import ClusterDirectory, ClusterState
 from orrery.users import session
+from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory, ClusterState
 
 
 @pytest.mark.parametrize(

@@ -15,13 +15,13 @@ from urllib.request import Request, urlopen
 import grpc
 import pytest
 
+from cluster.deployment.catalog import SERVICES
+from cluster.deployment.topology import Node
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
 from cluster.pb.orrery.registry.v1.registry_pb2_grpc import RegistryStub
-from orrery.state import ClusterDirectory, ClusterState
-from orrery.status import client_environment
 from orrery.summary import _example_commands
-from services.deployment.catalogue import SERVICES
-from services.deployment.topology import Node
+from plugin.local.environment import client_environment
+from plugin.local.state import ClusterDirectory, ClusterState
 from tests.unit.free_ports import AUTO_PORT_RANGE
 
 pytestmark = pytest.mark.slow

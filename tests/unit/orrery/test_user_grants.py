@@ -7,9 +7,9 @@ import pytest
 from cluster.users.changes import Change
 from cluster.users.directory import Directory
 from cluster.users.records import Grant
-from orrery.errors import OperatorError
 from orrery.users.edits import edit, list_rows
 from orrery.users.grant_validation import validate_grant
+from plugin.errors import OperatorError
 from runtime.real import SystemClock, SystemRandomness
 from tests.unit.cluster.users.local_users import LocalUsers
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import msgspec
 from msgspec import inspect
 
+from cluster.deployment.catalog import NAMES
 from cluster.replica.commands import Command, Query
-from services.deployment.catalogue import NAMES
 
 FILE = Path(__file__).with_name("stored_commands.json")
 SCALARS = {

@@ -9,7 +9,7 @@ from urllib.parse import unquote_to_bytes, urlsplit
 
 import hiredis
 
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 
 DEFAULT_PORT = 6379
 TIMEOUT_S = 120.0

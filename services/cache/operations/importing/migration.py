@@ -12,7 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import BinaryIO
 
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 from services.cache.operations.importing.commands import commands_for_record, without_trim_limit
 from services.cache.operations.importing.connection import Connection, TlsFiles
 from services.cache.operations.importing.source import CommandStream, receive_snapshot

@@ -9,7 +9,7 @@ from typing import BinaryIO
 
 import hiredis
 
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 from services.cache.operations.importing.connection import RECEIVE_BYTES, TIMEOUT_S, Connection, encode_command
 
 ACK_INTERVAL_S = 0.2

@@ -3,7 +3,7 @@
 from collections import deque
 from contextlib import suppress
 
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 from services.cache.commands.table import Argv
 from services.cache.operations.importing.connection import Connection, TlsFiles
 

@@ -52,7 +52,7 @@ def mirror(
     """
     import asyncio
 
-    from orrery.errors import OperatorError
+    from plugin.errors import OperatorError
     from runtime.real import SystemClock
     from services.objects.operations.mirror.location import open_location
     from services.objects.operations.mirror.mirroring import MirrorOptions, MirrorRun, print_totals

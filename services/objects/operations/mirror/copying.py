@@ -8,8 +8,8 @@ from typing import NamedTuple, TypeVar
 from urllib.parse import urlencode
 
 from net.rpc.response_budget import ResponseBudget
-from orrery.s3.client import Download, ListedObject, UploadedPart
-from orrery.s3.errors import StoreError
+from net.s3.client.bucket import Download, ListedObject, UploadedPart
+from net.s3.client.errors import StoreError
 from runtime.tasks import TaskScope
 from services.objects.operations.mirror.location import Location
 

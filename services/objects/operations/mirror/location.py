@@ -7,12 +7,12 @@ from typing import NamedTuple
 from urllib.parse import unquote
 
 from net.http import parse_url
+from net.s3.client.bucket import BucketClient, ListedObject, open_bucket
+from net.s3.client.config import ENDPOINT_VARIABLES, StoreConfig, config_from_shell, config_from_variables
+from net.s3.client.errors import StoreConfigError, StoreError
+from net.s3.client.urls import SCHEME, is_s3_url, split_bucket
 from net.s3.signature import Credentials
-from orrery.errors import OperatorError
-from orrery.s3.client import BucketClient, ListedObject, open_bucket
-from orrery.s3.config import ENDPOINT_VARIABLES, StoreConfig, config_from_shell, config_from_variables
-from orrery.s3.errors import StoreError
-from orrery.s3.urls import SCHEME, is_s3_url, split_bucket
+from plugin.errors import OperatorError
 from services.objects.operations.s3_connection import cluster_s3_variables
 
 
@@ -65,6 +65,16 @@ def open_location(address: str, key: str | None, data_dir: str, *, jobs: int) ->
     `s3://` means the endpoint in the environment, else the cluster in `data_dir`. `key` is `ID:SECRET` or
     `ID:SECRET:TOKEN` and applies to HTTP addresses, which never receive the environment's credentials.
     """
+    try:
+        config, bucket, prefix = _resolve_address(address, key, data_dir)
+        with open_bucket(config, bucket, jobs=jobs) as client:
+            yield Location(client, prefix)
+    except StoreConfigError as error:
+        raise OperatorError(str(error), code=2) from error
+
+
+def _resolve_address(address: str, key: str | None, data_dir: str) -> tuple[StoreConfig, str, str]:
+    """Returns the store's configuration, the bucket and the prefix. Raises OperatorError, StoreConfigError."""
     if is_s3_url(address):
         bucket, prefix = split_bucket(address, address[len(SCHEME) :])
         has_endpoint = any(map(os.environ.get, ENDPOINT_VARIABLES))
@@ -81,8 +91,7 @@ def open_location(address: str, key: str | None, data_dir: str, *, jobs: int) ->
         config = StoreConfig(
             url._replace(target="/"), Credentials(*parts) if parts else None, ca_file=_ca_file(data_dir)
         )
-    with open_bucket(config, bucket, jobs=jobs) as client:
-        yield Location(client, prefix)
+    return config, bucket, prefix
 
 
 async def _first_object(bucket: BucketClient, prefix: str) -> ListedObject | None:

@@ -10,9 +10,9 @@ from dataclasses import asdict, dataclass
 from itertools import islice
 from typing import IO, TypeAlias
 
-from orrery.errors import OperatorError
-from orrery.s3.client import DELETED_MAX, ListedObject
-from orrery.s3.errors import StoreError
+from net.s3.client.bucket import DELETED_MAX, ListedObject
+from net.s3.client.errors import StoreError
+from plugin.errors import OperatorError
 from runtime import Clock
 from runtime.tasks import TaskScope
 from runtime.terminal import escape_unprintable, format_size, print_error, show_status

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 
 import pytest
 
+from cluster.deployment.catalog import SERVICES
 from cluster.replica.commands import CommandRefused
 from cluster.replica.member_table import AddMember, ListMembers, MemberTable, RemoveMember
 from cluster.replica.remote import RemoteStateClient
@@ -19,7 +20,6 @@ from lab.sim.cluster import SimCluster
 from runtime import Runtime
 from runtime.sim import SwarmOptions, World, run
 from runtime.tasks import TaskScope
-from services.deployment.catalogue import SERVICES
 from tests.unit.cluster.replica.seats import Reserve, Seats, SeatsOf
 from tests.waiting import until
 

@@ -2,8 +2,8 @@ from dataclasses import replace
 
 import pytest
 
+from cluster.deployment.catalog import SERVICES
 from lab.sim import command
-from services.deployment.catalogue import SERVICES
 
 
 @pytest.mark.parametrize(

@@ -3,9 +3,10 @@
 import time
 from contextlib import closing
 
-from orrery.backup.manifest import BackedUpCluster, GroupRecord
+from orrery.backup.manifest import BackedUpCluster
 from orrery.backup.transaction import begin_backup
 from orrery.backup.verify import verify
+from plugin.backup.files import GroupRecord
 
 
 async def iterate_chunks(*parts):

@@ -2,15 +2,16 @@
 
 import pytest
 
+from cluster.deployment.catalog import NAMES
 from orrery.backup.cluster import SourceCluster
 from orrery.backup.create import _stateful_services, create_backup
-from orrery.backup.manifest import BackedUpCluster, GroupRecord
+from orrery.backup.manifest import BackedUpCluster
 from orrery.backup.repository import Repository
-from orrery.backup.service import ServiceBackup
 from orrery.backup.settings import ReportedSettings
-from orrery.errors import OperatorError
+from plugin.backup.files import GroupRecord
+from plugin.backup.service import ServiceBackup
+from plugin.errors import OperatorError
 from runtime.real import EventLoopNet
-from services.deployment.catalogue import NAMES
 from tests.unit.orrery.backup.fake_cluster import back_up
 from tests.unit.orrery.backup.memory_storage import MemoryStorage
 

@@ -11,9 +11,9 @@ from orrery.backup.repository import Repository
 from orrery.backup.restoring import restore
 from orrery.backup.storage import FolderStorage
 from orrery.backup.verify import verify
-from orrery.errors import OperatorError
 from orrery.main import main
-from orrery.state import ClusterDirectory
+from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory
 from tests.unit.orrery.backup.fake_cluster import back_up, verify_errors
 from tests.unit.orrery.backup.memory_storage import MemoryStorage
 

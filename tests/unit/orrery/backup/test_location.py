@@ -6,8 +6,8 @@ from net.http import Response
 from orrery.backup.bucket import S3Storage
 from orrery.backup.location import open_storage
 from orrery.backup.storage import FolderStorage, PreconditionFailed, read_all
-from orrery.errors import OperatorError
-from tests.unit.orrery.s3.stores import error, isolated_aws, scripted_bucket, scripted_store
+from plugin.errors import OperatorError
+from tests.unit.net.s3.client.stores import error, isolated_aws, scripted_bucket, scripted_store
 
 __all__ = ["isolated_aws"]
 

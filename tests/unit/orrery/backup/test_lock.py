@@ -12,8 +12,8 @@ from orrery.backup import lock as module
 from orrery.backup.lock import LEASE_S, LOCK_FILE, LockLost, RepositoryLock, hold_lock
 from orrery.backup.repository import Repository
 from orrery.backup.storage import FolderStorage
-from orrery.errors import OperatorError
-from orrery.processes import process_start_time
+from plugin.errors import OperatorError
+from plugin.local.liveness import process_start_time
 from tests.unit.orrery.backup.fake_cluster import back_up
 from tests.unit.orrery.backup.memory_storage import MemoryStorage
 

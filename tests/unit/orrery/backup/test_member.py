@@ -8,7 +8,7 @@ from orrery.backup.manifest import BackedUpCluster, Manifest
 from orrery.backup.member import compute_restore_generation, has_raft_log, member_config, restore_member
 from orrery.backup.repository import Repository
 from orrery.backup.storage import FolderStorage
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 
 
 async def test_restore_does_not_overwrite_existing_drives(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

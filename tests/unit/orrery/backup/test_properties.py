@@ -19,9 +19,9 @@ import pytest
 from orrery.backup import files as files_module
 from orrery.backup import lock, retention, transaction
 from orrery.backup.lock import LEASE_S, LOCK_FILE, Lease
-from orrery.backup.manifest import DamagedBackup
 from orrery.backup.repository import Repository, manifest_path, next_backup_name
-from orrery.errors import OperatorError
+from plugin.backup.files import DamagedBackup
+from plugin.errors import OperatorError
 from tests.unit.orrery.backup.fake_cluster import back_up, read_back, verify_errors
 from tests.unit.orrery.backup.memory_storage import MemoryStorage
 
@@ -178,14 +178,14 @@ async def do_nothing(*arguments):
     pass
 
 
-async def trust_sizes(writer, chunk, real=files_module.BackupWriter._is_intact):
+async def trust_sizes(writer, chunk, real=files_module.ChunkedWriter._is_intact):
     writer._verifies = False
     return await real(writer, chunk)
 
 
 MUTATIONS = {
     "there is no lock": [(lock.RepositoryLock, name, do_nothing) for name in ("acquire", "renew", "release")],
-    "reused chunks are not verified": [(files_module.BackupWriter, "_is_intact", trust_sizes)],
+    "reused chunks are not verified": [(files_module.ChunkedWriter, "_is_intact", trust_sizes)],
     "files are reused across clusters": [(transaction, "_may_be_same_cluster", lambda *_: True)],
     "retention ignores clusters": [
         (transaction, "find_earlier_backups_of_cluster", lambda earlier, new: list(earlier))

@@ -5,10 +5,11 @@ import random
 
 import pytest
 
-from orrery.backup.manifest import DamagedBackup, decode_manifest
+from orrery.backup.manifest import decode_manifest
 from orrery.backup.repository import Repository, manifest_path, next_backup_name, read_passphrase
 from orrery.backup.storage import FolderStorage
-from orrery.errors import OperatorError
+from plugin.backup.files import DamagedBackup
+from plugin.errors import OperatorError
 from tests.unit.orrery.backup.fake_cluster import back_up, read_back, verify_errors
 from tests.unit.orrery.backup.memory_storage import MemoryStorage
 

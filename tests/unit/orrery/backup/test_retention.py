@@ -4,7 +4,7 @@ import pytest
 
 from orrery.backup.chunks import chunk_path
 from orrery.backup.repository import Repository, manifest_path
-from orrery.backup.retention import RESTORE_TERM_INCREMENT
+from plugin.backup.service import RESTORE_TERM_INCREMENT
 from tests.unit.orrery.backup.fake_cluster import back_up, verify_errors
 from tests.unit.orrery.backup.memory_storage import MemoryStorage
 

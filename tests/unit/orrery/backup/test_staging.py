@@ -8,7 +8,7 @@ import pytest
 
 from orrery.backup import staging
 from orrery.backup.staging import conflicting_file_names, staged_directory
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 
 
 def fill(root: Path) -> None:

@@ -5,8 +5,8 @@ from typing import Protocol
 
 import pytest
 
-from orrery import processes
-from orrery.state import ClusterDirectory
+from plugin.local.liveness import is_process_suspended
+from plugin.local.state import ClusterDirectory
 from runtime.real.cut_links import BlockedPorts, read_partition_file
 
 
@@ -43,14 +43,14 @@ def test_resume_or_start_continues_paused_process(cluster: Cluster, capsys: Capt
     pid = cluster.pid("kv-1")
     for way_back in ("resume", "start"):
         assert cluster.run("pause", "kv-1") == 0
-        assert processes.is_process_suspended(pid)
+        assert is_process_suspended(pid)
         assert [node for node, told in faults(cluster, capsys).items() if told["paused"]] == ["kv-1"]
         assert cluster.run(way_back, "kv-1") == 0
-        assert not processes.is_process_suspended(pid)
+        assert not is_process_suspended(pid)
     assert cluster.pid("kv-1") == pid
     assert cluster.run("stop", "kv-1") == 0
     assert cluster.run("pause", "kv-1", "kv-2") == 1
-    assert processes.is_process_suspended(cluster.pid("kv-2")), "one that does not run spares the others nothing"
+    assert is_process_suspended(cluster.pid("kv-2")), "one that does not run spares the others nothing"
 
 
 def test_down_stops_paused_processes_gracefully(cluster: Cluster, capsys: Capture) -> None:

@@ -5,7 +5,7 @@ from typing import Protocol
 import pytest
 
 from orrery.chaos import run
-from orrery.state import ClusterDirectory
+from plugin.local.state import ClusterDirectory
 
 
 class Cluster(Protocol):

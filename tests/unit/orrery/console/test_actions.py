@@ -5,8 +5,8 @@ from hypothesis import HealthCheck, given, settings
 
 from net.http import HttpError
 from orrery.console.actions import ActionRunner
-from orrery.errors import OperatorError
-from orrery.state import ClusterDirectory
+from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory
 from tests.unit.mutations import mutations_of
 
 

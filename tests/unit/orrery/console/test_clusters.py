@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
+from cluster.deployment.topology import Address
 from net.http import Headers, HttpError, HttpServer, Request, Response
 from orrery.console.access_control import KEY_HEADER, AccessControl
 from orrery.console.clusters import DiscoveredCluster
-from orrery.errors import OperatorError
 from orrery.main import main
-from orrery.state import ClusterDirectory
+from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory
 from runtime.real import EventLoopNet, SystemClock
-from services.deployment.topology import Address
 from tests.unit.free_ports import free_block
 
 

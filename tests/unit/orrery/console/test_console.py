@@ -9,9 +9,9 @@ from typing import Any, Protocol
 
 import pytest
 
-from orrery import processes
-from orrery.layout import CONSOLE_PORT
-from orrery.state import ClusterDirectory
+from plugin.local.liveness import is_alive
+from plugin.local.nodes import CONSOLE_PORT
+from plugin.local.state import ClusterDirectory
 from tests.unit.orrery.console.browser import CHROMIUM, browser
 from tests.waiting import until
 
@@ -66,7 +66,7 @@ def test_console_runs_from_up_until_down(cluster: Cluster, capsys: pytest.Captur
     assert cluster.up() == 0
     assert cluster.directory.require_state().console_pid == state.console_pid
     assert cluster.run("down") == 0
-    assert not processes.is_alive(state.console_pid, state.console_start)
+    assert not is_alive(state.console_pid, state.console_start)
 
 
 def test_only_valid_authenticated_actions_change_cluster(cluster: Cluster) -> None:

@@ -10,7 +10,7 @@ from orrery.console.clusters import LocalCluster
 from orrery.console.history import HistoryWriter
 from orrery.console.observer import ClusterObserver
 from orrery.console.sampler import HistorySampler
-from orrery.state import ClusterDirectory
+from plugin.local.state import ClusterDirectory
 from tests.unit.orrery.console.test_console import Cluster
 
 

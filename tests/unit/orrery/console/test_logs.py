@@ -8,7 +8,7 @@ import pytest
 
 from net.http import HttpError
 from orrery.console.logs import LogLine, follow_log
-from orrery.state import ClusterDirectory, ClusterState, NodeState
+from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 
 
 def record(level: str, message: str, node: str = "kv-1") -> str:

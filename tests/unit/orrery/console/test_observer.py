@@ -4,14 +4,14 @@ import asyncio
 
 import pytest
 
+from cluster.deployment.topology import Node
 from orrery.console import observer as module
 from orrery.console.clusters import LocalCluster
 from orrery.console.observer import ClusterObserver
 from orrery.console.samples import MetricsSample
 from orrery.registry_health import RegistryHealth
-from orrery.state import ClusterDirectory
 from orrery.status import StatusReport
-from services.deployment.topology import Node
+from plugin.local.state import ClusterDirectory
 
 
 class RecordingObserver(ClusterObserver):

@@ -10,8 +10,8 @@ import pytest
 
 from cluster.spec import CERTIFICATE_VARIABLES, TOKEN_VARIABLE
 from cluster.users.tokens import CLUSTER_PREFIX
-from orrery.container_credentials import KEYS_FILE
 from orrery.main import main
+from plugin.credentials import KEYS_FILE
 
 
 @pytest.fixture

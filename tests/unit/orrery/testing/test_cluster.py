@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from orrery import processes
-from orrery.errors import OperatorError
 from orrery.port_ranges import reserve_ports
 from orrery.testing import Cluster, ClusterError
+from plugin.errors import OperatorError
+from plugin.local.liveness import is_alive, process_start_time
 from tests.unit.free_ports import AUTO_PORT_RANGE, OWN_CLUSTER_PORTS
 
 pytestmark = pytest.mark.slow
@@ -41,7 +41,7 @@ def wait_until(condition):
 
 
 def identities(rows):
-    return {(row["pid"], processes.process_start_time(row["pid"])) for row in rows}
+    return {(row["pid"], process_start_time(row["pid"])) for row in rows}
 
 
 def test_data_survives_a_kill_but_not_a_reset():
@@ -62,7 +62,7 @@ def test_data_survives_a_kill_but_not_a_reset():
         with pytest.raises(ClusterError, match="there is no node 'kv-2'"):
             cluster.kill("kv-2")
         started = identities(cluster.status())
-    assert not any(processes.is_alive(*each) for each in started)
+    assert not any(is_alive(*each) for each in started)
     assert not Path(cluster.data_dir).exists()
     with pytest.raises(ClusterError, match="not running"):
         cluster.reset()
@@ -100,7 +100,7 @@ with Cluster("kv", parent_dir=sys.argv[1]) as cluster:
             os.kill(controller, signal.SIGKILL)
         else:
             os.killpg(test.pid, signal.SIGKILL)
-    wait_until(lambda: not any(processes.is_alive(*each) for each in started))
+    wait_until(lambda: not any(is_alive(*each) for each in started))
     assert list(tmp_path.iterdir()) == []
 
 

@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 from services.cache.commands import export
 from services.cache.keyspace.keyspace_snapshot import KeyspaceSnapshot
 from services.cache.operations.importing import commands, migration

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 from services.search.operations import command, input_files
 from services.search.operations.input_files import InputDocument, InputFile
 from services.search.operations.loading import RETRY_DELAYS_S, batches, send_batch

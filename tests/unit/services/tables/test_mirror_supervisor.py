@@ -12,7 +12,7 @@ from cluster.pb.orrery.tables.v1 import mirrors_pb2 as pb
 from cluster.pipeline import AccessDenied, Caller
 from cluster.replica.state import local_state
 from cluster.users.records import Grant
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 from runtime.real import SystemClock, SystemRandomness
 from services.tables.api.mirrors import MirrorsApi
 from services.tables.catalog import Catalog

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from lab.sim.cluster import SimCluster
-from orrery.errors import OperatorError
+from plugin.errors import OperatorError
 from runtime import Runtime
 from runtime.sim import SwarmOptions, World, run
 from services.broker.operations import console, groups, topics

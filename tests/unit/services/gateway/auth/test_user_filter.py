@@ -12,12 +12,12 @@ from cluster.users.access import AccessControl
 from cluster.users.authenticator import Authenticator
 from cluster.users.logins import PasswordLogins
 from net.http import HttpLimits
-from orrery.users.importing import import_api_key
 from runtime.real import SystemClock, SystemRandomness
 from services.gateway.auth.api_keys import ApiKey, make_key
 from services.gateway.auth.options import AuthOptions
 from services.gateway.auth.providers import AuthProviders
 from services.gateway.caching.options import CacheOptions
+from services.gateway.operations.user_import import import_api_key
 from services.gateway.routing.route import Route
 from tests.unit.cluster.pipeline.standalone import Recorder, new_pipeline
 from tests.unit.cluster.users.test_access import KEY, Store

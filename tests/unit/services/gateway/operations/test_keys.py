@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from cluster.deployment.topology import Node, build_node_config
 from orrery.main import main
-from services.deployment.topology import Node, build_node_config
 from services.gateway.auth.api_keys import find_key, parse_keys
 
 

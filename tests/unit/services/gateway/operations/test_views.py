@@ -3,9 +3,9 @@
 from typing import Any
 
 from net.http import HttpClient
-from orrery.console.views import Row, ViewQuery
-from orrery.service_api import ServiceApiClient
-from orrery.state import ClusterDirectory
+from plugin.local.state import ClusterDirectory
+from plugin.service_api import ServiceApiClient
+from plugin.views import Row, ViewQuery
 from runtime.real import EventLoopNet
 from services.gateway.operations.views import RoutesView
 

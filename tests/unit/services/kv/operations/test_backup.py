@@ -11,7 +11,7 @@ from cluster.pb.etcd.etcdserverpb.rpc_pb2 import CompactionRequest
 from cluster.pb.etcd.mvccpb.kv_pb2 import KeyValue
 from cluster.users import records as user_records
 from cluster.users.directory import Directory
-from orrery.backup.manifest import DamagedBackup
+from plugin.backup.files import DamagedBackup
 from services.kv import commands
 from services.kv.auth.snapshot_buckets import read_auth_buckets, write_auth_buckets
 from services.kv.errors import RequestRejected

@@ -8,12 +8,12 @@ import pytest
 
 from cluster.clients.objects import Credentials, S3Client
 from net.http import HttpClient, HttpServer, parse_url
+from net.s3.client.bucket import open_bucket
+from net.s3.client.config import config_from_shell
 from orrery.main import main
-from orrery.s3.client import open_bucket
-from orrery.s3.config import config_from_shell
 from runtime.real import EventLoopNet, SystemClock
 from services.objects.api.s3.handler import LIMITS, S3Handler
-from tests.unit.orrery.s3.stores import isolated_aws
+from tests.unit.net.s3.client.stores import isolated_aws
 from tests.unit.services.objects.api.s3.client import KEY
 from tests.unit.services.objects.api.s3.conftest import drives, handler
 

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from cluster.replica.record_machine import decode_snapshot_records
-from orrery.backup.files import InClusterRepository
+from plugin.backup.files import InClusterRepository
 from services.objects.metadata.buckets import CreateBucket, SetVersioning
 from services.objects.metadata.objects import DeleteObject, PutObject
 from services.objects.metadata.replicated import local_metadata

@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from net.http import HttpClient, HttpError, HttpServer, Request, Response
-from orrery.console.views import PAGE, ViewQuery
-from orrery.service_api import ServiceApiClient
-from orrery.state import ClusterDirectory, ClusterState, NodeState
+from plugin.local.state import ClusterDirectory, ClusterState, NodeState
+from plugin.service_api import ServiceApiClient
+from plugin.views import PAGE, ViewQuery
 from runtime.real import EventLoopNet, SystemClock
 from services.objects.operations.views import BucketsView
 from tests.unit.free_ports import free_block

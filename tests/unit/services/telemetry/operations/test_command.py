@@ -2,8 +2,8 @@ import json
 
 import pytest
 
-from orrery.errors import OperatorError
 from orrery.main import main
+from plugin.errors import OperatorError
 from services.telemetry.operations import command
 
 
@@ -30,7 +30,7 @@ def respond(monkeypatch):
                 raise response
             return response
 
-        monkeypatch.setattr("orrery.service_api.request_blocking", request)
+        monkeypatch.setattr("plugin.service_api.request_blocking", request)
         monkeypatch.setattr(command, "RETRY_INTERVAL_S", 0)
         return targets
 

@@ -10,7 +10,7 @@ def test_rule_files_are_named_by_their_base_name(monkeypatch, tmp_path, capsys):
         requests.append((method, target, body))
         return {"name": "shop.yml"}
 
-    monkeypatch.setattr("orrery.service_api.request_blocking", request)
+    monkeypatch.setattr("plugin.service_api.request_blocking", request)
     (tmp_path / "shop.yml").write_text("groups: []")
     assert main(["telemetry", "rules", "--load", str(tmp_path / "shop.yml")]) == 0
     assert main(["telemetry", "rules", "--delete", "api:shop.yml"]) == 0
@@ -28,7 +28,7 @@ def test_alerts_escape_control_characters(monkeypatch, capsys):
         "activeAt": "2026-01-02T03:04:05.678Z",
         "value": "+Inf",
     }
-    monkeypatch.setattr("orrery.service_api.request_blocking", lambda *_: {"data": {"alerts": [alert]}})
+    monkeypatch.setattr("plugin.service_api.request_blocking", lambda *_: {"data": {"alerts": [alert]}})
     assert main(["telemetry", "alerts"]) == 0
     _, row = capsys.readouterr().out.splitlines()
     assert row.split() == ["Down", "firing", "2026-01-02T03:04:05Z", "inf", "node=\\x1b[2J", "two\\nlines"]

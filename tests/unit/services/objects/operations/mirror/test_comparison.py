@@ -3,7 +3,7 @@ from collections.abc import AsyncIterator
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orrery.s3.client import ListedObject
+from net.s3.client.bucket import ListedObject
 from services.objects.operations.mirror.copying import PART_BYTES_MIN, PARTS_MAX, etag_derived_part_size
 from services.objects.operations.mirror.mirroring import merge_listings
 

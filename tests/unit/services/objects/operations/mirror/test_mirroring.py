@@ -8,10 +8,10 @@ import pytest
 
 from cluster.clients.objects import S3Client
 from net.http import Response
-from orrery.s3.client import BucketClient, ListedObject
-from orrery.s3.errors import StoreError
+from net.s3.client.bucket import BucketClient, ListedObject
+from net.s3.client.errors import StoreError
 from services.objects.operations.mirror import copying, mirroring
-from tests.unit.orrery.s3.stores import listing, scripted_store, truncated
+from tests.unit.net.s3.client.stores import listing, scripted_store, truncated
 from tests.unit.services.objects.api.s3.client import KEY
 from tests.unit.services.objects.operations.conftest import bucket, run
 

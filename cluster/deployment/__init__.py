@@ -1,0 +1,1 @@
+"""The service catalog and the configuration of a cluster's processes."""

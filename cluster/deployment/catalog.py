@@ -1,0 +1,92 @@
+"""The catalog of services. To add one, create its folder in `services/` and list its name here."""
+
+from importlib import import_module, util
+from types import ModuleType
+from typing import TYPE_CHECKING, cast
+
+from cluster.spec import ServiceSpec
+
+if TYPE_CHECKING:
+    from cluster.service import Service, ServiceConfig
+
+NAMES = (
+    "kv",
+    "lock",
+    "registry",
+    "broker",
+    "objects",
+    "cache",
+    "gateway",
+    "telemetry",
+    "scheduler",
+    "search",
+    "documents",
+    "tables",
+)
+
+_PREFIX = __name__.removesuffix("cluster.deployment.catalog")
+"""The import prefix of the project's packages: empty in a checkout, `orrery._layers.` in a wheel."""
+
+
+def import_project_module(module: str) -> ModuleType:
+    """Imports a module by its source tree name, adding the installed package prefix where it is needed."""
+    return import_module(_PREFIX + module if module.startswith(("services.", "lab.")) else module)
+
+
+SERVICES: dict[str, ServiceSpec] = {
+    name: cast("ServiceSpec", import_project_module(f"services.{name}.spec").SPEC) for name in NAMES
+}
+
+
+def default_services() -> list[str]:
+    """Returns the services that start unless others are requested."""
+    return [name for name, spec in SERVICES.items() if not spec.is_optional]
+
+
+def require_installed(spec: ServiceSpec) -> None:
+    """Raises ValueError with the install command if one of the service's optional dependencies is missing."""
+    if missing := [module for module in spec.extra_modules if not _module_exists(module)]:
+        raise ValueError(
+            f"{spec.name} needs {', '.join(missing)}, which is not installed; "
+            f"in the Orrery checkout, run `make setup-runtime SERVICES={spec.name}`, "
+            f'or `pip install ".[{spec.name}]"` if you installed Orrery with pip'
+        )
+
+
+def find_spec(name: str) -> ServiceSpec:
+    """Returns the named service's spec. Raises ValueError, listing the known services, if there is none."""
+    if name not in SERVICES:
+        raise ValueError(f"there is no service {name!r}; there are: {', '.join(SERVICES)}")
+    return SERVICES[name]
+
+
+def service_class(spec: ServiceSpec) -> "type[Service[ServiceConfig]]":
+    """Imports and returns the class that runs a process of the service."""
+    return cast("type[Service[ServiceConfig]]", _import_object(spec.service))
+
+
+def config_class(spec: ServiceSpec) -> "type[ServiceConfig]":
+    """Imports and returns the service's configuration class."""
+    return cast("type[ServiceConfig]", _import_object(spec.config))
+
+
+def services_with_module(part: str) -> list[str]:
+    """Returns the services that have the module `part`, such as `operations.traffic`, without importing it."""
+    return [name for name in SERVICES if _module_exists(f"{_PREFIX}services.{name}.{part}")]
+
+
+def import_service_module(service: str, part: str) -> ModuleType:
+    """Imports a service's module, such as `operations.traffic` or `simulation.scenarios`, for a higher layer."""
+    return import_project_module(f"services.{service}.{part}")
+
+
+def _module_exists(module: str) -> bool:
+    try:
+        return util.find_spec(module) is not None
+    except ModuleNotFoundError:  # A parent package is missing.
+        return False
+
+
+def _import_object(reference: str) -> object:
+    module, _, name = reference.partition(":")
+    return getattr(import_project_module(module), name)

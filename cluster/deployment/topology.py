@@ -1,0 +1,177 @@
+"""A cluster's processes, their addresses, and the configuration derived from them.
+
+`orrery up`, the compose file and the simulator all build their clusters from it, each with its own hosts and ports.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from cluster.deployment.catalog import SERVICES
+from cluster.spec import ServiceSpec
+from runtime.toml_writer import Document
+
+PORTS_PER_NODE = 10
+ENCRYPTED = {"http://": "https://", "redis://": "rediss://"}
+"""The TLS variant of each URL scheme."""
+CLIENT_FILES = ("ca.crt", "client.crt", "client.key")
+SEEDS = 3
+"""Number of membership seed addresses. All processes list the same seeds, and any live one is sufficient."""
+
+
+class Address(str):
+    """A network address: `host:port`, or a URL that ends with `host:port`."""
+
+    __slots__ = ()
+
+    @property
+    def host(self) -> str:
+        """The host, without IPv6 brackets."""
+        return self.rpartition("/")[2].rpartition(":")[0].strip("[]")
+
+    @property
+    def port(self) -> int:
+        return int(self.rpartition(":")[2])
+
+
+class ClientCertificate(NamedTuple):
+    """The paths of a TLS client's PEM files."""
+
+    ca: str
+    certificate: str
+    key: str
+
+
+@dataclass(frozen=True, slots=True)
+class Node:
+    """One process of a cluster."""
+
+    name: str
+    """The node name, such as `kv-1`."""
+    service: ServiceSpec
+    host: str
+    """The host at which other processes reach this one."""
+    ports: dict[str, int]
+    """The node's port numbers, by the port names in the service's specification."""
+    listen_host: str = ""
+    """The host to bind. Defaults to `host` if empty."""
+    certificates: str = ""
+    """The directory of the cluster's certificate authority, or empty if TLS is disabled."""
+    member_id: str = ""
+    """The id with which the node joined a replicated service. Empty for the initial members."""
+    has_left: bool = False
+    """Whether the node was removed. Other nodes still list it among the service's initial members."""
+    users_keys_file: str = ""
+    """The cluster's key file if the cluster has users, otherwise empty."""
+
+    @property
+    def token(self) -> str:
+        """The operator's token for this node's ports, or an empty string if the cluster has no users."""
+        if not self.users_keys_file:
+            return ""
+        from cluster.users.tokens import read_root_token  # Imported lazily: most clusters have no users.
+
+        return read_root_token(self.users_keys_file)
+
+    @staticmethod
+    def on_shared_host(name: str, service: str, host: str, port_base: int, certificates: str = "") -> "Node":
+        """Returns a node that shares its machine with others, and therefore has its own port range."""
+        spec = SERVICES[service]
+        before = int(name.rpartition("-")[2]) - 1
+        first = port_base + spec.first_port + PORTS_PER_NODE * before
+        if before >= spec.room:
+            first = port_base + spec.further_port + PORTS_PER_NODE * (before - spec.room)
+        ports = {port: first + each.offset for port, each in spec.ports.items()}
+        return Node(name, spec, host, ports, certificates=certificates)
+
+    @staticmethod
+    def for_dedicated_host(name: str, service: str) -> "Node":
+        """Returns a node in its own container or simulated host, with its name as host and the standard ports."""
+        spec = SERVICES[service]
+        return Node(name, spec, name, {port: each.standard for port, each in spec.ports.items()}, "0.0.0.0")  # noqa: S104
+
+    def address(self, port: str) -> Address:
+        return join_address(self.host, self.ports[port])
+
+    def listen_address(self, port: str) -> Address:
+        return join_address(self.listen_host or self.host, self.ports[port])
+
+    @property
+    def endpoints(self) -> dict[str, Address]:
+        client = self.address("client")
+        spec = self.service
+        return {
+            **{protocol: self._url(scheme, client) for protocol, scheme in spec.endpoints.items()},
+            **{
+                port: self._url(each.scheme, self.address(port))
+                for port, each in spec.more_ports.items()
+                if port in self.ports
+            },
+            "admin": self._url("http://", self.address("admin")),
+        }
+
+    @property
+    def client_certificate(self) -> ClientCertificate | None:
+        """The certificate files that clients of this node use, or None if TLS is disabled."""
+        return client_certificate(self.certificates)
+
+    def _url(self, scheme: str, address: str) -> Address:
+        return Address(f"{ENCRYPTED.get(scheme, scheme) if self.certificates else scheme}{address}")
+
+
+def client_certificate(directory: str) -> ClientCertificate | None:
+    """Returns the paths of the operator's certificate files, or None if there is no certificate authority."""
+    return ClientCertificate(*(f"{directory}/{name}" for name in CLIENT_FILES)) if directory else None
+
+
+def join_address(host: str, port: int) -> Address:
+    """Returns `host:port`, with brackets around an IPv6 host."""
+    return Address(f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
+
+
+def build_node_config(node: Node, nodes: Sequence[Node], *, cluster: str, data_dir: str, keys_file: str) -> Document:
+    """Returns the configuration of `node` in a cluster of `nodes` named `cluster`. The directory of `keys_file` also
+    holds the services' secrets, each in a file named after its setting.
+    """
+    spec = node.service
+    document: Document = {"node": node.name, "data_dir": data_dir}
+
+    def set_option(path: str, value: str | Sequence[str]) -> None:
+        section, _, key = path.partition(".")
+        at = document.setdefault(section, {})
+        assert isinstance(at, dict)
+        at[key] = str(value) if isinstance(value, str) else [str(each) for each in value]
+
+    for name, port in spec.ports.items():
+        set_option(port.key, [node.listen_address(name)] if port.takes_list else node.listen_address(name))
+    set_option(f"{spec.name}.advertise", node.address("client"))
+    if spec.has_members:
+        members = [
+            f"{other.name}={other.address('peer')}"
+            for other in nodes
+            if other.service.name == spec.name and (not other.member_id or other.name == node.name)
+        ]
+        set_option(f"{spec.name}.members", members)
+        if node.member_id:
+            set_option(f"{spec.name}.member_id", node.member_id)
+        set_option(f"{spec.name}.cluster_token", cluster)
+    for key, (service, port_name) in spec.needs.items():
+        set_option(key, [other.address(port_name) for other in _active_nodes_of_service(nodes, service)])
+    set_option("membership.advertise", node.address("membership"))
+    set_option("membership.seeds", [other.address("membership") for other in nodes if not other.has_left][:SEEDS])
+    set_option("membership.cluster", cluster)
+    set_option("membership.keys_file", keys_file)
+    for secret in (*spec.secrets, *spec.secret_files) if keys_file else ():
+        set_option(spec.secret_file_setting(secret), f"{keys_file.rpartition('/')[0]}/{secret}")
+    if node.users_keys_file:
+        set_option("users.kv_peers", [other.address("peer") for other in _active_nodes_of_service(nodes, "kv")])
+    if node.certificates:
+        set_option("tls.certificate_file", f"{node.certificates}/{node.name}.crt")
+        set_option("tls.key_file", f"{node.certificates}/{node.name}.key")
+        set_option("tls.ca_file", f"{node.certificates}/ca.crt")
+        set_option("tls.client_certificates", "required")
+    return document
+
+
+def _active_nodes_of_service(nodes: Iterable[Node], service: str) -> list[Node]:
+    return [node for node in nodes if node.service.name == service and not node.has_left]

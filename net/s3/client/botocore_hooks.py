@@ -1,0 +1,112 @@
+"""botocore event handlers that adapt it to S3-compatible stores."""
+
+import ipaddress
+import threading
+from base64 import b64encode
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from hashlib import md5
+from typing import Any
+
+from net.http import Url, parse_url
+from net.s3.client.errors import StoreError
+
+CONTEXT_PARAMETER = "OrreryCall"
+"""The name of the extra parameter that passes an `OperationContext` to every S3 operation."""
+REDIRECTS_MAX = 3
+_TEMPORARY_REDIRECTS = (307, 308)
+
+
+@dataclass(slots=True)
+class OperationContext:
+    """The state of one S3 client operation, which is kept across its retries."""
+
+    headers: Mapping[str, str]
+    """HTTP headers to send unchanged. botocore's parameters reject non-ASCII metadata and a non-date `Expires`."""
+    cancelled: threading.Event = field(default_factory=threading.Event)
+    redirects: int = 0
+
+
+def register_hooks(events: Any, endpoint: Url) -> None:
+    """Registers all handlers with a client's event emitter."""
+    events.register_first("before-parameter-build.s3", _attach_operation_context)
+    events.register_last("before-call.s3", _set_headers)
+    events.register("before-call.s3.DeleteObjects", _set_content_md5)
+    events.register("request-created.s3", _stop_if_cancelled)
+    events.register_first("needs-retry.s3", _skip_region_lookup)
+    events.register_last("needs-retry.s3", partial(_follow_redirect, endpoint))
+
+
+def content_md5(data: bytes) -> str:
+    """Returns the value of the Content-MD5 header."""
+    return b64encode(md5(data, usedforsecurity=False).digest()).decode()
+
+
+def is_redirect_allowed(endpoint: Url, target: Url) -> bool:
+    """Returns whether a redirect stays with the store: on its host, or in the parent domain of its host name."""
+    if endpoint.scheme == "https" and target.scheme != "https":
+        return False
+    host = endpoint.host.lower().rstrip(".")
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        domain = host.partition(".")[2] if host.count(".") >= 2 else host
+        if target.host.lower().endswith(f".{domain}"):
+            return True
+    return target.host.lower() == host
+
+
+def _attach_operation_context(params: dict[str, Any], context: dict[str, Any], **_: object) -> None:
+    context[CONTEXT_PARAMETER] = params.pop(CONTEXT_PARAMETER, None) or OperationContext({})
+
+
+def _set_headers(params: dict[str, Any], context: dict[str, Any], **_: object) -> None:
+    # `Expect: 100-continue` costs a round trip per upload, and a second with stores that ignore it.
+    params["headers"].pop("Expect", None)
+    params["headers"].update(context[CONTEXT_PARAMETER].headers)
+
+
+def _set_content_md5(params: dict[str, Any], **_: object) -> None:
+    """Replaces botocore's CRC32 for DeleteObjects. Older stores require Content-MD5, and some reject the CRC32."""
+    params["context"].get("checksum", {}).clear()
+    params["headers"]["Content-MD5"] = content_md5(params["body"])
+
+
+def _stop_if_cancelled(request: Any, **_: object) -> None:
+    if request.context[CONTEXT_PARAMETER].cancelled.is_set():
+        raise StoreError("the request was cancelled")
+
+
+def _skip_region_lookup(response: Any, request_dict: dict[str, Any], **_: object) -> None:
+    """Stops botocore from sending HeadBucket after a redirect that names no region, which could recurse."""
+    if response is None or not 300 <= response[0].status_code < 400:
+        return
+    if "x-amz-bucket-region" not in response[0].headers and "Region" not in response[1].get("Error", {}):
+        request_dict["context"]["s3_redirect"]["redirected"] = True
+
+
+def _follow_redirect(store: Url, response: Any, request_dict: dict[str, Any], **_: object) -> int | None:
+    """Returns 0 to retry immediately at the response's Location, which botocore ignores for a custom endpoint."""
+    if response is None or response[0].status_code not in _TEMPORARY_REDIRECTS or "location" not in response[0].headers:
+        return None
+    call = request_dict["context"][CONTEXT_PARAMETER]
+    call.redirects += 1
+    if call.redirects > REDIRECTS_MAX:
+        raise StoreError(f"the store redirected the request more than {REDIRECTS_MAX} times")
+    location = response[0].headers["location"]
+    if location.startswith("/"):  # Not urljoin, which would remove `..` from keys.
+        location = "/".join(request_dict["url"].split("/")[:3]) + location
+    try:
+        target = parse_url(location)
+    except ValueError as error:
+        raise StoreError(f"the store redirected the request to an invalid URL: {error}") from error
+    if not is_redirect_allowed(store, target):
+        raise StoreError(
+            f"the store redirected the request to {target.scheme}://{target.authority}; if you trust that host,"
+            " use it as the endpoint"
+        )
+    query = request_dict["url"].partition("?")[2]
+    path = target.target.partition("?")[0]
+    request_dict["url"] = f"{target.scheme}://{target.authority}{path}{'?' if query else ''}{query}"
+    return 0

@@ -1,0 +1,106 @@
+"""A client for the peer ports of a service. It needs the cluster's key."""
+
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import NamedTuple, TypeVar
+
+import grpc
+import grpc.aio
+
+from cluster.deployment.topology import Node
+from cluster.pb.orrery.replica.v1 import snapshots_pb2 as pb
+from cluster.pb.orrery.replica.v1.snapshots_pb2_grpc import SnapshotsStub
+from net.rpc.factories import create_channel
+from net.security import AuthenticatedNet
+from plugin.errors import OperatorError
+from plugin.wait_reporter import WaitReporter
+from runtime import Clock, Net, Randomness
+from runtime.real import SystemClock, SystemRandomness
+
+RPC_TIMEOUT_S = 5.0
+ROUNDS_MAX = 5
+"""Maximum number of times that a request is tried on every member, which allows time for an election."""
+PAUSE_S = 1.0
+
+ResultT = TypeVar("ResultT")
+
+
+class PeerReplicaHost(NamedTuple):
+    """A process that hosts Raft replicas of the service that is being backed up."""
+
+    node: str
+    address: str
+    channel: grpc.aio.Channel
+
+
+class PeerClient:
+    """A client that reads backup data from the peer ports of one service's processes."""
+
+    def __init__(self, service: str, addresses: Mapping[str, str], net: Net, clock: Clock, random: Randomness) -> None:
+        """Creates a client for `addresses` (peer addresses by node). `net` authenticates with the cluster's key."""
+        self.service = service
+        self.clock = clock
+        self.net = net
+        self.random = random
+        self.members = [
+            PeerReplicaHost(node, address, create_channel(address, net=net, random=random))
+            for node, address in addresses.items()
+        ]
+
+    @staticmethod
+    def for_service(service: str, nodes: Sequence[Node], net: Net) -> "PeerClient":
+        addresses = {node.name: node.address("peer") for node in nodes if node.service.name == service}
+        return PeerClient(service, addresses, net, SystemClock(), SystemRandomness())
+
+    async def list_groups(self) -> list[int]:
+        """Returns all Raft group numbers, and sorts `members` by fewest groups led. Raises OperatorError."""
+        if not self.members:
+            raise OperatorError(f"no process of {self.service} responds: all are stopped")
+
+        async def query_member(member: PeerReplicaHost) -> tuple[int, list[int]]:
+            answer = await SnapshotsStub(member.channel).Groups(pb.GroupsRequest(), timeout=RPC_TIMEOUT_S)
+            return len(answer.leads), list(answer.groups)
+
+        answers = await asyncio.gather(*map(query_member, self.members), return_exceptions=True)
+        led = {
+            member.node: answer[0]
+            for member, answer in zip(self.members, answers, strict=True)
+            if not isinstance(answer, BaseException)
+        }
+        if not led:
+            reason = _describe_error(self.members[0], answers[0])
+            raise OperatorError(f"no process of {self.service} responds: {reason}{missing_key_hint(self.net)}")
+        self.members.sort(key=lambda member: led.get(member.node, sys.maxsize))
+        return sorted({group for answer in answers if not isinstance(answer, BaseException) for group in answer[1]})
+
+    async def call_any_member(self, ask: Callable[[PeerReplicaHost], Awaitable[ResultT]]) -> ResultT:
+        """Calls `ask` on members in turn until one succeeds, retrying only gRPC errors. Raises OperatorError."""
+        reason, report = "all are stopped", WaitReporter(self.clock.monotonic_s)
+        for _ in range(ROUNDS_MAX):
+            for member in tuple(self.members):
+                try:
+                    return await ask(member)
+                except grpc.aio.AioRpcError as error:
+                    reason = _describe_error(member, error)
+                    report(reason)
+                    # The next call starts with the member that responds to this one.
+                    self.members.append(self.members.pop(0))
+            await asyncio.sleep(PAUSE_S)
+        raise OperatorError(
+            f"no process of {self.service} can serve the request; the last error: {reason}{missing_key_hint(self.net)}"
+        )
+
+    async def close(self) -> None:
+        for member in self.members:
+            await member.channel.close()
+
+
+def missing_key_hint(net: Net) -> str:
+    """Returns an error suffix that suggests setting the cluster key, or "" if `net` is authenticated."""
+    return "" if isinstance(net, AuthenticatedNet) else ". If the cluster has a key, set ORRERY_MEMBERSHIP__KEYS_FILE"
+
+
+def _describe_error(member: PeerReplicaHost, error: object) -> str:
+    detail = error.details() or error.code().name if isinstance(error, grpc.aio.AioRpcError) else error
+    return f"{member.node} at {member.address}: {detail}"

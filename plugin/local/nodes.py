@@ -1,0 +1,81 @@
+"""The addresses of a local cluster's nodes and of its console."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from cluster.deployment.topology import PORTS_PER_NODE, Address, Node, join_address
+from plugin.errors import OperatorError
+from plugin.local.liveness import is_alive
+from plugin.local.state import ClusterDirectory, ClusterState
+
+CONSOLE_PORT = 190
+"""The console's port, as an offset from the cluster's port base."""
+PORT_MAX = 65_535
+
+
+def resolve_node(state: ClusterState, name: str) -> Node:
+    """Returns a node with its addresses. Raises OperatorError, which lists the known nodes, for an unknown name."""
+    known = state.nodes.get(name)
+    if known is None:
+        raise OperatorError(f"there is no node {name!r}; there are: {', '.join(state.nodes)}", code=2)
+    node = replace(
+        Node.on_shared_host(name, known.service, state.host, state.port_base, state.certificates),
+        member_id=state.member_ids.get(name, ""),
+        users_keys_file=state.users_keys_file,
+    )
+    if name in state.first_ports:
+        shift = state.port_base + state.first_ports[name] - node.ports["client"]
+        node = replace(node, ports={key: port + shift for key, port in node.ports.items()})
+    if max(node.ports.values()) > PORT_MAX:
+        raise OperatorError(f"--port-base {state.port_base} leaves too few ports below {PORT_MAX}", code=2)
+    return node
+
+
+def cluster_nodes(state: ClusterState) -> list[Node]:
+    """Returns all nodes of the local cluster, with their addresses."""
+    return [resolve_node(state, name) for name in state.nodes]
+
+
+def console_address(state: ClusterState) -> Address:
+    """Returns the console's address. It uses another port if a node of an older release has the default port."""
+    offset = CONSOLE_PORT + PORTS_PER_NODE - 1 if CONSOLE_PORT in state.first_ports.values() else CONSOLE_PORT
+    return join_address(state.host, state.port_base + offset)
+
+
+def console_url(state: ClusterState) -> str:
+    """Returns the URL of the web console."""
+    return f"{'https' if state.certificates else 'http'}://{console_address(state)}/"
+
+
+def console_url_with_key(directory: ClusterDirectory, state: ClusterState) -> str:
+    """Returns the console's URL with the operator key in the fragment, which browsers do not send."""
+    return f"{console_url(state)}#{directory.console_key.read_text(encoding='utf-8').strip()}"
+
+
+def shared_ports(state: ClusterState, node: Node) -> dict[str, int]:
+    """Returns the ports that a node shares with the other nodes of its service, by port name."""
+    if state.profile == "small":
+        return {}
+    return {name: state.port_base + offset for name, offset in node.service.shared_ports.items()}
+
+
+def _is_port_held_by_cluster(directory: ClusterDirectory, state: ClusterState, port: int) -> bool:
+    """Returns whether a running node of this cluster holds the shared port."""
+    return any(
+        (directory.shared_sockets_dir / f"{port}.tcp.{node.pid}").exists() and is_alive(node.pid, node.start)
+        for node in state.nodes.values()
+    )
+
+
+def node_with_stable_addresses(directory: ClusterDirectory, state: ClusterState, nodes: Sequence[Node]) -> Node:
+    """Returns a copy of one of `nodes` with its own ports replaced by the ports that the service's nodes share.
+
+    A port is not replaced if the running nodes do not serve the shared one, as in release 22bb1ed0.
+    """
+    running = [node for node in nodes if is_alive(state.nodes[node.name].pid, state.nodes[node.name].start)]
+    node = (running or nodes)[0]
+    shared = shared_ports(state, node)
+    served = {
+        name: port for name, port in shared.items() if not running or _is_port_held_by_cluster(directory, state, port)
+    }
+    return replace(node, ports=node.ports | served)

@@ -1,0 +1,235 @@
+"""The local supervisor's state, stored in `state.json` in the cluster's directory.
+
+Commands of two releases share the file during an upgrade, so unknown fields are preserved. The file is replaced
+atomically. A process is recorded by its id and start time, which detects reused ids (see `plugin.local.liveness`).
+"""
+
+import fcntl
+import json
+import os
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass, field, fields
+from pathlib import Path
+from typing import Literal, cast
+
+from plugin.errors import OperatorError
+from plugin.local.liveness import is_alive, is_process_suspended
+from plugin.wait_reporter import WaitReporter
+from runtime.platform import sync_file
+from runtime.toml_writer import Value
+
+FORMAT = 1
+FORMAT_WITH_USERS = 2
+"""The format of a cluster with users. Older releases must reject it: they would start nodes without authentication."""
+LOCK_WAIT_S_MAX = 90.0
+"""Maximum seconds to wait for another command that is changing the cluster. It exceeds the start timeout."""
+
+BACKUP_SCRATCH = "orrery-backup-scratch"
+"""The directory in `data` for a backup's temporary files. Leftovers in it are deleted, so its name is distinctive."""
+
+MOVED_NODES = {"objects-5": 190}
+"""The former port offset of each node that release 0.3 moved. Existing clusters keep those ports."""
+
+Desired = Literal["running", "stopped", "killed"]
+
+
+@dataclass(slots=True)
+class NodeState:
+    """The desired state of a node, and the process last started for it."""
+
+    service: str
+    desired: Desired = "stopped"
+    pid: int | None = None
+    start: str = ""
+    """The process's start time, which distinguishes it from other processes with the same PID."""
+    started_wall_s: float = 0.0
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the process is running and not paused."""
+        return self.pid is not None and is_alive(self.pid, self.start) and not is_process_suspended(self.pid)
+
+
+@dataclass(slots=True)
+class ClusterState:
+    """The persisted state of a local cluster: its nodes, ports, settings and injected faults."""
+
+    host: str
+    port_base: int
+    profile: str
+    cluster_token: str
+    """A random token generated at the first start, so that processes of two clusters never join by mistake."""
+    nodes: dict[str, NodeState] = field(default_factory=dict)
+    certificates: str = ""
+    """The directory of the cluster's certificate authority, or empty if the cluster does not use TLS."""
+    settings: dict[str, dict[str, Value]] = field(default_factory=dict)
+    """The `--set` overrides, keyed by service and then by the setting's dotted path."""
+    console_pid: int | None = None
+    console_start: str = ""
+    """The start time of the console's process, which distinguishes it from a later process with the same PID."""
+
+    cuts: list[tuple[str, str]] = field(default_factory=list)
+    """The blocked network links as (source, target) node names. Traffic is dropped in that direction only."""
+    member_ids: dict[str, str] = field(default_factory=dict)
+    """Hexadecimal ids of the members that were added to a running service, by node."""
+    left: list[str] = field(default_factory=list)
+    """Initial members that have been removed. The other members' configuration still lists them."""
+    first_ports: dict[str, int] = field(default_factory=dict)
+    """The first port of each node that keeps an earlier release's ports, as an offset from the port base."""
+    users_keys_file: str = ""
+    """The key file from which the operator's token is derived, or empty if the cluster has no users."""
+    unknown: dict[str, object] = field(default_factory=dict)
+    """The fields in the state file that this release does not recognize, written by a later release."""
+
+    @property
+    def services(self) -> list[str]:
+        return list(dict.fromkeys(node.service for node in self.nodes.values()))
+
+    def colocated_nodes(self, name: str) -> list[str]:
+        """Returns the nodes that share this node's process, including itself. The log is named after the first."""
+        return list(self.nodes) if self.profile == "small" else [name]
+
+
+class ClusterDirectory:
+    """The directory of one local cluster, and the paths in it."""
+
+    def __init__(self, root: str) -> None:
+        self.root = Path(root).absolute()
+        self.state_file = self.root / "state.json"
+        self.lock_file = self.root / "lock"
+        self.secrets = self.root / "secrets"
+        """The directory of secrets, which are generated at the first start and readable only by the operator."""
+        self.certificates = self.secrets / "certificates"
+        self.membership_keys = self.secrets / "membership.keys"
+        self.console_key = self.secrets / "console"
+        self.console_login = self.secrets / "console-login.toml"
+        """The console's single sign-on configuration, which the operator writes."""
+        self.console_targets_path = self.root / "config" / "console.json"
+        """The file that lists the nodes' admin addresses, from which the console collects metrics while idle."""
+        self.shared_sockets_dir = self.root / "config" / "shared-ports"
+        """The directory in which nodes offer each other the sockets of shared ports."""
+        self.console_history = self.root / "logs" / "console.history"
+
+    def config_path(self, node: str) -> Path:
+        return self.root / "config" / f"{node}.toml"
+
+    def log_path(self, node: str) -> Path:
+        return self.root / "logs" / f"{node}.log"
+
+    def data_path(self, node: str) -> Path:
+        return self.root / "data" / node
+
+    def partition_rules_path(self, node: str) -> Path:
+        return self.root / "config" / f"{node}.cut-links.json"
+
+    def space_limit_path(self, node: str) -> Path:
+        """Returns the path of the file with a node's free-space limit. It exists only during a full-disk fault."""
+        return self.root / "config" / f"{node}.room"
+
+    def create(self) -> None:
+        """Creates the directories. Raises OperatorError if they are not writable."""
+        try:
+            for name in ("config", "logs", "data"):
+                (self.root / name).mkdir(parents=True, exist_ok=True)
+            with tempfile.TemporaryFile(dir=self.root):
+                pass
+        except OSError as error:
+            raise OperatorError(
+                f"the data directory {self.root} cannot be written: {error.strerror}. "
+                "Choose another one with --data-dir or ORRERY_DATA_DIR."
+            ) from error
+
+    def load(self) -> ClusterState | None:
+        """Returns the state, or None if the directory has no cluster. Raises OperatorError if the file is invalid."""
+        try:
+            document = json.loads(self.state_file.read_text(encoding="utf-8"))
+            if document.pop("format") not in (FORMAT, FORMAT_WITH_USERS):
+                raise ValueError("it was written by another version of Orrery")
+            nodes = {name: NodeState(**node) for name, node in document.pop("nodes").items()}
+            cuts = [(source, target) for source, target in document.pop("cuts", [])]
+            document.setdefault("first_ports", {name: port for name, port in MOVED_NODES.items() if name in nodes})
+            known = {each.name for each in fields(ClusterState)}
+            unknown = {name: document.pop(name) for name in document.keys() - known}
+            return ClusterState(**document, nodes=nodes, cuts=cuts, unknown=unknown)
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+        except PermissionError as error:
+            raise OperatorError(f"{self.state_file} cannot be read: {error.strerror}") from error
+        except (ValueError, KeyError, TypeError, AttributeError) as error:
+            raise OperatorError(
+                f"{self.state_file} cannot be parsed: {error}\n"
+                "Stop the processes that run from it by hand, then remove the file; the nodes' data is not in it."
+            ) from error
+
+    def require_state(self) -> ClusterState:
+        """Returns the state. Raises OperatorError if there is no cluster."""
+        state = self.load()
+        if state is None:
+            raise OperatorError(
+                f"there is no cluster in {self.root}; `orrery up` creates one, and --data-dir selects another directory"
+            )
+        return state
+
+    def save(self, state: ClusterState) -> None:
+        version = FORMAT_WITH_USERS if state.users_keys_file else FORMAT
+        document = {"format": version, **cast("dict[str, object]", asdict(state))}
+        del document["unknown"]
+        for name in ("member_ids", "left", "users_keys_file"):
+            if not document[name]:
+                del document[name]  # Release 0.2 rejects unknown fields.
+        document["first_ports"] = {name: port for name, port in state.first_ports.items() if name in state.nodes}
+        if not MOVED_NODES.keys() & state.nodes:
+            del document["first_ports"]
+        document |= state.unknown
+        write_atomically(self.state_file, json.dumps(document, indent=2) + "\n")
+
+    @contextmanager
+    def locked_state(self) -> Iterator[ClusterState]:
+        """Yields the state while holding the lock. Raises OperatorError if there is no cluster."""
+        self.require_state()
+        with self.locked():
+            yield self.require_state()
+
+    @contextmanager
+    def locked(self) -> Iterator[None]:
+        """Holds the lock that serializes changes to this cluster. Raises OperatorError on timeout."""
+        descriptor = os.open(self.lock_file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        try:
+            deadline_s, report = time.monotonic() + LOCK_WAIT_S_MAX, WaitReporter()
+            while True:
+                try:
+                    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    break
+                except BlockingIOError as error:
+                    if time.monotonic() > deadline_s:
+                        holder = os.pread(descriptor, 20, 0).decode(errors="replace").strip()
+                        raise OperatorError(
+                            f"another orrery command (pid {holder}) is changing the cluster in {self.root}"
+                        ) from error
+                    report(f"another orrery command is changing the cluster in {self.root}")
+                    time.sleep(0.05)
+            with suppress(OSError):  # A cluster must be stoppable on a full disk.
+                os.ftruncate(descriptor, 0)
+                os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
+            yield
+        finally:
+            os.close(descriptor)
+
+
+def write_atomically(path: Path, content: str | bytes) -> None:
+    """Atomically replaces a file that only its owner can read. Readers see either the old or the new content, even
+    after a crash.
+    """
+    descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(content.encode() if isinstance(content, str) else content)
+            file.flush()
+            sync_file(file.fileno())
+        Path(temporary).replace(path)
+    except BaseException:
+        Path(temporary).unlink(missing_ok=True)
+        raise

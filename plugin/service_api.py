@@ -1,0 +1,173 @@
+"""Client for the JSON APIs of a local cluster's services. It tries each running process in turn."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+
+import msgspec
+
+from cluster.deployment.topology import Node, client_certificate
+from net.bearer import with_token
+from net.http import BadResponse, HttpClient, HttpError, Url
+from net.security.tls import TlsFiles, TlsSection
+from plugin.credentials import local_cluster_token
+from plugin.errors import OperatorError
+from plugin.local.liveness import is_alive, is_process_suspended
+from plugin.local.nodes import cluster_nodes
+from plugin.local.state import ClusterDirectory
+from runtime.real import EventLoopNet
+
+T = TypeVar("T")
+
+CHUNK_BYTES = 64 * 1024
+STREAM_BYTES_MAX = 4 << 20
+FORWARDED_BYTES_MAX = 32 << 20
+
+
+async def request_json(http: HttpClient, url: Url, body: object = None, method: str = "") -> Any:
+    """Sends a GET, or a POST if there is a body, and returns the decoded response. Raises HttpError, OSError."""
+    method, data = (method or "GET", b"") if body is None else (method or "POST", msgspec.json.encode(body))
+    answer = bytearray()
+    async with await http.request(method, url, [("host", url.authority)], data) as reply:
+        while chunk := await reply.stream.read(CHUNK_BYTES):
+            answer += chunk
+    try:
+        found = msgspec.json.decode(answer)
+    except msgspec.DecodeError as error:
+        raise BadResponse(str(error)) from error
+    if reply.status != 200:
+        problem = found.get("message") or found.get("error", "")
+        # OpenSearch's errors are objects.
+        raise HttpError(reply.status, problem.get("reason", str(problem)) if isinstance(problem, dict) else problem)
+    return found
+
+
+async def fetch_stream_messages(http: HttpClient, url: Url) -> list[Any]:
+    """Returns the messages of a streaming method, as many as fit into STREAM_BYTES_MAX. Raises HttpError, OSError."""
+    data = bytearray()
+    async with await http.request("GET", url, [("host", url.authority)], b"") as reply:
+        while len(data) < STREAM_BYTES_MAX and (chunk := await reply.stream.read(CHUNK_BYTES)):
+            data += chunk
+    try:
+        if reply.status != 200:
+            error = msgspec.json.decode(data)
+            raise HttpError(reply.status, error.get("error", error)["message"])
+        lines = [msgspec.json.decode(line) for line in data.split(b"\n")[:-1]]
+    except msgspec.DecodeError as error:
+        raise BadResponse(str(error)) from error
+    return [line["result"] for line in lines if "result" in line]
+
+
+async def _read_response(http: HttpClient, url: Url) -> tuple[int, bytes]:
+    body = bytearray()
+    async with await http.request("GET", url, [("host", url.authority)], b"") as reply:
+        while chunk := await reply.stream.read(CHUNK_BYTES):
+            body += chunk
+            if len(body) > FORWARDED_BYTES_MAX:
+                raise HttpError(502, f"the response exceeds {FORWARDED_BYTES_MAX >> 20} MiB: narrow the query")
+    return reply.status, bytes(body)
+
+
+class ServiceApiClient:
+    """A client for the JSON API of one service, which tries each running process in turn."""
+
+    def __init__(self, service: str, directory: ClusterDirectory, http: HttpClient) -> None:
+        self.service = service
+        self.directory = directory
+        self.http = http
+        self.rank: Callable[[str], int] = lambda node: 0
+        """A function that maps a node name to a sort key. Requests try the nodes in ascending order of that key."""
+        self.reads_from_ready_node = False
+        """Whether reads also go to a ready node first. A node without a quorum serves some reads with stale data."""
+
+    async def request(self, target: str, body: object = None, method: str = "") -> Any:
+        """Sends a GET, or a POST if there is a body, and returns the first process's response. Raises HttpError."""
+        call = partial(request_json, body=body, method=method)
+        return await self._call_any_node(target, call, is_read=body is None and method in ("", "GET"))
+
+    async def stream(self, target: str) -> list[Any]:
+        """Returns the messages of a streaming method that ends by itself. Raises HttpError."""
+        return await self._call_any_node(target, fetch_stream_messages)
+
+    async def forward(self, target: str) -> tuple[int, bytes]:
+        """Sends a GET to any node that responds, and returns the status and body. Raises HttpError if none does."""
+        return await self._call_any_node(target, _read_response)
+
+    async def _call_any_node(
+        self, target: str, call: Callable[[HttpClient, Url], Awaitable[T]], *, is_read: bool = True
+    ) -> T:
+        """Repeats a read on the next node after the status 503. A write may then have taken effect, so it is sent to
+        a ready node and is not repeated.
+        """
+        why = f"no process of {self.service} is running"
+        nodes = sorted(self.live_nodes(), key=lambda node: self.rank(node.name))
+        if self.reads_from_ready_node or not is_read:
+            nodes = await self._ready_node_first(nodes)
+        for node in nodes:
+            # A service with a separate gRPC port serves JSON on that port.
+            port = node.ports.get("grpc", node.ports["client"])
+            url = Url("https" if node.certificates else "http", node.host, port, target)
+            try:
+                return await call(self.http, url)
+            except OSError as error:
+                why = f"{node.name}: {error}"
+            except HttpError as error:
+                if error.status != 503 or not is_read:
+                    raise
+                why = error.message
+        raise HttpError(503, why)
+
+    async def _ready_node_first(self, nodes: list[Node]) -> list[Node]:
+        for node in nodes if len(nodes) > 1 else ():
+            url = Url("https" if node.certificates else "http", node.host, node.ports["admin"], "/readyz")
+            with suppress(OSError, HttpError):
+                if (await _read_response(self.http, url))[0] == 200:
+                    return sorted(nodes, key=lambda each: each is not node)
+        return nodes
+
+    async def query_all_admin_ports(self, target: str) -> dict[str, Any]:
+        """Queries each process's admin port and returns the responses by node. Skips unreachable processes."""
+        found = {}
+        for node in self.live_nodes():
+            url = Url("https" if node.certificates else "http", node.host, node.ports["admin"], target)
+            with suppress(OSError):
+                found[node.name] = await request_json(self.http, url)
+        return found
+
+    def live_nodes(self) -> Iterator[Node]:
+        """Yields the service's processes that are running and not paused."""
+        state = self.directory.require_state()
+        for node in cluster_nodes(state):
+            known = state.nodes[node.name]
+            pid = known.pid if known.service == self.service else None
+            if pid and is_alive(pid, known.start) and not is_process_suspended(pid):
+                yield node
+
+
+def request_blocking(
+    service: str, data_dir: str, target: str, body: object = None, method: str = "", *, first_node: str = ""
+) -> Any:
+    """Sends one blocking request to a service of the cluster in `data_dir`. Raises OperatorError.
+
+    The process named `first_node` is tried before the others. Without it, a ready process is.
+    """
+    directory = ClusterDirectory(data_dir)
+    state = directory.require_state()
+    files = client_certificate(state.certificates)
+
+    async def send_request() -> Any:
+        tls = files and TlsFiles(TlsSection(files.certificate, files.key, files.ca)).client_context("http/1.1")
+        http = HttpClient(with_token(EventLoopNet(), local_cluster_token(state.users_keys_file)), tls=tls)
+        client = ServiceApiClient(service, directory, http)
+        client.rank = lambda node: node != first_node
+        client.reads_from_ready_node = not first_node
+        try:
+            return await client.request(target, body, method)
+        except HttpError as error:
+            raise OperatorError(error.message) from error
+        finally:
+            http.close()
+
+    return asyncio.run(send_request())

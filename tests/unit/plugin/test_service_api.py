@@ -1,0 +1,41 @@
+"""Commands reach a service while its first node has no quorum."""
+
+from contextlib import nullcontext
+from types import SimpleNamespace
+
+import pytest
+
+from net.http import HttpError
+from plugin import service_api
+
+
+@pytest.mark.parametrize(
+    ("body", "ready", "expected"),
+    [(None, "ab", ["a", "b"]), (None, "b", ["b"]), ({}, "b", ["b"]), ({}, "ab", ["a"])],
+    ids=[
+        "a read is repeated",
+        "a read goes to a ready node",
+        "a write goes to a ready node",
+        "a write is not repeated",
+    ],
+)
+async def test_node_without_a_quorum_is_avoided(monkeypatch, body, ready, expected):
+    called = []
+
+    async def request_json(http, url, body, method):
+        called.append(url.host)
+        if url.host == "a":
+            raise HttpError(503, "this node cannot reach a quorum")
+
+    async def read_readiness(http, url):
+        return 200 if url.host in ready else 503, b""
+
+    monkeypatch.setattr(service_api, "request_json", request_json)
+    monkeypatch.setattr(service_api, "_read_response", read_readiness)
+    client = service_api.ServiceApiClient("tables", None, None)
+    nodes = [SimpleNamespace(name=name, host=name, ports={"client": 1, "admin": 2}, certificates="") for name in "ab"]
+    client.live_nodes = lambda: nodes
+    client.reads_from_ready_node = body is None
+    with pytest.raises(HttpError) if expected == ["a"] else nullcontext():
+        await client.request("/v1/mirrors", body)
+    assert called == expected
