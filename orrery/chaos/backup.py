@@ -144,7 +144,8 @@ class BackupCheck:
 
 async def _run_orrery(directory: ClusterDirectory, *argv: str) -> None:
     """Runs `orrery` in a subprocess, and terminates it if this call is cancelled. Raises OperatorError."""
-    command = [sys.executable, "-m", "orrery.main", *argv, "--data-dir", str(directory.root)]
+    # Without -P, a module in the working directory, such as an application's `plugin.py`, would replace a layer.
+    command = [sys.executable, "-P", "-m", "orrery.main", *argv, "--data-dir", str(directory.root)]
     process = await asyncio.create_subprocess_exec(
         *command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, start_new_session=True
     )

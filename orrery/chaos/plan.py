@@ -66,7 +66,8 @@ def _run_orrery(directory: ClusterDirectory, *argv: str) -> None:
     """Runs `orrery` in a subprocess, because starting a node forks and this process has threads. Raises
     OperatorError.
     """
-    command = [sys.executable, "-m", "orrery.main", *argv, "--data-dir", str(directory.root)]
+    # Without -P, a module in the working directory, such as an application's `plugin.py`, would replace a layer.
+    command = [sys.executable, "-P", "-m", "orrery.main", *argv, "--data-dir", str(directory.root)]
     done = subprocess.run(command, capture_output=True, text=True, check=False, start_new_session=True)
     if done.returncode:
         raise OperatorError(f"`orrery {' '.join(argv)}` failed: {done.stderr.strip()}")
