@@ -13,11 +13,7 @@ import traceback
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from plugin.local.liveness import (
-    _PROC,
-    is_alive,
-    process_start_time,
-)
+from plugin.local.liveness import is_alive, process_start_time
 from runtime.platform import close_descriptors_from, signal_process
 
 _WAIT_STEP_S = 0.02
@@ -119,7 +115,7 @@ def reap_children() -> None:
 def command_line_of(pid: int) -> str:
     """Returns a process's command line, truncated to 80 characters, or an empty string if it is unreadable."""
     try:
-        argv = (_PROC / str(pid) / "cmdline").read_bytes().split(b"\0")
+        argv = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
     except OSError:
         return ""
     line = b" ".join(argv).decode(errors="replace").strip()
