@@ -22,11 +22,12 @@ def run(*command: str | Path, cwd: Path, path: str = "/usr/bin:/bin") -> None:
 
 
 def check_namespaces(python: Path, application: Path) -> None:
-    """Orrery and an application each get their own `services` and `storage`, in either order of imports."""
+    """Orrery and an application each get their own `plugin`, `services` and `storage`, in either import order."""
     for name in ("services", "storage"):
         (application / name).mkdir(parents=True)
         (application / name / "__init__.py").write_text("OWNER = 'application'")
-    own = "import services, storage; assert services.OWNER == storage.OWNER == 'application'"
+    (application / "plugin.py").write_text("OWNER = 'application'")
+    own = "import plugin, services, storage; assert plugin.OWNER == services.OWNER == storage.OWNER == 'application'"
     orrery = "import orrery.main, orrery.lsm.actions; assert orrery.main.main(['config', 'kv', '--json']) == 0"
     # The short names of docs/adding-a-service.md are aliases, so there is one class of each name.
     short = "from cluster.spec import ServiceSpec; assert isinstance(orrery.main.SERVICES['kv'], ServiceSpec)"
