@@ -86,12 +86,13 @@ test test-slow test-all: setup
 	@$(BIN)/python -m tests.unit.warm_caches
 	@$(PYTEST_ON_ALL_CORES) $(TEST_OPTIONS) $(SERVICE:%=tests/unit/services/%)
 
-lint: setup ## run ruff and import-linter, and check regular expressions and docstrings
+lint: setup ## run ruff and import-linter, and check regular expressions, docstrings and file references
 	@$(BIN)/ruff check --quiet .
 	@$(BIN)/ruff format --check --quiet .
 	@$(BIN)/lint-imports
 	@$(BIN)/python -m tools.regexes
 	@$(BIN)/python -m tools.docstrings
+	@$(BIN)/python -m tools.references
 
 types: setup ## run mypy --strict
 	@$(BIN)/mypy
@@ -133,7 +134,7 @@ conformance: setup clients ## test real clients against a cluster and compare wi
 installed: setup ## install the wheel on conda-forge's newest Python and run a sample project's tests (needs micromamba, gcc)
 	@$(PYTEST) -raP --numprocesses 2 --dist loadfile tests/installed/test_installed.py tests/installed/test_dependencies.py
 
-upgrade: setup ## test rolling upgrades from earlier releases under load (FROM=22bb1ed0; needs their commits in the git history)
+upgrade: setup ## test rolling upgrades from earlier releases under load (FROM=0.3; needs their commits in the git history)
 	@UPGRADE_FROM=$(FROM) $(BIN)/python -m pytest -q -raP --numprocesses 2 --dist loadfile tests/upgrade
 
 compose-test: image setup ## build the image, start the compose cluster, kill containers, and verify the data

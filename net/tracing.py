@@ -12,7 +12,7 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import NamedTuple, TypeAlias
 
-from net.rpc.trace_context import CURRENT_TRACE, SAMPLED, TraceContext
+from net.trace_context import CURRENT_TRACE, SAMPLED, TraceContext
 from runtime import Clock, Randomness
 
 REQUESTS_PER_SECOND_MAX = 1000

@@ -35,7 +35,7 @@ from cluster.replica.proposal_spans import ProposalSpans
 from cluster.replica.proposals import ProposalQueue
 from cluster.replica.reads import WAITERS_MAX, ReadIndexRounds
 from cluster.replica.sessions import ENVELOPE, ENVELOPE_BYTES, ENVELOPE_VERSION, MEMBERS_VERSION, DeduplicationTable
-from net.rpc.trace_context import current_trace
+from net.trace_context import current_trace
 from net.tracing import Span, current_span
 
 _log = logging.getLogger(__name__)

@@ -21,7 +21,7 @@ from cluster.telemetry.samples import COUNTER, Sample, ScrapeTimeCollector
 from cluster.version import VERSION
 from net.http.address import check_address
 from net.rpc.factories import DEFAULT_OPTIONS
-from net.rpc.trace_context import CURRENT_TRACE
+from net.trace_context import CURRENT_TRACE
 from net.tracing import FinishedSpan, Tracer
 from runtime import Net
 from runtime.tasks import report_task_failure

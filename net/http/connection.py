@@ -25,8 +25,8 @@ from net.http.protocol import HttpProtocol
 from net.http.reader import END, IDLE, LINGER_S, LINGER_S_MAX, IncomingRequest, MessageEnd, RequestReader
 from net.http.writer import CONTINUE, encode_head, encode_short_response, has_no_body
 from net.rpc.response_budget import ResponseBudget
-from net.rpc.trace_context import CURRENT_TRACE, TRACEPARENT, TRACESTATE, parse_trace_context
 from net.security.tls import peer_common_name
+from net.trace_context import CURRENT_TRACE, TRACEPARENT, TRACESTATE, parse_trace_context
 from net.tracing import Tracer
 from runtime import Clock
 

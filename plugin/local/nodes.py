@@ -70,7 +70,7 @@ def _is_port_held_by_cluster(directory: ClusterDirectory, state: ClusterState, p
 def node_with_stable_addresses(directory: ClusterDirectory, state: ClusterState, nodes: Sequence[Node]) -> Node:
     """Returns a copy of one of `nodes` with its own ports replaced by the ports that the service's nodes share.
 
-    A port is not replaced if the running nodes do not serve the shared one, as in release 22bb1ed0.
+    A port is not replaced if the running nodes do not serve the shared one, as in release 0.3.
     """
     running = [node for node in nodes if is_alive(state.nodes[node.name].pid, state.nodes[node.name].start)]
     node = (running or nodes)[0]

@@ -17,7 +17,7 @@ import grpc
 
 from cluster.clients.kv import KvClient, KvError, KvRefused, KvUnavailable, prefix_end
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
-from net.rpc.trace_context import CURRENT_TRACE
+from net.trace_context import CURRENT_TRACE
 from net.tracing import Span
 from services.registry.interface import InvalidRequest, StoreUnavailable
 from services.registry.limits import RECORD_BYTES_MAX

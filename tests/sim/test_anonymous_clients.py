@@ -18,7 +18,6 @@ import pytest
 from cluster.deployment.catalog import SERVICES
 from cluster.pipeline.permissions import PUBLIC
 from cluster.pipeline.rest import Route
-from cluster.service.permissions import PUBLIC
 from cluster.service.port import GrpcPort
 from lab.sim.cluster import SimCluster
 from net.http import HttpClient, PathTemplates, parse_url

@@ -22,7 +22,6 @@ from google.protobuf.message import Message
 from net.http import HttpError, Request, Response
 from net.rpc.in_process import InProcessServer, RequestIterator, ResponseStream
 from net.rpc.response_budget import SMALL_RESPONSE_BYTES
-from net.rpc.trace_context import current_trace
 from net.rpc.transcoding.bindings import Binding, RouteMatch, RouteTable
 from net.rpc.transcoding.decoding import DecodeError
 from net.rpc.transcoding.encoding import encode_json_line
@@ -30,6 +29,7 @@ from net.rpc.transcoding.errors import HTTP_STATUS, error_body, plain_error_obje
 from net.rpc.transcoding.headers import HeaderError, metadata_to_headers, parse_call_parameters, parse_peer
 from net.rpc.transcoding.requests import RequestDecoder
 from net.rpc.transcoding.responses import ResponseConverter
+from net.trace_context import current_trace
 from net.tracing import set_operation_name
 
 JSON, LINES = "application/json", "application/x-ndjson"

@@ -3,7 +3,7 @@
 Each attempt rewrites the parent ID in `traceparent`, so that the upstream's spans become children of the attempt.
 """
 
-from net.rpc.trace_context import parse_trace_context
+from net.trace_context import parse_trace_context
 from net.tracing import Span, SpanKind, Tracer, set_http_route
 from services.gateway.proxy.exchange import Exchange
 

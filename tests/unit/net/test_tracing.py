@@ -2,7 +2,7 @@
 
 import random
 
-from net.rpc.trace_context import TraceContext
+from net.trace_context import TraceContext
 from net.tracing import BUFFERED_SPANS_MAX, REQUESTS_PER_SECOND_MAX, Tracer
 from runtime.sim.clocks import SeededRandomness
 

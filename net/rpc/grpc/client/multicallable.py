@@ -10,7 +10,7 @@ from net.rpc.grpc.client.call import CallSender
 from net.rpc.grpc.client.call_types import StreamStreamCall, StreamUnaryCall, UnaryStreamCall, UnaryUnaryCall
 from net.rpc.grpc.client.method import MethodStub
 from net.rpc.grpc.metadata import MetadataLike, Pairs, as_pairs
-from net.rpc.trace_context import CURRENT_TRACE, OPENTELEMETRY_API, TRACEPARENT, application_trace_context
+from net.trace_context import CURRENT_TRACE, OPENTELEMETRY_API, TRACEPARENT, application_trace_context
 
 
 def _metadata_with_trace(metadata: MetadataLike | None, *, streams_requests: bool = False) -> Pairs:

@@ -31,7 +31,7 @@ from net.rpc.grpc.transport import (
 from net.rpc.http2 import Field, Stream, encode_headers
 from net.rpc.http2.traffic import Http2Traffic
 from net.rpc.response_budget import SMALL_RESPONSE_BYTES
-from net.rpc.trace_context import CURRENT_TRACE, SAMPLED, TraceContext
+from net.trace_context import CURRENT_TRACE, SAMPLED, TraceContext
 from net.tracing import Span, Tracer
 
 log = logging.getLogger(__name__)

@@ -10,7 +10,7 @@ from net.rpc.grpc.framing import IDENTITY
 from net.rpc.grpc.metadata import Pairs, decode_metadata, parse_timeout_s
 from net.rpc.grpc.status import OK
 from net.rpc.http2 import Connection, HeaderBlock, Stream, encode_headers
-from net.rpc.trace_context import TraceContext, parse_trace_context
+from net.trace_context import TraceContext, parse_trace_context
 
 # The type parameters are Any, because a server holds handlers for every message type.
 Handler: TypeAlias = "grpc.RpcMethodHandler[Any, Any]"

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from net.rpc.grpc import Channel, Server
-from net.rpc.trace_context import CURRENT_TRACE, STATE_BYTES_MAX, TraceContext, parse_trace_context
+from net.trace_context import CURRENT_TRACE, STATE_BYTES_MAX, TraceContext, parse_trace_context
 from runtime.real import EventLoopNet, SystemRandomness
 
 TRACE = "0af7651916cd43dd8448eb211c80319c"
