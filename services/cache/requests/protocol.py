@@ -20,11 +20,11 @@ _INTERNAL_CLIENT_NAME = INTERNAL_CLIENT.encode()
 class RedisRequest(ClientRequest):
     """A command in the pipeline. It has no principal, because the cache checks permissions as Redis's ACL does."""
 
-    client_name = b""
+    _claims_internal = False
 
     @property
     def claims_internal(self) -> bool:
-        return self.client_name == _INTERNAL_CLIENT_NAME
+        return self._claims_internal
 
     def identify_client(self, session: "Session") -> None:
         """Records the session's user and client name. The default user is anonymous unless it has a password."""
@@ -33,7 +33,8 @@ class RedisRequest(ClientRequest):
             self.user = ""
         else:
             self.user = user.name.decode(errors="replace")
-        self.client_name = session.name
+        # The log trusts the claim of anonymous clients and of `root`, but ACL rules can restrict both.
+        self._claims_internal = session.name == _INTERNAL_CLIENT_NAME and user is not None and user.is_unrestricted
 
     def add_resources_of(self, argv: Argv) -> None:
         """Records the keys and channels of a command."""

@@ -313,3 +313,11 @@ async def test_each_denial_is_audited_once(is_recording, caplog):
         assert [(each.operation.name, each.user, each.outcome, bool(each.denial)) for each in log.requests] == [
             (operation, "ann", "denied", True) for operation in ("GET", "EVAL", "SORT", "AUTH", "BLPOP")
         ]
+
+
+@pytest.mark.parametrize("user", ["default", "root"])
+async def test_a_restricted_acl_user_cannot_claim_to_be_internal(cache, user):
+    client = Client(cache)
+    await run(client, f"ACL SETUSER {user} reset on nopass ~a +get +@connection", f"AUTH {user} any")
+    assert await run(client, "CLIENT SETNAME orrery-internal", "GET a") == [b"OK", None]
+    assert not any(each.claims_internal for each in cache.log.requests)
