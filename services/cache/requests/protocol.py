@@ -64,6 +64,12 @@ class RedisProtocol:
             for command in iter_all_commands()
         }
         self._sentinel_operations: dict[bytes, Operation] = {}
+        self.activity_changes = 0
+        """The number of times that the pipeline has become active or inactive."""
+        pipeline.activity_observers.append(self._count_activity_change)
+
+    def _count_activity_change(self) -> None:
+        self.activity_changes += 1
 
     def _declare(self, name: str, *, is_write: bool = False) -> Operation:
         return self._protocol.operation(name.upper(), is_write=is_write, has_own_counts=True)

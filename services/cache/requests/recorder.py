@@ -39,6 +39,8 @@ class RequestRecorder:
         """The requests whose replies are in the output buffer, each with the buffer's `total_bytes` after its reply."""
         self._transaction: RedisRequest | None = None
         """The description of the EXEC that will end the open transaction."""
+        self._activity_changes = 0
+        """The protocol's `activity_changes` when `_transaction` was created. After a change, it lacks commands."""
 
     def begin(self, argv: Argv) -> RedisRequest:
         """Returns the request of a command, and makes it the session's current one."""
@@ -47,7 +49,8 @@ class RequestRecorder:
         if queued is None:
             self._transaction = None
             return request
-        if self._transaction is None:
+        if self._transaction is None or self._activity_changes != self._protocol.activity_changes:
+            self._activity_changes = self._protocol.activity_changes
             # The session's queue cannot be read at EXEC instead: it omits commands once the transaction must abort.
             self._transaction = self._protocol.new_request([b"EXEC"], "")
             for each in queued:

@@ -321,3 +321,18 @@ async def test_a_restricted_acl_user_cannot_claim_to_be_internal(cache, user):
     await run(client, f"ACL SETUSER {user} reset on nopass ~a +get +@connection", f"AUTH {user} any")
     assert await run(client, "CLIENT SETNAME orrery-internal", "GET a") == [b"OK", None]
     assert not any(each.claims_internal for each in cache.log.requests)
+
+
+@pytest.mark.parametrize(
+    ("unrecorded", "resources", "is_write"),
+    [(["GET b"], [b"a", b"b"], True), (["EXEC", "MULTI", "GET b"], [b"b"], False)],
+)
+async def test_exec_names_its_own_keys_if_the_log_restarts_in_a_transaction(cache, unrecorded, resources, is_write):
+    client = Client(cache)
+    await run(client, "MULTI", "SET a 1")
+    cache.pipeline.remove(cache.log)
+    await run(client, *unrecorded)
+    cache.pipeline.install(cache.log)
+    await client("EXEC")
+    assert cache.log.summary()[-1] == ("EXEC", resources, "ok", "")
+    assert cache.log.requests[-1].is_write == is_write
