@@ -190,7 +190,7 @@ class Connection(asyncio.Protocol):
         elif not has_commands and (self._has_input_ended or reader.fault is not None):
             self._close_when_flushed()
             return
-        elif is_stalled or output.held_bytes > HELD_BYTES_MAX:
+        elif is_stalled or output.held_bytes > HELD_BYTES_MAX or (self._recorder and self._recorder.is_full):
             pass
         elif has_commands:
             self._next_slice = asyncio.get_running_loop().call_soon(self._run_next_slice)

@@ -14,6 +14,8 @@ if TYPE_CHECKING:
     from services.cache.session import Session
 
 PROTOCOL = "redis"
+RESOURCE_BYTES_MAX = 1024
+"""The length to which a recorded key or channel is truncated, so that a waiting request does not keep a large one."""
 _INTERNAL_CLIENT_NAME = INTERNAL_CLIENT.encode()
 
 
@@ -42,7 +44,7 @@ class RedisRequest(ClientRequest):
         if command is None:
             return
         for resource in resources_of(command, argv):
-            self.add_resource(resource)
+            self.add_resource(resource[:RESOURCE_BYTES_MAX])
             if self.has_more_resources:
                 break
 

@@ -20,6 +20,10 @@ from services.cache.protocol.reader import are_strings
 from services.cache.requests.protocol import RedisRequest
 from services.cache.session import Session
 
+HELD_REQUESTS_MAX = 4096
+"""The number of requests awaiting replication at which a connection stops running commands. The limit on held reply
+bytes does not suffice: a request is much larger than `+OK`, and CLIENT REPLY OFF removes even that.
+"""
 DROPPED_COMMANDS_MAX = 1024
 """The maximum number of unexecuted commands of a closing connection that are reported at a time."""
 _IDENTIFYING_OPERATIONS = frozenset({"AUTH", "CLIENT|SETNAME", "HELLO"})
@@ -41,6 +45,11 @@ class RequestRecorder:
         """The description of the EXEC that will end the open transaction."""
         self._activity_changes = 0
         """The protocol's `activity_changes` when `_transaction` was created. After a change, it lacks commands."""
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the connection must wait until replication releases replies."""
+        return len(self._held) >= HELD_REQUESTS_MAX
 
     def begin(self, argv: Argv) -> RedisRequest:
         """Returns the request of a command, and makes it the session's current one."""

@@ -336,3 +336,20 @@ async def test_exec_names_its_own_keys_if_the_log_restarts_in_a_transaction(cach
     await client("EXEC")
     assert cache.log.summary()[-1] == ("EXEC", resources, "ok", "")
     assert cache.log.requests[-1].is_write == is_write
+
+
+async def test_requests_are_bounded_while_replies_wait_for_replication(cache):
+    gate = cache.port.gate = SlowGate()
+    client = Client(cache)
+    client.send("SET a 1", "CLIENT REPLY OFF")
+    for _ in range(100):
+        client.send(*["GET a"] * 100)
+        await asyncio.sleep(0)
+    assert cache.node.keyspace.statistics.commands < 4200
+    gate.held.pop()()
+    await until(lambda: len(cache.log.requests) == 10_002)
+
+
+async def test_a_request_does_not_keep_a_large_key(cache):
+    await Client(cache)("GET " + "k" * 100_000)
+    assert cache.log.requests[0].resources == (b"k" * 1024,)
