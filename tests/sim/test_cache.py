@@ -81,7 +81,8 @@ def test_failed_journal_task_is_reported_and_the_primary_recovers(method: str, c
     run(1, scenario, options=SwarmOptions())
 
 
-def test_graceful_stop_leaves_no_indeterminate_commands(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("seed", [1, 5, 8])  # With 5 and 8, the leadership transfer overtakes a proxied reply.
+def test_graceful_stop_leaves_no_indeterminate_commands(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     """During a graceful stop of any node, a command gets a response if and only if it was executed."""
     stops: list[StopSignal] = []
 
@@ -124,7 +125,7 @@ def test_graceful_stop_leaves_no_indeterminate_commands(monkeypatch: pytest.Monk
         assert set(answers) == set(range(1, len(answers) + 1))
         await cluster.clients[0].boot(read)
 
-    run(1, scenario, options=SwarmOptions())
+    run(seed, scenario, options=SwarmOptions())
 
 
 def test_primary_step_down_lets_workers_record_popped_jobs() -> None:

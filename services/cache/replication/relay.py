@@ -21,6 +21,10 @@ from services.cache.requests.protocol import RedisProtocol
 PRIMARY_WAIT_S = 10.0
 """Maximum seconds that a new client connection waits for a primary to become available."""
 RETRY_INTERVAL_S = 0.02
+REPLY_GRACE_S = 0.1
+"""Maximum seconds for which a relay still forwards the replies of a former primary. Raft uses another connection, so a
+leadership transfer can overtake the last replies.
+"""
 WRITE_BUFFER_BYTES = 256 << 10
 """Unsent bytes in one direction above which the relay stops reading from the sender."""
 FIRST_COMMAND_BYTES_MAX = 16 << 10
@@ -51,9 +55,9 @@ class PrimaryRelays:
         )
 
     def abort_connections(self) -> None:
-        """Aborts the connections that are proxied to a primary. Called when the primary changes."""
+        """Aborts the proxied connections within REPLY_GRACE_S. Called when the primary changes."""
         for relay in tuple(self.open):
-            relay.abort()
+            relay.abort_after_replies()
 
     def reject_waiting_clients(self) -> None:
         for relay in tuple(self.open):
@@ -99,6 +103,7 @@ class ClientRelayProtocol(asyncio.Protocol):
         self._early_input = b""
         """Input that arrived before the primary was connected. Reading pauses after it."""
         self._has_input_ended = False
+        self._abort_timer: asyncio.TimerHandle | None = None
         self._waits_until_s = asyncio.get_running_loop().time() + PRIMARY_WAIT_S
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -132,7 +137,11 @@ class ClientRelayProtocol(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._relays.open.pop(self, None)
-        if self._primary is not None:
+        if self._abort_timer is not None:
+            self._abort_timer.cancel()
+            if self._primary is not None and not self._primary.is_closing():
+                self._primary.abort()
+        elif self._primary is not None:
             self.resume_writing()
             self._end_input()
         elif not self._has_input_ended:  # With TLS, the end of the input closes the connection: it is still forwarded.
@@ -140,11 +149,14 @@ class ClientRelayProtocol(asyncio.Protocol):
         if self._closed is not None and not self._closed.done():
             self._closed.set_result(None)
 
-    def abort(self) -> None:
-        """Aborts the connection, unless it is still waiting for a primary."""
-        if self._primary is not None:
-            self._transport.abort()
-            self._primary.abort()
+    def abort_after_replies(self) -> None:
+        """Stops forwarding commands, and aborts the connection unless the primary closes it within REPLY_GRACE_S.
+
+        A connection that is still waiting for a primary is not affected.
+        """
+        if self._primary is not None and self._abort_timer is None:
+            self._has_input_ended = True
+            self._abort_timer = asyncio.get_running_loop().call_later(REPLY_GRACE_S, self._transport.abort)
 
     def stop_waiting(self) -> None:
         """Responds with CLUSTERDOWN now, if the connection is still waiting for a primary."""

@@ -38,6 +38,28 @@ async def test_client_connected_before_election_is_served(is_elsewhere: bool) ->
             await port.stop(0)
 
 
+async def test_relay_to_a_former_primary_delivers_replies_but_no_commands() -> None:
+    net, base = EventLoopNet(), free_block()
+    relays, gate = PrimaryRelays(net, lambda: f"127.0.0.1:{base + 1}"), SlowGate()
+    node = Node(SystemClock(), SystemRandomness())
+    follower = CachePort(net, f"127.0.0.1:{base}", node, route=relays.route_client)
+    primary = CachePort(net, f"127.0.0.1:{base + 1}", node, gate)
+    for port in (follower, primary):
+        await port.start()
+    reader, writer = await asyncio.open_connection("127.0.0.1", base)
+    writer.write(b"INCR a\r\n")
+    await until(lambda: gate.held)
+    gate.held.pop()()
+    relays.abort_connections()
+    writer.write(b"INCR a\r\n")
+    assert await reader.read() == b":1\r\n"  # The relay closes although the primary does not.
+    await until(lambda: not relays.open and not primary.connections)
+    assert node.keyspace.statistics.commands == 1
+    writer.close()
+    for port in (follower, primary):
+        await port.stop(0)
+
+
 @pytest.mark.parametrize("is_stopped", [False, True])
 async def test_relay_delivers_pending_replies_before_closing(is_stopped: bool) -> None:
     net, base = EventLoopNet(), free_block()
