@@ -1,4 +1,4 @@
-"""The service pages share one outline, and the links from and to them resolve."""
+"""The service pages share one outline, and the links of all pages resolve."""
 
 import re
 from pathlib import Path
@@ -9,7 +9,6 @@ ROOT = Path(__file__).resolve().parents[2]
 SERVICE_PAGES = sorted(spec.with_name("README.md") for spec in ROOT.glob("services/*/spec.py"))
 OUTLINE = ["Example", "API", "Guarantees", "Failures", "Limits", "Operations", "Differences", "Implementation"]
 OPTIONAL_SECTION = "Operations"
-LINK_CHECKED_PAGES = {*SERVICE_PAGES, ROOT / "docs/security.md", ROOT / "docs/compatibility.md"}
 PAGE_PATTERNS = ("*.md", "docs/**/*.md", "examples/README.md", "[!.]*/*/README.md")
 
 
@@ -29,14 +28,12 @@ def test_page_follows_the_outline(page: Path) -> None:
     assert len(set(anchors(page))) == len(anchors(page)), "two headings have the same anchor"
 
 
-def test_links_from_and_to_the_pages_resolve() -> None:
+def test_links_of_all_pages_resolve() -> None:
     assert SERVICE_PAGES
     broken = []
     for page in (page for pattern in PAGE_PATTERNS for page in ROOT.glob(pattern)):
         for path, anchor in re.findall(r"\]\((?!https?:)([^)#\s]*)#?([^)\s]*)\)", page.read_text()):
             target = (page.parent / path).resolve() if path else page
-            if LINK_CHECKED_PAGES.isdisjoint({page, target}):
-                continue
             if not target.exists() or (anchor and anchor not in anchors(target)):
                 broken.append(f"{page.relative_to(ROOT)}: {path}#{anchor}")
     assert broken == []
