@@ -58,7 +58,7 @@ class BotocoreSqsWorkload(SqsWorkload):
         self._executor = ThreadPoolExecutor(THREADS)
         self._restarting: set[object] = set()
         """The clients whose broker has not served a request since it was unreachable. Such a broker rejects the access
-        key until it has loaded the users (docs/users.md). Any other broker must accept it.
+        key if it is slow to load the users (docs/users.md). Any other broker must accept it.
         """
 
     async def clean_up(self) -> None:

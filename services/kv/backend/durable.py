@@ -2,7 +2,7 @@
 
 durable = await OnDiskState.open(home, clock)
 machine = KvStateMachine(backend=durable)
-replica = await host.replica(GROUP, machine, durable)
+replica = await host.open_replica(GROUP, machine, durable)
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
