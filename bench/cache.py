@@ -26,7 +26,7 @@ import uvloop
 from bench import prerequisites
 from bench.cache_memory import KEYS as MEMORY_KEYS
 from bench.cache_memory import compare_memory
-from bench.procfs import cpu_seconds
+from bench.procfs import precise_cpu_seconds
 from bench.report import Headline, format_ratio, print_table, record_headline
 from tests.conformance.clusters import ORRERY, OrreryCluster, wait_for
 from tests.unit.free_ports import free_block
@@ -106,7 +106,7 @@ def _cli(port: str, *arguments: str) -> str:
 
 
 def _cpu_s(server: Server) -> float:
-    return sum(cpu_seconds(pid) for pid in server.pids)
+    return sum(precise_cpu_seconds(pid) for pid in server.pids)
 
 
 def measure(server: Server, command: str, pipeline: int, requests: int) -> Rate:

@@ -17,7 +17,6 @@ import os
 import re
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
 import urllib.error
@@ -28,8 +27,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from bench import prerequisites
-from bench.procfs import cpu_seconds
+from bench.procfs import precise_cpu_seconds
 from bench.report import Headline, format_ratio, print_table, record_headline
+from tests.conformance.clusters import ORRERY
 from tests.unit.free_ports import free_port
 
 SECRET = b"0123456789abcdef" * 2
@@ -135,13 +135,15 @@ def run_nginx(folder: Path, name: str, body: str, port: int) -> contextlib.Abstr
     return run_server(port, "/", "nginx", "-c", str(file))
 
 
-def run_gateway(folder: Path, name: str, routes: str, port: int) -> contextlib.AbstractContextManager[int]:
+def run_gateway(
+    folder: Path, name: str, routes: str, port: int, orrery: Path = ORRERY
+) -> contextlib.AbstractContextManager[int]:
     file = folder / f"{name}.toml"
     file.write_text(routes)
     return run_server(
         port,
         "/",
-        *(str(Path(sys.executable).parent / "orrery"), "serve", "gateway"),
+        *(str(orrery), "serve", "gateway"),
         ORRERY_GATEWAY__LISTEN=f"127.0.0.1:{port}",
         ORRERY_GATEWAY__ROUTES_FILE=str(file),
         ORRERY_ADMIN__LISTEN=f"127.0.0.1:{free_port()}",
@@ -191,14 +193,14 @@ def create_token() -> str:
 
 def run_wrk(port: int, seconds: int, path: str, *pids: int, script: str = "", token: str = "") -> tuple[float, ...]:
     """Runs wrk. Returns requests per second, then each process's CPU microseconds per request."""
-    before = [cpu_seconds(pid) for pid in pids]
+    before = [precise_cpu_seconds(pid) for pid in pids]
     options = [*(["-s", script] if script else []), *(["-H", f"Authorization: Bearer {token}"] if token else [])]
     command = ["wrk", "-t1", "-c64", f"-d{seconds}", *options, f"http://127.0.0.1:{port}{path}"]
     output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     if "Non-2xx" in output or "Socket errors" in output:
         raise SystemExit(output)
     requests = int(re.findall(r"(\d+) requests in", output)[0])
-    costs = [(cpu_seconds(pid) - before_s) / requests * 1e6 for pid, before_s in zip(pids, before, strict=True)]
+    costs = [(precise_cpu_seconds(pid) - before_s) / requests * 1e6 for pid, before_s in zip(pids, before, strict=True)]
     return float(re.findall(r"Requests/sec:\s+([\d.]+)", output)[0]), *costs
 
 

@@ -11,6 +11,15 @@ PAUSE_S = 0.02
 """The pause after a turn, in which a system finishes its background work."""
 
 
+async def repeat_until(operation: Callable[[], Awaitable[object]], end_s: float) -> list[float]:
+    """Repeats an operation until `time.perf_counter` reaches `end_s`, and returns its latencies in seconds."""
+    latencies_s = []
+    while (start_s := time.perf_counter()) < end_s:
+        await operation()
+        latencies_s.append(time.perf_counter() - start_s)
+    return latencies_s
+
+
 async def time_in_turns(
     operations: Mapping[str, Callable[[], Awaitable[object]]], seconds: float
 ) -> dict[str, list[float]]:
@@ -18,9 +27,6 @@ async def time_in_turns(
     latencies_s: dict[str, list[float]] = {name: [] for name in operations}
     for _ in range(max(1, round(seconds / TURN_S))):
         for name, operation in operations.items():
-            end_s = time.perf_counter() + TURN_S
-            while (start_s := time.perf_counter()) < end_s:
-                await operation()
-                latencies_s[name].append(time.perf_counter() - start_s)
+            latencies_s[name] += await repeat_until(operation, time.perf_counter() + TURN_S)
             await asyncio.sleep(PAUSE_S)
     return latencies_s

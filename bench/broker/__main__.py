@@ -25,6 +25,7 @@ from bench import prerequisites
 from bench.broker import kafka
 from bench.procfs import process_stat
 from bench.report import Headline, print_table, record_headline
+from tests.conformance.clusters import ORRERY
 from tests.unit.free_ports import free_block
 
 CLIENT = Path("build/clients/bin/python")
@@ -50,14 +51,15 @@ class Brokers(Protocol):
 class OrreryBrokers:
     """Brokers started with `orrery up`."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, orrery: Path = ORRERY) -> None:
+        self._orrery = orrery
         self._data_dir_option = f"--data-dir={folder}"
         self._run("up", "--services", "broker", "--port-base", str(free_block()), "--detach")
         self._nodes = json.loads(self._run("status", "--json"))
         self.bootstrap = ",".join(node["endpoints"]["kafka"] for node in self._nodes)
 
     def _run(self, *command: str) -> str:
-        arguments = [sys.executable, "-m", "orrery.main", command[0], self._data_dir_option, *command[1:]]
+        arguments = [str(self._orrery), command[0], self._data_dir_option, *command[1:]]
         return subprocess.run(arguments, check=True, stdout=subprocess.PIPE, text=True).stdout
 
     @property
@@ -98,13 +100,14 @@ def workloads(*, quick: bool) -> Iterator[Workload]:
         yield Workload("produce 1024 B, 1000 partitions, MB/s", "produce many --partitions=1000")
 
 
-def run_load(brokers: Brokers, arguments: str, seconds: float) -> dict[str, float]:
+def run_load(brokers: Brokers, arguments: str, seconds: float, *, quiet: bool = False) -> dict[str, float]:
     """Runs `load.py` and returns its metrics. Exits if the load fails or a message is not acknowledged."""
     os.sync()  # Otherwise this workload would pay for the writeback of the previous one.
     mode, *options = arguments.split()
     command = [str(CLIENT), str(LOAD), mode, brokers.bootstrap, *options, f"--seconds={seconds}"]
     metrics = json.loads(subprocess.check_output(command, text=True, timeout=LOAD_S_MAX))
-    print(f"  {type(brokers).__name__}, {arguments}: {metrics}", file=sys.stderr, flush=True)
+    if not quiet:
+        print(f"  {type(brokers).__name__}, {arguments}: {metrics}", file=sys.stderr, flush=True)
     if metrics.get("failed"):
         raise SystemExit(f"{arguments}: {metrics['failed']} messages were not acknowledged")
     return metrics

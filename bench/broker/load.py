@@ -7,6 +7,7 @@ load.py latency BOOTSTRAP TOPIC --rate 2000 --seconds 10              # from pro
 
 import argparse
 import json
+import math
 import os
 import threading
 import time
@@ -64,7 +65,7 @@ def produce(options: argparse.Namespace) -> dict[str, float]:
             failed += 1
 
     start_s, sent = time.monotonic(), 0
-    while time.monotonic() - start_s < options.seconds:
+    while sent < options.messages and time.monotonic() - start_s < options.seconds:
         try:
             producer.produce(options.topic, value, partition=sent % options.partitions, on_delivery=on_delivery)
             sent += 1
@@ -76,6 +77,7 @@ def produce(options: argparse.Namespace) -> dict[str, float]:
     elapsed_s = time.monotonic() - start_s
     failed += unsent
     return {
+        "messages": acknowledged,
         "messages_per_s": acknowledged / elapsed_s,
         "mb_per_s": acknowledged * options.size / elapsed_s / 1e6,
         "failed": failed,
@@ -98,7 +100,7 @@ def consume(options: argparse.Namespace) -> dict[str, float]:
         last = time.monotonic()
     consumer.close()
     elapsed_s = last - start_s
-    return {"messages_per_s": count / elapsed_s, "mb_per_s": size / elapsed_s / 1e6}
+    return {"messages": count, "messages_per_s": count / elapsed_s, "mb_per_s": size / elapsed_s / 1e6}
 
 
 def wait_for_delivery(producer: Producer, consumer: Consumer, options: argparse.Namespace) -> None:
@@ -167,6 +169,7 @@ def main() -> None:
     parser.add_argument("--acks", default="all")
     parser.add_argument("--rate", type=float, default=200)
     parser.add_argument("--seconds", type=float, default=10)
+    parser.add_argument("--messages", type=int, default=math.inf, help="the maximum number of messages to produce")
     options = parser.parse_args()
     create_topic(options.bootstrap, options.topic, options.partitions)
     print(json.dumps({"produce": produce, "consume": consume, "latency": latency}[options.mode](options)))

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from msgspec import json
 
-from bench.procfs import cpu_seconds
+from bench.procfs import precise_cpu_seconds
 from bench.sqs.load import Connection, exchange
 from cluster.aws.protocols import JSON_1_0
 from cluster.spec import AWS_REGION
@@ -103,9 +103,11 @@ async def measure_round(server: Server, table: str, requests: int) -> dict[str, 
 
         async def timed(action: str, documents: Sequence[dict[str, Any]]) -> list[Any]:
             encoded = [server.encode(action, TableName=table, **each) for each in documents]
-            cpu_before_s, started_s = sum(map(cpu_seconds, server.pids)), time.perf_counter()
+            cpu_before_s = sum(map(precise_cpu_seconds, server.pids))
+            started_s = time.perf_counter()
             bodies = await exchange(connections, encoded)
-            elapsed_s, cpu_s = time.perf_counter() - started_s, sum(map(cpu_seconds, server.pids)) - cpu_before_s
+            elapsed_s = time.perf_counter() - started_s
+            cpu_s = sum(map(precise_cpu_seconds, server.pids)) - cpu_before_s
             samples[action] = Sample(len(encoded) / elapsed_s, cpu_s * 1e6 / len(encoded))
             return [json.decode(each) for each in bodies]
 

@@ -25,7 +25,7 @@ from statistics import mean
 from bench import prerequisites
 from bench.procfs import process_stat
 from bench.report import Headline, print_table, record_headline
-from tests.conformance.clusters import NODES, EtcdCluster, accepts_connections, addresses, wait_for
+from tests.conformance.clusters import NODES, ORRERY, EtcdCluster, accepts_connections, addresses, wait_for
 from tests.unit.free_ports import free_block
 
 LOAD_S_MAX = 180.0
@@ -35,7 +35,7 @@ START_S_MAX = 60.0
 class KvCluster:
     """The kv processes, started with `orrery serve`."""
 
-    def __init__(self, folder: Path, engine: str, nodes: Sequence[str] = NODES) -> None:
+    def __init__(self, folder: Path, engine: str, nodes: Sequence[str] = NODES, orrery: Path = ORRERY) -> None:
         base = free_block()
         self.client_addresses = addresses(base, "kv")
         peers = addresses(base, "kv", "peer")
@@ -53,7 +53,7 @@ class KvCluster:
             )
             with (folder / f"{node}.log").open("wb") as log:
                 self._processes[node] = subprocess.Popen(
-                    [sys.executable, "-m", "orrery.main", "serve", "kv", "--config", str(config)],
+                    [str(orrery), "serve", "kv", "--config", str(config)],
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import KVAsyncStub
 
 WARM_UP_S = 0.5
+KEYS = [b"key-%d" % number for number in range(1000)]
 VALUE = b"v" * 1024
 
 
@@ -74,7 +75,7 @@ def summarize(system: str, latencies_s: list[float]) -> Result:
 
 async def measure(addresses: dict[str, list[str]], seconds: float) -> list[Result]:
     """Measures each system, given its members' addresses, for `seconds` in total."""
-    keys = cycle([b"key-%d" % number for number in range(1000)])
+    keys = cycle(KEYS)
 
     async def put(kv: "KVAsyncStub") -> None:
         await kv.Put(PutRequest(key=next(keys), value=VALUE))

@@ -115,13 +115,14 @@ class StoreDriver:
         for number in range(READ_OBJECTS):
             self.request("PUT", f"read/{size.replace(' ', '')}/{number}", os.urandom(SIZES[size]))
 
-    def run(self, case: Case, seconds: float) -> Result:
+    def run(self, case: Case, seconds: float, prefix: str = "written") -> Result:
+        """Runs one workload. PUT requests write keys that start with `prefix`."""
         size, folder = SIZES[case.size], case.size.replace(" ", "")
         if case.method == "GET":
             names = [f"read/{folder}/{number}" for number in range(READ_OBJECTS)]
         else:
             count = min(WRITTEN_OBJECTS_MAX, WRITTEN_BYTES_MAX // size)
-            names = [f"written/{folder}/{case.clients}/{number}" for number in range(count)]
+            names = [f"{prefix}/{folder}/{case.clients}/{number}" for number in range(count)]
         summary = self.wrk(case.method, names, size if case.method == "PUT" else 0, case.clients, seconds)
         # Large objects may be in flight when the time is up, so count the bytes received.
         bytes_per_s = summary["bytes"] / summary["seconds"] if case.method == "GET" else summary["per_s"] * size

@@ -4,7 +4,6 @@ import json
 import os
 import re
 import subprocess
-import sys
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -12,7 +11,7 @@ from typing import Protocol
 
 from bench.prerequisites import SEAWEEDFS
 from net.s3.signature import Credentials
-from tests.conformance.clusters import accepts_connections, wait_for
+from tests.conformance.clusters import ORRERY, accepts_connections, wait_for
 from tests.unit.free_ports import free_block
 
 START_S_MAX = 60.0
@@ -35,8 +34,9 @@ class Store(Protocol):
 class Orrery:
     """Three processes with two drives each, started with `orrery up`."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, orrery: Path = ORRERY) -> None:
         self.folder = folder
+        self._orrery = orrery
         self._run("up", "--services", "objects", "--port-base", str(free_block()), "--detach")
         rows = json.loads(self._run("status", "--json"))
         self._nodes = [row for row in rows if row["service"] == "objects"]
@@ -45,7 +45,7 @@ class Orrery:
         self.credentials = Credentials(variables["AWS_ACCESS_KEY_ID"], variables["AWS_SECRET_ACCESS_KEY"])
 
     def _run(self, *command: str) -> str:
-        arguments = [sys.executable, "-m", "orrery.main", command[0], f"--data-dir={self.folder}", *command[1:]]
+        arguments = [str(self._orrery), command[0], f"--data-dir={self.folder}", *command[1:]]
         return subprocess.run(arguments, check=True, stdout=subprocess.PIPE, text=True).stdout
 
     @property

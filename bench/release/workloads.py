@@ -1,0 +1,192 @@
+"""The servers and the main workloads of six benchmarks, as short turns for a given `orrery` executable."""
+
+import asyncio
+import os
+import time
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, AsyncExitStack, closing, contextmanager
+from functools import partial
+from itertools import count, cycle
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+import uvloop
+
+from bench import cache, gateway
+from bench import prerequisites as needs
+from bench.broker.__main__ import LOAD_S_MAX, OrreryBrokers, run_load
+from bench.documents.__main__ import stable_endpoint
+from bench.documents.load import Sample, measure_round
+from bench.kv.__main__ import KvCluster
+from bench.kv.latency import KEYS, VALUE, wait_for_leader
+from bench.objects.__main__ import HEADLINE_CASES, Case, StoreDriver
+from bench.objects.stores import Orrery
+from bench.procfs import precise_cpu_seconds
+from bench.turns import repeat_until
+from cluster.pb.etcd.etcdserverpb.rpc_pb2 import PutRequest, RangeRequest
+from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import KVStub
+from net.rpc.factories import create_channel
+from runtime.real import EventLoopNet, SystemRandomness
+from tests.conformance.clusters import NODES, OrreryCluster
+from tests.unit.free_ports import free_port
+
+if TYPE_CHECKING:
+    from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import KVAsyncStub
+
+KV_TURN_S = 0.3
+KV_CLIENTS = 1000
+KV_KEY_BYTES = 256
+"""The number of clients and the key size are those of `etcdctl check perf --load=xl`."""
+CACHE_REQUESTS = 5000
+BROKER_MESSAGES = 50_000
+"""A multiple of the consumer's batch size, because it waits one second for an incomplete batch."""
+DOCUMENTS_REQUESTS = 2000
+WRK_TURN_S = 1
+"""The shortest duration that wrk accepts."""
+
+Turn = Callable[[], dict[str, Sample]]
+"""Runs a load briefly, and returns the result of each of its workloads."""
+
+
+class Side(NamedTuple):
+    """The running servers of one version, and their loads."""
+
+    pids: Sequence[int]
+    turns: Sequence[Turn]
+
+    def cpu_s(self) -> float:
+        return sum(map(precise_cpu_seconds, self.pids))
+
+
+@contextmanager
+def start_kv(folder: Path, orrery: Path) -> Iterator[Side]:
+    """Uses the client of `bench.kv.latency` for all loads, because `etcdctl check perf` always runs for 60 seconds."""
+    keys = cycle(KEYS)
+
+    async def overwrite(kv: "KVAsyncStub") -> None:
+        await kv.Put(PutRequest(key=next(keys), value=VALUE))
+
+    async def insert(kv: "KVAsyncStub") -> None:
+        await kv.Put(PutRequest(key=os.urandom(KV_KEY_BYTES), value=VALUE))
+
+    async def read(kv: "KVAsyncStub") -> None:
+        if not (await kv.Range(RangeRequest(key=next(keys)))).kvs:
+            raise SystemExit("kv did not return a stored key")
+
+    async def connect(stack: AsyncExitStack, address: str) -> "KVAsyncStub":
+        channel = create_channel(address, net=EventLoopNet(), random=SystemRandomness())
+        kv = KVStub(await stack.enter_async_context(channel))
+        await kv.Range(RangeRequest(key=KEYS[0]))
+        return kv
+
+    async def fill() -> None:
+        async with AsyncExitStack() as stack:
+            kv = await connect(stack, await wait_for_leader(cluster.client_addresses))
+            await asyncio.gather(*(overwrite(kv) for _ in KEYS))
+
+    async def run(name: str, call: Callable[["KVAsyncStub"], Awaitable[None]], clients: int) -> dict[str, Sample]:
+        addresses = cluster.client_addresses if clients > 1 else [await wait_for_leader(cluster.client_addresses)]
+        async with AsyncExitStack() as stack:
+            stubs = cycle([await connect(stack, address) for address in addresses])
+            cpu_before_s = side.cpu_s()
+            start_s = time.perf_counter()
+            loops = [repeat_until(partial(call, next(stubs)), start_s + KV_TURN_S) for _ in range(clients)]
+            requests = sum(map(len, await asyncio.gather(*loops)))
+            elapsed_s = time.perf_counter() - start_s
+            return {name: Sample(requests / elapsed_s, (side.cpu_s() - cpu_before_s) * 1e6 / requests)}
+
+    with closing(KvCluster(folder, "auto", orrery=orrery)) as cluster:
+        uvloop.run(fill())
+        turns: list[Turn] = [
+            lambda: uvloop.run(run("put 1 KiB, 1 client", overwrite, 1)),
+            lambda: uvloop.run(run(f"put 1 KiB, {KV_CLIENTS:,} clients", insert, KV_CLIENTS)),
+            lambda: uvloop.run(run(f"range 1 KiB, {KV_CLIENTS:,} clients", read, KV_CLIENTS)),
+        ]
+        side = Side([cluster.pid(node) for node in NODES], turns)
+        yield side
+
+
+@contextmanager
+def start_cache(folder: Path, orrery: Path) -> Iterator[Side]:
+    def run(command: str, pipeline: int) -> dict[str, Sample]:
+        rate = cache.measure(server, command, pipeline, CACHE_REQUESTS)
+        return {command if pipeline == 1 else f"{command}, pipelined": Sample(rate.per_s, rate.cpu_us)}
+
+    with cache.run_orrery(folder, orrery) as server:
+        # Writes 300,000 random keys, so that GET finds 95% of its keys.
+        cache.measure(server, "MSET", cache.PIPELINE, CACHE_REQUESTS)
+        turns = [partial(run, command, pipeline) for pipeline in (1, cache.PIPELINE) for command in ("SET", "GET")]
+        yield Side(server.pids, turns)
+
+
+@contextmanager
+def start_broker(folder: Path, orrery: Path) -> Iterator[Side]:
+    def run(name: str, mode: str, topic: str) -> dict[str, Sample]:
+        arguments = f"{mode} {topic} --partitions=12 --size=1024 --acks=all --messages={BROKER_MESSAGES}"
+        cpu_before_s = side.cpu_s()
+        metrics = run_load(brokers, arguments, LOAD_S_MAX / 2, quiet=True)
+        return {name: Sample(metrics["messages_per_s"], (side.cpu_s() - cpu_before_s) * 1e6 / metrics["messages"])}
+
+    with closing(OrreryBrokers(folder, orrery)) as brokers:
+        produce = partial(run, "produce 1 KiB, acks=all", "produce")
+        side = Side(brokers.pids, [partial(produce, "written"), partial(run, "consume 1 KiB", "consume", "read")])
+        produce("read")
+        yield side
+
+
+@contextmanager
+def start_objects(folder: Path, orrery: Path) -> Iterator[Side]:
+    cases = [case for case in HEADLINE_CASES if case.clients > 1]
+    turn_numbers = count()
+
+    def run(case: Case) -> dict[str, Sample]:
+        cpu_before_s = side.cpu_s()
+        result = driver.run(case, WRK_TURN_S, prefix=f"written-{next(turn_numbers)}")
+        if result["failed"]:
+            raise SystemExit(f"objects: {case}: {result['failed']} requests failed")
+        if not result["requests"]:
+            raise SystemExit(f"objects: {case}: no request finished in {WRK_TURN_S} s; run on an idle machine")
+        return {str(case): Sample(result["per_s"], (side.cpu_s() - cpu_before_s) * 1e6 / result["requests"])}
+
+    with closing(Orrery(folder / "cluster", orrery)) as store:
+        driver = StoreDriver(store, folder)
+        driver.prepare()
+        for size in dict.fromkeys(case.size for case in cases):
+            driver.store_for_reading(size)
+        side = Side(store.pids, [partial(run, case) for case in cases])
+        yield side
+
+
+@contextmanager
+def start_documents(folder: Path, orrery: Path) -> Iterator[Side]:
+    tables = (f"turn-{number}" for number in count())
+    with closing(OrreryCluster(folder, services="documents", orrery=orrery)) as cluster:
+        server = stable_endpoint(cluster)
+        yield Side(server.pids, [lambda: uvloop.run(measure_round(server, next(tables), DOCUMENTS_REQUESTS))])
+
+
+@contextmanager
+def start_gateway(folder: Path, orrery: Path) -> Iterator[Side]:
+    origin = free_port()
+    port = free_port()
+    with (
+        gateway.run_nginx(folder, "origin", gateway.ORIGIN.format(port=origin), origin),
+        gateway.run_gateway(folder, "gateway", gateway.ROUTES.format(origin=origin), port, orrery) as pid,
+    ):
+        yield Side([pid], [lambda: {"HTTP/1.1 requests": Sample(*gateway.run_wrk(port, WRK_TURN_S, "/", pid))}])
+
+
+class Benchmark(NamedTuple):
+    start: Callable[[Path, Path], AbstractContextManager[Side]]
+    """Runs the servers of an `orrery` executable in an empty directory."""
+    prerequisites: Sequence[needs.Prerequisite] = ()
+
+
+BENCHMARKS = {
+    "kv": Benchmark(start_kv),
+    "cache": Benchmark(start_cache, [needs.REDIS_TOOLS]),
+    "broker": Benchmark(start_broker, [needs.CLIENTS]),
+    "objects": Benchmark(start_objects, [needs.WRK]),
+    "documents": Benchmark(start_documents),
+    "gateway": Benchmark(start_gateway, [needs.WRK, needs.NGINX]),
+}
