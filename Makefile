@@ -277,6 +277,7 @@ bench-lock: ## measure lock throughput and latency (needs etcd-server)
 bench-objects: seaweedfs-peer ## compare the object store with SeaweedFS and nginx (needs wrk, nginx)
 bench-registry: ## measure the registry with 10,000 instances (needs etcd-server)
 bench-registry-dns: ## compare one registry node's DNS throughput with dnsmasq's (needs dnsperf, dnsmasq-base)
+bench-release: clients ## compare the speed of six services with the last release, in alternating turns (FROM=0.4, ONLY=kv; needs wrk, nginx, redis-tools)
 bench-replica: ## measure replication throughput by command size, with a no-op state machine
 bench-rpc: ## compare the RPC engines; writes a table and a plot to build/bench-rpc (needs h2load)
 bench-scheduler: ## measure the throughput, delay and memory of the scheduler with 100,000 schedules
@@ -294,6 +295,7 @@ bench-gateway: BENCH_MODULES = gateway json_api gateway_http2
 bench-kv-latency: BENCH_MODULES = kv.latency
 bench-telemetry: BENCH_MODULES = telemetry tracing
 bench-documents: BENCH_OPTIONS = $(if $(ITEMS),--items $(ITEMS))
+bench-release: BENCH_OPTIONS = $(if $(FROM),--from $(FROM)) $(ONLY)
 bench-storage: BENCH_OPTIONS = $(if $(KEYS),--keys $(KEYS))
 
 BENCHMARKS := $(filter-out bench-list bench-page bench-peers bench-smoke,$(filter bench-%,$(DOCUMENTED_TARGETS)))
