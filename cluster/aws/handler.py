@@ -20,8 +20,8 @@ from cluster.aws import sts
 from cluster.aws.authentication import AwsAuthenticator
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope, find_query_action, parse_query_request
 from cluster.pipeline import OK, REJECTED, AccessDenied, ClientProtocol, Operation
+from cluster.pipeline.core import UNKNOWN
 from cluster.pipeline.http_api import HttpApi, HttpRequest
-from cluster.pipeline.operation import UNKNOWN
 from cluster.pipeline.outcomes import outcome_of_http_status
 from net.http import Request, Response
 from runtime import Randomness

@@ -14,10 +14,9 @@ while `Pipeline.is_active` is false, if it keeps its own counters. Decision: doc
 """
 
 from cluster.pipeline.caller import AccessDenied, Caller, DenialReason
-from cluster.pipeline.chain import Interceptor, Pipeline
-from cluster.pipeline.operation import ClientProtocol, Operation, OperationCounts, Result
+from cluster.pipeline.core import ClientProtocol, ClientRequest, Interceptor, Operation, Pipeline
+from cluster.pipeline.counts import OperationCounts, Result
 from cluster.pipeline.outcomes import CANCELLED, DENIED, FAILED, OK, PARTIAL, RECEIVED, REJECTED, Outcome
-from cluster.pipeline.request import ClientRequest
 
 __all__ = [
     "CANCELLED",

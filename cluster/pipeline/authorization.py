@@ -1,10 +1,10 @@
 """The interceptors of a cluster with users. An operation without a declared permission needs the cluster key."""
 
-from cluster.pipeline.chain import Interceptor
+from cluster.pipeline.core import ClientRequest, Interceptor, Pipeline
 from cluster.pipeline.permissions import Permission, Resource
-from cluster.pipeline.request import ClientRequest
 from cluster.users.access import ANONYMOUS, AccessControl, Principal
 from cluster.users.audit import DENIED
+from cluster.users.authenticator import Authenticator
 from cluster.users.records import ALL
 
 
@@ -61,3 +61,11 @@ class Audit(Interceptor):
         operation = request.operation
         user = request.user or ANONYMOUS
         self._log.record(DENIED, user, request.connection, detail, operation.protocol.name, operation.name)
+
+
+def enforce_permissions(pipeline: Pipeline, authenticator: Authenticator) -> None:
+    """Makes a new pipeline authenticate, authorize and audit its requests. Call it before any API is created."""
+    assert not pipeline.protocols, "an existing API would not authenticate its clients"
+    pipeline.authenticator = authenticator
+    pipeline.install(Authorization())
+    pipeline.install(Audit(authenticator.access))

@@ -1,6 +1,5 @@
 """The sender of a request, and the checks of its grants that all protocols share."""
 
-from contextvars import ContextVar
 from enum import Enum
 from typing import TYPE_CHECKING
 
@@ -40,10 +39,6 @@ class AccessDenied(Exception):
         return _HTTP_STATUSES.get(self.reason, 401)
 
 
-CURRENT_CALLER: "ContextVar[Caller | None]" = ContextVar("caller", default=None)
-"""The gRPC call that a task serves while the pipeline is active. It gets the denials of `Principal.authorize`."""
-
-
 class Caller:
     """A client and its grants. `ClientRequest` extends it; a plain instance serves work outside a request."""
 
@@ -53,6 +48,8 @@ class Caller:
     """The name of the client, or empty if it has not been identified."""
     connection: str = ""
     """The client's `host:port`."""
+    denial = ""
+    """The missing grant or the reason of the first denial, or empty."""
 
     def __init__(self, principal: "Principal | None" = None, connection: str = "") -> None:
         self.connection = connection
@@ -93,10 +90,6 @@ class Caller:
         else:
             reason = DenialReason.MISSING_GRANT
         return AccessDenied(reason, self.user, action, resource)
-
-    def accepts_denials_of(self, principal: "Principal") -> bool:
-        """Returns whether this is a request in progress that records a principal's denials in the audit log."""
-        return False
 
     def _record_denial(self, detail: str) -> None:
         if self.principal is not None:

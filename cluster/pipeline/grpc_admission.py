@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any, cast
 
 import grpc
 
-from cluster.pipeline.caller import CURRENT_CALLER, AccessDenied, DenialReason
-from cluster.pipeline.chain import Pipeline
+from cluster.pipeline.caller import AccessDenied, DenialReason
+from cluster.pipeline.core import Operation, Pipeline
 from cluster.pipeline.grpc_request import GrpcRequest
-from cluster.pipeline.operation import Operation
 from cluster.pipeline.outcomes import RECEIVED
 from cluster.pipeline.permissions import Permission, Resource
+from cluster.users.audit import CURRENT_DENIAL_HANDLER
 from cluster.users.tokens import SIGNED_PREFIX
 from net.rpc.grpc.server.context import CallContext, NetworkCall
 from net.rpc.grpc.server.method import Behavior, Method
@@ -114,7 +114,7 @@ class GrpcAdmission:
         context.principal = principal
         if principal is not None and context.client_request is not None and not principal.holds_cluster_key:
             request.has_open_request_stream = method.streams_requests
-            CURRENT_CALLER.set(request)
+            CURRENT_DENIAL_HANDLER.set(request.record_denial_of)
         if not _is_long_lived(method, permission):
             if principal is not None and context.head is not None:
                 context.head.admission = principal.access.epoch, principal, _resource_check(principal, permission)

@@ -6,10 +6,10 @@ The interceptor wraps the entries of a server's method table (`grpc_admission.py
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from cluster.pipeline.chain import Pipeline
+from cluster.pipeline.core import HEALTH, UNKNOWN, Operation, Pipeline
+from cluster.pipeline.counts import OperationCounts
 from cluster.pipeline.grpc_admission import GrpcAdmission
 from cluster.pipeline.grpc_request import GrpcRequest, outcome_of_grpc_status, report_message
-from cluster.pipeline.operation import HEALTH, UNKNOWN, Operation, OperationCounts
 from cluster.pipeline.outcomes import OK
 from cluster.pipeline.permissions import AUTHENTICATED, PUBLIC, Permission
 from net.rpc.grpc.server.context import CallContext

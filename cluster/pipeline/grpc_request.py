@@ -1,20 +1,16 @@
 """The description of a gRPC call."""
 
 from copy import copy
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 from urllib.parse import unquote
 
 import grpc
 
 from cluster.pipeline.caller import Caller
-from cluster.pipeline.operation import Operation
+from cluster.pipeline.core import ClientRequest, Operation
 from cluster.pipeline.outcomes import CANCELLED, DENIED, FAILED, OK, RECEIVED, REJECTED, Outcome
-from cluster.pipeline.request import ClientRequest
 from net.bearer import INTERNAL_CLIENT
 from net.rpc.grpc.server.context import CallContext
-
-if TYPE_CHECKING:
-    from cluster.users.access import Principal
 
 _Code = grpc.StatusCode
 _OUTCOMES: dict[grpc.StatusCode, Outcome] = {
@@ -53,8 +49,12 @@ class GrpcRequest(ClientRequest):
     def claims_internal(self) -> bool:
         return any(key.endswith("user-agent") and INTERNAL_CLIENT in cast(str, value) for key, value in self._metadata)
 
-    def accepts_denials_of(self, principal: "Principal") -> bool:
-        return principal is self.principal and not self._has_ended
+    def record_denial_of(self, principal: object, detail: str) -> bool:
+        """Records a denial by `Principal.authorize` and returns True, if it concerns this call in progress."""
+        if principal is not self.principal or self._has_ended:
+            return False
+        self.deny(detail)
+        return True
 
     def _record_denial(self, detail: str) -> None:
         if not self.has_open_request_stream:

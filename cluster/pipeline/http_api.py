@@ -6,9 +6,8 @@ from abc import ABC, abstractmethod
 from typing import Generic, TypeVar
 
 from cluster.pipeline.caller import AccessDenied, DenialReason
-from cluster.pipeline.operation import Operation
+from cluster.pipeline.core import ClientRequest, Operation
 from cluster.pipeline.outcomes import CANCELLED, OK, outcome_of_http_status
-from cluster.pipeline.request import ClientRequest
 from net.bearer import INTERNAL_CLIENT
 from net.http import HttpError, Request, Response, text_error_response
 from net.http.body import IncompleteBody

@@ -14,9 +14,8 @@ from typing import TypeAlias
 from prometheus_client.metrics_core import CounterMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from cluster.pipeline.chain import Interceptor, Pipeline
-from cluster.pipeline.operation import ClientProtocol, Operation, OperationCounts, Result
-from cluster.pipeline.request import ClientRequest
+from cluster.pipeline.core import ClientProtocol, ClientRequest, Interceptor, Operation, Pipeline
+from cluster.pipeline.counts import OperationCounts, Result
 from cluster.telemetry.series import Distribution, labelled_metric_family
 
 BUCKETS_S = (

@@ -7,12 +7,10 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
-from cluster.pipeline.chain import Interceptor, Pipeline
 from cluster.pipeline.config import RequestsSection
+from cluster.pipeline.core import HEALTH, ClientRequest, Interceptor, Pipeline
 from cluster.pipeline.log_entry import LogEntry, LogPage
-from cluster.pipeline.operation import HEALTH
 from cluster.pipeline.outcomes import DENIED, ERRORS
-from cluster.pipeline.request import ClientRequest
 from cluster.pipeline.spans import SpanNames
 from cluster.users.tokens import INTERNAL, ROOT
 from runtime import Clock

@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import lru_cache
 from typing import Any, ClassVar, NamedTuple, TypeAlias
 
+from cluster.pipeline.core import UNKNOWN, ClientProtocol, Operation
 from cluster.pipeline.http_api import HttpApi, HttpRequest
-from cluster.pipeline.operation import UNKNOWN, ClientProtocol, Operation
 from cluster.pipeline.permissions import Permission
 from net.http import Handler, HttpError, PathTemplates, Request, Response
 

@@ -1,8 +1,7 @@
 """The interceptor that names the server span of each traced request."""
 
-from cluster.pipeline.chain import Interceptor
+from cluster.pipeline.core import ClientRequest, Interceptor
 from cluster.pipeline.outcomes import FAILED
-from cluster.pipeline.request import ClientRequest
 from net.tracing import Span, Tracer
 
 

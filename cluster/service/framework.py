@@ -26,7 +26,6 @@ from typing import ClassVar, Generic, TypeVar
 
 from cluster.jobs import spawn_job
 from cluster.membership.config import membership_keys
-from cluster.pipeline import Pipeline
 from cluster.pipeline.grpc_calls import name_grpc_method
 from cluster.pipeline.log_entry import LOG_PATH
 from cluster.pipeline.log_page import RequestLogPage
@@ -193,8 +192,7 @@ async def serve(
     if isinstance(runtime.net, SharedPortsNet):
         runtime.net.accept_delay_s = accept_delay_s
     # The admin port has its own pipeline, which authorizes requests but neither counts nor logs them.
-    admin_pipeline = Pipeline(runtime.clock, authenticator=process.pipeline.authenticator)
-    pages = RestDispatcher(admin_pipeline.protocol("admin"), ADMIN)
+    pages = RestDispatcher(process.new_pipeline().protocol("admin"), ADMIN)
     admin = AdminServer(
         process.net, runtime.clock, config.admin.listen, process.metrics, process_info, readiness_checks, pages
     )

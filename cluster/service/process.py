@@ -107,8 +107,7 @@ class Process:
         self.tracer = Tracer(runtime.clock, runtime.random)
         """The recorder of this process's own spans, for listeners that the service creates itself."""
         self.span_exporter = SpanExporter(self.tracer, name, config.node, self.cluster_net, self.metrics)
-        authenticator = self.users.authenticator if self.users is not None else None
-        self.pipeline = Pipeline(runtime.clock, permissions, authenticator)
+        self.pipeline = self.new_pipeline(permissions)
         """The interceptors that every client request passes."""
         request_metrics, span_names = RequestMetrics(self.pipeline), SpanNames(self.tracer)
         self.pipeline.install(request_metrics)
@@ -130,6 +129,15 @@ class Process:
             random=runtime.random,
             registry=self.metrics,
         )
+
+    def new_pipeline(self, permissions: Mapping[str, Permission] | None = None) -> Pipeline:
+        """Returns a pipeline that only enforces permissions, and only in a cluster with users."""
+        pipeline = Pipeline(self.runtime.clock, permissions)
+        if self.users is not None:
+            from cluster.pipeline.authorization import enforce_permissions  # Most clusters have no users.
+
+            enforce_permissions(pipeline, self.users.authenticator)
+        return pipeline
 
     @property
     def grpc_ports(self) -> list[GrpcPort]:

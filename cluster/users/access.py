@@ -5,10 +5,9 @@ import hmac
 import logging
 from collections.abc import Callable, Sequence
 
-from cluster.pipeline.caller import CURRENT_CALLER
 from cluster.pipeline.permissions import Resource
 from cluster.users import tokens
-from cluster.users.audit import DENIED, LOGIN_FAILED, AuditLog
+from cluster.users.audit import CURRENT_DENIAL_HANDLER, DENIED, LOGIN_FAILED, AuditLog
 from cluster.users.changes import ROOT_CERTIFICATE
 from cluster.users.directory import Directory
 from cluster.users.passwords import CREDENTIAL_BYTES_MAX
@@ -94,9 +93,7 @@ class Principal:
 
     def audit_denial(self, detail: str, peer: str = "") -> None:
         """Records a denied request of this client in the audit log, and in the request log if it is on."""
-        if (caller := CURRENT_CALLER.get()) is not None and caller.accepts_denials_of(self):
-            caller.deny(detail)
-        else:
+        if (handler := CURRENT_DENIAL_HANDLER.get()) is None or not handler(self, detail):
             self._access.audit.record(DENIED, self.name, peer, detail)
 
 

@@ -2,6 +2,8 @@
 
 import logging
 from collections import Counter
+from collections.abc import Callable
+from contextvars import ContextVar
 
 from net.resilience.rate_limits import TokenBucketLimiter
 from runtime import Clock
@@ -10,6 +12,9 @@ LOGIN_FAILED, DENIED = "login failed", "request denied"
 ENTRIES_PER_S, ENTRIES_BURST = 10, 200
 """The rate limit for each type of event. The next entry states how many were omitted."""
 DETAIL_CHARACTERS_MAX = 200
+
+CURRENT_DENIAL_HANDLER: ContextVar[Callable[[object, str], bool] | None] = ContextVar("denials", default=None)
+"""Gets the principal and the detail of each denial in a task's gRPC call. Returns whether it recorded them."""
 
 _log = logging.getLogger(__name__)
 

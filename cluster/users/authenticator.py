@@ -2,7 +2,7 @@
 
 from base64 import b64decode
 
-from cluster.pipeline import AccessDenied, ClientRequest, DenialReason
+from cluster.pipeline.caller import AccessDenied, Caller, DenialReason
 from cluster.users.access import AccessControl, LoginFailed, Principal
 from cluster.users.logins import LoginThrottled, PasswordLogins
 from cluster.users.passwords import CREDENTIAL_BYTES_MAX
@@ -38,7 +38,7 @@ class Authenticator:
             raise self.access.failure("", peer, "token")
         return await self._logins.login(*basic, peer)
 
-    async def identify(self, request: ClientRequest, authorization: str, client_name: str) -> None:
+    async def identify(self, request: Caller, authorization: str, client_name: str) -> None:
         """Sets the principal of a request. Raises AccessDenied."""
         try:
             request.identify(await self.authenticate(authorization, client_name, request.connection))

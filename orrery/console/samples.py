@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from cluster.pipeline import FAILED
-from cluster.pipeline.operation import HEALTH
+from cluster.pipeline.core import HEALTH
 from plugin.admin_client import Unreachable, admin_get
 
 if TYPE_CHECKING:

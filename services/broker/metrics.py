@@ -8,8 +8,8 @@ from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamil
 from prometheus_client.registry import Collector
 
 from cluster.pipeline import CANCELLED
+from cluster.pipeline.core import UNKNOWN
 from cluster.pipeline.metrics import MetricAlias, operation_label
-from cluster.pipeline.operation import UNKNOWN
 from cluster.telemetry.series import labelled_metric_family
 from net.rpc.grpc_series import BUCKETS_S
 from services.broker.api.client_requests import KafkaOperations

@@ -8,8 +8,8 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from cluster.pipeline import OK, ClientProtocol, Result
+from cluster.pipeline.core import UNKNOWN
 from cluster.pipeline.metrics import BUCKETS_S, MetricAlias, code_label, operation_label
-from cluster.pipeline.operation import UNKNOWN
 from cluster.telemetry.series import Distribution
 
 if TYPE_CHECKING:

@@ -9,7 +9,8 @@ from functools import partial
 from runtime.timers import aligned_delay_s
 from services.gateway.auth.browser_tokens import token_parameter_pattern
 from services.gateway.chain import ChainContext, RouteChain, build_route_chains
-from services.gateway.proxy.server import CompiledRoutes, Proxy
+from services.gateway.proxy.compiled_routes import CompiledRoutes
+from services.gateway.proxy.server import Proxy
 from services.gateway.proxy.upstream import Upstream
 from services.gateway.route_files import Stamps, UpstreamFiles, file_change_stamps, load_routes
 from services.gateway.routing.defaults import DEFAULTS

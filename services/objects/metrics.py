@@ -9,8 +9,8 @@ from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamil
 from prometheus_client.registry import Collector
 
 from cluster.pipeline import ClientProtocol, Operation, Result
+from cluster.pipeline.core import UNKNOWN
 from cluster.pipeline.metrics import MetricAlias, status_label
-from cluster.pipeline.operation import UNKNOWN
 from cluster.replica.shards import Shard
 from cluster.telemetry.series import labelled_metric_family
 from services.objects.metadata.interface import ShardState

@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Any
 
 from cluster.pipeline import DENIED, OK, ClientRequest, Pipeline
-from cluster.pipeline.operation import UNKNOWN
+from cluster.pipeline.core import UNKNOWN
 from net.bearer import INTERNAL_CLIENT
 from services.broker.api.outcomes import outcome_of_response
 from services.broker.catalog import Catalog

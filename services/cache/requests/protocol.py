@@ -1,22 +1,36 @@
 """The operations of the Redis protocol, and the reporting of their errors and denials."""
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import Any, Protocol
 
 from cluster.pipeline import OK, PARTIAL, ClientRequest, Operation, Outcome, Pipeline
-from cluster.pipeline.operation import UNKNOWN
+from cluster.pipeline.core import UNKNOWN
 from net.bearer import INTERNAL_CLIENT
 from services.cache.commands.table import Argv, iter_all_commands, lookup_command
 from services.cache.requests.counts import RequestCounts
 from services.cache.requests.descriptions import classify_error, is_write_command, redact_message, resources_of
-
-if TYPE_CHECKING:
-    from services.cache.session import Session
+from services.cache.users.users import User
 
 PROTOCOL = "redis"
 RESOURCE_BYTES_MAX = 1024
 """The length to which a recorded key or channel is truncated, so that a waiting request does not keep a large one."""
 _INTERNAL_CLIENT_NAME = INTERNAL_CLIENT.encode()
+
+
+class ClientSession(Protocol):
+    """The parts of `Session` that describe a request. That class depends on this module."""
+
+    id: int
+    name: bytes
+    address: str
+    user: User | None
+    request: "RedisRequest | None"
+
+    @property
+    def node(self) -> Any: ...
+
+    @property
+    def keyspace(self) -> Any: ...
 
 
 class RedisRequest(ClientRequest):
@@ -28,7 +42,7 @@ class RedisRequest(ClientRequest):
     def claims_internal(self) -> bool:
         return self._claims_internal
 
-    def identify_client(self, session: "Session") -> None:
+    def identify_client(self, session: ClientSession) -> None:
         """Records the session's user and client name. The default user is anonymous unless it has a password."""
         user = session.user
         if user is None or (user is session.node.users.default and not user.needs_password):
@@ -101,7 +115,7 @@ class RedisProtocol:
 
     # ---- results
 
-    def report_error(self, session: "Session", argv: Argv, message: str) -> None:
+    def report_error(self, session: ClientSession, argv: Argv, message: str) -> None:
         """Reports that a client's command has failed, even if CLIENT REPLY suppresses the error."""
         outcome, code = classify_error(message)
         self.counts.add(self.operation_of(argv).name, outcome, code)
@@ -109,7 +123,7 @@ class RedisProtocol:
             request.outcome = outcome
             request.set_error(code, redact_message(argv, message))
 
-    def report_failed_transaction_command(self, session: "Session", argv: Argv, message: str) -> None:
+    def report_failed_transaction_command(self, session: ClientSession, argv: Argv, message: str) -> None:
         """Reports the first failed command of an EXEC that is about to succeed."""
         _, code = classify_error(message)
         session.keyspace.statistics.usages["exec"].request_offset -= 1
@@ -130,7 +144,7 @@ class RedisProtocol:
         request.set_error(code, message)
         request.finish(outcome)
 
-    def deny(self, session: "Session", argv: Argv, detail: str) -> None:
+    def deny(self, session: ClientSession, argv: Argv, detail: str) -> None:
         """Passes a denial to the audit log, also while the pipeline is inactive. `detail` must contain no secret.
 
         `argv` is the denied command, which may be part of a script or transaction, or empty for the whole connection.

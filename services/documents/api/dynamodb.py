@@ -11,9 +11,9 @@ from cluster.aws.authentication import AwsAuthenticator
 from cluster.aws.handler import AwsHandler, AwsRequest
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope
 from cluster.pipeline import OK, Caller, ClientRequest, Pipeline, Result
+from cluster.pipeline.core import HEALTH
 from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.metrics import BUCKETS_S
-from cluster.pipeline.operation import HEALTH
 from cluster.replica.interface import ReplicaError
 from cluster.telemetry.series import Distribution
 from net.http import HttpLimits, Request, Response

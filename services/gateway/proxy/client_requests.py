@@ -5,25 +5,22 @@ denial. Orrery's own services report the requests that the gateway forwards to t
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from copy import copy
-from typing import TYPE_CHECKING
 
 from cluster.pipeline import DENIED, FAILED, RECEIVED, ClientRequest, OperationCounts, Outcome, Pipeline
-from cluster.pipeline.operation import UNKNOWN
+from cluster.pipeline.core import UNKNOWN
 from cluster.pipeline.outcomes import outcome_of_http_status
 from cluster.telemetry.series import Distribution
 from cluster.users.tokens import INTERNAL
 from net.http.address import join_address
 from services.gateway.chain import BUCKETS_S
+from services.gateway.proxy.compiled_routes import CompiledRoutes
 from services.gateway.proxy.error_codes import CREDENTIAL_EXPIRED, FORBIDDEN, UNAUTHENTICATED
 from services.gateway.proxy.exchange import Exchange
 from services.gateway.proxy.heads import split_url
 from services.gateway.query_secrets import redact_target
 from services.gateway.routing.defaults import CLUSTER_SERVICES
-
-if TYPE_CHECKING:
-    from services.gateway.proxy.server import Proxy
 
 _READ_METHODS = (b"GET", b"HEAD", b"OPTIONS", b"TRACE")
 _WRITE_METHODS = (b"CONNECT", b"DELETE", b"PATCH", b"POST", b"PUT")
@@ -33,9 +30,9 @@ _OTHER_METHOD = b""
 class GatewayRequests:
     """The counters and the pipeline requests of one proxy."""
 
-    def __init__(self, pipeline: Pipeline, proxy: "Proxy") -> None:
+    def __init__(self, pipeline: Pipeline, routing: Callable[[], CompiledRoutes]) -> None:
         self._pipeline = pipeline
-        self._proxy = proxy
+        self._routing = routing
         protocol = pipeline.protocol("http")
         protocol.own_counts = self._counts
         self._operations = {
@@ -135,12 +132,12 @@ class GatewayRequests:
 
     def _path_of(self, exchange: Exchange) -> str:
         """Returns the request's path without secrets and the query, or an empty string if it is malformed."""
-        target = redact_target(exchange.target, self._proxy.routing.secrets).partition(b"?")[0].decode("latin-1")
+        target = redact_target(exchange.target, self._routing().secrets).partition(b"?")[0].decode("latin-1")
         return target if target.startswith("/") else (split_url(target) or ("", ""))[1]
 
     def _is_for_cluster_service(self, exchange: Exchange) -> bool:
         """Returns whether all upstreams that can respond to a routed request are Orrery's own services."""
-        upstreams = self._proxy.routing.upstreams
+        upstreams = self._routing().upstreams
         names = exchange.chain.upstream_names
         return bool(names) and all(
             name in upstreams and upstreams[name].spec.service in CLUSTER_SERVICES for name in names

@@ -5,8 +5,7 @@ import re
 import ssl
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache, partial
 from ipaddress import IPv4Network, IPv6Network
 
@@ -30,6 +29,7 @@ from services.gateway.limits.in_flight import RETRY_AFTER_HEADERS
 from services.gateway.proxy import max_forwards
 from services.gateway.proxy.client_address import PREFIX, client_from_peer_address, parse_host_header
 from services.gateway.proxy.client_requests import GatewayRequests
+from services.gateway.proxy.compiled_routes import CompiledRoutes, RoutingDecision
 from services.gateway.proxy.downstream import DownstreamConnection
 from services.gateway.proxy.error_codes import NO_ROUTE, OVERLOADED
 from services.gateway.proxy.exchange import Exchange, GatewayResponse
@@ -38,7 +38,6 @@ from services.gateway.proxy.heads import DESTINATION, ResponseHead, request_head
 from services.gateway.proxy.long_lived_responses import WebSocketSink, end_long_lived_response, is_long_lived
 from services.gateway.proxy.request_ids import RequestIds
 from services.gateway.proxy.request_spans import RequestSampler
-from services.gateway.proxy.upstream import Upstream
 from services.gateway.proxy.write_batch import WriteBatch
 from services.gateway.routing.aws import TARGET_MARK, signed_service
 from services.gateway.routing.defaults import CLUSTER_SERVICES
@@ -50,7 +49,7 @@ from services.gateway.routing.paths import (
     strip_segments,
 )
 from services.gateway.routing.route import Route
-from services.gateway.routing.table import PathShape, RouteTable
+from services.gateway.routing.table import RouteTable
 
 SWEEP_S = 0.25
 """Seconds between checks of all connections for timeouts, which is cheaper than a timer per request."""
@@ -66,32 +65,9 @@ INTERNAL_HOST = b"localhost:0"
 port 0 in its origin, so no request is mistaken for same-origin.
 """
 
-RoutingDecision = tuple[RouteChain, bytes, bytes, bool, bool]
-"""A routing decision: the route, the upstream path and query, the removed path prefix, whether only trusted proxies may
-request this host, and whether the upstream would reject the host.
-"""
 DECISIONS_MAX = 1024
 DECISION_BYTES_MAX = 1024
 """Maximum combined length of host and target for a cached decision. Untrusted clients control both."""
-
-
-@dataclass(frozen=True, slots=True)
-class CompiledRoutes:
-    """The compiled routes of a route file. A reload replaces the whole object atomically."""
-
-    table: RouteTable[RouteChain]
-    chains: Sequence[RouteChain]
-    upstreams: Mapping[str, Upstream]
-    secrets: re.Pattern[bytes] | None = None
-    """Matches secrets in a request target, which are never logged or cached. Group 1 is the text before one."""
-    decisions: dict[tuple[bytes, bytes, bytes], RoutingDecision] = field(default_factory=dict)
-    """The cache of routing decisions by method, host and target. A full cache is cleared by the next timeout check, not
-    at once, so that targets that never repeat cause few insertions.
-    """
-    decisions_by_shape: dict[tuple[bytes, bytes, PathShape, str], RoutingDecision] = field(default_factory=dict)
-    """The cache of routing decisions by method, host, path shape and AWS service. It serves targets that never repeat.
-    The upstream path and the prefix of an entry belong to the first request, and must be computed again.
-    """
 
 
 class Proxy:
@@ -135,7 +111,7 @@ class Proxy:
         self.plain_heads = FastHeadParser()
         self.writes = WriteBatch()
         self.pipeline = pipeline or Pipeline(clock)
-        self._requests = GatewayRequests(self.pipeline, self)
+        self._requests = GatewayRequests(self.pipeline, lambda: self.routing)
         self._durations = self._requests.durations
         self._is_pipeline_active = self.pipeline.is_active
         self.pipeline.activity_observers.append(self._on_activity_change)

@@ -17,8 +17,8 @@ from cluster.pb.etcd.etcdserverpb import rpc_pb2
 from cluster.pb.etcd.v3electionpb import v3election_pb2
 from cluster.pb.etcd.v3lockpb import v3lock_pb2
 from cluster.pipeline import Pipeline
+from cluster.pipeline.core import HEALTH, UNKNOWN
 from cluster.pipeline.http_api import HttpRequest
-from cluster.pipeline.operation import HEALTH, UNKNOWN
 from cluster.pipeline.permissions import PUBLIC
 from cluster.pipeline.rest import RestDispatcher, Route, plain_route
 from cluster.telemetry.metrics_page import MetricsPage

@@ -10,8 +10,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from cluster.pipeline import OK, AccessDenied, DenialReason, Pipeline
+from cluster.pipeline.core import UNKNOWN
 from cluster.pipeline.http_api import HttpRequest
-from cluster.pipeline.operation import UNKNOWN
 from cluster.pipeline.permissions import ANY_CLIENT, PUBLIC
 from cluster.pipeline.rest import RestDispatcher, Route, RouteHandler
 from net.draining import STREAM_IDLE_S_MAX

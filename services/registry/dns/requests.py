@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import TypeAlias
 
 from cluster.pipeline import DENIED, FAILED, OK, REJECTED, ClientRequest, OperationCounts, Outcome, Pipeline
-from cluster.pipeline.operation import UNKNOWN
+from cluster.pipeline.core import UNKNOWN
 from net.http.address import join_address
 from services.registry.dns import wire
 from services.registry.dns.message import DnsQuery

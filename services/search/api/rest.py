@@ -9,8 +9,8 @@ from urllib.parse import parse_qsl
 import msgspec
 
 from cluster.pipeline import Caller, Operation, Pipeline, Result
+from cluster.pipeline.core import UNKNOWN
 from cluster.pipeline.http_api import HttpRequest
-from cluster.pipeline.operation import UNKNOWN
 from cluster.pipeline.permissions import ANY_CLIENT
 from cluster.pipeline.rest import Parameters, RestDispatcher, Route, RouteHandler
 from net.http import Request, Response

@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Sequence
 
+from cluster.pipeline.core import HEALTH
 from cluster.pipeline.http_api import HttpRequest
-from cluster.pipeline.operation import HEALTH
 from cluster.pipeline.permissions import PUBLIC
 from cluster.pipeline.rest import RestDispatcher
 from net.http import Response

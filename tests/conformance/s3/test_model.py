@@ -11,7 +11,7 @@ from urllib.parse import quote, urlencode
 
 import pytest
 
-from cluster.pipeline.operation import UNKNOWN
+from cluster.pipeline.core import UNKNOWN
 from net.http import BodyStream, Headers, Request
 from services.objects.api.s3 import handler as handler_module
 from services.objects.api.s3.address import S3Address

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from cluster.aws.handler import AwsHandler
 from cluster.aws.protocols import AwsError, find_query_action
 from cluster.pipeline import DenialReason, Pipeline
-from cluster.pipeline.operation import UNKNOWN
+from cluster.pipeline.core import UNKNOWN
 from net.http import HttpError, HttpLimits, Request, Response
 from services.objects.access.shared_users import SharedUser
 from services.objects.api.s3 import users

@@ -3,6 +3,7 @@
 from prometheus_client import CollectorRegistry
 
 from cluster.pipeline import Interceptor, Pipeline
+from cluster.pipeline.authorization import enforce_permissions
 from cluster.pipeline.grpc_calls import GrpcInterceptor
 from cluster.pipeline.metrics import RequestMetrics
 from cluster.pipeline.rest import RestDispatcher
@@ -28,7 +29,9 @@ class Recorder(Interceptor):
 
 
 def new_pipeline(registry=None, *, clock=None, permissions=None, authenticator=None):
-    pipeline = Pipeline(clock or SystemClock(), permissions, authenticator)
+    pipeline = Pipeline(clock or SystemClock(), permissions)
+    if authenticator is not None:
+        enforce_permissions(pipeline, authenticator)
     pipeline.install(metrics := RequestMetrics(pipeline))
     (registry or CollectorRegistry()).register(metrics)
     return pipeline

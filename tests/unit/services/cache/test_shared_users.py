@@ -8,6 +8,7 @@ import hiredis
 import pytest
 
 from cluster.pipeline import Pipeline
+from cluster.pipeline.authorization import enforce_permissions
 from cluster.users.authenticator import Authenticator
 from cluster.users.records import Grant
 from services.cache.commands.table import SIMPLE_COMMANDS, iter_all_commands
@@ -30,7 +31,8 @@ class Cache:
     def __init__(self) -> None:
         self.clock = ManualClock()
         self.users = LocalUsers("cache", self.clock)
-        self.pipeline = Pipeline(self.clock, authenticator=Authenticator(self.users.access, self.users.logins))
+        self.pipeline = Pipeline(self.clock)
+        enforce_permissions(self.pipeline, Authenticator(self.users.access, self.users.logins))
         self.node = Node(self.clock, SeededRandomness(), requests=RedisProtocol(self.pipeline))
         self.port = CachePort(None, "127.0.0.1:1", self.node)
         SharedUsers(self.users.access, self.users.logins, [self.node])

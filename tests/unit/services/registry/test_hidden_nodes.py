@@ -60,7 +60,9 @@ async def registry():
         access=users.access,
     )
     principal = users.access.principal(users.directory.users["ann"])
-    yield SimpleNamespace(users=users, servicer=servicer, principal=principal, abort=abort, client_request=None)
+    yield SimpleNamespace(
+        users=users, servicer=servicer, principal=principal, abort=abort, client_request=None, peer=str
+    )
     servicer.stop()
 
 

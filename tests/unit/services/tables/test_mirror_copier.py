@@ -163,7 +163,7 @@ def test_an_unrelated_table_is_not_changed(catalog, topic):
 
 
 def test_the_worker_reports_a_table_that_it_cannot_compact_and_continues(catalog, topic, monkeypatch):
-    monkeypatch.setattr(worker, "CatalogClient", lambda *_: catalog)
+    monkeypatch.setattr(worker, "CatalogClient", lambda *_, **__: catalog)
     clock, reports = ManualClock(), []
     task = worker.MirrorTask(MIRROR, Assignment(None, (MIRROR,), 100), topic, clock, reports.append)
     for number in range(2, 8):
@@ -181,7 +181,7 @@ def test_the_worker_reports_a_table_that_it_cannot_compact_and_continues(catalog
 
 
 def test_the_worker_retries_commits_at_intervals_and_maintains_the_table(catalog, topic, monkeypatch):
-    monkeypatch.setattr(worker, "CatalogClient", lambda *_: catalog)
+    monkeypatch.setattr(worker, "CatalogClient", lambda *_, **__: catalog)
     clock, reports = ManualClock(), []
     task = worker.MirrorTask(MIRROR, Assignment(None, (MIRROR,), 100), topic, clock, reports.append)
 
@@ -214,7 +214,7 @@ def test_the_worker_retries_commits_at_intervals_and_maintains_the_table(catalog
     ],
 )
 def test_the_worker_skips_an_action_that_exceeded_the_memory_limit(catalog, topic, monkeypatch, action, state, error):
-    monkeypatch.setattr(worker, "CatalogClient", lambda *_: catalog)
+    monkeypatch.setattr(worker, "CatalogClient", lambda *_, **__: catalog)
     clock, reports = ManualClock(), []
     assignment = Assignment(
         None,
@@ -236,7 +236,7 @@ def test_the_worker_skips_an_action_that_exceeded_the_memory_limit(catalog, topi
 
 
 def test_only_a_mirror_that_loads_data_sets_the_report_for_the_memory_limit(catalog, topic, monkeypatch):
-    monkeypatch.setattr(worker, "CatalogClient", lambda *_: catalog)
+    monkeypatch.setattr(worker, "CatalogClient", lambda *_, **__: catalog)
     clock, pending = ManualClock(), []
     task = worker.MirrorTask(MIRROR, Assignment(None, (MIRROR,), 100), topic, clock, lambda _: None, pending.append)
 

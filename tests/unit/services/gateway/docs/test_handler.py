@@ -8,7 +8,7 @@ from runtime.real import EventLoopNet, SystemClock, SystemRandomness
 from services.gateway.auth.providers import AuthProviders
 from services.gateway.chain import ChainContext, RouteChain, build_route_chains
 from services.gateway.docs.handler import DocsHandler
-from services.gateway.proxy.server import CompiledRoutes
+from services.gateway.proxy.compiled_routes import CompiledRoutes
 from services.gateway.proxy.upstream import Upstream
 from services.gateway.routing.defaults import DEFAULTS
 from services.gateway.routing.document import parse_routes

@@ -25,7 +25,8 @@ from services.gateway.chain import ChainContext, build_route_chains
 from services.gateway.http2 import upstream_connection
 from services.gateway.http2.upstream import with_metadata_addresses
 from services.gateway.json_transcoding import JsonApis
-from services.gateway.proxy.server import CompiledRoutes, Proxy
+from services.gateway.proxy.compiled_routes import CompiledRoutes
+from services.gateway.proxy.server import Proxy
 from services.gateway.proxy.upstream import Upstream
 from services.gateway.routing.route import Route, RouteFile, UpstreamSpec
 from services.gateway.routing.table import RouteTable

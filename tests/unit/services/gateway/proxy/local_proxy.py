@@ -17,8 +17,9 @@ from services.gateway.auth.browser_tokens import token_parameter_pattern
 from services.gateway.auth.providers import AuthProviders
 from services.gateway.caching.store import ResponseStore
 from services.gateway.chain import ChainContext, RouteChain, build_route_chains
+from services.gateway.proxy.compiled_routes import CompiledRoutes
 from services.gateway.proxy.exchange import Filter
-from services.gateway.proxy.server import CompiledRoutes, Proxy
+from services.gateway.proxy.server import Proxy
 from services.gateway.proxy.upstream import Upstream
 from services.gateway.routing.route import Route, RouteFile, UpstreamSpec
 from services.gateway.routing.table import RouteTable

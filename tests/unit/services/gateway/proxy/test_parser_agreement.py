@@ -14,9 +14,10 @@ import pytest
 from net.http import HttpLimits, Request, Response
 from runtime.real import EventLoopNet, SystemClock
 from services.gateway.chain import RouteChain
+from services.gateway.proxy.compiled_routes import CompiledRoutes
 from services.gateway.proxy.downstream import DownstreamConnection
 from services.gateway.proxy.exchange import Exchange, GatewayResponse
-from services.gateway.proxy.server import CompiledRoutes, Proxy
+from services.gateway.proxy.server import Proxy
 from services.gateway.routing.route import Route
 from services.gateway.routing.table import RouteTable
 from tests.unit.net.http.wire import FakeClientTransport

@@ -10,9 +10,10 @@ from net.http import HttpLimits
 from runtime.real import EventLoopNet, SystemClock
 from services.gateway.auth.options import AuthOptions
 from services.gateway.chain import RouteChain
+from services.gateway.proxy.compiled_routes import CompiledRoutes
 from services.gateway.proxy.exchange import Exchange, GatewayResponse
 from services.gateway.proxy.heads import RequestHead
-from services.gateway.proxy.server import DECISIONS_MAX, CompiledRoutes, Proxy
+from services.gateway.proxy.server import DECISIONS_MAX, Proxy
 from services.gateway.routing.route import Route, UpstreamSpec
 from services.gateway.routing.table import SHAPE_SEGMENTS_MAX, RouteTable
 

@@ -1,0 +1,257 @@
+"""The pipeline of one process, its protocols and operations, and the requests that pass it."""
+
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, ClassVar
+
+from cluster.pipeline.caller import Caller
+from cluster.pipeline.counts import OperationCounts
+from cluster.pipeline.outcomes import DENIED, OK, PARTIAL, REJECTED, Outcome
+from cluster.pipeline.permissions import PUBLIC, Permission, Resource, ResourceFinder
+from runtime import Clock
+
+if TYPE_CHECKING:
+    from cluster.telemetry.series import Distribution
+    from cluster.users.authenticator import Authenticator
+    from net.tracing import Span
+
+UNKNOWN = "unknown"
+"""The name for requests that match no operation. Clients therefore cannot create metric series."""
+HEALTH = "health"
+"""The protocol of health checks, which are not counted as load, and are logged only if they fail."""
+RESOURCES_MAX = 16
+"""The maximum number of resources that a request remembers."""
+
+_log = logging.getLogger(__name__)
+
+
+class Operation:
+    """One kind of request. `ClientProtocol.operation` creates it."""
+
+    def __init__(
+        self,
+        protocol: "ClientProtocol",
+        name: str,
+        permission: Permission | None,
+        *,
+        is_write: bool,
+        span_name: str,
+        route: str,
+    ) -> None:
+        self.protocol = protocol
+        self.pipeline = protocol.pipeline
+        self.name = name
+        self.permission = permission
+        """The permission that `ClientRequest.admit` checks. None admits only the cluster key."""
+        self.is_public = permission is not None and permission.is_public
+        self.is_write = is_write
+        self.span_name = span_name
+        self.route = route
+        """The path template of a REST operation, or empty."""
+        self.has_own_counts = False
+        """Whether `ClientProtocol.own_counts` reports this operation, so that the pipeline does not count it again."""
+        self.durations: dict[tuple[Outcome, int, str, bool], Distribution] = {}
+        """The durations of the finished requests, by the fields of `Result`."""
+
+
+class ClientProtocol:
+    """A protocol that this process serves to clients. `Pipeline.protocol` creates it."""
+
+    def __init__(self, pipeline: "Pipeline", name: str, span_prefix: str) -> None:
+        self.pipeline = pipeline
+        self.name = name
+        self._span_prefix = span_prefix or name
+        self.operations: list[Operation] = []
+        self.own_counts: Callable[[], Iterable[OperationCounts]] = tuple
+        """The counters of a fast path, which count all requests of the operations that have `has_own_counts`."""
+
+    def operation(
+        self,
+        name: str,
+        permission: Permission | None = PUBLIC,
+        *,
+        is_write: bool | None = None,
+        span_name: str = "",
+        route: str = "",
+        has_own_counts: bool = False,
+    ) -> Operation:
+        """Declares an operation, with its name in the protocol's specification. Several may share a name.
+
+        By default, it is a write if its permission says so, and its spans are named `PREFIX.NAME`.
+        """
+        if is_write is None:
+            is_write = permission is None or permission.is_write
+        span_name = span_name or f"{self._span_prefix}.{name}"
+        operation = Operation(self, name, permission, is_write=is_write, span_name=span_name, route=route)
+        operation.has_own_counts = has_own_counts
+        self.operations.append(operation)
+        return operation
+
+
+class ClientRequest(Caller):
+    """A request in the pipeline. Attributes that most requests never set have class-level defaults."""
+
+    resources: tuple[Resource, ...] = ()
+    """The names that the request uses. They are collected only while the pipeline is active."""
+    has_more_resources = False
+    is_write: bool | None = None
+    """Overrides the operation's `is_write`, for an operation that reads or writes depending on its input."""
+    is_long_poll = False
+    """Whether the request waits for an event, so that its duration says nothing about the server's latency."""
+    span: "Span | None" = None
+    code = ""
+    """The protocol's name for the error. It becomes a metric label, so clients must not be able to choose it."""
+    message = ""
+    """The error message. It may quote the request's values, but never credentials."""
+    outcome: Outcome = OK
+    status = 0
+    duration_s = 0.0
+
+    def __init__(self, operation: Operation, connection: str) -> None:
+        """Starts a request. A protocol may replace `operation` until it calls `admit`."""
+        self.operation = operation
+        self.connection = connection
+        self.started_s = operation.pipeline.now_s()
+
+    @property
+    def claims_internal(self) -> bool:
+        """Whether the client calls itself one of Orrery's own processes (`net.bearer.INTERNAL_CLIENT`)."""
+        return False
+
+    def add_resource(self, resource: Resource) -> None:
+        """Records a name or range that the request uses. It must never be a value or a secret."""
+        if not resource or not self.operation.pipeline.is_active or resource in self.resources:
+            return
+        if len(self.resources) < RESOURCES_MAX:
+            self.resources += (resource,)
+        else:
+            self.has_more_resources = True
+
+    def describe(self, subject: object) -> None:
+        """Records the resources that the operation's permission finds in a request message or in path parameters."""
+        permission = self.operation.permission
+        if permission is not None and permission.resource is not None and self.operation.pipeline.is_active:
+            self.find_resources(_listed_resources, permission.resource, subject)
+
+    def find_resources(self, find: Callable[..., Iterable[Resource]], *arguments: object) -> None:
+        """Records the resources that `find` yields, until there are too many or it fails."""
+        try:
+            for resource in find(*arguments):
+                self.add_resource(resource)
+                if self.has_more_resources:
+                    return
+        except Exception:  # noqa: BLE001 - the result must not depend on the request log
+            # The usual cause is invalid input, which the handler rejects.
+            _log.debug("cannot find the resources of %s", self.operation.span_name, exc_info=True)
+
+    def admit(self, subject: object = None) -> None:
+        """Passes the request to the interceptors before it is executed. Raises AccessDenied.
+
+        `subject` is the request message or the path parameters, in which the permission finds the resource.
+        """
+        pipeline = self.operation.pipeline
+        if pipeline.is_active and subject is not None:
+            self.describe(subject)
+        for hook in pipeline.admission_hooks:
+            hook(self, subject)
+
+    def require(self, action: str, resource: Resource = None, kind: str = "") -> None:
+        """Records a resource, and raises AccessDenied unless the client may perform an action on it."""
+        if self.operation.pipeline.is_active:
+            self.add_resource(resource)
+        if self.principal is not None:
+            super().require(action, resource, kind)
+
+    def _record_denial(self, detail: str) -> None:
+        self.denial = self.denial or detail
+        for hook in self.operation.pipeline.denial_hooks:
+            hook(self, detail)
+
+    def set_error(self, code: str, message: str = "") -> None:
+        """Records the request's error. In a successful request, it marks a failed item, and the outcome is PARTIAL."""
+        self.code = code
+        self.message = message
+
+    def finish(self, outcome: Outcome, status: int = 0) -> None:
+        """Passes the finished request to the interceptors. A protocol calls it once. `status` is the HTTP status."""
+        pipeline = self.operation.pipeline
+        if self.code and outcome == OK:
+            outcome = PARTIAL
+        elif self.denial and outcome == REJECTED:
+            outcome = DENIED
+        self.outcome = outcome
+        self.status = status
+        self.duration_s = pipeline.now_s() - self.started_s
+        for hook in pipeline.finish_hooks:
+            hook(self)
+
+
+def _listed_resources(find: ResourceFinder, subject: object) -> Iterable[Resource]:
+    found = find(subject)
+    return found if isinstance(found, list) else (found,)
+
+
+class Interceptor:
+    """A step that all protocols share. The pipeline calls only the methods that a subclass overrides."""
+
+    needs_every_request: ClassVar[bool] = False
+    """Whether fast paths must send their requests through the pipeline while this interceptor is installed."""
+
+    def on_admission(self, request: ClientRequest, subject: object) -> None:
+        """Called before a request is executed. It may raise AccessDenied."""
+
+    def on_denial(self, request: ClientRequest, detail: str) -> None:
+        """Called for each denial. A batch can have several, and a stream can be denied long before it ends."""
+
+    def on_finish(self, request: ClientRequest) -> None:
+        """Called when a request's outcome is known. It must not raise."""
+
+
+class Pipeline:
+    """The protocols of a process, and the interceptors that their requests pass in the order of installation."""
+
+    def __init__(self, clock: Clock, permissions: Mapping[str, Permission] | None = None) -> None:
+        self.now_s = clock.monotonic_s
+        self.permissions = permissions or {}
+        """The service's declared permissions, by gRPC method and HTTP route."""
+        self.authenticator: Authenticator | None = None
+        """The verifier of tokens, passwords and certificates, or None in a cluster without users."""
+        self.protocols: dict[str, ClientProtocol] = {}
+        self.is_active = False
+        """Whether an interceptor needs every request, with its resources."""
+        self.activity_observers: list[Callable[[], None]] = []
+        """The callbacks through which fast paths learn that `is_active` has changed."""
+        self.admission_hooks: tuple[Callable[[ClientRequest, object], None], ...] = ()
+        self.denial_hooks: tuple[Callable[[ClientRequest, str], None], ...] = ()
+        self.finish_hooks: tuple[Callable[[ClientRequest], None], ...] = ()
+        self._interceptors: dict[Interceptor, None] = {}
+
+    def protocol(self, name: str, span_prefix: str = "") -> ClientProtocol:
+        """Returns the protocol with this lower-case name, and creates it at the first call."""
+        if name not in self.protocols:
+            self.protocols[name] = ClientProtocol(self, name, span_prefix)
+        return self.protocols[name]
+
+    def install(self, interceptor: Interceptor) -> None:
+        """Appends an interceptor, unless it is installed."""
+        self._interceptors[interceptor] = None
+        self._rebuild()
+
+    def remove(self, interceptor: Interceptor) -> None:
+        """Removes an interceptor, if it is installed."""
+        self._interceptors.pop(interceptor, None)
+        self._rebuild()
+
+    def _rebuild(self) -> None:
+        self.admission_hooks = self._overridden("on_admission")
+        self.denial_hooks = self._overridden("on_denial")
+        self.finish_hooks = self._overridden("on_finish")
+        is_active = any(each.needs_every_request for each in self._interceptors)
+        if is_active != self.is_active:
+            self.is_active = is_active
+            for observer in self.activity_observers:
+                observer()
+
+    def _overridden(self, hook: str) -> tuple[Any, ...]:
+        default = getattr(Interceptor, hook)
+        return tuple(getattr(each, hook) for each in self._interceptors if getattr(type(each), hook) is not default)
