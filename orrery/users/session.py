@@ -4,7 +4,7 @@ import asyncio
 import json
 import os
 from argparse import Namespace
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -125,14 +125,16 @@ async def _audit_rows(
     try:
         for entry in await store.recent_changes():
             time = datetime.fromtimestamp(entry.time_s, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-            rows.append(
-                {"time": time, "event": "change", "node": "", "user": entry.actor, "peer": "", "detail": entry.summary}
-            )
+            rows.append(_audit_row(time, "change", {"user": entry.actor, "detail": entry.summary}))
     except KvError as error:
         print_error(f"warning: changes are omitted, because kv is unavailable: {error.message}")
     for node in [*state.nodes, "console"] if state is not None else ():
-        for line in last_lines(directory.log_path(node), count, lambda line: '"audit"' in line):
-            if (record := parse_log_record(line)) and "audit" in record:
-                fields = {name: record.get(name, "") for name in ("node", "user", "peer", "detail")}
-                rows.append({"time": record.get("time", ""), "event": record["audit"], **fields})
+        records = map(parse_log_record, last_lines(directory.log_path(node), count, lambda line: '"audit"' in line))
+        rows += (_audit_row(each.get("time", ""), each["audit"], each) for each in records if each and "audit" in each)
     return sorted(rows, key=lambda row: str(row["time"]))[-count:]
+
+
+def _audit_row(time: object, event: object, fields: Mapping[str, object]) -> Row:
+    """Returns a row with all columns. Only a denied request has a protocol and an operation."""
+    names = ("node", "user", "peer", "protocol", "operation", "detail")
+    return {"time": time, "event": event, **{name: fields.get(name, "") for name in names}}
