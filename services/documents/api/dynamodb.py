@@ -106,7 +106,9 @@ class _TableLookup:
     def find(self, name: str) -> Table | None:
         request = self._request
         if request is not None and request.principal is not None and not _may_describe(request, name):
-            request.require("read", name or None)
+            request.add_resource(name)
+            # The action that the operation needs is not known until it has been parsed.
+            raise request.deny(f"{request.operation.span_name} needs a grant on table {name!r}", "read", name or None)
         table = self.used[name] = self._tables.get(name)
         return table
 
