@@ -1,6 +1,7 @@
 """The interceptors of a cluster with users. An operation without a declared permission needs the cluster key."""
 
 from cluster.pipeline.core import ClientRequest, Interceptor, Pipeline
+from cluster.pipeline.names import describe_resource
 from cluster.pipeline.permissions import Permission, Resource
 from cluster.users.access import ANONYMOUS, AccessControl, Principal
 from cluster.users.audit import DENIED
@@ -47,7 +48,7 @@ class Authorization(Interceptor):
             raise request.deny(f"{request.operation.span_name} needs {'a grant' if permission.actions else 'a login'}")
         resource = _checked_resource(permission, subject)
         action = next((each for each in permission.actions if not request.allows(each, resource, permission.kind)), "")
-        target = "all resources" if resource is None else f"{permission.kind or 'resource'} {resource!r}"
+        target = describe_resource(resource, permission.kind)
         raise request.deny(f"{request.operation.span_name} needs {action} on {target}", action, resource)
 
 

@@ -3,6 +3,7 @@
 from enum import Enum
 from typing import TYPE_CHECKING
 
+from cluster.pipeline.names import describe_resource
 from cluster.pipeline.permissions import Resource
 
 if TYPE_CHECKING:
@@ -77,7 +78,7 @@ class Caller:
     def require(self, action: str, resource: Resource = None, kind: str = "") -> None:
         """Raises AccessDenied unless the client may perform an action on a name, a range, or (None) all resources."""
         if self.principal is not None and not self.principal.allows(action, resource, kind):
-            raise self.deny(f"{action} {kind or 'resource'} {resource!r}", action, resource)
+            raise self.deny(f"{action} {describe_resource(resource, kind)}", action, resource)
 
     def deny(self, detail: str, action: str = "", resource: Resource = None) -> AccessDenied:
         """Records a denial in the audit log, and returns the error to raise. `detail` must contain no secret."""

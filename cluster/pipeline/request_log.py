@@ -10,6 +10,7 @@ import msgspec
 from cluster.pipeline.config import RequestsSection
 from cluster.pipeline.core import HEALTH, ClientRequest, Interceptor, Pipeline
 from cluster.pipeline.log_entry import LogEntry, LogPage
+from cluster.pipeline.names import clip_name, format_resource
 from cluster.pipeline.outcomes import DENIED, ERRORS
 from cluster.pipeline.spans import SpanNames
 from cluster.users.tokens import INTERNAL, ROOT
@@ -18,7 +19,6 @@ from runtime import Clock
 BUFFER_BYTES_MAX = 8 << 20
 """The maximum size of the encoded entries, which holds about 25,000 typical ones. The oldest are overwritten."""
 PAGE_BYTES_MAX = 1 << 20
-NAME_CHARACTERS_MAX = 256
 MESSAGE_CHARACTERS_MAX = 500
 LEASES_MAX = 256
 
@@ -85,7 +85,7 @@ class RequestLog(Interceptor):
             time=round(self._clock.wall_s() - request.duration_s, 6),
             node=self._node,
             connection=request.connection,
-            user=_clip(request.user),
+            user=clip_name(request.user),
             protocol=operation.protocol.name,
             operation=operation.name,
             access="write" if is_write else "read",
@@ -93,9 +93,9 @@ class RequestLog(Interceptor):
             has_more_resources=request.has_more_resources,
             outcome=request.outcome,
             status=request.status,
-            code=_clip(request.code),
-            denial=_clip(request.denial),
-            message=_clip(request.message, MESSAGE_CHARACTERS_MAX) if "messages" in self._details else "",
+            code=clip_name(request.code),
+            denial=clip_name(request.denial),
+            message=clip_name(request.message, MESSAGE_CHARACTERS_MAX) if "messages" in self._details else "",
             duration_s=round(request.duration_s, 6),
             trace_id="" if request.span is None else request.span.context.trace_id,
         )
@@ -132,29 +132,3 @@ class RequestLog(Interceptor):
             end=self._end,
             entries=entries,
         )
-
-
-def format_resource(resource: object) -> str:
-    """Returns a resource as text. A prefix is `PREFIX*`, and another range is `START..END`."""
-    if isinstance(resource, str | bytes | None):
-        return _clip(resource or "")
-    if not isinstance(resource, tuple) or [*map(type, resource)] != [bytes, bytes]:
-        return _clip(str(resource))  # Without users, nothing else has checked the type of a permission's field.
-    start, end = resource
-    if end == start + b"\0":
-        return _clip(start)
-    if start in (b"", b"\0") and not end:
-        return "*"
-    if start and end and start[:-1] == end[:-1] and start[-1] + 1 == end[-1]:
-        return f"{_clip(start)}*"
-    return f"{_clip(start)}..{_clip(end)}"
-
-
-def _clip(name: str | bytes, characters_max: int = NAME_CHARACTERS_MAX) -> str:
-    """Returns a name as valid Unicode of limited length. Other bytes and lone surrogates become backslash escapes."""
-    head = name[:characters_max]
-    if isinstance(head, bytes):
-        head = head.decode(errors="backslashreplace")
-    elif not head.isascii():
-        head = head.encode(errors="backslashreplace").decode()
-    return head if len(name) <= characters_max else f"{head}…"

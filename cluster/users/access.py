@@ -5,6 +5,7 @@ import hmac
 import logging
 from collections.abc import Callable, Sequence
 
+from cluster.pipeline.names import describe_resource
 from cluster.pipeline.permissions import Resource
 from cluster.users import tokens
 from cluster.users.audit import CURRENT_DENIAL_HANDLER, DENIED, LOGIN_FAILED, AuditLog
@@ -81,7 +82,7 @@ class Principal:
         """Returns the result of `allows`, and records a denial in the audit log."""
         if self.allows(action, resource, kind):
             return True
-        self.audit_denial(f"{action} {kind or 'resource'} {resource!r}", peer)
+        self.audit_denial(f"{action} {describe_resource(resource, kind)}", peer)
         return False
 
     def denies(self, action: str, resource: str | tuple[bytes, bytes], kind: str = "") -> bool:

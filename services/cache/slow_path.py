@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TypeAlias
 
+from cluster.pipeline.names import clip_name
 from services.cache.command_shards import shards_accessed_by, shards_in_script
 from services.cache.commands.clients import format_client_info
 from services.cache.commands.functions import is_denied_on_oom, is_read_only_script
@@ -257,7 +258,7 @@ class SlowPath:
 def _describe_denial(command: Command, argv: Argv, reason: str, name: bytes) -> str:
     """Returns the audit detail for a denied command, key or channel."""
     may_be_password = command.name == "migrate" and reason == "key" and name not in resources_of(command, argv)
-    return f"{command.name}: {reason} {REDACTED if may_be_password else repr(name[:AUDITED_NAME_BYTES_MAX])}"
+    return f"{command.name}: {reason} {REDACTED if may_be_password else repr(clip_name(name, AUDITED_NAME_BYTES_MAX))}"
 
 
 def redact_secrets(command: Command, argv: Argv) -> Argv:

@@ -133,7 +133,7 @@ async def test_a_denial_by_the_servicer_names_the_grant_and_the_operation(caplog
         with pytest.raises(grpc.aio.AioRpcError):
             await served.server.call_unary("/p.S/Get", b"b", metadata=served.metadata)
         served.pipeline.remove(served.recorder)
-    assert served.denials() == [("read resource b'b'", "PERMISSION_DENIED")]
+    assert served.denials() == [("read resource 'b'", "PERMISSION_DENIED")]
     assert audited_operations(caplog) == ["S/Get", None]  # The second call is not attributed to the first.
 
 
@@ -141,7 +141,7 @@ async def test_a_denied_message_is_reported_while_its_stream_is_open(caplog):
     served = ServerWithUsers()
     stream = served.watch(b"a", b"b")
     assert [await anext(stream), await anext(stream)] == [True, False]
-    assert served.denials() == [("read resource b'b'", "")]
+    assert served.denials() == [("read resource 'b'", "")]
     assert audited_operations(caplog) == ["S/Watch"]
     await stream.aclose()
 

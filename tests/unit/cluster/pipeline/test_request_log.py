@@ -8,7 +8,8 @@ import pytest
 from cluster.pipeline import DENIED, OK, REJECTED, ClientRequest, request_log
 from cluster.pipeline.config import RequestsSection
 from cluster.pipeline.log_page import RequestLogPage
-from cluster.pipeline.request_log import RequestLog, format_resource
+from cluster.pipeline.names import format_resource
+from cluster.pipeline.request_log import RequestLog
 from cluster.pipeline.request_pattern import RequestPattern
 from cluster.pipeline.spans import SpanNames
 from cluster.users.tokens import INTERNAL, ROOT, cluster_token

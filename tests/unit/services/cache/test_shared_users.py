@@ -97,7 +97,7 @@ async def test_denials_are_audited_without_values(cache: Cache, caplog: pytest.L
     ann = await cache.log_in("ann", OWN)
     assert [await ann("SET b:1 private"), await Client(cache)("GET a:1")] == ["NOPERM", "NOAUTH"]
     assert [(each.user, each.peer, each.detail) for each in caplog.records if hasattr(each, "audit")] == [
-        ("ann", "127.0.0.1:2", "set: key b'b:1'"),
+        ("ann", "127.0.0.1:2", "set: key 'b:1'"),
         ("anonymous", "127.0.0.1:2", "get without a login"),
     ]
 

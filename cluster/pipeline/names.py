@@ -1,0 +1,34 @@
+"""The text form of resources and other names from clients, for the request log and the audit log."""
+
+NAME_CHARACTERS_MAX = 256
+
+
+def format_resource(resource: object) -> str:
+    """Returns a resource as text. A prefix is `PREFIX*`, and another range is `START..END`."""
+    if isinstance(resource, str | bytes | None):
+        return clip_name(resource or "")
+    if not isinstance(resource, tuple) or [*map(type, resource)] != [bytes, bytes]:
+        return clip_name(str(resource))  # Without users, nothing else has checked the type of a permission's field.
+    start, end = resource
+    if end == start + b"\0":
+        return clip_name(start)
+    if start in (b"", b"\0") and not end:
+        return "*"
+    if start and end and start[:-1] == end[:-1] and start[-1] + 1 == end[-1]:
+        return f"{clip_name(start)}*"
+    return f"{clip_name(start)}..{clip_name(end)}"
+
+
+def clip_name(name: str | bytes, characters_max: int = NAME_CHARACTERS_MAX) -> str:
+    """Returns a name as valid Unicode of limited length. Other bytes and lone surrogates become backslash escapes."""
+    head = name[:characters_max]
+    if isinstance(head, bytes):
+        head = head.decode(errors="backslashreplace")
+    elif not head.isascii():
+        head = head.encode(errors="backslashreplace").decode()
+    return head if len(name) <= characters_max else f"{head}…"
+
+
+def describe_resource(resource: object, kind: str = "") -> str:
+    """Returns a resource as a denial names it, such as `queue 'jobs'`. None stands for all resources."""
+    return "all resources" if resource is None else f"{kind or 'resource'} {format_resource(resource)!r}"
