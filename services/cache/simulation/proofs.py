@@ -8,7 +8,7 @@ PROOFS = (
     MutationTest("refusing", "cache-isolated", 3),
     MutationTest("holding", "cache-owner", 7),
     MutationTest("rebuilding", "cache-owner", 12),
-    MutationTest("catching-up", "cache-power", 18),
+    MutationTest("catching-up", "cache-power", 13),
     MutationTest("leasing", "cache-lending", 1),
     MutationTest("learner_first", "cache-newcomer", 1),
     MutationTest("catch_up_before_voting", "cache-newcomer", 1),
