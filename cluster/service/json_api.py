@@ -7,7 +7,7 @@
 Paths start with `/v1/` and the service's name in the registry, so that a gateway can route them.
 """
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from typing import TYPE_CHECKING
 
 from net.http import Handler, HttpError, HttpLimits, Request, Response
@@ -64,7 +64,17 @@ def json_handler(
                 on_rejection(error, request.peer)
             return json_error_response(error)
 
-    return lambda request: handle_json(request) if request.target.startswith(path) else otherwise(request)
+    root = path.removesuffix("/")
+    prefixes = path, f"{root}?"
+
+    def handle(request: Request) -> Awaitable[Response]:
+        return (
+            handle_json(request)
+            if request.target.startswith(prefixes) or request.target == root
+            else otherwise(request)
+        )
+
+    return handle
 
 
 def http_limits_for_json(message_bytes_max: int) -> HttpLimits:

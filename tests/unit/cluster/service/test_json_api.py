@@ -137,3 +137,9 @@ def test_paths_begin_with_the_name_of_their_service() -> None:
             assert all(path.startswith(f"/v1/{name}/") for path in paths), paths
             found |= {name} if paths else set()
     assert {"lock", "registry", "broker"} <= found
+
+
+async def test_the_root_of_the_json_api_does_not_go_to_the_other_handler(port: str) -> None:
+    for path in "/v1", "/v1?a=b":
+        assert (await request_json(port, "GET", path))[1]["status"] == "NOT_FOUND"
+    assert await request_json(port, "GET", "/v10") == (200, "a page")
