@@ -24,7 +24,7 @@ from services.objects.xml_documents import escape_text
 
 _URL_SAFE_CHARACTERS = ":/?#[]@!$&'()*+,;=%~"
 _STORED_FIELDS = frozenset({"cache-control", "content-disposition", "content-encoding", "content-type", "expires"})
-_KEPT_HEADERS = ("authorization", "host", "referer", "user-agent", *PROXY_HEADERS)
+_KEPT_HEADERS = ("authorization", "host", "origin", "referer", "user-agent", *PROXY_HEADERS)
 """The HTTP headers that describe the client. The form's fields replace all others."""
 
 

@@ -84,3 +84,13 @@ async def test_form_fields_control_response_and_metadata(ann: S3Client, nobody: 
 async def test_the_key_is_limited_after_the_file_name_is_substituted(nobody: S3Client) -> None:
     assert (await post(nobody, signed(version=4, key="up/" + "${filename}" * 146))).code == "KeyTooLongError"
     assert (await post(nobody, signed(version=4, key="up/" + "${filename}" * 145))).status == 204
+
+
+async def test_the_response_has_cors_headers(ann: S3Client, nobody: S3Client) -> None:
+    rule = "<AllowedOrigin>http://app.test</AllowedOrigin><AllowedMethod>POST</AllowedMethod>"
+    await ann("PUT", "/anns?cors", f"<CORSConfiguration><CORSRule>{rule}</CORSRule></CORSConfiguration>".encode())
+    for data, status in (b"hello", 204), (b"x", 400):
+        reply = await post(nobody, signed(version=4), data, origin="http://app.test")
+        assert (reply.status, reply.headers.get("access-control-allow-origin")) == (status, "http://app.test")
+    other = await post(nobody, signed(version=4), origin="http://other.test")
+    assert "access-control-allow-origin" not in other.headers
