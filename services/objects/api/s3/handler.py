@@ -111,10 +111,9 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         assert request.address is not None
         if request.method == "OPTIONS":
             return  # A CORS preflight uses a URL signed for another method.
-        if request.method == "POST" and request.http.target == "/":
+        if request.route is users.MANAGE_USERS and request.http.target == "/":
             await users.add_body_digest(request)
-            if request.route is users.MANAGE_USERS:
-                request.operation = self._form_operations.get(find_query_action(request.http), request.operation)
+            request.operation = self._form_operations.get(find_query_action(request.http), request.operation)
         address = request.address
         sent = SignedRequest(request.method, address.canonical_path, address.resource, request.query, request.headers)
         try:

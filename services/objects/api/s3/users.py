@@ -42,7 +42,7 @@ _DIGEST = "x-amz-content-sha256"
 
 
 async def add_body_digest(call: S3Request) -> None:
-    """Reads the body of a request to `POST /` and adds its digest header, which IAM clients sign but do not send.
+    """Reads the body of an IAM or STS request and adds its digest header, which clients sign but do not send.
 
     The body is then both buffered and readable as a stream. Raises S3Error.
     """

@@ -5,12 +5,15 @@ from base64 import b64encode
 import pytest
 
 from net.s3.signature import ALGORITHM, CredentialScope, sign, signing_key
+from services.objects.api.s3.users import FORM_BYTES_MAX
 from tests.unit.services.objects.api.s3.client import ANN_KEY, Reply, S3Client
 
 CONDITIONS = [{"bucket": "anns"}, ["starts-with", "$key", "up/"], {"acl": "private"}, ["content-length-range", 2, 9]]
 
 
-async def post(client: S3Client, fields: dict[str, str], data: bytes = b"hello", **headers: str) -> Reply:
+async def post(
+    client: S3Client, fields: dict[str, str], data: bytes = b"hello", target: str = "/anns", **headers: str
+) -> Reply:
     body = b"".join(
         f'--edge\r\nContent-Disposition: form-data; name="{name}"\r\n\r\n{value}\r\n'.encode()
         for name, value in fields.items()
@@ -20,7 +23,7 @@ async def post(client: S3Client, fields: dict[str, str], data: bytes = b"hello",
         + data
         + b"\r\n--edge--\r\n"
     )
-    return await client("POST", "/anns", body, content_type="multipart/form-data; boundary=edge", **headers)
+    return await client("POST", target, body, content_type="multipart/form-data; boundary=edge", **headers)
 
 
 def signed(*, version: int, key: str = "up/${filename}", time: str = "") -> dict[str, str]:
@@ -94,3 +97,11 @@ async def test_the_response_has_cors_headers(ann: S3Client, nobody: S3Client) ->
         assert (reply.status, reply.headers.get("access-control-allow-origin")) == (status, "http://app.test")
     other = await post(nobody, signed(version=4), origin="http://other.test")
     assert "access-control-allow-origin" not in other.headers
+
+
+async def test_a_virtual_hosted_form_may_be_larger_than_an_iam_request(ann: S3Client, nobody: S3Client) -> None:
+    data = b"x" * (FORM_BYTES_MAX + 1)
+    assert (await post(nobody, {"key": "a"}, data, "/", host="anns.localhost")).code == "AccessDenied"
+    await ann("PUT", "/anns?acl", x_amz_acl="public-read-write")
+    assert (await post(nobody, {"key": "a"}, data, "/", host="anns.localhost")).status == 204
+    assert (await ann("GET", "/anns/a")).body == data
