@@ -14,6 +14,7 @@ from services.objects.access.shared_users import SharedUser
 from services.objects.api.s3 import users
 from services.objects.api.s3.address import parse_target
 from services.objects.api.s3.authentication import (
+    SESSION_TOKEN,
     AuthenticatedUser,
     SignedRequest,
     authenticate,
@@ -185,6 +186,13 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         if isinstance(error, AwsError):
             request.envelope = users.IAM_ENVELOPE
         return super().convert_error(request, error)
+
+    def render_error(self, request: S3Request, error: Exception) -> Response | None:
+        response = super().render_error(request, error)
+        # The message for a failed condition of a POST policy ends with the expected value, which may be a credential.
+        before, field, _ = request.message.partition(f'"${SESSION_TOKEN}"')
+        request.message = before + field
+        return response
 
     def render_internal_error(self, request: S3Request) -> Response:
         request.code = ErrorCode.INTERNAL_ERROR.value

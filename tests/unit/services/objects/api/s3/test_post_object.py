@@ -1,11 +1,14 @@
 import hmac
 import json
 from base64 import b64encode
+from collections.abc import Sequence
 
 import pytest
 
 from net.s3.signature import ALGORITHM, CredentialScope, sign, signing_key
+from services.objects.api.s3.handler import S3Handler
 from services.objects.api.s3.users import FORM_BYTES_MAX
+from tests.unit.cluster.pipeline.standalone import Recorder
 from tests.unit.services.objects.api.s3.client import ANN_KEY, Reply, S3Client
 
 CONDITIONS = [{"bucket": "anns"}, ["starts-with", "$key", "up/"], {"acl": "private"}, ["content-length-range", 2, 9]]
@@ -26,10 +29,12 @@ async def post(
     return await client("POST", target, body, content_type="multipart/form-data; boundary=edge", **headers)
 
 
-def signed(*, version: int, key: str = "up/${filename}", time: str = "") -> dict[str, str]:
+def signed(
+    *, version: int, key: str = "up/${filename}", time: str = "", conditions: Sequence[object] = CONDITIONS
+) -> dict[str, str]:
     scope = CredentialScope("20300101", "us-east-1", "s3")
     own = [["starts-with", f"${name}", ""] for name in ("x-amz-credential", "x-amz-algorithm", "x-amz-date")]
-    document = {"expiration": "2999-01-01T00:00:00Z", "conditions": [*CONDITIONS, *own]}
+    document = {"expiration": "2999-01-01T00:00:00Z", "conditions": [*conditions, *own]}
     policy = b64encode(json.dumps(document).encode()).decode()
     fields = {"key": key, "acl": "private", "policy": policy}
     if version == 2:
@@ -105,3 +110,10 @@ async def test_a_virtual_hosted_form_may_be_larger_than_an_iam_request(ann: S3Cl
     await ann("PUT", "/anns?acl", x_amz_acl="public-read-write")
     assert (await post(nobody, {"key": "a"}, data, "/", host="anns.localhost")).status == 204
     assert (await ann("GET", "/anns/a")).body == data
+
+
+async def test_a_session_token_in_the_policy_stays_out_of_the_request_log(handler: S3Handler, nobody: S3Client) -> None:
+    recorder = Recorder(handler.protocol.pipeline)
+    reply = await post(nobody, signed(version=4, conditions=[{"X-Amz-Security-Token": "session-secret"}]))
+    assert b'"$x-amz-security-token", "session-secret"]' in reply.body
+    assert recorder.requests[0].message.endswith('Policy Condition failed: ["eq", "$x-amz-security-token"')
