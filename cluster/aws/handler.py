@@ -131,7 +131,7 @@ class AwsHandler(HttpApi[RequestT], Generic[RequestT, DecodedT]):
             self.describe_sts(request, parameters)
             request.admit()
             root = None if self.access is None else self.access.root
-            return self.execute_sts(request, parameters, request.principal or root)
+            return self.execute_sts(request, parameters, request.user, request.principal or root)
         decoded = await self.decode(request)
         request.admit()
         return await self.execute(request, decoded)
@@ -158,10 +158,12 @@ class AwsHandler(HttpApi[RequestT], Generic[RequestT, DecodedT]):
         request.operation = self.sts_operations.get(parameters["Action"], self.sts_operations[UNKNOWN])
         request.add_resource(sts.role_name(parameters))
 
-    def execute_sts(self, request: RequestT, parameters: Mapping[str, str], principal: "Principal | None") -> Response:
+    def execute_sts(
+        self, request: RequestT, parameters: Mapping[str, str], user: str, principal: "Principal | None"
+    ) -> Response:
         """Performs an admitted STS request. `principal` is None for a user outside the user store. Raises AwsError."""
         try:
-            result = sts.sts_result(parameters, request.user, self.access, principal)
+            result = sts.sts_result(parameters, user, self.access, principal)
         except AwsError as error:
             if error.code == "AccessDenied":
                 request.deny(f"{request.operation.name} {sts.role_name(parameters)!r}")

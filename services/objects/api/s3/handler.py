@@ -170,8 +170,10 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         if request.operation.protocol is self.sts_protocol and (requester := request.requester) is not None:
             root = self.access.root if self.access is not None and requester.is_root else None
             principal = requester.principal if isinstance(requester, SharedUser) else root
-            request.user = requester.id if principal is None else principal.name
-            return self.execute_sts(request, request.decoded, principal)
+            if principal is not None:
+                request.user = principal.name
+            user = requester.id if principal is None else principal.name
+            return self.execute_sts(request, request.decoded, user, principal)
         response = await decoded.respond(request)
         response.headers.update(ENVELOPE.headers(request.request_id))
         return Response(response.status, response.body, "", tuple(response.headers.items()), response.length)

@@ -85,6 +85,7 @@ async def test_iam_and_sts_have_their_own_protocols(
         ("GetCallerIdentity", [], "ok", ""),
     ]
     assert [each.operation.protocol.name for each in recorder.requests] == ["iam", "iam", "iam", "sts"]
+    assert [each.user for each in recorder.requests] == ["Root", "ann", "Root", "ann"]
     samples = [each for family in handler.metrics.collect() for each in family.samples]
     counts = {each.labels["operation"]: each.value for each in samples if each.name.endswith("_seconds_count")}
     assert counts == {"CreateBucket": 1, "ManageUsers": 4}
