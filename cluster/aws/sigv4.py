@@ -112,7 +112,7 @@ def check_skew(time: str, sent_s: float, now_s: float) -> None:
 
 def parse_query_signature(query: Mapping[str, str], now_s: float) -> tuple[str, Signature]:
     """Returns the request time and the signature of a presigned URL. Raises SignatureError."""
-    algorithm, credential, signature, time, signed_names, expires = (query.get(name, "") for name in QUERY_PARAMETERS)
+    algorithm, credential, signature, time, signed_names, expires = map(query.get, QUERY_PARAMETERS)
     if not (algorithm and credential and signature and time and signed_names and expires):
         raise _query_parameter_error(
             "Query-string authentication version 4 requires the X-Amz-Algorithm, X-Amz-Credential, X-Amz-Signature,"

@@ -82,7 +82,7 @@ def canonical_query(query: Mapping[str, str]) -> str:
     if not query:
         return ""
     pairs = [(_uri_encode(name), _uri_encode(value)) for name, value in query.items() if name != "X-Amz-Signature"]
-    return "&".join(f"{name}={value}" for name, value in sorted(pairs))
+    return "&".join(map("=".join, sorted(pairs)))
 
 
 @lru_cache(maxsize=256)

@@ -116,7 +116,7 @@ _GRANTEE = re.compile(r'\s*+(id|uri|emailAddress)\s*+=\s*+(?:"([^"]*+)"\s*+|([^"
 
 def has_grant_headers(headers: Mapping[str, str]) -> bool:
     """Returns whether the request has any `x-amz-grant-*` header."""
-    return any(name in headers for name in _GRANT_HEADERS)
+    return any(map(headers.__contains__, _GRANT_HEADERS))
 
 
 def acl_from_headers(headers: Mapping[str, str], owner: str, bucket_owner: str, users: Sequence[User]) -> bytes | None:

@@ -50,7 +50,9 @@ def parse_customer_key(headers: Mapping[str, str], prefix: str = TARGET) -> Cust
     InvalidEncryptionAlgorithmError).
     """
     start = f"{prefix}server-side-encryption-customer-"
-    algorithm, key, digest = (headers.get(start + name) for name in ("algorithm", "key", "key-md5"))
+    algorithm = headers.get(start + "algorithm")
+    key = headers.get(start + "key")
+    digest = headers.get(start + "key-md5")
     if algorithm is None and key is None and digest is None:
         return None
     requests = "Requests specifying Server Side Encryption with Customer provided keys must provide"

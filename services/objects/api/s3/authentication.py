@@ -164,6 +164,8 @@ def headers_from_presigned_query(query: Mapping[str, str]) -> dict[str, str]:
     """Returns the headers in the query, except body checksums: the AWS SDK for JavaScript presigns the checksum of an
     empty body because it does not know the upload.
     """
+    if query.keys() <= _SIGNATURE_PARAMETERS:
+        return {}
     return {
         name: value.encode().decode("latin-1")
         for name, value in headers_in_query(query).items()

@@ -49,6 +49,7 @@ SPACE_CONSUMING_OPERATIONS = frozenset({
 })  # fmt: skip
 """Operations that are rejected when the disk is full. Completing a multipart upload is still allowed."""
 _SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
+_COPY_SOURCE = "x-amz-copy-source"
 _LOGIN_FAILURES = (ErrorCode.INVALID_ACCESS_KEY_ID, ErrorCode.SIGNATURE_DOES_NOT_MATCH)
 
 
@@ -104,7 +105,7 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
     def _find_route(self, call: S3Request) -> S3Operation:
         assert call.address is not None
         level = ResourceLevel.OBJECT if call.key else ResourceLevel.BUCKET if call.bucket else ResourceLevel.SERVICE
-        return self._router.find(call.method, level, call.address.query, has_source="x-amz-copy-source" in call.headers)
+        return self._router.find(call.method, level, call.address.query, has_source=_COPY_SOURCE in call.headers)
 
     async def authenticate(self, request: S3Request) -> None:
         if request.address is None:
@@ -128,9 +129,10 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         if sender is not None:
             request.set_requester(sender.user)
             request.signer = sender.signer
-            if "authorization" not in request.headers:
-                request.headers = headers_from_presigned_query(request.query) | request.headers
-                request.route = None  # The query may name a copy source.
+            if "authorization" not in request.headers and (in_query := headers_from_presigned_query(request.query)):
+                request.headers = in_query | request.headers
+                if _COPY_SOURCE in in_query:
+                    request.route = None  # `decode` routes the request again.
 
     async def _authenticate_with_literal_plus(self, call: S3Request, sent: SignedRequest) -> AuthenticatedUser | None:
         """Verifies a signature of a client of another store, for which `+` in a path is a plus and not a space."""

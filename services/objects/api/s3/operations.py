@@ -5,6 +5,7 @@ To add an operation, write its function in the module for its topic and add it t
 
 from collections.abc import Iterable
 
+from cluster.aws.sigv4 import QUERY_PARAMETERS
 from services.objects.api.s3 import (
     acls,
     buckets,
@@ -39,8 +40,10 @@ _UNSUPPORTED_SUBRESOURCES = frozenset(
     ]
 )  # fmt: skip
 """The S3 subresources that are rejected as unsupported, so that a GET does not return the object instead."""
-_SIGNATURE_PARAMETERS = frozenset({"AWSAccessKeyId", "Signature", "Expires", "content-md5", "content-type"})
-"""Parameters of presigned URLs, in addition to those that begin with `x-amz-`."""
+_SIGNATURE_PARAMETERS = frozenset(
+    {*QUERY_PARAMETERS, "AWSAccessKeyId", "Signature", "Expires", "content-md5", "content-type"}
+)
+"""Parameters of presigned URLs. Others begin with `x-amz-`."""
 
 _Key = tuple[str, ResourceLevel, str, bool]
 
@@ -58,6 +61,9 @@ class Router:
                 raise ValueError(f"{operation.name} and {self._operations[key].name} look the same")
             self._operations[key] = operation
             self._subresources.add(operation.subresource)
+        names = {each.partition("=")[0] for each in self._subresources}
+        self._routing_parameters = names | self._subresources | _UNSUPPORTED_SUBRESOURCES
+        """The query parameters that can select an operation."""
 
     def find(
         self, method: str, level: ResourceLevel, query: dict[str, str], *, has_source: bool = False
@@ -71,6 +77,8 @@ class Router:
             query = {}
         found, refused = None, ""
         for name, value in query.items():
+            if name not in self._routing_parameters:
+                continue
             subresource = name if name in self._subresources else f"{name}={value}"
             operation = self._lookup(method, level, subresource, has_source=has_source)
             if operation is not None:

@@ -1,6 +1,9 @@
 """S3's requests as the pipeline sees them."""
 
 import pytest
+from botocore.auth import S3SigV4QueryAuth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
 
 from cluster.pipeline import ClientRequest, Interceptor
 from services.objects.api.s3.handler import S3Handler
@@ -89,3 +92,12 @@ async def test_iam_and_sts_have_their_own_protocols(
     samples = [each for family in handler.metrics.collect() for each in family.samples]
     counts = {each.labels["operation"]: each.value for each in samples if each.name.endswith("_seconds_count")}
     assert counts == {"CreateBucket": 1, "ManageUsers": 4}
+
+
+async def test_a_presigned_url_may_name_a_copy_source(handler: S3Handler, s3: S3Client, recorder: Recorder) -> None:
+    await s3("PUT", "/bkt/a", b"value")
+    request = AWSRequest("PUT", "http://localhost/bkt/b?x-amz-copy-source=bkt%2Fa")
+    S3SigV4QueryAuth(Credentials(KEY.id, KEY.secret), "s3", "us-east-1").add_auth(request)
+    await S3Client(handler, None)("PUT", request.url.removeprefix("http://localhost"))
+    assert recorder.summary()[-1] == ("CopyObject", ["bkt/b", "bkt/a"], "ok", "")
+    assert (await s3("GET", "/bkt/b")).body == b"value"
