@@ -46,7 +46,7 @@ _CATALOG_OPERATIONS = (ChangeTable, TableRequest, ListTables, StreamRequest, Sta
 _READ_PREFIXES = ("Get", "BatchGet", "TransactGet", "Query", "Scan", "List", "Describe")
 _PARTIQL = ("ExecuteStatement", "BatchExecuteStatement", "ExecuteTransaction")
 _BATCHES = (BatchGet, WriteItems, StatementBatch)
-_ITEM_OPERATIONS = ("GetItem", "PutItem", "UpdateItem", "DeleteItem")
+_ITEM_OPERATIONS = ("GetItem", "PutItem", "UpdateItem", "DeleteItem", "Query")
 """The operations that `handle` authenticates and parses without a coroutine."""
 
 
@@ -257,6 +257,8 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
                 request.require(action, name or None)
         if isinstance(operation, WriteItem):
             return operation.response(*await self.items.write(operation))
+        if isinstance(operation, RangeRead):
+            return await self.items.read_range(operation)
         if isinstance(operation, ServiceRequest):
             return _describe_service(operation, request.http)
         response = await self._execute(operation, request)

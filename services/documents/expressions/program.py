@@ -60,6 +60,8 @@ def join(op: str, programs: list[Program]) -> Program:
 
 def conjuncts(program: Program) -> list[Program]:
     """Splits a condition at its outermost AND operators."""
+    if program and program[-1].op != "AND":
+        return [program]
     stack: list[tuple[int, list[tuple[int, int]]]] = []
     for position, step in enumerate(program):
         operands = stack[len(stack) - step.arity :]

@@ -1,5 +1,7 @@
 """The stored form of an item: a format version, the item's size (4 bytes), and its JSON as a response contains it."""
 
+import struct
+from collections.abc import Callable
 from typing import NamedTuple
 
 import msgspec
@@ -8,6 +10,7 @@ from services.documents.model.values import ITEM_BYTES_MAX, STORED_BYTES_MAX, It
 
 _VERSION = b"\x01"
 _HEADER_BYTES = 5
+_unpack_size: Callable[[bytes], tuple[int]] = struct.Struct(">xI").unpack_from
 _encode = msgspec.json.Encoder(order="deterministic").encode
 _decode = msgspec.json.Decoder().decode
 
@@ -57,4 +60,4 @@ def is_oversized(stored: bytes) -> bool:
 
 def stored_size(stored: bytes | None) -> int:
     """Returns the item's size in bytes by DynamoDB's rules, or 0 if there is no item."""
-    return 0 if stored is None else int.from_bytes(stored[1:_HEADER_BYTES])
+    return _unpack_size(stored)[0] if stored else 0

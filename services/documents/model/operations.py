@@ -196,12 +196,9 @@ class Page:
         self._paths = read.columns or read.projection
         self._select = select_columns if read.columns else project
         self._steps = len(read.filter) + sum(map(len, self._paths))
-        self._constant_bytes = constant_bytes(read.filter)
+        self._constant_bytes = constant_bytes(read.filter) if read.filter else 0
         self._work_us = 0
-
-    @property
-    def is_full(self) -> bool:
-        return self._last is not None
+        self.is_full = False
 
     def add(self, stored: bytes) -> int:
         """Adds the next entry of the range to a page that is not full. Returns the estimated work in microseconds."""
@@ -219,6 +216,7 @@ class Page:
         is_large = self._size >= PAGE_BYTES_MAX or self._stored_bytes >= PAGE_STORED_BYTES_MAX
         if self._scanned == read.limit or is_large or self._work_us >= PAGE_WORK_US_MAX:
             self._last = stored
+            self.is_full = True
         return cost_us
 
     def response(self) -> Response:

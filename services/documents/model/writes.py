@@ -62,8 +62,10 @@ def skips_missing_item(write: Write) -> bool:
     `evaluate` would create the item, and its results must not change while logs contain such writes. The proposer
     therefore sends `if_present(write)`.
     """
+    if not write.actions:
+        return False
     only_removes = all(action.op in ("REMOVE", "DELETE") and len(action.path) == 1 for action in write.actions)
-    return bool(write.actions) and only_removes and matches(write.condition, {})
+    return only_removes and matches(write.condition, {})
 
 
 def if_present(write: Write, table: Table) -> Write:

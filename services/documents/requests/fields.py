@@ -170,7 +170,7 @@ class Fields:
         self, name: str, low: int | None = None, high: int | None = None, *, required: bool = False
     ) -> list[str]:
         values: list[str] = self.get(name, list, low, high, required=required) or []
-        if any(type(value) is not str for value in values):
+        if values and any(type(value) is not str for value in values):
             raise malformed(f"An element of {name} is not a string")
         return values
 

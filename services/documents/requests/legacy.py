@@ -106,6 +106,8 @@ def legacy_projection(fields: Fields) -> tuple[Path, ...]:
     """Translates AttributesToGet."""
     names = fields.strings("AttributesToGet", 1, ENTRIES_MAX)
     fields.check()
+    if not names:
+        return ()
     if len(set(names)) != len(names):
         duplicate = next(name for name in names if names.count(name) > 1)
         raise invalid_parameter(f"Duplicate value in attribute name: {duplicate}")

@@ -24,6 +24,7 @@ from services.documents.requests.legacy import bindings_for, legacy_condition, l
 SEGMENTS_MAX = 1_000_000
 _SELECT = ("SPECIFIC_ATTRIBUTES", "COUNT", "ALL_ATTRIBUTES", "ALL_PROJECTED_ATTRIBUTES")
 _MIRRORED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+_KEY_OPERATORS = frozenset({*_MIRRORED, "BETWEEN", "begins_with"})
 _UNSUPPORTED = "Query key condition not supported"
 KeyConditions = dict[str, tuple[str, list[Value]]]
 """The operator and its constant operands, by attribute name."""
@@ -34,7 +35,7 @@ def key_conditions(program: Program) -> KeyConditions:
     conditions: KeyConditions = {}
     for *operands, last in conjuncts(program):
         op = last.op
-        if op not in (*_MIRRORED, "BETWEEN", "begins_with"):
+        if op not in _KEY_OPERATORS:
             raise invalid(f"Invalid operator used in KeyConditionExpression: {op}")
         if any(step.arity for step in operands):
             raise invalid("KeyConditionExpressions cannot contain nested operations")
@@ -229,7 +230,7 @@ def read_range(is_scan: bool, fields: Fields, tables: Tables) -> RangeRead:
         reverse,
         consistent,
         limit,
-        optimize_filter(condition),
+        condition and optimize_filter(condition),
         projection,
         select == "COUNT",
         False,
