@@ -52,6 +52,7 @@ from services.broker.queues.records import (
     MoveStatus,
     MoveTask,
     QueueDefinition,
+    QueueRecord,
     QueueSettings,
     SendOptions,
 )
@@ -259,15 +260,24 @@ class QueueService:
 
     # ---- batched operations. Concurrent calls for one queue share a command.
 
-    async def send_batched(self, name: str, messages: list[tuple[KafkaRecord, SendOptions]], size: int) -> list[int]:
-        """Sends messages of `size` bytes in total, and returns their numbers. A full queue rejects the whole batch."""
-        return await self._sends.submit(name, messages, size)
+    def send_batched(
+        self, name: str, messages: list[tuple[KafkaRecord, SendOptions]], size: int
+    ) -> Awaitable[tuple[QueueRecord, list[int]]]:
+        """Sends messages of `size` bytes in total. Returns the queue that received them, and their numbers.
 
-    async def _commit_sends(self, name: str, requests: list[list[tuple[KafkaRecord, SendOptions]]]) -> list[list[int]]:
+        A full queue rejects the whole batch.
+        """
+        return self._sends.submit(name, messages, size)
+
+    async def _commit_sends(
+        self, name: str, requests: list[list[tuple[KafkaRecord, SendOptions]]]
+    ) -> list[tuple[QueueRecord, list[int]]]:
         records, options = zip(*chain.from_iterable(requests), strict=True)
         is_plain = options.count(_DEFAULT_OPTIONS) == len(options)
         numbers = iter(await self.send(name, records, () if is_plain else options))
-        return [list(islice(numbers, len(each))) for each in requests]
+        # This replica has now applied the send, so it has the queue that received the messages.
+        queue = (await self.get_cached_queue(name)).record
+        return [(queue, list(islice(numbers, len(each)))) for each in requests]
 
     async def receive_batched(
         self, name: str, count: int, lease_ms: int, wait_s: float, authorize: Callable[[], None] = lambda: None

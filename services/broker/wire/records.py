@@ -40,6 +40,9 @@ RECORDS_MAX = 1_000_000
 HEADERS_MAX = 100_000
 """Maximum headers per produced record. librdkafka returns a record that has more without any headers."""
 _VARINT_BITS_MAX = 70
+_ONE_BYTE_VARINTS = tuple((value * 2).to_bytes() for value in range(64))
+_NULL_LENGTH = b"\x01"
+"""The varint -1."""
 
 
 class KafkaRecord(NamedTuple):
@@ -213,15 +216,18 @@ def rebase_timestamp(payload: bytes, span: RecordSpan, by_ms: int) -> bytes:
 
 
 def _encode_record(record: KafkaRecord, timestamp_delta: int, offset_delta: int) -> bytes:
+    key, value, _, headers, _ = record
     parts = [
         b"\0",
         _encode_varint(timestamp_delta),
         _encode_varint(offset_delta),
-        *_encode_length_prefixed(record.key),
-        *_encode_length_prefixed(record.value),
+        _NULL_LENGTH if key is None else _encode_varint(len(key)),
+        key or b"",
+        _NULL_LENGTH if value is None else _encode_varint(len(value)),
+        value or b"",
+        _encode_varint(len(headers)),
     ]
-    parts.append(_encode_varint(len(record.headers)))
-    for name, value in record.headers:
+    for name, value in headers:
         parts += (*_encode_length_prefixed(name.encode()), *_encode_length_prefixed(value))
     body = b"".join(parts)
     return _encode_varint(len(body)) + body
@@ -333,12 +339,12 @@ def _read_nullable_bytes(payload: bytes, position: int, end: int) -> tuple[bytes
 
 
 def _encode_length_prefixed(data: bytes | None) -> tuple[bytes, bytes]:
-    return (b"\x01", b"") if data is None else (_encode_varint(len(data)), data)
+    return (_NULL_LENGTH, b"") if data is None else (_encode_varint(len(data)), data)
 
 
 def _encode_varint(value: int) -> bytes:
     if 0 <= value < 64:
-        return (value * 2).to_bytes()
+        return _ONE_BYTE_VARINTS[value]
     if 0 <= value < 8192:
         return (value >> 6 << 8 | value * 2 & 0x7F | 0x80).to_bytes(2, "little")
     value = value * 2 if value >= 0 else -value * 2 - 1

@@ -1,13 +1,11 @@
 """The inputs of the SQS operations. A required string defaults to empty, and the operation reports it as missing."""
 
-from typing import NamedTuple
-
 from msgspec import Struct, field
 
 from cluster.pipeline import ClientRequest
 
 
-class Call(NamedTuple):
+class Call(Struct, frozen=True):
     """The context of a request."""
 
     caller: ClientRequest

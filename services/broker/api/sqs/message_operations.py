@@ -40,7 +40,9 @@ class MessageOperations:
     async def send_message(self, call: Call, request: inputs.SendMessage) -> Output:
         name, queue = await self._find(call, request.queue_url, "write")
         size = messages.message_size(request)
-        return (await self._send(name, [messages.prepare(call, queue, request, size, self._node.now_ms())], size))[0]
+        prepared = messages.prepare(call, queue, request, size, self._node.now_ms())
+        queue, (number,) = await self._queues.send_batched(name, [(prepared.record, prepared.options)], size)
+        return _send_output(queue, prepared, number)
 
     async def send_message_batch(self, call: Call, request: inputs.SendMessageBatch) -> Output:
         name, queue = await self._find(call, request.queue_url, "write")
@@ -69,16 +71,8 @@ class MessageOperations:
         return _batch_output(call, [{"Id": key, **each} for key, each in zip(prepared, results, strict=True)], errors)
 
     async def _send(self, name: str, prepared: Sequence[messages.PreparedMessage], size: int) -> list[Output]:
-        numbers = await self._queues.send_batched(name, [(each.record, each.options) for each in prepared], size)
-        # This replica has now applied the send, so it has the queue that received the messages.
-        queue = (await self._queues.get_cached_queue(name)).record
-        results = []
-        for each, number in zip(prepared, numbers, strict=True):
-            result = {"MessageId": identifiers.format_uuid(message_id(queue.id, number)), **each.digests}
-            if is_fifo(queue.attributes):
-                result["SequenceNumber"] = identifiers.sequence_number(number)
-            results.append(result)
-        return results
+        queue, numbers = await self._queues.send_batched(name, [(each.record, each.options) for each in prepared], size)
+        return [_send_output(queue, each, number) for each, number in zip(prepared, numbers, strict=True)]
 
     async def receive_message(self, call: Call, request: inputs.ReceiveMessage) -> Output:
         name = authorized_queue_name(call, request.queue_url, "read")
@@ -189,6 +183,13 @@ def _validate_entry_ids(ids: Sequence[str]) -> None:
         )
     if len(set(ids)) < len(ids):
         raise sqs_error("BatchEntryIdsNotDistinct", "Two or more batch entries in the request have the same Id.")
+
+
+def _send_output(queue: QueueRecord, message: messages.PreparedMessage, number: int) -> Output:
+    output = {"MessageId": identifiers.format_uuid(message_id(queue.id, number)), **message.digests}
+    if is_fifo(queue.attributes):
+        output["SequenceNumber"] = identifiers.sequence_number(number)
+    return output
 
 
 def _batch_output(call: Call, successful: list[Output], errors: dict[str, AwsError]) -> Output:

@@ -151,7 +151,8 @@ def test_concurrent_sends_share_one_proposal():
         async with LocalBroker.running() as broker, serving(broker) as queues:
             before = broker.crash.proposals
             sends = [queues.send_batched("jobs", [(KafkaRecord(None, b"x", 1), SendOptions())], 1) for _ in range(50)]
-            assert await asyncio.gather(*sends) == [[number] for number in range(50)]
+            queue = (await queues.get_cached_queue("jobs")).record
+            assert await asyncio.gather(*sends) == [(queue, [number]) for number in range(50)]
             assert broker.crash.proposals == before + 1
 
     run_simulated(main)
