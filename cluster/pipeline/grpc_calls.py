@@ -83,7 +83,7 @@ class GrpcInterceptor:
             for path, operation in self._operations.items():
                 if operation.protocol.name == protocol and (series := self.series.get(path)) is not None:
                     failures = [(outcome_of_grpc_status(code), code.name, n) for code, n in series.failed.items()]
-                    waits = series.labels[0] != "unary" or (operation.permission and operation.permission.is_blocking)
+                    waits = series.labels[0] != "unary" or (operation.permission and operation.permission.may_wait)
                     results = [(OK, "", series.succeeded), *failures]
                     buckets = () if waits else series.buckets
                     yield OperationCounts(operation.name, results, BUCKETS_S, buckets, series.seconds)

@@ -24,6 +24,8 @@ class Permission:
     """Whether a grant of one of the actions on any resource admits the client. The servicer checks the resources."""
     is_blocking: bool = False
     """Whether the method is unary and can wait indefinitely. Like a stream, it ends when the permission is revoked."""
+    may_wait: bool = False
+    """Whether a call of the gRPC method can wait for an event, so that the method has no latency metric."""
     is_public: bool = False
     changes_data: bool | None = None
     """Whether the operation is a write, if its actions suggest otherwise."""
@@ -42,7 +44,11 @@ class Permission:
 
     def blocking(self) -> "Permission":
         """Returns this permission for a unary method that waits, and that undoes its effect when it is cancelled."""
-        return replace(self, is_blocking=True)
+        return replace(self, is_blocking=True, may_wait=True)
+
+    def long_polling(self) -> "Permission":
+        """Returns this permission for a unary method whose request can ask it to wait for a limited time."""
+        return replace(self, may_wait=True)
 
     def checked_by_servicer(self) -> "Permission":
         """Returns this permission for a method whose servicer checks each resource with `context.principal`."""

@@ -5,9 +5,9 @@ from cluster.pipeline.permissions import ADMIN, AUTHENTICATED, READ, WRITE, Perm
 PERMISSIONS: dict[str, Permission] = {
     **{f"Queues/{name}": ADMIN.on("queue", "queue") for name in ("Create", "Configure", "Delete", "Purge", "Redrive")},
     **{f"Queues/{name}": READ.on("queue", "queue") for name in ("Describe", "ListDead")},
+    "Queues/Receive": READ.as_write().on("queue", "queue").long_polling(),
     **{
-        f"Queues/{name}": READ.as_write().on("queue", "queue")
-        for name in ("Receive", "Acknowledge", "Release", "Reject", "Renew")
+        f"Queues/{name}": READ.as_write().on("queue", "queue") for name in ("Acknowledge", "Release", "Reject", "Renew")
     },
     **{f"Queues/{name}": ADMIN.on("queue", "queue") for name in ("Tag", "StartMove", "CancelMove")},
     "Queues/Send": WRITE.on("queue", "queue"),

@@ -18,9 +18,9 @@ PERMISSIONS: dict[str, Permission] = {
     "Registry/Deregister": _WRITE.on("id"),
     "Registry/Heartbeat": _WRITE.on(lambda request: [each.check_id for each in request.beats[:BEATS_MAX]]),
     "Registry/SetMaintenance": _WRITE.on(lambda request: request.instance_id or request.node),
-    "Registry/ListInstances": READ.on(_service_name, "service"),
+    "Registry/ListInstances": READ.on(_service_name, "service").long_polling(),
     "Registry/Watch": READ.on(_service_name, "service"),
-    "Registry/ListServices": READ.checked_by_servicer(),
-    "Registry/ListNodes": READ.checked_by_servicer(),
+    "Registry/ListServices": READ.checked_by_servicer().long_polling(),
+    "Registry/ListNodes": READ.checked_by_servicer().long_polling(),
     "Registry/Status": READ,
 }

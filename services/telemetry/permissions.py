@@ -3,10 +3,9 @@
 from cluster.pipeline.permissions import ADMIN, READ, WRITE, Permission
 
 PERMISSIONS: dict[str, Permission] = {
-    **{
-        f"Telemetry/{name}": READ
-        for name in ("SearchTraces", "GetTrace", "SearchLogs", "ListServices", "ListDependencies")
-    },
+    **{f"Telemetry/{name}": READ for name in ("GetTrace", "ListServices", "ListDependencies")},
+    "Telemetry/SearchTraces": READ.long_polling(),
+    "Telemetry/SearchLogs": READ.long_polling(),
     "Rules/GetRuleFile": READ,
     "Rules/ListRuleFiles": READ,
     "Rules/PutRuleFile": ADMIN,
