@@ -212,6 +212,7 @@ class Pipeline:
 
     def __init__(self, clock: Clock, permissions: Mapping[str, Permission] | None = None) -> None:
         self.now_s = clock.monotonic_s
+        self.clock = clock
         self.permissions = permissions or {}
         """The service's declared permissions, by gRPC method and HTTP route."""
         self.authenticator: Authenticator | None = None

@@ -78,6 +78,8 @@ class MetricAlias(Collector):
     """Returns whether the metric counts these requests. By default, it counts those with an HTTP response."""
     other_protocols: Sequence[ClientProtocol] = ()
     """Further protocols that the metric counts, because they share a port."""
+    created_s: float | None = None
+    """The Unix time to report as `NAME_created`, for a metric that has this series of prometheus_client."""
 
     def collect(self) -> Iterator[Metric]:
         series = defaultdict[tuple[str, ...], Distribution](lambda: Distribution(self.bounds_s))
@@ -86,11 +88,16 @@ class MetricAlias(Collector):
                 if self.includes(operation, result := Result(*key)):
                     values = tuple(str(label(operation, result)) for label in self.labels.values())
                     _add_buckets(series[values], self.bounds_s, BUCKETS_S, durations.counts, durations.sum_s)
+        family: Metric
         if self.bounds_s:
-            yield _histogram_family(self.name, self.text, list(self.labels), series)
+            family = _histogram_family(self.name, self.text, list(self.labels), series)
         else:
             totals = ((values, durations.counts[0]) for values, durations in series.items())
-            yield labelled_metric_family(CounterMetricFamily, self.name, self.text, list(self.labels), totals)
+            family = labelled_metric_family(CounterMetricFamily, self.name, self.text, list(self.labels), totals)
+        if self.created_s is not None:
+            for values in series:
+                family.add_sample(f"{self.name}_created", dict(zip(self.labels, values, strict=True)), self.created_s)
+        yield family
 
 
 def operation_label(operation: Operation, _: Result) -> str:

@@ -31,6 +31,7 @@ def register_request_metrics(registry: CollectorRegistry, protocol: ClientProtoc
         {"operation": operation_label},
         DURATION_BUCKETS_S,
         includes=lambda operation, result: bool(result.status) and operation.name != UNKNOWN,
+        created_s=protocol.pipeline.clock.wall_s(),
     )
     errors = MetricAlias(
         protocol,
@@ -38,6 +39,7 @@ def register_request_metrics(registry: CollectorRegistry, protocol: ClientProtoc
         "Failed DynamoDB requests, by error code.",
         {"code": code_label},
         includes=lambda _, result: result.status >= 400 and bool(result.code),
+        created_s=protocol.pipeline.clock.wall_s(),
     )
     registry.register(durations)
     registry.register(errors)

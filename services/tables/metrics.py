@@ -25,11 +25,16 @@ class CatalogMetrics:
     """The metrics of one catalog process."""
 
     def __init__(self, registry: CollectorRegistry, iceberg: ClientProtocol) -> None:
+        now_s = iceberg.pipeline.clock.wall_s()
         labels = {"operation": _operation_label}
         text = "Iceberg REST requests, by operation and HTTP status."
-        registry.register(MetricAlias(iceberg, "orrery_tables_requests", text, {**labels, "status": status_label}))
+        registry.register(
+            MetricAlias(iceberg, "orrery_tables_requests", text, {**labels, "status": status_label}, created_s=now_s)
+        )
         text = "Duration of Iceberg REST requests in seconds."
-        registry.register(MetricAlias(iceberg, "orrery_tables_request_seconds", text, labels, _DURATION_BUCKETS_S))
+        registry.register(
+            MetricAlias(iceberg, "orrery_tables_request_seconds", text, labels, _DURATION_BUCKETS_S, created_s=now_s)
+        )
         self.namespaces = Gauge("orrery_tables_namespaces", "Number of namespaces.", registry=registry)
         self.entries = Gauge("orrery_tables_entries", "Number of tables and views.", registry=registry)
         self.mirrors = Gauge("orrery_tables_mirrors", "Number of mirrors, by state.", ("state",), registry=registry)

@@ -53,11 +53,12 @@ def test_error_codes_create_a_bounded_number_of_series():
 
 def test_an_alias_has_its_own_labels_and_bounds():
     api = Api()
-    api.registry.register(MetricAlias(api.protocol, "old", "Old.", {"status": status_label}))
+    api.registry.register(MetricAlias(api.protocol, "old", "Old.", {"status": status_label}, created_s=7.0))
     api.registry.register(MetricAlias(api.protocol, "old_seconds", "Old.", {"name": operation_label}, (0.01, 1.0)))
     for duration_s in 0.002, 0.02, 0.5, 2:
         api.send(duration_s)
     assert api.registry.get_sample_value("old_total", {"status": "200"}) == 4
+    assert api.registry.get_sample_value("old_created", {"status": "200"}) == 7
     buckets = [
         api.registry.get_sample_value("old_seconds_bucket", {"name": "Get", "le": le}) for le in ("0.01", "1.0", "+Inf")
     ]
