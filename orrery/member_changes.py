@@ -15,7 +15,7 @@ from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import ClusterStub
 from cluster.pb.orrery.registry.v1.registry_pb2 import DeregisterRequest
 from cluster.replica import CommandRefused, ReplicaError
 from cluster.service.member_client import MemberClient
-from net.bearer import with_token
+from net.bearer import as_internal, with_token
 from orrery.registry_discovery import RegistryDiscovery
 from plugin.backup.source import RPC_TIMEOUT_S, PeerClient, PeerReplicaHost, missing_key_hint
 from plugin.connection import create_authenticated_net, create_client_net, load_membership_keys
@@ -73,7 +73,7 @@ class MembershipAdmin:
         """Removes a process from the registry, which otherwise keeps a dead member forever. Only warns on failure."""
 
         async def deregister() -> None:
-            calls = RegistryClient(lambda: self._registries, net=self._net, random=SystemRandomness())
+            calls = RegistryClient(lambda: self._registries, net=as_internal(self._net), random=SystemRandomness())
             try:
                 await calls.deregister(DeregisterRequest(node=name, id=name))
             except RegistryError as error:

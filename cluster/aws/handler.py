@@ -37,6 +37,13 @@ class AwsRequest(HttpRequest):
     envelope: Envelope
     """The format of the response."""
 
+    def describe_unknown(self) -> None:
+        """Records the target or the action that the request names, or else its method and path."""
+        if name := self.http.headers.get("x-amz-target") or find_query_action(self.http):
+            self.add_resource(name)
+        else:
+            super().describe_unknown()
+
     def finish_with(self, response: Response) -> Response:
         # AWS also uses status 403 for exceeded limits. A request with a denial is counted as denied with any status.
         status = response.status

@@ -98,6 +98,8 @@ class ClientRequest(Caller):
     """Overrides the operation's `is_write`, for an operation that reads or writes depending on its input."""
     is_long_poll = False
     """Whether the request waits for an event, so that its duration says nothing about the server's latency."""
+    ends_stream = False
+    """Whether this is the end of a stream or blocking call, whose start was reported as RECEIVED."""
     span: "Span | None" = None
     code = ""
     """The protocol's name for the error. It becomes a metric label, so clients must not be able to choose it."""
@@ -130,8 +132,10 @@ class ClientRequest(Caller):
     def describe(self, subject: object) -> None:
         """Records the resources that the operation's permission finds in a request message or in path parameters."""
         permission = self.operation.permission
-        if permission is not None and permission.resource is not None and self.operation.pipeline.is_active:
-            self.find_resources(_listed_resources, permission.resource, subject)
+        if permission is None or not self.operation.pipeline.is_active:
+            return
+        if (find := permission.logged_resource or permission.resource) is not None:
+            self.find_resources(_listed_resources, find, subject)
 
     def find_resources(self, find: Callable[..., Iterable[Resource]], *arguments: object) -> None:
         """Records the resources that `find` yields, until there are too many or it fails."""

@@ -13,7 +13,7 @@ import grpc
 
 from cluster.pipeline.caller import AccessDenied, DenialReason
 from cluster.pipeline.core import Operation, Pipeline
-from cluster.pipeline.grpc_request import GrpcRequest
+from cluster.pipeline.grpc_request import GrpcRequest, is_long_lived
 from cluster.pipeline.outcomes import RECEIVED
 from cluster.pipeline.permissions import Permission, Resource
 from cluster.users.audit import CURRENT_DENIAL_HANDLER
@@ -49,7 +49,7 @@ class GrpcAdmission:
             return self._admit_and_start if is_active else method.servicer
         if method.streams_requests and permission is not None and permission.actions and not permission.is_partial:
             assert permission.resource is None, "a stream has no single resource"
-        if is_active or _is_long_lived(method, permission):
+        if is_active or is_long_lived(method, permission):
             return self._admit_and_start
         return self._with_cached_admission(method, permission)
 
@@ -113,9 +113,8 @@ class GrpcAdmission:
         request.admit(subject)
         context.principal = principal
         if principal is not None and context.client_request is not None and not principal.holds_cluster_key:
-            request.has_open_request_stream = method.streams_requests
             CURRENT_DENIAL_HANDLER.set(request.record_denial_of)
-        if not _is_long_lived(method, permission):
+        if not is_long_lived(method, permission):
             if principal is not None and context.head is not None:
                 context.head.admission = principal.access.epoch, principal, _resource_check(principal, permission)
             return
@@ -140,7 +139,6 @@ class GrpcAdmission:
         def check_again() -> None:
             if permits(principal, request.operation.permission, subject):
                 return
-            request.has_open_request_stream = False  # This denial ends the whole call.
             try:
                 Authorization().on_admission(request, subject)
             except AccessDenied as error:
@@ -154,10 +152,6 @@ class GrpcAdmission:
         # etcd's clients do not reopen a watch whose login token has expired, so the expiry alone must not end it.
         if principal.expires_s and not _credentials_of(context)[0].startswith(SIGNED_PREFIX):
             _call_at_expiry(principal, context, check_again)
-
-
-def _is_long_lived(method: Method, permission: Permission | None) -> bool:
-    return method.streams_requests or method.streams_responses or (permission is not None and permission.is_blocking)
 
 
 def _call_at_expiry(principal: "Principal", context: CallContext, callback: Callable[[], None]) -> None:

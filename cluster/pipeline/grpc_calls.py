@@ -6,10 +6,12 @@ The interceptor wraps the entries of a server's method table (`grpc_admission.py
 from collections.abc import Callable, Iterator
 from functools import partial
 
+import grpc
+
 from cluster.pipeline.core import HEALTH, UNKNOWN, Operation, Pipeline
 from cluster.pipeline.counts import OperationCounts
 from cluster.pipeline.grpc_admission import GrpcAdmission
-from cluster.pipeline.grpc_request import GrpcRequest, outcome_of_grpc_status, report_message
+from cluster.pipeline.grpc_request import attach_request, outcome_of_grpc_status, report_message
 from cluster.pipeline.outcomes import OK
 from cluster.pipeline.permissions import AUTHENTICATED, PUBLIC, Permission
 from net.rpc.grpc.server.context import CallContext
@@ -56,6 +58,7 @@ class GrpcInterceptor:
 
     def _on_activity_change(self) -> None:
         self.metrics.on_start = self._begin if self._pipeline.is_active else None
+        self.metrics.on_call_ended = self._end if self._pipeline.is_active else self.metrics.count_ended_call
         for server in self._servers:
             server.set_interceptor(self._intercept)
 
@@ -82,7 +85,9 @@ class GrpcInterceptor:
         def counts() -> Iterator[OperationCounts]:
             for path, operation in self._operations.items():
                 if operation.protocol.name == protocol and (series := self.series.get(path)) is not None:
-                    failures = [(outcome_of_grpc_status(code), code.name, n) for code, n in series.failed.items()]
+                    failures = [
+                        (outcome_of_grpc_status(code, operation), code.name, n) for code, n in series.failed.items()
+                    ]
                     waits = series.labels[0] != "unary" or (operation.permission and operation.permission.may_wait)
                     results = [(OK, "", series.succeeded), *failures]
                     buckets = () if waits else series.buckets
@@ -91,11 +96,16 @@ class GrpcInterceptor:
         return counts
 
     def _begin(self, context: CallContext) -> None:
-        context.client_request = request = GrpcRequest(self.operation_of(context.method.path), context)
-        context.add_done_callback(request.finish_call)
+        attach_request(self.operation_of(context.method.path), context)
+
+    def _end(self, context: CallContext, code: grpc.StatusCode) -> None:
+        """Counts a call, and reports its error if it started while the pipeline was inactive."""
+        self.metrics.count_ended_call(context, code)
+        if context.client_request is None and code not in (grpc.StatusCode.OK, grpc.StatusCode.CANCELLED):
+            self._begin(context)
 
     def _intercept(self, method: Method) -> None:
-        operation = self.operation_of(method.path)
+        operation = method.operation = self.operation_of(method.path)
         names_resources = operation.permission is not None and operation.permission.resource is not None
         method.on_message = partial(report_message, operation) if self._pipeline.is_active and names_resources else None
         method.behavior = self.admission.behavior_of(method)

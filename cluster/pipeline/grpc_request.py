@@ -1,6 +1,5 @@
 """The description of a gRPC call."""
 
-from copy import copy
 from typing import Any, cast
 from urllib.parse import unquote
 
@@ -8,9 +7,12 @@ import grpc
 
 from cluster.pipeline.caller import Caller
 from cluster.pipeline.core import ClientRequest, Operation
+from cluster.pipeline.names import describe_resource
 from cluster.pipeline.outcomes import CANCELLED, DENIED, FAILED, OK, RECEIVED, REJECTED, Outcome
+from cluster.pipeline.permissions import Permission, Resource
 from net.bearer import INTERNAL_CLIENT
 from net.rpc.grpc.server.context import CallContext
+from net.rpc.grpc.server.method import Method
 
 _Code = grpc.StatusCode
 _OUTCOMES: dict[grpc.StatusCode, Outcome] = {
@@ -27,16 +29,21 @@ _OUTCOMES: dict[grpc.StatusCode, Outcome] = {
 }
 
 
-def outcome_of_grpc_status(code: grpc.StatusCode) -> Outcome:
-    """Returns the outcome that a gRPC status implies."""
+def outcome_of_grpc_status(code: grpc.StatusCode, operation: Operation) -> Outcome:
+    """Returns the outcome that a gRPC status implies for an operation."""
+    if operation.permission is not None and code.name in operation.permission.client_error_codes:
+        return REJECTED
     return _OUTCOMES.get(code, REJECTED)
+
+
+def is_long_lived(method: Method, permission: Permission | None) -> bool:
+    """Returns whether a method is a stream or a blocking call."""
+    return method.streams_requests or method.streams_responses or (permission is not None and permission.is_blocking)
 
 
 class GrpcRequest(ClientRequest):
     """A gRPC call in the pipeline."""
 
-    has_open_request_stream = False
-    """Whether the call was admitted and streams requests, so that a denial concerns one of its messages."""
     _has_ended = False
 
     def __init__(self, operation: Operation, context: CallContext) -> None:
@@ -56,35 +63,58 @@ class GrpcRequest(ClientRequest):
         self.deny(detail)
         return True
 
-    def _record_denial(self, detail: str) -> None:
-        if not self.has_open_request_stream:
-            super()._record_denial(detail)
-            return
-        # The stream may stay open after a denied message, so the message gets its own entry.
-        message = copy(self)
-        message.has_open_request_stream = False
-        message.started_s = self.operation.pipeline.now_s()
-        message.span = None
-        message.deny(detail)
-        message.finish(DENIED)
-
     def finish_call(self, context: CallContext) -> None:
         """Finishes the request with the status of its call, which has ended."""
         self._has_ended = True
+        self.ends_stream = is_long_lived(context.method, self.operation.permission)
         code = cast("_Code | None", context.code()) or _Code.OK
         if code is _Code.OK and context.cancelled():
             code = _Code.CANCELLED
         if code is not _Code.OK:
             self.set_error(code.name, context.details() or "")
-        self.finish(outcome_of_grpc_status(code))
+        self.finish(outcome_of_grpc_status(code, self.operation))
+
+
+def attach_request(operation: Operation, context: CallContext) -> GrpcRequest:
+    """Gives a call the request that is finished when it ends. The call may have started while nothing recorded it."""
+    context.client_request = request = GrpcRequest(operation, context)
+    request.started_s = context.observed_s or request.started_s
+    if not context.method.path and context.head is not None:
+        request.add_resource(context.head.path.partition("?")[0])
+    context.add_done_callback(request.finish_call)
+    return request
 
 
 def report_message(operation: Operation, context: CallContext, message: object) -> None:
-    """Reports a message on a request stream if it names resources, as a new watch does."""
+    """Reports a message on a request stream if it names resources, as a new watch does. The stream's end lists them."""
     request = GrpcRequest(operation, context)
     request.describe(message)
     if request.resources:
         request.finish(RECEIVED)
+        stream = context.client_request or attach_request(operation, context)
+        stream.find_resources(iter, request.resources)
+
+
+def report_stream_error(
+    context: Any, code: grpc.StatusCode, message: str, resource: Resource = None, action: str = ""
+) -> None:
+    """Reports an error that a stream returns in a response message instead of its status. It writes no audit entry.
+
+    `action` is the one that the client needs on `resource`. It is recorded if `code` means a denial.
+    """
+    operation = getattr(getattr(context, "method", None), "operation", None)
+    if operation is None or not operation.pipeline.is_active:
+        return
+    request = GrpcRequest(operation, context)
+    outcome = outcome_of_grpc_status(code, operation)
+    request.add_resource(resource)
+    request.set_error(code.name, message)
+    if (stream := context.client_request) is not None and stream.denial:
+        request.denial = stream.denial  # The denial concerns this message, and not the whole stream.
+        stream.denial = ""
+    elif outcome == DENIED:
+        request.denial = f"{action} {describe_resource(resource)}" if action else code.name
+    request.finish(outcome)
 
 
 def caller_of_call(context: Any) -> Caller:

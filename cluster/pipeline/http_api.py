@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from typing import Generic, TypeVar
 
 from cluster.pipeline.caller import AccessDenied, DenialReason
-from cluster.pipeline.core import ClientRequest, Operation
+from cluster.pipeline.core import UNKNOWN, ClientRequest, Operation
 from cluster.pipeline.outcomes import CANCELLED, OK, outcome_of_http_status
 from net.bearer import INTERNAL_CLIENT
 from net.http import HttpError, Request, Response, text_error_response
@@ -36,6 +36,13 @@ class HttpRequest(ClientRequest):
     def claims_internal(self) -> bool:
         return INTERNAL_CLIENT in self.http.headers.get("user-agent", "")
 
+    def describe_unknown(self) -> None:
+        """Records the method and the path as the resource of a request that names no operation."""
+        path = self.http.target.partition("?")[0]
+        if not path.startswith("/") and "://" in path:  # The authority of an absolute URL can contain a password.
+            path = "/" + path.rpartition("@")[2].split("://")[-1].partition("/")[2]
+        self.add_resource(f"{self.http.method} {path}")
+
     def finish_with(self, response: Response) -> Response:
         """Finishes the request with the outcome that the response's status implies, and returns the response."""
         status = response.status
@@ -55,6 +62,10 @@ class HttpApi(ABC, Generic[RequestT]):
     @abstractmethod
     def begin(self, http: Request) -> RequestT:
         """Returns the description of a new request. It must not raise."""
+
+    def describe_rejected(self, http: Request) -> RequestT:
+        """Returns the description of a request that will not be served, with its operation. It must not raise."""
+        return self.begin(http)
 
     @abstractmethod
     async def serve(self, request: RequestT) -> Response:
@@ -86,6 +97,8 @@ class HttpApi(ABC, Generic[RequestT]):
 
     def fail(self, request: RequestT, error: Exception | asyncio.CancelledError) -> Response:
         """Finishes a request with an error, and returns the response. Raises the error if the client is gone."""
+        if request.operation.name == UNKNOWN and request.operation.pipeline.is_active:
+            request.describe_unknown()
         if isinstance(error, asyncio.CancelledError | IncompleteBody):
             request.finish(CANCELLED)
             try:
@@ -101,13 +114,18 @@ class HttpApi(ABC, Generic[RequestT]):
             response = self.render_internal_error(request)
         return request.finish_with(response)
 
-    def report_rejection(self, error: HttpError, peer: str) -> None:
+    def report_rejection(self, error: HttpError, peer: str, http: Request | None) -> None:
         """Records a request that the HTTP server rejected before it called the handler, such as an oversized one."""
-        report_rejection(self.unknown, error, peer)
+        _finish_rejected(ClientRequest(self.unknown, peer) if http is None else self.describe_rejected(http), error)
 
 
-def report_rejection(operation: Operation, error: HttpError, peer: str) -> None:
-    """Passes an HTTP request that reached no handler to the pipeline."""
-    request = ClientRequest(operation, peer)
+def report_unknown_request(unknown: Operation, error: HttpError, peer: str, http: Request | None) -> None:
+    """Records a rejected HTTP request that belongs to no `HttpApi`."""
+    _finish_rejected(ClientRequest(unknown, peer) if http is None else HttpRequest(unknown, http), error)
+
+
+def _finish_rejected(request: ClientRequest, error: HttpError) -> None:
+    if isinstance(request, HttpRequest) and request.operation.name == UNKNOWN and request.operation.pipeline.is_active:
+        request.describe_unknown()
     request.set_error("", error.message)
     request.finish(outcome_of_http_status(error.status), error.status)

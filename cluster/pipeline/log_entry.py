@@ -35,6 +35,8 @@ class LogEntry(msgspec.Struct, kw_only=True):
     """The error message, if messages were being recorded."""
     duration_s: float
     trace_id: str
+    ends_stream: bool = False
+    """Whether this is the end of a stream or blocking call. `time` is then the time at which it started."""
 
 
 class LogPage(msgspec.Struct, kw_only=True):

@@ -30,6 +30,11 @@ class Permission:
     changes_data: bool | None = None
     """Whether the operation is a write, if its actions suggest otherwise."""
 
+    logged_resource: ResourceFinder | None = None
+    """Replaces `resource` in the request log. It has no effect on authorization."""
+    client_error_codes: tuple[str, ...] = ()
+    """The names of the gRPC codes that usually mean a server error, but that the method returns for client errors."""
+
     @property
     def is_write(self) -> bool:
         return any(action != "read" for action in self.actions) if self.changes_data is None else self.changes_data
@@ -49,6 +54,14 @@ class Permission:
     def long_polling(self) -> "Permission":
         """Returns this permission for a unary method whose request can ask it to wait for a limited time."""
         return replace(self, may_wait=True)
+
+    def logged_as(self, resource: ResourceFinder) -> "Permission":
+        """Returns this permission for a method whose resource in the request log is not the one that is checked."""
+        return replace(self, logged_resource=resource)
+
+    def rejecting_with(self, *codes: str) -> "Permission":
+        """Returns this permission for a gRPC method whose calls count as rejected if they fail with one of `codes`."""
+        return replace(self, client_error_codes=codes)
 
     def checked_by_servicer(self) -> "Permission":
         """Returns this permission for a method whose servicer checks each resource with `context.principal`."""

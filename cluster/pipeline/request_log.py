@@ -98,6 +98,7 @@ class RequestLog(Interceptor):
             message=clip_name(request.message, MESSAGE_CHARACTERS_MAX) if "messages" in self._details else "",
             duration_s=round(request.duration_s, 6),
             trace_id="" if request.span is None else request.span.context.trace_id,
+            ends_stream=request.ends_stream,
         )
         self._entries.append(encoded := _encode(entry))
         self._end += 1

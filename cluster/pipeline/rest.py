@@ -80,6 +80,16 @@ class RestDispatcher(HttpApi[HttpRequest]):
     def begin(self, http: Request) -> HttpRequest:
         return HttpRequest(self.unknown, http)
 
+    def describe_rejected(self, http: Request) -> HttpRequest:
+        request = self.begin(http)
+        routes, parameters = self.match(self.path_of(http))
+        is_get = http.method == "HEAD" and self.serves_head_as_get
+        if (route := routes.get(http.method) or (routes.get("GET") if is_get else None)) is not None:
+            request.operation = route.operation
+            if route.operation.pipeline.is_active:
+                self.describe(request, route, parameters)
+        return request
+
     async def serve(self, request: HttpRequest) -> Response:
         routes, parameters = self.match(self.path_of(request.http))
         method = request.http.method
@@ -96,6 +106,8 @@ class RestDispatcher(HttpApi[HttpRequest]):
 
     async def serve_unrouted(self, request: HttpRequest, routes: Mapping[str, Route]) -> Response:
         """Admits a request without a route, and passes it to `serve_unknown`."""
+        if self.protocol.pipeline.is_active:
+            request.describe_unknown()
         await self.admit(request, {})
         return await self.serve_unknown(request, routes)
 

@@ -46,25 +46,32 @@ def json_handler(
     *,
     otherwise: Handler | None,
     on_rejection: RejectionObserver | None = None,
-) -> Handler:
+) -> tuple[Handler, RejectionObserver]:
     """Returns a handler that maps requests under `path` to the servicers of `server`, and passes others to `otherwise`.
 
-    If `listen` is a loopback address, only local clients are served.
+    If `listen` is a loopback address, only local clients are served. The second result is the HTTP server's observer.
+    It counts a rejected request as a failed call of its method, and passes one without a method to `on_rejection`.
     """
-    calls = InProcessServer(metrics, server)
-    json = with_local_host_check(Transcoder(services, calls, plain=True), listen)
+    transcoder = Transcoder(services, InProcessServer(metrics, server), plain=True)
+    json = with_local_host_check(transcoder, listen)
+    root = path.removesuffix("/")
+
+    def report_rejection(error: HttpError, peer: str, request: Request | None) -> None:
+        if request is not None and request.target.startswith(root) and transcoder.report_rejection(request, error):
+            return
+        if on_rejection is not None:
+            on_rejection(error, peer, request)
+
     if otherwise is None:
-        return json
+        return json, report_rejection
 
     async def handle_json(request: Request) -> Response:
         try:
             return await json(request)
         except HttpError as error:
-            if on_rejection is not None:
-                on_rejection(error, request.peer)
+            report_rejection(error, request.peer, request)
             return json_error_response(error)
 
-    root = path.removesuffix("/")
     prefixes = path, f"{root}?"
 
     def handle(request: Request) -> Awaitable[Response]:
@@ -74,7 +81,7 @@ def json_handler(
             else otherwise(request)
         )
 
-    return handle
+    return handle, report_rejection
 
 
 def http_limits_for_json(message_bytes_max: int) -> HttpLimits:

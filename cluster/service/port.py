@@ -79,7 +79,7 @@ class GrpcPort:
                 interceptor.series.register_methods(api)
         handler, limits = http or (None, http_limits_for_json(options.message_bytes_max))
         if in_json:
-            handler = json_handler(
+            handler, on_rejection = json_handler(
                 in_json, json_path, self.server, metrics, address, otherwise=handler, on_rejection=on_rejection
             )
         self._http: HttpConnections | None = None

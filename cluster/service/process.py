@@ -9,7 +9,7 @@ from cluster.jobs import JobMonitor
 from cluster.membership.internal_net import wrap_with_cluster_auth
 from cluster.pipeline import Pipeline
 from cluster.pipeline.grpc_calls import GrpcInterceptor, name_grpc_method
-from cluster.pipeline.http_api import HttpApi, report_rejection
+from cluster.pipeline.http_api import HttpApi, report_unknown_request
 from cluster.pipeline.metrics import RequestMetrics
 from cluster.pipeline.permissions import Permission
 from cluster.pipeline.request_log import RequestLog
@@ -24,6 +24,7 @@ from cluster.telemetry.span_exporter import SpanExporter
 from cluster.telemetry.traffic import TrafficCountingNet
 from net.bearer import as_internal, with_token
 from net.http import Handler, HttpLimits, HttpServer
+from net.http.connection import RejectionObserver
 from net.http.inline import InlineHandler
 from net.http.server import with_local_host_check
 from net.rpc.factories import DEFAULT_OPTIONS, RpcOptions
@@ -202,7 +203,11 @@ class Process:
         """
         if http is not None:
             rest = ProtectedHandler(self.pipeline.protocol(self._name), http[0]), http[1]
-        unknown = rest[0].unknown if rest is not None else self.grpc_interceptor.operation_of("")
+        on_rejection: RejectionObserver = (
+            partial(report_unknown_request, self.grpc_interceptor.operation_of(""))
+            if rest is None
+            else rest[0].report_rejection
+        )
         port = GrpcPort(
             self.net,
             self.runtime.clock,
@@ -215,7 +220,7 @@ class Process:
             http=rest and (with_local_host_check(rest[0], address) if checks_host else rest[0], rest[1]),
             allowed_origins=allowed_origins,
             tracer=self.tracer,
-            on_rejection=partial(report_rejection, unknown),
+            on_rejection=on_rejection,
         )
         self.ports.append(port)
         return port

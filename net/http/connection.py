@@ -35,8 +35,10 @@ log = logging.getLogger(__name__)
 DISCARDED_BODY_BYTES_MAX = 64 * 1024
 """Maximum bytes of an unread request body that are discarded to keep the connection reusable."""
 
-RejectionObserver: TypeAlias = Callable[[HttpError, str], None]
-"""A callback for a malformed or oversized request, or an HttpError of the handler. It also gets the peer's address."""
+RejectionObserver: TypeAlias = Callable[[HttpError, str, Request | None], None]
+"""A callback for a malformed or oversized request, or an HttpError of the handler. It also gets the peer's address, and
+the request if its head is valid. The request's body may be missing.
+"""
 
 
 def new_request_header_parser() -> CachingHeaderParser[Headers]:
@@ -334,7 +336,8 @@ class HttpConnection(HttpProtocol):
                     if not self._is_reading:
                         self._update_flow_control()
                 elif self._protocol_error is not None:
-                    await self._send_response(None, self._render_error(self._protocol_error), close=True)
+                    head = None if self._partial_request is None else self._build_request(self._partial_request)
+                    await self._send_response(None, self._render_error(self._protocol_error, head), close=True)
                     self._close_gracefully(is_sending=True)
                     return
                 elif self._closing:
@@ -352,9 +355,9 @@ class HttpConnection(HttpProtocol):
             # Break the cycle: a cancelled task's frames reference the response and this connection.
             self._task = None
 
-    def _render_error(self, error: HttpError) -> Response:
+    def _render_error(self, error: HttpError, request: Request | None) -> Response:
         if self._on_rejection is not None:
-            self._on_rejection(error, self._peer)
+            self._on_rejection(error, self._peer, request)
         return self._error_response(error)
 
     def _close_gracefully(self, *, is_sending: bool) -> None:
@@ -410,7 +413,7 @@ class HttpConnection(HttpProtocol):
         try:
             response = await handler(request)
         except HttpError as error:
-            response = self._render_error(error)
+            response = self._render_error(error, request)
         except IncompleteBody:
             raise
         except Exception:

@@ -83,7 +83,7 @@ class InlineConnection(HttpConnection):
         try:
             result = self._inline_handler(request)
         except HttpError as error:
-            result = self._render_error(error)
+            result = self._render_error(error, request)
         except Exception:
             log.exception("a handler failed: %s %s", request.method, request.path)
             result = Response(500, b"internal error\n")

@@ -12,7 +12,7 @@ _COLOURS = {"ok": "green", "received": "dim", "cancelled": "dim", "denied": "red
 
 def format_entry(entry: LogEntry, node_width: int, *, shows_traces: bool = False) -> str:
     """Returns an entry as one line: time, node, outcome, duration, operation, resources, user and cause."""
-    clock = datetime.fromtimestamp(entry.time).astimezone().strftime("%H:%M:%S.%f")[:-3]
+    clock = datetime.fromtimestamp(displayed_time(entry)).astimezone().strftime("%H:%M:%S.%f")[:-3]
     outcome = colourize(f"{entry.outcome:<9}", _COLOURS.get(entry.outcome, "yellow"), sys.stdout)
     words = [f"{entry.protocol}:{entry.operation}", *map(_quote, entry.resources)]
     if entry.has_more_resources:
@@ -22,6 +22,11 @@ def format_entry(entry: LogEntry, node_width: int, *, shows_traces: bool = False
         parts.append(f"trace {entry.trace_id}")
     request = escape_unprintable("  ".join(filter(None, parts)))
     return f"{clock}  {entry.node:<{node_width}}  {outcome} {_format_duration(entry.duration_s):>8}  {request}"
+
+
+def displayed_time(entry: LogEntry) -> float:
+    """Returns the Unix time by which an entry is ordered: that of its arrival, or of a stream's end."""
+    return entry.time + entry.duration_s if entry.ends_stream else entry.time
 
 
 def format_node_count(count: int) -> str:

@@ -9,7 +9,7 @@ import msgspec
 from cluster.pipeline.log_entry import LogEntry
 from cluster.pipeline.outcomes import ERRORS
 from cluster.pipeline.request_pattern import RequestPattern
-from orrery.requests.formatting import format_entry
+from orrery.requests.formatting import displayed_time, format_entry
 from runtime.terminal import print_error
 
 
@@ -26,8 +26,8 @@ class EntryPrinter:
     node_width: int = 0
 
     def print(self, entries: Iterable[LogEntry], last: int | None = None) -> None:
-        """Prints the matching entries in the order of their arrival, or only the `last` of them."""
-        selected = sorted(filter(self._matches, entries), key=lambda entry: entry.time)
+        """Prints the matching entries in chronological order, or only the `last` of them."""
+        selected = sorted(filter(self._matches, entries), key=displayed_time)
         if last is not None:
             selected = selected[-last:] if last else []
         if not selected:

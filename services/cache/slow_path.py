@@ -95,7 +95,7 @@ class SlowPath:
                 raise OutOfMemory
             if not (session.is_transaction_aborted or session.is_watched_key_changed):  # Otherwise EXEC runs nothing.
                 session.queued.append(argv)
-            node.keyspace.statistics.usages[command.name].request_offset += 1
+            node.keyspace.statistics.usages[command.name].queued += 1
             return "QUEUED"
         if self.are_pops_suspended and command.has_effects and "blocking" in command.flags:
             return BlockOnKeys((), 0, is_paused=True)

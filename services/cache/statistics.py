@@ -23,7 +23,9 @@ class CommandStats:
     """The number of calls that were rejected before they ran."""
     request_offset: int = 0
     """The correction from successful calls to successful client requests. Each call by a script or by EXEC subtracts 1.
-    Each queued command, and each reply that `calls` omits, adds 1."""
+    Each reply that `calls` omits adds 1."""
+    queued: int = 0
+    """The number of times that the command was queued in a transaction."""
     timed: int = 0
     total_us: float = 0.0
     """The total duration in microseconds of the calls whose latency was measured (counted in `timed`)."""

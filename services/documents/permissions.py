@@ -6,5 +6,5 @@ PERMISSIONS: dict[str, Permission] = {
     "Documents/ListTables": READ.checked_by_servicer(),
     "Documents/ListItems": READ.on("table"),
     "Documents/ListShards": READ,
-    "Documents/SplitShard": ADMIN,
+    "Documents/SplitShard": ADMIN.logged_as(lambda request: f"group/{request.group}"),
 }

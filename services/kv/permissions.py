@@ -78,9 +78,25 @@ def _watched_keys(request: WatchRequest) -> Resource:
     return key_range(request.create_request) if request.HasField("create_request") else None
 
 
-def _lease(request: Any) -> Resource:
-    return f"lease/{request.ID:x}" if request.ID else None
+def lease_resource(lease_id: int) -> Resource:
+    """Returns the name of a lease in the request log."""
+    return f"lease/{lease_id:x}" if lease_id else None
 
+
+def _lease(request: Any) -> Resource:
+    return lease_resource(request.ID)
+
+
+_RECIPES = {
+    "Election/Leader": READ.on(_queue_keys),
+    "Election/Observe": READ.on(_queue_keys),
+    "Election/Campaign": READ_WRITE.on(_queue_keys).blocking(),
+    "Election/Proclaim": READ_WRITE.on("leader.key"),
+    "Election/Resign": READ_WRITE.on("leader.key"),
+    "Lock/Lock": READ_WRITE.on(_queue_keys).blocking(),
+    "Lock/Unlock": WRITE.on("key"),
+}
+"""The lock and election methods. As in etcd, their client errors, such as `election: no leader`, are UNKNOWN."""
 
 PERMISSIONS: dict[str, Permission] = {
     "KV/Range": READ.on(key_range),
@@ -121,11 +137,5 @@ PERMISSIONS: dict[str, Permission] = {
             "RoleRevokePermission",
         )
     },
-    "Election/Leader": READ.on(_queue_keys),
-    "Election/Observe": READ.on(_queue_keys),
-    "Election/Campaign": READ_WRITE.on(_queue_keys).blocking(),
-    "Election/Proclaim": READ_WRITE.on("leader.key"),
-    "Election/Resign": READ_WRITE.on("leader.key"),
-    "Lock/Lock": READ_WRITE.on(_queue_keys).blocking(),
-    "Lock/Unlock": WRITE.on("key"),
+    **{name: permission.rejecting_with("UNKNOWN") for name, permission in _RECIPES.items()},
 }

@@ -4,6 +4,9 @@ from cluster.clients.kv.ranges import prefix_end
 from cluster.pb.orrery.lock.v1.lock_pb2 import ListRequest, SessionRequest
 from cluster.pipeline.permissions import ADMIN, READ, WRITE, Permission, Resource
 
+_LOCK_NOT_FREE = "DEADLINE_EXCEEDED"
+"""The code of a wait that has timed out. A timeout of kv is UNAVAILABLE."""
+
 
 def _listed_names(request: ListRequest) -> Resource:
     prefix = request.prefix.encode()
@@ -11,15 +14,16 @@ def _listed_names(request: ListRequest) -> Resource:
     return (prefix, prefix_end(prefix)) if prefix and not request.page_token else None
 
 
-def _lock_name(request: SessionRequest) -> Resource:
+def requested_lock_name(request: SessionRequest) -> str:
+    """Returns the lock or election that a session's request names, or an empty string."""
     return request.acquire.name or request.release.name or request.proclaim.name
 
 
 PERMISSIONS: dict[str, Permission] = {
-    "Locks/Session": WRITE.checked_by_servicer().on(_lock_name),
+    "Locks/Session": WRITE.checked_by_servicer().on(requested_lock_name).rejecting_with(_LOCK_NOT_FREE),
     "Locks/Renew": WRITE.checked_by_servicer(),
     "Locks/End": WRITE.checked_by_servicer(),
-    "Locks/Acquire": WRITE.on("name").blocking(),
+    "Locks/Acquire": WRITE.on("name").blocking().rejecting_with(_LOCK_NOT_FREE),
     "Locks/Inspect": READ.on("name"),
     "Locks/ListForcedReleases": READ.on("name"),
     "Locks/List": READ.on(_listed_names),

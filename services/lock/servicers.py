@@ -13,6 +13,7 @@ from grpc import StatusCode, aio
 from cluster.clients.kv import KvClient, KvError
 from cluster.pb.etcd.mvccpb.kv_pb2 import KeyValue
 from cluster.pb.orrery.lock.v1 import lock_pb2 as pb
+from cluster.pipeline.grpc_request import report_stream_error
 from net.rpc.servicers import Behavior
 from runtime.tasks import wait_for_event
 from services.lock import unary
@@ -78,17 +79,25 @@ class LockServicer:
         self, request_iterator: AsyncIterator[pb.SessionRequest], context: CallContext
     ) -> AsyncGenerator[pb.SessionResponse, None]:
         try:
-            async with aclosing(self._serve_session(request_iterator, _client_of(context))) as responses:
+            async with aclosing(self._serve_session(request_iterator, _client_of(context), context)) as responses:
                 async for response in responses:
                     yield response
         except (LockRequestError, KvError) as error:
             await _abort_call(context, error)
 
     async def _serve_session(
-        self, requests: AsyncIterator[pb.SessionRequest], client: "Principal | None"
+        self,
+        requests: AsyncIterator[pb.SessionRequest],
+        client: "Principal | None",
+        stream: "CallContext | None" = None,
     ) -> AsyncGenerator[pb.SessionResponse, None]:
-        """Serves one session stream. Raises LockRequestError or KvError if the session cannot be opened."""
+        """Serves one session. Raises LockRequestError or KvError if the session cannot be opened.
+
+        `stream` is the client's call, or None for a unary call, which reports errors in its status.
+        """
         session = await self._open_session(requests, client)
+        if stream is not None:
+            session.on_error = partial(report_stream_error, stream, action="write")
         self._sessions[session] = None
         self._none_left.clear()
         reader = asyncio.create_task(session.run(requests), name="session")

@@ -8,7 +8,7 @@ also respect it.
 import asyncio
 import logging
 from collections import deque
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -22,6 +22,7 @@ from runtime.tasks import TaskScope
 from services.lock import limits, validation
 from services.lock.entry import SessionEntry
 from services.lock.holds import LockServiceContext, SessionLocks
+from services.lock.permissions import requested_lock_name
 from services.lock.records import AUDIT, AuditRecord, SessionRecord, decode_record, lock_name_of, session_key
 from services.lock.store import SessionVersion
 
@@ -196,6 +197,8 @@ class Session:
         """The client's grants that are known to cover all locks of the session."""
         self.terms = terms
         self.outbox = SessionOutbox()
+        self.on_error: Callable[[StatusCode, str, str], None] = lambda _code, _message, _name: None
+        """The callback that gets the code, the message and the lock's name of each failed request and each loss."""
         self._kv = kv
         self._context = context
         self._scope: TaskScope | None = None
@@ -244,18 +247,18 @@ class Session:
         action = request.WhichOneof("action")
         if request.id == 0 or action is None or action == "open":
             self._send_error(
-                request.id, limits.invalid_argument("a request needs a nonzero id and an action other than open")
+                request, limits.invalid_argument("a request needs a nonzero id and an action other than open")
             )
             return
         if request.id in self._open_ids:
             self._send_error(
-                request.id,
+                request,
                 limits.LockRequestError(StatusCode.ALREADY_EXISTS, f"request {request.id} is already in progress"),
             )
             return
         if len(self._open_ids) >= 2 * limits.HOLDS_PER_SESSION_MAX:
             self._send_error(
-                request.id, limits.LockRequestError(StatusCode.RESOURCE_EXHAUSTED, "too many requests are in progress")
+                request, limits.LockRequestError(StatusCode.RESOURCE_EXHAUSTED, "too many requests are in progress")
             )
             return
         self._open_ids.add(request.id)
@@ -297,7 +300,7 @@ class Session:
                 response.released.CopyFrom(pb.Released())
         except (limits.LockRequestError, KvError) as error:
             refused = limits.to_request_error(error)
-            self._send_error(number, refused)
+            self._send_error(request, refused)
             if isinstance(refused, limits.SessionGone):
                 self._end_lost_session(refused.message)
             elif isinstance(refused, limits.SessionSuperseded):
@@ -312,9 +315,10 @@ class Session:
         finally:
             self._open_ids.discard(number)
 
-    def _send_error(self, number: int, refused: limits.LockRequestError) -> None:
+    def _send_error(self, request: pb.SessionRequest, refused: limits.LockRequestError) -> None:
+        self.on_error(refused.code, refused.message, requested_lock_name(request))
         answer = pb.Refused(code=refused.code.value[0], message=refused.message, definite=refused.definite)
-        self.outbox.put(pb.SessionResponse(id=number, refused=answer))
+        self.outbox.put(pb.SessionResponse(id=request.id, refused=answer))
 
     async def _keep_alive(self) -> None:
         asked_s = self._context.clock.monotonic_s()
@@ -353,6 +357,7 @@ class Session:
         self._is_over = True
         for own, hold in self._locks.drop_all_entries():
             self._notify_lost(own, [hold.id], pb.LOSS_REASON_SESSION_EXPIRED, why)
+        self.on_error(StatusCode.NOT_FOUND, why, "")
         self.outbox.put(pb.SessionResponse(session_lost=pb.SessionLost(detail=why)))
         self.outbox.close()
 
@@ -400,6 +405,7 @@ class Session:
     def _notify_lost(self, own: SessionEntry, holds: list[int], reason: "pb.LossReason.ValueType", detail: str) -> None:
         for hold_id in holds:
             self._context.counters.losses[_REASONS[reason]] += 1
+            self.on_error(StatusCode.ABORTED, f"the lock was lost: {detail}", own.name)
             lost = pb.Lost(name=own.name, hold_id=hold_id, token=own.create_revision, reason=reason, detail=detail)
             self.outbox.put(pb.SessionResponse(lost=lost))
 

@@ -129,12 +129,21 @@ class S3Error(CommandRefused):
     """A failed request. With `ServiceUnavailable` or `InternalError` it may have taken effect; otherwise it has not."""
 
     code: ErrorCode
+    denial = ""
+    """The denied action and its resource, for the request log and the audit log, or empty."""
 
     def __init__(self, code: str, message: str = "", **details: str) -> None:
         """`code` is an ErrorCode. An empty `message` selects the code's default. `details` are additional response
         elements, such as `Key`.
         """
         super().__init__(ErrorCode(code), message, **details)
+
+    @classmethod
+    def access_denied(cls, action: str, bucket: str, key: str | None = None) -> "S3Error":
+        """Returns the error for a denied policy action, such as `s3:GetObject`. The response names neither."""
+        error = cls(ErrorCode.ACCESS_DENIED)
+        error.denial = f"{action.removeprefix('s3:')} {bucket or '*'}{f'/{key}' if key else ''}"
+        return error
 
     @classmethod
     def unavailable(cls, error: ReplicaError) -> "S3Error":

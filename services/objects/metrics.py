@@ -114,6 +114,11 @@ class ShardMetrics(Collector):
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 60.0)
 
 
+SPECIFIED_NAMES = {"DeleteBucketLifecycleConfiguration": "DeleteBucketLifecycle"}
+"""The names in S3's specification of the operations that `S3Metrics` labels differently, by their label."""
+_LABELS = {UNKNOWN: "Unknown", **{name: label for label, name in SPECIFIED_NAMES.items()}}
+
+
 class S3Metrics(Collector):
     """The metrics of the S3 port. They count all IAM and STS requests as the operation `ManageUsers`."""
 
@@ -125,7 +130,7 @@ class S3Metrics(Collector):
         def name(operation: Operation, _: Result) -> str:
             if operation.protocol is not s3:
                 return "ManageUsers"
-            return "Unknown" if operation.name == UNKNOWN else operation.name
+            return _LABELS.get(operation.name, operation.name)
 
         self._requests = MetricAlias(
             s3,

@@ -10,5 +10,7 @@ PERMISSIONS: dict[str, Permission] = {
         lambda request: request.table or default_table(request.topic)
     ),
     "Mirrors/ListMirrors": READ.checked_by_servicer(),
-    "Mirrors/StopMirror": WRITE.on(lambda request: request.table.rpartition(".")[0]),
+    "Mirrors/StopMirror": WRITE.on(lambda request: request.table.rpartition(".")[0]).logged_as(
+        lambda request: request.table
+    ),
 }

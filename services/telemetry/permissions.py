@@ -1,15 +1,19 @@
 """The permissions of the telemetry service's gRPC methods. Grants cover the whole service."""
 
+from operator import attrgetter
+
 from cluster.pipeline.permissions import ADMIN, READ, WRITE, Permission
+
+_file_name = attrgetter("name")
 
 PERMISSIONS: dict[str, Permission] = {
     **{f"Telemetry/{name}": READ for name in ("GetTrace", "ListServices", "ListDependencies")},
     "Telemetry/SearchTraces": READ.long_polling(),
     "Telemetry/SearchLogs": READ.long_polling(),
-    "Rules/GetRuleFile": READ,
+    "Rules/GetRuleFile": READ.logged_as(_file_name),
     "Rules/ListRuleFiles": READ,
-    "Rules/PutRuleFile": ADMIN,
-    "Rules/DeleteRuleFile": ADMIN,
+    "Rules/PutRuleFile": ADMIN.logged_as(_file_name),
+    "Rules/DeleteRuleFile": ADMIN.logged_as(_file_name),
     "TraceService/Export": WRITE,
     "LogsService/Export": WRITE,
     "MetricsService/Export": WRITE,

@@ -229,7 +229,7 @@ def test_schedules_of_others_are_neither_listed_nor_deleted() -> None:
             ("UpdateSchedule", ["g/a"], "ok", ""),
             ("GetSchedule", ["absent"], "rejected", "ResourceNotFoundException"),
             ("ListSchedules", [], "ok", ""),
-            ("unknown", [], "rejected", "UnknownOperationException"),
+            ("unknown", ["GET /invented"], "rejected", "UnknownOperationException"),
         ]
 
     simulate("scheduler", script)

@@ -38,8 +38,8 @@ CASES = [
     ("GET /both/_count", "", "count read both,a,b ok"),
     ("DELETE /_search/scroll/_all", "", "clear_scroll read  ok"),
     ("POST /secret/_update_by_query", "", f"update_by_query write secret denied {DENIED}"),
-    ("POST /_reindex", "{}", f"unknown read  rejected {ILLEGAL}"),
-    ("PATCH /a", "", f"unknown read  rejected {ILLEGAL}"),
+    ("POST /_reindex", "{}", f"unknown read POST /_reindex rejected {ILLEGAL}"),
+    ("PATCH /a", "", f"unknown read PATCH /a rejected {ILLEGAL}"),
 ]
 """Each request, with its operation, access, resources, outcome and code."""
 

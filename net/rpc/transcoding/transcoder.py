@@ -92,6 +92,14 @@ class Transcoder:
             200, body, JSON, metadata_to_headers(context.initial_metadata) if context.initial_metadata else ()
         )
 
+    def report_rejection(self, request: Request, error: HttpError) -> bool:
+        """Records a request that the HTTP server has rejected as a failed call. Returns False if it has no method."""
+        found = self._routes.find(request.method, request.target.partition("?")[0])
+        if found is not None:
+            code = grpc.StatusCode.PERMISSION_DENIED if error.status == 403 else grpc.StatusCode.INVALID_ARGUMENT
+            self._calls.report_rejection(found.binding.path, code, error.message, peer=parse_peer(request.peer)[1])
+        return found is not None
+
     async def _decode_request(self, found: RouteMatch, query: str, body: bytes) -> object:
         """Decodes the call's request message or request stream. Raises DecodeError."""
         are_large = len(body) > SMALL_RESPONSE_BYTES

@@ -470,6 +470,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
             if len(frame) < _HEADER.size:
                 raise MalformedMessage(f"a frame of {len(frame)} bytes")
             if not session.admits(frame[0] << 8 | frame[1]):
+                if request.operation is self._port.operations.unknown:
+                    # The frame may be a misplaced SASL token, whose next bytes can belong to a password.
+                    request.add_resource(f"API {self._api_key(frame)}")
                 request.outcome = DENIED
                 self.abort()
                 return None
@@ -480,6 +483,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
             return self._encode_api_versions(request, version, _response_writer(correlation))
         route = self._port.routes.get(key)
         if route is None or not route.request.api.versions[0] <= version <= route.request.api.versions[1]:
+            if route is None:
+                request.add_resource(f"API {key} v{version}")
             raise UnsupportedVersion(f"API {key} of version {version} is not served")
         request.client_id, body = _parse_request_header(frame, is_flexible=version >= route.request.api.flexible)
         message = None

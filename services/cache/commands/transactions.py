@@ -50,6 +50,7 @@ def execute(session: Session, _: Argv) -> Reply:
     if sum(map(len, chain.from_iterable(queued))) > COMMAND_BYTES_MAX:
         raise CommandError(f"EXECABORT Transaction discarded because of: {TOO_LONG}")
     if is_changed:
+        session.node.requests.report_watch_conflict(session)
         return NULL_ARRAY_REPLY
     replies, guard = list[Reply](), session.node.guard
     bytes_left = effect_bytes_left = reply_bytes_max(session)

@@ -11,7 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 
-from cluster.pipeline import OK, OperationCounts, Outcome
+from cluster.pipeline import OK, RECEIVED, OperationCounts, Outcome
 from services.cache.commands.table import iter_all_commands
 from services.cache.statistics import CommandStats, Statistics
 
@@ -81,6 +81,9 @@ class RequestCounts:
             for name, usage in statistics.usages.items():
                 before = included.get(name) or _NO_CALLS
                 requests = usage.successful_requests - before.successful_requests
+                if usage.queued > before.queued:
+                    self._results[name.upper()][RECEIVED, ""] += usage.queued - before.queued
+                    included[name] = replace(before, queued=usage.queued)
                 if requests <= 0:
                     continue
                 included[name] = replace(usage, buckets=usage.buckets.copy())

@@ -11,6 +11,8 @@ from services.cache.reply import CommandError
 
 OTHER_CODE: Final = "other"
 """The code of an error whose first word Redis does not define. Scripts can return any word."""
+WATCH_CONFLICT_CODE: Final = "watch_conflict"
+"""The code of an EXEC that WATCH has aborted, for which Redis defines no error."""
 REDACTED: Final = "(redacted)"
 
 _CODES_BY_OUTCOME: dict[Outcome, str] = {
@@ -41,12 +43,18 @@ _NUMSUB_COMMANDS = frozenset({"pubsub|numsub", "pubsub|shardnumsub"})
 _COMMANDS_WITH_PASSWORDS = frozenset({"acl", "auth", "config", "hello", "migrate"})
 _MESSAGES_WITHOUT_ARGUMENTS = ("ERR wrong number of arguments", "NOPERM")
 _QUOTATION = re.compile("['`:]")
+_MODULE_COMMAND = re.compile(rb"(?i)(?:BF|CF|CMS|FT|GRAPH|JSON|TDIGEST|TOPK|TS)\.[A-Z_]{1,24}")
 _UNKNOWN_COMMAND = re.compile(r"ERR unknown command '[A-Za-z._]{1,32}'(?=, with args beginning with: ')")
 
 
 def is_write_command(command: Command) -> bool:
     """Returns whether a command can change keys, deliver a message, or change the server's state."""
     return "write" in command.flags or command.name in _OTHER_WRITES
+
+
+def is_module_command(name: bytes) -> bool:
+    """Returns whether a name is that of a command of a well-known module. Any other unknown word can be a password."""
+    return _MODULE_COMMAND.fullmatch(name) is not None
 
 
 def resources_of(command: Command, argv: Argv) -> Argv:

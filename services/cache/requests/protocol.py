@@ -3,12 +3,19 @@
 from collections.abc import Iterable
 from typing import Any, Protocol
 
-from cluster.pipeline import OK, PARTIAL, ClientRequest, Operation, Outcome, Pipeline
+from cluster.pipeline import OK, PARTIAL, REJECTED, ClientRequest, Operation, Outcome, Pipeline
 from cluster.pipeline.core import UNKNOWN
 from net.bearer import INTERNAL_CLIENT
 from services.cache.commands.table import Argv, iter_all_commands, lookup_command
 from services.cache.requests.counts import RequestCounts
-from services.cache.requests.descriptions import classify_error, is_write_command, redact_message, resources_of
+from services.cache.requests.descriptions import (
+    WATCH_CONFLICT_CODE,
+    classify_error,
+    is_module_command,
+    is_write_command,
+    redact_message,
+    resources_of,
+)
 from services.cache.users.users import User
 
 PROTOCOL = "redis"
@@ -53,9 +60,11 @@ class RedisRequest(ClientRequest):
         self._claims_internal = session.name == _INTERNAL_CLIENT_NAME and user is not None and user.is_unrestricted
 
     def add_resources_of(self, argv: Argv) -> None:
-        """Records the keys and channels of a command."""
+        """Records the keys and channels of a command, or the name of an unknown one if it cannot be a password."""
         command = lookup_command(argv)
         if command is None:
+            if is_module_command(argv[0]):
+                self.add_resource(argv[0].upper())
             return
         for resource in resources_of(command, argv):
             self.add_resource(resource[:RESOURCE_BYTES_MAX])
@@ -130,6 +139,14 @@ class RedisProtocol:
         self.counts.add("EXEC", PARTIAL, code)
         if session.request is not None:
             session.request.set_error(code, redact_message(argv, message))
+
+    def report_watch_conflict(self, session: ClientSession) -> None:
+        """Reports an EXEC that runs no command and replies with nil, because a watched key has changed."""
+        session.keyspace.statistics.usages["exec"].request_offset -= 1
+        self.counts.add("EXEC", REJECTED, WATCH_CONFLICT_CODE)
+        if (request := session.request) is not None:
+            request.outcome = REJECTED
+            request.set_error(WATCH_CONFLICT_CODE, "a watched key has changed")
 
     def report_outcome(self, argv: Argv, outcome: Outcome = OK) -> None:
         """Counts a command without an error reply that the command statistics omit."""

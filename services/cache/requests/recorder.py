@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Iterable
 from itertools import islice
 
-from cluster.pipeline import DENIED, FAILED, Outcome
+from cluster.pipeline import DENIED, FAILED, OK, RECEIVED, Outcome
 from services.cache.commands.table import Argv
 from services.cache.output import OutputBuffer
 from services.cache.protocol.reader import are_strings
@@ -93,6 +93,8 @@ class RequestRecorder:
             request.identify_client(session)
         if session.queued is None:
             self._transaction = None
+        elif request.outcome == OK and request.operation.name not in ("MULTI", "QUIT"):
+            request.outcome = RECEIVED  # It is queued, and the entry of EXEC will have the result.
         self._answered.append(request)
 
     def abandon(self, outcome: Outcome) -> None:

@@ -50,6 +50,29 @@ _ITEM_OPERATIONS = ("GetItem", "PutItem", "UpdateItem", "DeleteItem", "Query")
 """The operations that `handle` authenticates and parses without a coroutine."""
 
 
+_ACTIONS = {
+    **dict.fromkeys(("GetItem", "BatchGetItem", "TransactGetItems", "Query", "Scan"), "read"),
+    **dict.fromkeys(("PutItem", "UpdateItem", "DeleteItem", "BatchWriteItem"), "write"),
+    **dict.fromkeys(("CreateTable", "UpdateTable", "DeleteTable"), "admin"),
+}
+"""The actions that operations need whatever their input is, for a denial that precedes parsing."""
+
+
+class _NamedTables(msgspec.Struct, rename="pascal"):
+    """The fields of a request that name tables."""
+
+    table_name: str = ""
+    request_items: dict[str, msgspec.Raw] = {}
+    transact_items: "list[dict[str, _NamedTables]]" = []
+
+
+def _named_tables(fields: _NamedTables) -> Iterable[str]:
+    """Yields the tables of a request that may be invalid or denied."""
+    yield fields.table_name
+    yield from fields.request_items
+    yield from (action.table_name for item in fields.transact_items for action in item.values())
+
+
 def required_grants(operation: Operation | RequestError) -> Iterable[tuple[str, str]]:
     """Yields the action and the table name of each grant that an operation needs."""
     match operation:
@@ -107,8 +130,9 @@ class _TableLookup:
         request = self._request
         if request is not None and request.principal is not None and not _may_describe(request, name):
             request.add_resource(name)
-            # The action that the operation needs is not known until it has been parsed.
-            raise request.deny(f"{request.operation.span_name} needs a grant on table {name!r}", "read", name or None)
+            operation = request.operation
+            action = _ACTIONS.get(operation.name, "a grant")
+            raise request.deny(f"{operation.span_name} needs {action} on table {name!r}", "read", name or None)
         table = self.used[name] = self._tables.get(name)
         return table
 
@@ -230,6 +254,10 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
         return self.envelope.json_response(body, request.request_id)
 
     def convert_error(self, request: DynamoDbRequest, error: Exception) -> AwsError | None:
+        body = request.http.body
+        if self._pipeline.is_active and request.operation is not self.unknown and len(body) <= INLINE_PARSE_BYTES_MAX:
+            # Parsing stops at the first error or denial, and may not have reached all tables.
+            request.find_resources(lambda: _named_tables(msgspec.json.decode(body, type=_NamedTables)))
         known = error if isinstance(error, RequestError | ReplicaError) else super().convert_error(request, error)
         return None if known is None else dynamodb_error(known)
 

@@ -85,6 +85,7 @@ class GatewayRequests:
         request = self._in_progress[exchange] = self._describe(exchange)
         request.admit()
         if exchange.is_upgrade:
+            request.ends_stream = True
             self._describe(exchange).finish(RECEIVED)  # The connection may stay open for hours.
 
     def deny(self, exchange: Exchange, user: str = "") -> None:
@@ -124,6 +125,8 @@ class GatewayRequests:
             request.started_s = exchange.begun_s
             request.add_resource(exchange.chain.path)
         request.add_resource(self._path_of(exchange))
+        if exchange.method and exchange.method not in self._operations:
+            request.add_resource(exchange.method)
         if exchange.spans is not None:
             # The pipeline renames a request's span, but the gateway's spans are named after their routes.
             request.span = copy(exchange.spans.server_span)

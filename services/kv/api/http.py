@@ -90,14 +90,17 @@ class EtcdHttpApi(RestDispatcher):
         if http.method == "OPTIONS" and http.target.startswith("/v3/"):
             return Response(200, b"")
         if http.target.startswith("/v3beta/"):
-            # etcd 3.3 served the gateway there, and later versions still accept it.
-            http = replace(http, target="/v3/" + http.target.removeprefix("/v3beta/"))
+            http = _with_v3_path(http)
         if http.method != "POST" or not http.target.startswith("/v3/"):
             return await super().__call__(http)
         try:
             return await self._call_gateway(http)
         except HttpError as error:
             return self.fail(self.begin(http), error)
+
+    def report_rejection(self, error: HttpError, peer: str, http: Request | None) -> None:
+        if http is None or not self._gateway.report_rejection(_with_v3_path(http), error):
+            super().report_rejection(error, peer, http)
 
     async def _call_gateway(self, http: Request) -> Response:
         try:
@@ -143,6 +146,12 @@ class EtcdHttpApi(RestDispatcher):
 
     async def _check_local_read(self) -> None:
         """Implements the local read health check. It always passes, since a responding member can read its state."""
+
+
+def _with_v3_path(http: Request) -> Request:
+    """Replaces the prefix `/v3beta/`, under which etcd 3.3 served the gateway. Later versions still accept it."""
+    path = http.target.removeprefix("/v3beta/")
+    return http if path == http.target else replace(http, target=f"/v3/{path}")
 
 
 async def _run_health_checks(checks: dict[str, Check], request: Request) -> Response:

@@ -5,13 +5,15 @@ from collections.abc import AsyncIterator, Iterable
 
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from cluster.pb.orrery.kv.v1.command_pb2 import Command, WritableKeys
+from cluster.pipeline.grpc_request import report_stream_error
 from runtime import Randomness
 from services.kv import commands
 from services.kv.api.request_context import Context, RequestContext, abort_with_error, principal_of
-from services.kv.errors import LEASE_TTL_TOO_LARGE, NO_LEADER, STOPPED, RequestRejected
+from services.kv.errors import LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, NO_LEADER, STOPPED, RequestRejected
 from services.kv.lease.lessor import Lessor
 from services.kv.mvcc.leases import TTL_MAX_S
 from services.kv.mvcc.responses import Steps, WorkBudget, sort_incrementally
+from services.kv.permissions import lease_resource
 
 RENEWALS_MAX = 4096
 LEASE_ID_END = 1 << 63
@@ -71,6 +73,9 @@ class LeaseServicer:
                 # Build the header first, because its revision must not be newer than the renewal.
                 header = calls.header(calls.machine.store.revision)
                 for lease_id, ttl_s in zip(lease_ids, await self._lessor.renew_all(lease_ids), strict=True):
+                    if ttl_s <= 0:
+                        error = LEASE_NOT_FOUND
+                        report_stream_error(context, error.code, error.message, lease_resource(lease_id))
                     yield pb.LeaseKeepAliveResponse(header=header, ID=lease_id, TTL=ttl_s)
             # Propagate the error of a broken stream.
             reader.result()

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import WatchRequest, WatchResponse
+from cluster.pipeline.grpc_request import report_stream_error
 from runtime import Randomness
 from services.kv.api.request_context import Context, RequestContext, abort_with_error, principal_of
 from services.kv.errors import NO_LEADER, STOPPED, EtcdError, RequestRejected
@@ -40,6 +41,9 @@ class WatchServicer:
             await abort_with_error(context, refused.refusal)
         stream = WatchStream(
             self._hub, self._calls.header, fragment_bytes=self._calls.limits.request_bytes_max + FRAGMENT_OVERHEAD_BYTES
+        )
+        stream.on_watcher_error = lambda error, low, high: report_stream_error(
+            context, error.code, error.message, (low, high or b""), "read"
         )
         unsubscribe = self._enforce_permissions(stream, context)
         self._streams[stream] = None

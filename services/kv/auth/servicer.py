@@ -9,6 +9,7 @@ from grpc import StatusCode
 
 from cluster.clients.kv import KvError
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
+from cluster.pipeline.grpc_request import caller_of_call
 from cluster.users.access import LoginFailed
 from cluster.users.changes import Change, ChangeRejected
 from cluster.users.directory import Directory
@@ -78,9 +79,12 @@ class UserStoreAuthServicer:
             principal = await self._users.logins.login(request.name, request.password.encode(), context.peer())
         except LoginThrottled:
             raise RequestRejected(errors.TOO_MANY_REQUESTS) from None
-        except LoginFailed:
+        except LoginFailed as error:
             # Without a copy of the users, the password may be correct, so the client should retry.
-            raise RequestRejected(errors.NO_LEADER if self._access.directory is None else errors.AUTH_FAILED) from None
+            if self._access.directory is None:
+                raise RequestRejected(errors.NO_LEADER) from None
+            caller_of_call(context).denial = str(error)  # The audit log already has the failed login.
+            raise RequestRejected(errors.AUTH_FAILED) from None
         return pb.AuthenticateResponse(token=self._access.sign_token(principal, TOKEN_TTL_S))
 
     async def auth_status(self, request: pb.AuthStatusRequest, context: Any) -> pb.AuthStatusResponse:

@@ -9,6 +9,8 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
+from grpc import StatusCode
+
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from services.kv.errors import COMPACTED, TOO_MANY_WATCHERS, EtcdError
 from services.kv.mvcc.ranges import key_range
@@ -24,8 +26,8 @@ WATCHERS_PER_STREAM_MAX = 100_000
 """Maximum watchers per stream, so that a looping client cannot exhaust memory. etcd has no such limit."""
 PENDING_RESPONSES_MAX = 128
 """Number of unsent responses above which no further requests should be read."""
-EMPTY_RANGE = "mvcc: watcher range is empty"
-DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
+EMPTY_RANGE = EtcdError(StatusCode.INVALID_ARGUMENT, "mvcc: watcher range is empty")
+DUPLICATE_ID = EtcdError(StatusCode.ALREADY_EXISTS, "mvcc: duplicate watch ID provided on the WatchStream")
 
 
 class PendingResponse(NamedTuple):
@@ -53,6 +55,8 @@ class WatchStream:
         """The error with which the server closes the stream, once the pending responses are written."""
         self.denial_reason: Callable[[bytes, bytes | None], str] = lambda _low, _high: ""
         """Returns the reason why the client may not watch a key range, or an empty string if it may."""
+        self.on_watcher_error: Callable[[EtcdError, bytes, bytes | None], None] = lambda _error, _low, _high: None
+        """The callback that gets the error and the key range of each watcher that the server rejects or cancels."""
         self._work = asyncio.Event()
         self._room = asyncio.Event()
         self._room.set()
@@ -88,7 +92,9 @@ class WatchStream:
     def cancel_denied_watchers(self) -> None:
         """Cancels the watchers whose key ranges the client may no longer read."""
         for watcher in list(self._watchers.values()):
-            if reason := self.denial_reason(watcher.interest.low, watcher.interest.high):
+            low, high = watcher.interest.low, watcher.interest.high
+            if reason := self.denial_reason(low, high):
+                self.on_watcher_error(EtcdError(StatusCode.PERMISSION_DENIED, reason), low, high)
                 self._cancel_watcher(watcher.id, reason)
 
     def end(self, reason: EtcdError) -> None:
@@ -172,25 +178,26 @@ class WatchStream:
     def _new_response(self, watch_id: int, revision: int) -> pb.WatchResponse:
         return pb.WatchResponse(header=self._header(revision), watch_id=watch_id)
 
-    def _reject_create(self, reason: str) -> None:
+    def _reject_create(self, error: EtcdError, low: bytes, high: bytes | None) -> None:
+        self.on_watcher_error(error, low, high)
         response = self._new_response(NO_WATCH_ID, self._hub.revision)
         response.created = response.canceled = True
-        response.cancel_reason = reason
+        response.cancel_reason = error.message
         self._queue_response(response)
 
     def _create_watcher(self, request: pb.WatchCreateRequest) -> None:
-        if request.start_revision < 0:
-            self._reject_create(COMPACTED.message)
-            return
         low, high = key_range(request.key or b"\0", request.range_end)
+        if request.start_revision < 0:
+            self._reject_create(COMPACTED, low, high)
+            return
         if high is not None and low >= high:
-            self._reject_create(EMPTY_RANGE)
+            self._reject_create(EMPTY_RANGE, low, high)
             return
         if reason := self.denial_reason(low, high):
-            self._reject_create(reason)
+            self._reject_create(EtcdError(StatusCode.PERMISSION_DENIED, reason), low, high)
             return
         if len(self._watchers) >= WATCHERS_PER_STREAM_MAX:
-            self._reject_create(TOO_MANY_WATCHERS.message)
+            self._reject_create(TOO_MANY_WATCHERS, low, high)
             return
         watch_id = request.watch_id
         if watch_id == 0:
@@ -199,7 +206,7 @@ class WatchStream:
             watch_id = self._next_id
             self._next_id += 1
         elif watch_id in self._watchers:
-            self._reject_create(DUPLICATE_ID)
+            self._reject_create(DUPLICATE_ID, low, high)
             return
         interest = WatchOptions(
             low,
@@ -231,6 +238,7 @@ class WatchStream:
         self._queue_response(response)
 
     def _cancel_compacted(self, watcher: Watcher) -> pb.WatchResponse:
+        self.on_watcher_error(COMPACTED, watcher.interest.low, watcher.interest.high)
         del self._watchers[watcher.id]
         self._hub.remove(watcher)
         response = self._new_response(watcher.id, 0)  # revision 0, as in etcd

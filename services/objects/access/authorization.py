@@ -62,12 +62,21 @@ def authorize(request: AccessRequest) -> None:
         or (version is not None and not version.is_delete_marker)
     ):
         if not is_allowed(request):
-            raise S3Error(ErrorCode.ACCESS_DENIED)
+            raise _denial_of(request)
     elif not can_reveal_missing_key(request) or is_denied_by_policy(request):
-        raise S3Error(ErrorCode.ACCESS_DENIED)
+        if is_allowed(request):  # The object is missing, which the client may not learn.
+            raise S3Error.access_denied("s3:ListBucket", request.bucket.name)
+        raise _denial_of(request)
     elif not request.action.startswith("s3:Get"):
         # Fail now: the client is not authorized to modify an object that is created concurrently.
         raise S3Error(ErrorCode.NO_SUCH_KEY, Key=request.key)
+
+
+def _denial_of(request: AccessRequest) -> S3Error:
+    error = S3Error.access_denied(request.action, request.bucket.name, request.key)
+    if is_denied_by_policy(request):
+        error.denial += " (denied by a policy)"
+    return error
 
 
 def is_allowed(request: AccessRequest) -> bool:

@@ -34,6 +34,8 @@ class DnsRequests:
     def admit(self, query: DnsQuery, peer: Peer) -> ClientRequest:
         request = self._begin(query.type, peer)
         request.add_resource(b".".join(wire.split_name(query.name)).decode(errors="backslashreplace") or ".")
+        if query.type not in wire.TYPE_NAMES:
+            request.add_resource(f"TYPE{query.type}")  # RFC 3597, 5
         request.admit()
         return request
 

@@ -109,7 +109,7 @@ ROWS = [
     Row("search.client", "grpc", "Search/ListIndexes", [], READ, "orrery.search.v1.Search/ListIndexes",
         curl("/v1/search/indexes"), denial="read"),
     Row("documents.dynamodb", "dynamodb", "PutItem", ["orders"], WRITE, "DynamoDB.PutItem",
-        session("put_item"), denial="needs a grant on table 'orders'"),
+        session("put_item"), denial="needs write on table 'orders'"),
     Row("documents.client", "grpc", "Documents/ListItems", ["orders"], READ, "orrery.documents.v1.Documents/ListItems",
         curl("/v1/documents/items?table=orders"), denial="read"),
     Row("tables.iceberg", "iceberg", "createNamespace", ["sales"], WRITE, "POST /v1/namespaces",

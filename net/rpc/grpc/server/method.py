@@ -34,6 +34,8 @@ class Method:
         """The function that a call runs: `servicer`, or an interceptor's wrapper for it."""
         self.on_message: Callable[[Any, object], None] | None = None
         """An interceptor's callback, which gets the context and each message of a request stream."""
+        self.operation: Any = None
+        """An interceptor's description of this method, or None."""
         self.deserialize: Callable[[bytes], object] = handler.request_deserializer or _identity
         self.serialize: Callable[[object], bytes] = handler.response_serializer or cast(
             Callable[[object], bytes], _identity

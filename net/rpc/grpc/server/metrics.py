@@ -23,6 +23,8 @@ class CallMetrics:
         """An interceptor's callback for every call, including those that are rejected before they reach a method."""
         self.on_unknown_method: Callable[[CallContext], None] | None = None
         """An interceptor's callback for calls to unknown methods, which applies while there is no `on_start`."""
+        self.on_call_ended: Callable[[CallContext, grpc.StatusCode], None] = self.count_ended_call
+        """The callback for the end of every call. An interceptor's replacement must call `count_ended_call`."""
 
     def on_call_started(self, call: CallContext) -> None:
         """Counts a call to a known method. Counting unknown ones would let callers create arbitrary series."""
@@ -41,7 +43,7 @@ class CallMetrics:
         series.started += 1
         call.observed_s = self._now_s()
 
-    def on_call_ended(self, call: CallContext, code: grpc.StatusCode) -> None:
+    def count_ended_call(self, call: CallContext, code: grpc.StatusCode) -> None:
         series = self._known(call.method.path)
         if series is not None:
             series.record_completion(code, self._now_s() - call.observed_s)

@@ -41,7 +41,7 @@ def check_bucket_name(name: str) -> None:
 
 async def _list_buckets(call: S3Request) -> S3Response:
     if call.requester is None or is_denied_by_policy(call.creation_request("s3:ListAllMyBuckets")):
-        raise S3Error(ErrorCode.ACCESS_DENIED)
+        raise S3Error.access_denied("s3:ListAllMyBuckets", "")
     limit = call.int_parameter("max-buckets", BUCKETS_MAX, BUCKETS_MAX)
     prefix, after = call.query.get("prefix", ""), call.query.get("continuation-token", "")
     wanted = ListBuckets(owner=call.requester.id, prefix=prefix, after=after, limit=limit + 1)
@@ -87,7 +87,7 @@ async def _visible_buckets(call: S3Request, wanted: ListBuckets) -> list[Bucket]
 
 async def _create_bucket(call: S3Request) -> S3Response:
     if call.requester is None:
-        raise S3Error(ErrorCode.ACCESS_DENIED)
+        raise S3Error.access_denied("s3:CreateBucket", call.bucket)
     check_bucket_name(call.bucket)
     region, tags = _parse_bucket_configuration(await call.read_document())
     if (lock_header := call.headers.get("x-amz-bucket-object-lock-enabled", "").lower()) not in ("", "true", "false"):

@@ -101,7 +101,7 @@ async def _copy_object(call: S3Request) -> S3Response:
     source = await find_source(call)
     if not _is_replace_directive(call, "x-amz-tagging-directive"):
         if source.are_tags_denied:
-            raise S3Error(ErrorCode.ACCESS_DENIED)
+            raise S3Error.access_denied("s3:GetObjectTagging", source.bucket, source.key)
         await _authorize_copied_tags(call, source.version.tags)
     await call.authorize_etag_comparison(call.key, write_condition(call.headers))
     return await with_keepalive(call, _perform_copy(call, source))

@@ -1,13 +1,16 @@
 """The S3 handler. It has its own signature verification and policy evaluation. Resources are BUCKET and BUCKET/KEY."""
 
 import dataclasses
+import re
 from contextlib import suppress
 
 from msgspec.structs import replace
 
 from cluster.aws.handler import AwsHandler
 from cluster.aws.protocols import AwsError, find_query_action
-from cluster.pipeline import DenialReason, Pipeline
+from cluster.aws.sigv4 import SignatureError
+from cluster.aws.sts import is_sts_request
+from cluster.pipeline import DenialReason, Operation, Pipeline
 from cluster.pipeline.core import UNKNOWN
 from net.http import HttpError, HttpLimits, Request, Response
 from services.objects.access.shared_users import SharedUser
@@ -34,7 +37,7 @@ from services.objects.api.s3.operation import (
 from services.objects.api.s3.operations import OPERATIONS, Router
 from services.objects.api.s3.request_headers import check_headers
 from services.objects.errors import ErrorCode, S3Error
-from services.objects.metrics import S3Metrics
+from services.objects.metrics import SPECIFIED_NAMES, S3Metrics
 from services.objects.rules.cors import cors_headers
 
 LIMITS = HttpLimits(
@@ -43,6 +46,9 @@ LIMITS = HttpLimits(
     connections_max=4096,
 )
 """The limits of the HTTP server that serves the S3 API. Request bodies are streamed."""
+
+_OTHER_SERVICE = re.compile(r"(?<!/iam)(?<!/s3)/aws4_request")
+"""Matches the credential scope of a signature for a service other than IAM and S3."""
 
 SPACE_CONSUMING_OPERATIONS = frozenset({
     "CopyObject", "CreateBucket", "CreateMultipartUpload", "PostObject", "PutObject", "UploadPart", "UploadPartCopy",
@@ -74,7 +80,9 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         self.operations[users.MANAGE_USERS.name] = self._form_operations[UNKNOWN]
         for route in OPERATIONS:
             if route is not users.MANAGE_USERS:
-                self.add_operation(route.name, route.name, is_write=route.method not in _SAFE_METHODS)
+                self.add_operation(
+                    route.name, SPECIFIED_NAMES.get(route.name, route.name), is_write=route.method not in _SAFE_METHODS
+                )
         self.metrics = S3Metrics(self.protocol, (iam, self.sts_protocol))
 
     async def __call__(self, http: Request) -> Response:
@@ -115,7 +123,7 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
             return  # A CORS preflight uses a URL signed for another method.
         if request.route is users.MANAGE_USERS and request.http.target == "/":
             await users.add_body_digest(request)
-            request.operation = self._form_operations.get(find_query_action(request.http), request.operation)
+            request.operation = self._form_operation(request, find_query_action(request.http))
         address = request.address
         sent = SignedRequest(request.method, address.canonical_path, address.resource, request.query, request.headers)
         try:
@@ -161,8 +169,20 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
                 self._describe_form(request, request.decoded)
         return route
 
+    def _form_operation(self, call: S3Request, action: str) -> Operation:
+        """Returns the operation of a request to `POST /`. That of another AWS API is S3's `unknown`, and not IAM's."""
+        if (operation := self._form_operations.get(action)) is not None:
+            return operation
+        if is_sts_request(call.http):
+            return self.sts_operations[UNKNOWN]
+        is_other_api = "x-amz-target" in call.headers or _OTHER_SERVICE.search(call.headers.get("authorization", ""))
+        return self.unknown if is_other_api else self._form_operations[UNKNOWN]
+
     def _describe_form(self, call: S3Request, form: dict[str, str]) -> None:
-        call.operation = self._form_operations.get(form.get("Action", ""), self._form_operations[UNKNOWN])
+        action = form.get("Action", "")
+        call.operation = self._form_operation(call, action)
+        if call.operation.name == UNKNOWN and not find_query_action(call.http):
+            call.add_resource(action)  # The body was not buffered, so `describe_unknown` does not find it.
         if call.operation.protocol is self.sts_protocol:
             self.describe_sts(call, form)
         else:
@@ -182,7 +202,7 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
 
     def convert_error(self, request: S3Request, error: Exception) -> AwsError | None:
         if isinstance(error, S3Error):
-            self._record_denial(request, error.code)
+            self._record_denial(request, error)
             return to_aws_error(error)
         if isinstance(error, HttpError):  # The request body timed out or was malformed.
             code = ErrorCode.REQUEST_TIMEOUT if error.status == 408 else ErrorCode.INCOMPLETE_BODY
@@ -202,11 +222,16 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         request.code = ErrorCode.INTERNAL_ERROR.value
         return ENVELOPE.error_response(to_aws_error(S3Error(ErrorCode.INTERNAL_ERROR)), request.request_id)
 
-    def _record_denial(self, call: S3Request, code: ErrorCode) -> None:
+    def _record_denial(self, call: S3Request, error: S3Error) -> None:
         """Records a failed login or a denial, if the error is one."""
+        code = error.code
         if code is ErrorCode.ACCESS_DENIED and not call.denial:
-            call.deny(f"{call.operation.name} {call.bucket}/{call.key}")
-        elif code in _LOGIN_FAILURES or code is ErrorCode.REQUEST_TIME_TOO_SKEWED:
+            call.deny(error.denial or f"{call.operation.name} {call.bucket}/{call.key}")
+        elif (
+            code in _LOGIN_FAILURES
+            or isinstance(error.__cause__, SignatureError)
+            or code is ErrorCode.REQUEST_TIME_TOO_SKEWED
+        ):
             call.denial = DenialReason.INVALID_CREDENTIALS.value
             if code in _LOGIN_FAILURES and self.access is not None:
                 self.access.failure("", call.connection, "access key")

@@ -9,7 +9,7 @@ from services.objects.access.shared_users import owns_new_resources
 from services.objects.api.s3.acls import acl_from_request, authorize_initial_acl
 from services.objects.api.s3.object_headers import stored_headers
 from services.objects.api.s3.operation import ObjectStore, S3Request
-from services.objects.errors import ErrorCode, S3Error
+from services.objects.errors import S3Error
 from services.objects.metadata.cluster import GetSecret, PutSecretIfAbsent
 from services.objects.records import EncryptionParameters, Version
 from services.objects.rules.encryption import (
@@ -42,7 +42,7 @@ async def new_version(call: S3Request) -> Version:
     # A denial of `admin` in a grant concerns only an ACL that opens the object to others.
     has_acl = "x-amz-acl" in headers or has_grant_headers(headers)
     if has_acl and is_denied_by_policy(call.creation_request("s3:PutObjectAcl")):
-        raise S3Error(ErrorCode.ACCESS_DENIED)
+        raise S3Error.access_denied("s3:PutObjectAcl", call.bucket, call.key)
     # Uploads of anonymous clients, root and shared users belong to the bucket owner, so that it can manage them.
     writer = call.requester.id if call.requester is not None and owns_new_resources(call.requester) else bucket.owner
     owner = owner_of_new_object(bucket, writer, headers)

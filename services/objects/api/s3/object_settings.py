@@ -118,7 +118,7 @@ async def _get_attributes(call: S3Request) -> S3Response:
         raise S3Error(ErrorCode.INVALID_ARGUMENT, "Invalid attribute name specified.")
     bucket, version = await call.find_live_version()
     if call.is_read_denied("s3:GetObject", bucket, version):
-        raise S3Error(ErrorCode.ACCESS_DENIED)
+        raise S3Error.access_denied("s3:GetObject", call.bucket, call.key)
     require_customer_key(version.encryption, call.headers)
     content: list[tuple[str, Content]] = []
     if "ETag" in names:

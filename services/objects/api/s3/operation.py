@@ -220,7 +220,7 @@ class S3Request(AwsRequest):
         """
         if not bucket or action == "s3:CreateBucket":
             if self.requester is None:
-                raise S3Error(ErrorCode.ACCESS_DENIED)
+                raise S3Error.access_denied(action, bucket)
             if bucket:
                 self.require_grant(action)
             return
@@ -242,12 +242,12 @@ class S3Request(AwsRequest):
         if isinstance(self.requester, SharedUser) and not self.requester.is_root:
             request = self.creation_request(action)
             if self.requester.evaluate(request) is not PolicyVerdict.ALLOWED or is_explicitly_denied(request):
-                raise S3Error(ErrorCode.ACCESS_DENIED)
+                raise S3Error.access_denied(action, self.bucket, self.key)
 
     def reject_if_denied(self, action: str) -> None:
         """Raises S3Error (AccessDenied) if an additional action on the request's resource is explicitly denied."""
         if is_explicitly_denied(self.creation_request(action)):
-            raise S3Error(ErrorCode.ACCESS_DENIED)
+            raise S3Error.access_denied(action, self.bucket, self.key)
 
     async def authorize_etag_comparison(self, key: str, condition: WriteCondition) -> None:
         """Raises S3Error (AccessDenied) if a write compares the ETag of an object whose reading is denied."""
@@ -257,7 +257,7 @@ class S3Request(AwsRequest):
         if applicable_policies(self.requester, bucket):  # A policy can depend on the object's tags.
             version = (await self.store.metadata.query(GetObject(bucket=self.bucket, key=key))).version
         if is_explicitly_denied(self.access_request("s3:GetObject", bucket, key, version)):
-            raise S3Error(ErrorCode.ACCESS_DENIED)
+            raise S3Error.access_denied("s3:GetObject", self.bucket, key)
 
     def is_read_denied(self, action: str, bucket: Bucket, version: Version | None) -> bool:
         """Returns whether an additional action on the requested version is explicitly denied."""

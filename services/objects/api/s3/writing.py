@@ -137,7 +137,7 @@ async def _delete_batch_entry(call: S3Request, entry: Element) -> tuple[str, Con
         deleted = await _delete(call, key.text, parse_version_id(named or None), condition, context)
     except S3Error as error:
         if error.code is ErrorCode.ACCESS_DENIED:
-            call.deny(f"DeleteObjects {call.bucket}/{key.text}")
+            call.deny(error.denial or f"DeleteObjects {call.bucket}/{key.text}")
         message = call.record_error(error).message
         return "Error", [("Key", key.text), *version, ("Code", error.code), ("Message", message)]
     marker: list[tuple[str, Content]] = []

@@ -95,7 +95,10 @@ async def test_a_missing_grant_is_audited_once(caplog):
 async def test_unknown_operations_and_unexpected_errors_are_finished():
     api = SeatsApi()
     assert [(await api.send(form)).status for form in ("Action=Invented", "Action=Reserve")] == [400, 500]
-    assert api.recorder.summary() == [("unknown", [], "rejected", "InvalidAction"), ("Reserve", [], "failed", "")]
+    assert api.recorder.summary() == [
+        ("unknown", ["Invented"], "rejected", "InvalidAction"),
+        ("Reserve", [], "failed", ""),
+    ]
 
 
 async def test_sts_requests_have_their_own_protocol(caplog):
@@ -109,7 +112,7 @@ async def test_sts_requests_have_their_own_protocol(caplog):
         ("GetCallerIdentity", [], "ok", ""),
         ("GetCallerIdentity", [], "denied", "InvalidSignatureException"),
         ("AssumeRole", ["root"], "denied", "AccessDenied"),
-        ("unknown", [], "rejected", "InvalidAction"),
+        ("unknown", ["Reserve"], "rejected", "InvalidAction"),
     ]
     assert {each.operation.protocol.name for each in api.recorder.requests} == {"sts"}
     assert api.recorder.requests[0].operation.span_name == "STS.GetCallerIdentity"

@@ -6,6 +6,7 @@ import grpc
 import pytest
 
 from cluster.pipeline.grpc_calls import GrpcInterceptor
+from cluster.pipeline.grpc_request import report_stream_error
 from cluster.pipeline.permissions import READ, WRITE
 from cluster.users.records import Grant
 from net.bearer import as_internal
@@ -27,6 +28,10 @@ async def put(request, context):
 
 async def watch(requests, context):
     async for request in requests:
+        if request == b"missing":
+            report_stream_error(context, grpc.StatusCode.NOT_FOUND, "no such key", request)
+        elif request == b"fatal":
+            await context.abort(grpc.StatusCode.UNAVAILABLE, "no leader")
         await context.write(request)
 
 
@@ -60,7 +65,7 @@ async def test_the_fast_path_steps_aside_and_returns(served):
     assert recorder.summary() == [
         ("S/Put", [b"a"], "ok", ""),
         ("S/Put", [b"taken"], "rejected", "ALREADY_EXISTS"),
-        ("unknown", [], "rejected", "UNIMPLEMENTED"),
+        ("unknown", ["/p.S/Missing"], "rejected", "UNIMPLEMENTED"),
     ]
     failed = recorder.requests[1]
     assert (failed.message, failed.claims_internal, failed.connection[:10]) == ("it is taken", True, "127.0.0.1:")
@@ -87,7 +92,44 @@ async def test_a_stream_is_reported_when_it_opens_and_when_it_ends(served):
     await stream.read()
     stream.cancel()
     await until(lambda: len(recorder.requests) == 2)
-    assert [each.outcome for each in recorder.requests] == ["received", "cancelled"]
+    assert [(each.outcome, each.ends_stream) for each in recorder.requests] == [
+        ("received", False),
+        ("cancelled", True),
+    ]
+
+
+async def test_errors_of_an_earlier_stream_are_reported(served):
+    pipeline, _, channel = served
+    stream = channel.stream_stream("/p.S/Watch")()
+    await stream.write(b"missing")
+    await stream.read()
+    recorder = Recorder(pipeline)
+    for message in b"missing", b"fatal":
+        await stream.write(message)
+    assert await stream.code() is grpc.StatusCode.UNAVAILABLE
+    assert [each for each in recorder.summary() if each[2] != "received"] == [
+        ("S/Watch", [b"missing"], "rejected", "NOT_FOUND"),
+        ("S/Watch", [b"missing", b"fatal"], "failed", "UNAVAILABLE"),
+    ]
+
+
+async def test_the_failure_of_an_earlier_response_stream_is_reported(served):
+    pipeline, server, channel = served
+    may_fail = asyncio.Event()
+
+    async def follow(request, context):
+        await context.write(request)
+        await may_fail.wait()
+        await context.abort(grpc.StatusCode.NOT_FOUND, "the topic was deleted")
+
+    server.add_registered_method_handlers("p.S", {"Follow": grpc.unary_stream_rpc_method_handler(follow)})
+    stream = channel.unary_stream("/p.S/Follow")(b"")
+    await stream.read()
+    recorder = Recorder(pipeline)
+    may_fail.set()
+    await until(lambda: recorder.requests)
+    assert recorder.summary() == [("S/Follow", [], "rejected", "NOT_FOUND")]
+    assert recorder.requests[0].message == "the topic was deleted"
 
 
 class ServerWithUsers:
@@ -113,7 +155,9 @@ class ServerWithUsers:
 
     async def _watch(self, requests, context):
         async for request in requests:
-            await context.write(context.principal.authorize("read", request))
+            if not (is_allowed := context.principal.authorize("read", request)):
+                report_stream_error(context, grpc.StatusCode.PERMISSION_DENIED, "permission denied", request, "read")
+            await context.write(is_allowed)
         await asyncio.Event().wait()
 
     def watch(self, *keys):
@@ -141,8 +185,29 @@ async def test_a_denied_message_is_reported_while_its_stream_is_open(caplog):
     served = ServerWithUsers()
     stream = served.watch(b"a", b"b")
     assert [await anext(stream), await anext(stream)] == [True, False]
-    assert served.denials() == [("read resource 'b'", "")]
+    assert served.denials() == [("read resource 'b'", "PERMISSION_DENIED")]
+    assert served.recorder.requests[-1].resources == (b"b",)
     assert audited_operations(caplog) == ["S/Watch"]
+    await stream.aclose()
+
+
+async def test_a_denied_message_of_an_earlier_stream_names_the_grant(caplog):
+    served = ServerWithUsers()
+    served.pipeline.remove(served.recorder)
+    may_continue = asyncio.Event()
+
+    async def keys():
+        yield b"a"
+        await may_continue.wait()
+        yield b"b"
+
+    stream = served.server.call_streaming("/p.S/Watch", keys(), metadata=served.metadata)
+    await anext(stream)
+    served.pipeline.install(served.recorder)
+    may_continue.set()
+    await anext(stream)
+    assert served.denials() == [("read resource 'b'", "PERMISSION_DENIED")]
+    assert len(audited_operations(caplog)) == 1
     await stream.aclose()
 
 
@@ -156,7 +221,7 @@ async def test_a_json_stream_reports_its_messages_and_its_revocation():
     assert served.recorder.summary() == [
         ("S/Watch", [], "received", ""),
         ("S/Watch", [b"a"], "received", ""),
-        ("S/Watch", [], "denied", "PERMISSION_DENIED"),
+        ("S/Watch", [b"a"], "denied", "PERMISSION_DENIED"),
     ]
 
 

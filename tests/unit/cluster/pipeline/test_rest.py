@@ -148,3 +148,11 @@ async def test_a_cancelled_request_is_freed_without_the_garbage_collector():
         assert not requests
     finally:
         gc.enable()
+
+
+@pytest.mark.parametrize("target", ["/v1/x?token=secret", "http://ann:secret@host/v1/x?token=secret"])
+async def test_an_unknown_request_names_its_method_and_path_without_credentials(target):
+    api = new_dispatcher()
+    recorder = Recorder(api.protocol.pipeline)
+    await api(Request("PUT", target, Headers(), b"", "1.1"))
+    assert recorder.summary() == [("unknown", ["PUT /v1/x"], "rejected", "")]

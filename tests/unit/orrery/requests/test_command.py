@@ -37,6 +37,16 @@ def test_recent_entries_are_filtered(kv, cache, command, capsys, arguments, expe
     assert "the request log is off;" in err
 
 
+def test_the_end_of_a_stream_follows_its_messages(kv, command, capsys):
+    kv.log("message", age_s=2, outcome="received")
+    kv.log("end", age_s=3, outcome="cancelled")
+    kv.entries[-1].ends_stream = True
+    kv.entries[-1].duration_s = 2.0
+    main(command)
+    lines = capsys.readouterr().out.splitlines()
+    assert [line.split()[-1] for line in lines] == ["message", "end"]
+
+
 @pytest.mark.parametrize("arguments", [[], ["--json"]])
 def test_names_cannot_control_the_terminal(kv, command, capsys, arguments):
     kv.log("\x1b[2J\x9b2J\u202e\n")

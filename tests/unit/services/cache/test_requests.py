@@ -69,15 +69,21 @@ MIXED = (
     ("CLIENT SETNAME app", "CLIENT|SETNAME", [], "ok", ""),
     ("CLIENT NONSENSE", "CLIENT", [], "rejected", "ERR"),
     ("NONSENSE a", "unknown", [], "rejected", "ERR"),
+    ("json.get a", "unknown", [b"JSON.GET"], "rejected", "ERR"),
     ("PUBLISH news text", "PUBLISH", [b"news"], "ok", ""),
     ("MULTI", "MULTI", [], "ok", ""),
-    ("INCR a", "INCR", [b"a"], "ok", ""),
-    ("SADD b x", "SADD", [b"b"], "ok", ""),
+    ("INCR a", "INCR", [b"a"], "received", ""),
+    ("SADD b x", "SADD", [b"b"], "received", ""),
     ("EXEC", "EXEC", [b"a", b"b"], "partial", "WRONGTYPE"),
     ("MULTI", "MULTI", [], "ok", ""),
     ("GET", "GET", [], "rejected", "ERR"),
-    ("GET c", "GET", [b"c"], "ok", ""),
+    ("GET c", "GET", [b"c"], "received", ""),
     ("EXEC", "EXEC", [b"c"], "rejected", "EXECABORT"),
+    ("WATCH c", "WATCH", [b"c"], "ok", ""),
+    ("SET c z", "SET", [b"c"], "ok", ""),
+    ("MULTI", "MULTI", [], "ok", ""),
+    ("DEL c", "DEL", [b"c"], "received", ""),
+    ("EXEC", "EXEC", [b"c"], "rejected", "watch_conflict"),
     (eval_command("return redis.call('GET',KEYS[1])", "a"), "EVAL", [b"a"], "ok", ""),
     (eval_command("return {err='CHOSEN'}"), "EVAL", [], "rejected", "other"),
     ("CONFIG RESETSTAT", "CONFIG|RESETSTAT", [], "ok", ""),
@@ -96,7 +102,7 @@ async def test_each_command_of_a_pipeline_is_one_entry(cache):
     assert cache.log.summary() == [each[1:] for each in MIXED]
     assert {(each.connection, each.user) for each in cache.log.requests} == {("127.0.0.1:2", "")}
     assert cache.log.requests[0].operation.span_name == "redis.SET"
-    assert [each.is_write for each in cache.log.requests if each.operation.name == "EXEC"] == [True, False]
+    assert [each.is_write for each in cache.log.requests if each.operation.name == "EXEC"] == [True, False, True]
     assert [each.operation.name for each in cache.log.requests if each.is_long_poll] == ["BLPOP"]
 
 

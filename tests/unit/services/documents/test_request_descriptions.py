@@ -65,7 +65,7 @@ def test_outcomes_and_access():
         ("ExecuteStatement", ["things"], "ok", ""),
         ("BatchExecuteStatement", ["things"], "partial", "DuplicateItem"),
         ("GetItem", ["absent"], "rejected", "ResourceNotFoundException"),
-        ("unknown", [], "rejected", "UnknownOperationException"),
+        ("unknown", ["DynamoDB_20120810.Invented"], "rejected", "UnknownOperationException"),
     ]
     assert [each.is_write for each in recorder.requests[:3]] == [False, True, True]
 
@@ -76,6 +76,25 @@ def test_a_denial_with_status_400_is_denied():
     with pytest.raises(RequestError):
         store.call("GetItem", TableName="things", Key=KEY)
     assert recorder.summary() == [("GetItem", ["things"], "denied", "AccessDeniedException")]
+
+
+def test_a_denied_batch_names_the_action_and_all_tables():
+    store = store_with()
+    recorder = Recorder(store.pipeline)
+    with pytest.raises(RequestError):
+        store.call("BatchGetItem", RequestItems={name: {"Keys": [KEY]} for name in ("things", "others")})
+    assert recorder.summary() == [("BatchGetItem", ["things", "others"], "denied", "AccessDeniedException")]
+    assert recorder.requests[0].denial == "DynamoDB.BatchGetItem needs read on table 'things'"
+
+
+def test_an_invalid_request_names_its_tables():
+    store = root_store()
+    recorder = Recorder(store.pipeline)
+    with pytest.raises(RequestError):
+        store.call("GetItem", TableName="things")
+    with pytest.raises(RequestError):
+        store.call("TransactWriteItems", TransactItems=[{"Put": {"TableName": name}} for name in ("things", "others")])
+    assert [each[1] for each in recorder.summary()] == [["things"], ["things", "others"]]
 
 
 def test_get_item_is_inline_only_while_the_pipeline_is_inactive():

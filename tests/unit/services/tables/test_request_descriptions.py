@@ -54,7 +54,7 @@ MISSING, INVALID, UNSUPPORTED = "NoSuchTableException", "BadRequestException", "
             True,
             "commit_transaction",
         ),
-        ("HEAD config", b"", ("unknown", [], "rejected", UNSUPPORTED), False, "unknown"),
+        ("HEAD config", b"", ("unknown", ["HEAD /v1/config"], "rejected", UNSUPPORTED), False, "unknown"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )

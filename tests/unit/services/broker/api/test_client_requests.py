@@ -211,7 +211,8 @@ async def test_invalid_requests(broker: Broker) -> None:
         recorder.requests.clear()
         await client.exchange(data, size)
         await asyncio.sleep(1)
-        assert recorder.summary() == [(operation, [], REJECTED, code)]
+        resources = ["API 999 v0"] if (operation, code) == ("unknown", "UNSUPPORTED_VERSION") else []
+        assert recorder.summary() == [(operation, resources, REJECTED, code)]
 
 
 @with_broker

@@ -35,7 +35,7 @@ ROUTES = (
 REQUESTS = [
     ("GET /shop/7?token=secret", ("GET", ["/shop/*", "/shop/7"], "ok", "")),
     ("PUT http://localhost/shop/8?a", ("PUT", ["/shop/*", "/shop/8"], "ok", "")),
-    ("PROPFIND /shop/9", ("unknown", ["/shop/*", "/shop/9"], "ok", "")),
+    ("PROPFIND /shop/9", ("unknown", ["/shop/*", "/shop/9", b"PROPFIND"], "ok", "")),
     ("GET /other", ("GET", ["/other"], "rejected", "NO_ROUTE")),
     ("GET http://ann:secret@localhost/", ("GET", [], "rejected", "BAD_REQUEST")),
     ("POST /limited", ("POST", ["/limited"], "ok", "")),

@@ -319,8 +319,8 @@ def test_rejected_watch_is_created_and_canceled() -> None:
     created, *refused = poll_responses(stream)
     assert (created.watch_id, created.created, created.canceled) == (5, True, False)
     assert [(r.watch_id, r.created, r.canceled, r.cancel_reason) for r in refused] == [
-        (-1, True, True, DUPLICATE_ID),
-        (-1, True, True, EMPTY_RANGE),
+        (-1, True, True, DUPLICATE_ID.message),
+        (-1, True, True, EMPTY_RANGE.message),
         (-1, True, True, "etcdserver: mvcc: required revision has been compacted"),
     ]
 

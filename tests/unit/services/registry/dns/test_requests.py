@@ -10,7 +10,7 @@ from tests.unit.services.registry.dns.harness import DnsHarness
 EXPECTED = [
     ("A", ["n1.node.consul"], "ok", ""),
     ("SRV", ["n2.node.consul"], "rejected", "NXDOMAIN"),
-    ("unknown", ["n1.node.consul"], "ok", ""),
+    ("unknown", ["n1.node.consul", "TYPE65"], "ok", ""),
     ("unknown", [], "rejected", "FORMERR"),
     ("unknown", [], "rejected", "unanswerable"),
     ("unknown", [], "denied", "not_allowed"),

@@ -335,7 +335,7 @@ def test_requests_are_described_to_the_pipeline():
                 ("DeleteMessageBatch", ["jobs"], "rejected", "EmptyBatchRequest"),
                 ("PurgeQueue", ["new"], "ok", ""),
                 ("PurgeQueue", ["new"], "rejected", "PurgeQueueInProgress"),
-                ("unknown", [], "rejected", "InvalidAction"),
+                ("unknown", ["Invented"], "rejected", "InvalidAction"),
                 ("ReceiveMessage", ["jobs"], "cancelled", ""),
                 ("GetQueueUrl", ["jobs"], "denied", "AccessDeniedException"),
             ]

@@ -1,11 +1,14 @@
 """S3's requests as the pipeline sees them."""
 
+import json
+
 import pytest
 from botocore.auth import S3SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from cluster.pipeline import ClientRequest, Interceptor
+from net.http import BodyStream, Headers, Request
 from services.objects.api.s3.handler import S3Handler
 from services.objects.records import AccessKey
 from tests.unit.cluster.pipeline.standalone import Recorder
@@ -67,11 +70,49 @@ async def test_failures(handler: S3Handler, s3: S3Client, ann: S3Client, recorde
         ("PutObject", ["bkt/a"], "denied", "AccessDenied"),
         ("DeleteObjects", ["bkt/a", "bkt/b"], "partial", "AccessDenied"),
         ("GetObject", ["bkt/a"], "rejected", "NoSuchKey"),
-        ("unknown", ["bkt/a"], "rejected", "NotImplemented"),
-        ("unknown", [], "rejected", "InvalidURI"),
+        ("unknown", ["bkt/a", "GET /bkt/a"], "rejected", "NotImplemented"),
+        ("unknown", ["GET /bkt/%ff"], "rejected", "InvalidURI"),
     ]
     assert [each.user for each in recorder.requests[:3]] == ["", "ann", "ann"]
-    assert events.denials == ["PutObject bkt/a", "DeleteObjects bkt/a", "DeleteObjects bkt/b"]
+    assert events.denials == ["PutObject bkt/a", "DeleteObject bkt/a", "DeleteObject bkt/b"]
+
+
+async def test_a_denial_names_the_denied_action_and_resource(s3: S3Client, ann: S3Client, recorder: Recorder) -> None:
+    actions = ["s3:GetObject", "s3:PutObject"]
+    statement = {"Effect": "Allow", "Principal": "*", "Action": actions, "Resource": "arn:aws:s3:::bkt/public*"}
+    denial = {**statement, "Effect": "Deny", "Resource": "arn:aws:s3:::bkt/public-locked"}
+    await s3("PUT", "/bkt?policy", json.dumps({"Version": "2012-10-17", "Statement": [statement, denial]}).encode())
+    await s3("PUT", "/bkt/private", b"value")
+    await ann("PUT", "/bkt/public", x_amz_copy_source="/bkt/private")
+    await ann("GET", "/bkt/public")  # It does not exist.
+    await ann("GET", "/bkt/other")
+    await ann("PUT", "/bkt/public-locked")
+    assert [each.denial for each in recorder.requests[2:]] == [
+        "GetObject bkt/private",
+        "ListBucket bkt",
+        "GetObject bkt/other",
+        "PutObject bkt/public-locked (denied by a policy)",
+    ]
+
+
+@pytest.mark.parametrize(("service", "protocol"), [("sns", "s3"), ("iam", "iam"), ("sts", "sts")])
+async def test_an_unknown_action_with_an_invalid_signature(
+    handler: S3Handler, recorder: Recorder, service: str, protocol: str
+) -> None:
+    authorization = f"AWS4-HMAC-SHA256 Credential=key/20260101/us-east-1/{service}/aws4_request"
+    headers = Headers([("authorization", authorization), ("x-amz-date", "20260101T000000Z")])
+    await handler(Request("POST", "/", headers, b"", "1.1", stream=BodyStream.from_bytes(b"Action=ListTopics")))
+    assert recorder.summary() == [("unknown", ["ListTopics"], "denied", "AuthorizationHeaderMalformed")]
+    assert recorder.requests[0].operation.protocol.name == protocol
+
+
+async def test_deleting_a_lifecycle_keeps_its_metric_label(
+    handler: S3Handler, s3: S3Client, recorder: Recorder
+) -> None:
+    await s3("DELETE", "/bkt?lifecycle")
+    assert recorder.summary() == [("DeleteBucketLifecycle", ["bkt"], "ok", "")]
+    labels = {each.labels.get("operation") for family in handler.metrics.collect() for each in family.samples}
+    assert "DeleteBucketLifecycleConfiguration" in labels
 
 
 async def test_iam_and_sts_have_their_own_protocols(
@@ -84,7 +125,7 @@ async def test_iam_and_sts_have_their_own_protocols(
     assert recorder.summary() == [
         ("CreateUser", ["eve"], "ok", ""),
         ("ListUsers", [], "denied", "AccessDenied"),
-        ("unknown", [], "rejected", "InvalidAction"),
+        ("unknown", ["Invented", "POST /"], "rejected", "InvalidAction"),
         ("GetCallerIdentity", [], "ok", ""),
     ]
     assert [each.operation.protocol.name for each in recorder.requests] == ["iam", "iam", "iam", "sts"]
