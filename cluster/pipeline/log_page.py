@@ -24,7 +24,7 @@ class _Query(msgspec.Struct, forbid_unknown_fields=True):
     start: Annotated[int, msgspec.Meta(ge=0)] | None = None
     reader: Annotated[str, msgspec.Meta(max_length=64)] = ""
     record_s: Annotated[float, msgspec.Meta(ge=0, le=RECORD_S_MAX)] | None = None
-    details: Annotated[str, msgspec.Meta(pattern="^(|messages|traces|messages,traces)$")] = ""
+    details: Annotated[str, msgspec.Meta(pattern=r"^(|messages|traces|messages,traces)\Z")] = ""
 
 
 class RequestLogPage:

@@ -124,6 +124,7 @@ def test_resources_as_text(resource, text):
         ("record_s=nan", {}, 400),
         ("record_s=1e9", {}, 400),
         ("record_s=5&details=bodies", {}, 400),
+        ("record_s=5&details=messages%0A", {}, 400),
         ("start=-1", {}, 400),
         ("x=1&" * 20, {}, 400),
     ],
