@@ -97,6 +97,8 @@ class MetricAlias(Collector):
         if self.created_s is not None:
             for values in series:
                 family.add_sample(f"{self.name}_created", dict(zip(self.labels, values, strict=True)), self.created_s)
+            # OpenMetrics requires the samples of one series to be adjacent.
+            family.samples.sort(key=lambda sample: [sample.labels[name] for name in self.labels])
         yield family
 
 

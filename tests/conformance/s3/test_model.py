@@ -37,7 +37,6 @@ OPERATION_ALIASES = {
     "GetBucketNotification": "GetBucketNotificationConfiguration",
     "PutBucketLifecycle": "PutBucketLifecycleConfiguration",
     "PutBucketNotification": "PutBucketNotificationConfiguration",
-    "DeleteBucketLifecycle": "DeleteBucketLifecycleConfiguration",
 }
 """Maps botocore's operation names to Orrery's, where they differ."""
 REFUSED = (b"NotImplemented", b"InvalidRequest", b"InvalidArgument", b"MethodNotAllowed")

@@ -1,6 +1,8 @@
 """Tests the shared request metrics and their aliases."""
 
 from prometheus_client import CollectorRegistry
+from prometheus_client.openmetrics.exposition import generate_latest
+from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
 from cluster.pipeline import FAILED, OK, REJECTED, ClientRequest, OperationCounts
 from cluster.pipeline.metrics import RESULTS_MAX, MetricAlias, operation_label, status_label
@@ -72,3 +74,15 @@ def test_a_fast_path_is_counted_once():
     api.send()
     assert api.value("orrery_requests_total", outcome="ok", code="") == 5
     assert [api.value("orrery_request_seconds_bucket", le=le) for le in ("0.00025", "0.0005", "+Inf")] == [0, 4, 5]
+
+
+def test_aliases_with_creation_times_are_valid_openmetrics():
+    api = Api()
+    for name, bounds_s in ("old", ()), ("old_seconds", (0.01, 1.0)):
+        api.registry.register(
+            MetricAlias(api.protocol, name, "Old.", {"status": status_label}, bounds_s, created_s=7.0)
+        )
+    for status in 204, 200:
+        api.send(status=status)
+    families = {each.name: each for each in text_string_to_metric_families(generate_latest(api.registry).decode())}
+    assert [len(families[name].samples) for name in ("old", "old_seconds")] == [4, 12]
