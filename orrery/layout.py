@@ -7,6 +7,7 @@ from typing import cast
 
 from cluster.deployment.catalog import SERVICES
 from cluster.deployment.topology import PORTS_PER_NODE, Node, build_node_config
+from orrery.dev_mode import dev_mode_settings
 from orrery.stable_addresses import shared_port_settings
 from plugin.errors import OperatorError
 from plugin.local.nodes import (
@@ -64,6 +65,7 @@ def render_config(directory: ClusterDirectory, state: ClusterState, node: Node) 
     document["cut_links_file"] = str(directory.partition_rules_path(node.name))
     document["room_file"] = str(directory.space_limit_path(node.name))
     extra_settings: dict[str, Value] = {node.service.console: console_url(state)} if node.service.console else {}
+    extra_settings |= dev_mode_settings(state, node)
     if state.profile == "small":
         # Without it, the first registration waits until gossip has found the registry.
         extra_settings["registration.endpoints"] = [

@@ -166,7 +166,17 @@ def command_parser() -> argparse.ArgumentParser:
         type=_parse_port_base,
         help="the first port of a new cluster; `auto` finds a free range (default: 23790)",
     )
-    up.add_argument("--detach", action="store_true", help="return when the cluster is ready, and leave it running")
+    up.add_argument(
+        "--ports",
+        metavar="standard|auto|NAME=PORT,...",
+        help="also listen on the standard ports, such as 6379 and 4566; redis=6380 moves one, and s3=off omits one",
+    )
+    up.add_argument(
+        "--dev", action=argparse.BooleanOptionalAction, help="behave like an emulator: accept any AWS credentials"
+    )
+    up.add_argument(
+        "-d", "--detach", action="store_true", help="return when the cluster is ready, and leave it running"
+    )
     up.add_argument("--profile", choices=("standard", "small"), help="small: one node per service, in one process")
     up.add_argument("--host", default="127.0.0.1", help="the address to listen on (default: %(default)s)")
     up.add_argument("--insecure", action="store_true", help="allow a --host that other machines can reach")

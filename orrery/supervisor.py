@@ -20,12 +20,14 @@ from cluster.deployment.topology import Address, Node
 from orrery import layout, processes
 from orrery.chaos import faults
 from orrery.console.idle import CERTIFICATE, exec_idle_listener, open_listening_socket
+from orrery.dev_mode import choose_dev_mode
 from orrery.keys import create_key_file
 from orrery.logs import format_log_line, last_lines, node_of_line
 from orrery.owned_files import reject_foreign_data
 from orrery.ports import port_unavailable_reason
 from orrery.preload import preload_services
 from orrery.stable_addresses import find_shared_port_conflicts
+from orrery.standard_ports import PortChoice, choose_ports
 from plugin.admin_client import Unreachable, admin_get
 from plugin.errors import OperatorError
 from plugin.local.liveness import is_alive, is_process_suspended, process_start_time
@@ -109,6 +111,8 @@ class Supervisor:
         settings: Mapping[str, Mapping[str, Value]] | None = None,
         *,
         users: bool = False,
+        dev: bool | None = None,
+        ports: PortChoice | None = None,
     ) -> ClusterState:
         """Returns the state of the cluster to start: the directory's existing cluster, or a new one.
 
@@ -143,10 +147,13 @@ class Supervisor:
             state.profile = profile or state.profile or "standard"
             state.certificates = str(self.directory.certificates) if secure else ""
             state.member_ids, state.left = {}, []
+        is_running = known is not None and bool(self.running_nodes(known))
         if users and not state.users_keys_file:
-            if known is not None and self.running_nodes(known):
+            if is_running:
                 raise OperatorError("the cluster is running without --users; run `orrery down` first")
             state.users_keys_file = str(self.directory.membership_keys)
+        choose_dev_mode(state, dev, is_running=is_running)
+        choose_ports(state, ports, is_running=is_running)
         wanted, state.nodes = [*(["kv"] if state.users_keys_file else []), *state.services, *services], {}
         for service in layout.services_with_dependencies(wanted):
             try:

@@ -14,6 +14,7 @@ from orrery.owned_files import find_conflicts, hide_from_git
 from orrery.port_ranges import reserve_ports
 from orrery.rolling import rolling_restart
 from orrery.settings import Settings, parse_settings
+from orrery.standard_ports import parse_ports
 from orrery.status import StatusReport, collect_status
 from orrery.summary import StartProgress, format_summary
 from orrery.supervisor import POLL_S, NodeFailed, Supervisor
@@ -46,6 +47,8 @@ def up(
     timeout: float,
     settings: Sequence[str] = (),
     users: bool = False,
+    dev: bool | None = None,
+    ports: str | None = None,
 ) -> int:
     """Starts the nodes that are down, applies settings, and prints a summary.
 
@@ -60,6 +63,12 @@ def up(
     if is_wildcard_address(host):
         raise OperatorError(f"--host {host} is not an address that clients can connect to; name one interface", code=2)
     wanted, changes = layout.parse_services(services), parse_settings(settings)
+    try:
+        port_choice = None if ports is None else parse_ports(ports)
+    except ValueError as error:
+        raise OperatorError(f"--ports: {error}", code=2) from error
+    if port_choice is not None and port_base is None:
+        port_base = "auto"
     directory.create()
     if conflicts := find_conflicts(directory.root):
         raise OperatorError(
@@ -78,7 +87,9 @@ def up(
                 base = port_base if port_base != "auto" else None
                 if port_base == "auto" and not supervisor.is_running_or_has_data(known):
                     base = reservation.enter_context(reserve_ports(host, layout.PORT_SPAN))
-                state = supervisor.prepare_state(wanted, host, base, profile, secure, changes, users=users)
+                state = supervisor.prepare_state(
+                    wanted, host, base, profile, secure, changes, users=users, dev=dev, ports=port_choice
+                )
                 if running and not detach and not changes and known is not None and state.services == known.services:
                     raise OperatorError(
                         f"the cluster in {directory.root} is already running; see `orrery status`, `orrery logs -f` "

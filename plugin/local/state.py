@@ -81,6 +81,10 @@ class ClusterState:
     """The first port of each node that keeps an earlier release's ports, as an offset from the port base."""
     users_keys_file: str = ""
     """The key file from which the operator's token is derived, or empty if the cluster has no users."""
+    dev: bool = False
+    """Whether the cluster is in development mode."""
+    ports: dict[str, list[int]] | None = None
+    """The standard ports that were moved or turned off, by name. None if the cluster serves no standard ports."""
     unknown: dict[str, object] = field(default_factory=dict)
     """The fields in the state file that this release does not recognize, written by a later release."""
 
@@ -177,9 +181,11 @@ class ClusterDirectory:
         version = FORMAT_WITH_USERS if state.users_keys_file else FORMAT
         document = {"format": version, **cast("dict[str, object]", asdict(state))}
         del document["unknown"]
-        for name in ("member_ids", "left", "users_keys_file"):
+        for name in ("member_ids", "left", "users_keys_file", "dev"):
             if not document[name]:
                 del document[name]  # Release 0.2 rejects unknown fields.
+        if state.ports is None:
+            del document["ports"]
         document["first_ports"] = {name: port for name, port in state.first_ports.items() if name in state.nodes}
         if not MOVED_NODES.keys() & state.nodes:
             del document["first_ports"]
