@@ -17,5 +17,5 @@ def choose_dev_mode(state: ClusterState, dev: bool | None, *, is_running: bool) 
 
 
 def dev_mode_settings(state: ClusterState, node: Node) -> dict[str, Value]:
-    """Returns the settings that development mode gives a node, by dotted path. `--set` overrides them."""
-    return {"requests.record": True} if state.dev else {}
+    """Returns the settings that development mode gives a node, by dotted path."""
+    return {"dev.enabled": True} if state.dev else {}

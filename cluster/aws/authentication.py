@@ -7,20 +7,29 @@ from urllib.parse import quote
 from cluster.aws import sigv4
 from cluster.aws.config import AwsSection
 from cluster.aws.protocols import AwsError, parse_form
+from cluster.aws.root_access import RootAccess, RootSession
 from cluster.aws.signature_templates import PREFIX_CHARACTERS_MAX, SIGNATURE_CHARACTERS, find_template
 from cluster.pipeline import DenialReason
-from cluster.pipeline.http_api import HttpRequest
 from cluster.users.tokens import ROOT
 from net.http import Request
 from net.s3.signature import canonical_query, canonical_request
 
 if TYPE_CHECKING:
+    from cluster.aws.handler import AwsRequest
     from cluster.service import Process
     from cluster.users.access import Principal
 
 _MISMATCH = "The request signature we calculated does not match the signature you provided."
-_Key = tuple[str, "Principal | None"]
-"""The secret of an access key and its owner, which is None for the root key."""
+_Key = tuple[str, "Principal | None", RootSession | None]
+"""The secret of an access key, its owner in the user store, and its session in a cluster without users."""
+
+
+def root_access_of(process: "Process", root_secret: str, *, is_open: bool = False) -> RootAccess | None:
+    """Returns root's further credentials, or None if the cluster has users or the service has no root key."""
+    accepts_any = is_open or process.dev.any_credentials
+    if process.users is not None or not (root_secret or accepts_any):
+        return None
+    return RootAccess(root_secret, process.runtime.clock, accepts_any_credentials=accepts_any)
 
 
 class AwsAuthenticator:
@@ -30,15 +39,17 @@ class AwsAuthenticator:
         self._clock = process.runtime.clock
         self._section = section
         self._access = process.users.access if process.users is not None else None
-        self._is_open = not section.root_secret_key and process.tls is None and self._access is None
+        is_open = not section.root_secret_key and process.tls is None
+        self.root_access = root_access_of(process, section.root_secret_key, is_open=is_open)
 
-    def authenticate(self, request: HttpRequest) -> None:
-        """Sets the user of a request, and its principal unless it has the root key. Raises AwsError."""
-        if self._is_open:
-            request.user = ROOT
-            return
+    def authenticate(self, request: "AwsRequest") -> None:
+        """Sets the user of a request, and its principal unless it acts as root. Raises AwsError."""
+        root = self.root_access
         try:
-            _, principal = self._verify_with_template(request.http) or self._verify(request)
+            if root is not None and root.accepts_any_credentials:
+                principal, request.root_session = None, self._accept_unverified(root, request.http)
+            else:
+                _, principal, request.root_session = self._verify_with_template(request.http) or self._verify(request)
         except sigv4.SignatureError as error:
             request.denial = DenialReason.INVALID_CREDENTIALS.value
             if error.code == "SignatureDoesNotMatch":
@@ -50,6 +61,13 @@ class AwsAuthenticator:
             raise AwsError("IncompleteSignatureException", error.message, query_code="IncompleteSignature") from error
         request.principal = principal
         request.user = ROOT if principal is None else principal.name
+
+    def _accept_unverified(self, root: RootAccess, request: Request) -> RootSession | None:
+        """Accepts any request, signed or not, except an expired presigned URL. Returns its session, if it has one."""
+        if request.query and "X-Amz-Expires" in (query := dict(parse_form(request.query))):
+            sigv4.check_query_expiry(query, self._clock.wall_s())
+        token = request.headers.get("x-amz-security-token")
+        return root.find_unverified_session(request.headers.get("authorization", ""), token) if token else None
 
     def _verify_with_template(self, request: Request) -> _Key | None:
         """Returns the key of a correctly signed request of the usual form, and None for any other request."""
@@ -68,7 +86,7 @@ class AwsAuthenticator:
             return None
         return found
 
-    def _verify(self, request: HttpRequest) -> _Key:
+    def _verify(self, request: "AwsRequest") -> _Key:
         http = request.http
         headers: dict[str, str] = {}
         for name, value in http.headers:
@@ -103,17 +121,21 @@ class AwsAuthenticator:
         sigv4.verify_signature(key[0], signed, time, canonical)
         return key
 
-    def _record_failure(self, request: HttpRequest) -> None:
+    def _record_failure(self, request: "AwsRequest") -> None:
         request.denial = DenialReason.INVALID_CREDENTIALS.value
         if self._access is not None:
             self._access.failure("", request.connection, "access key")
 
     def _lookup_key(self, key_id: str, session_token: str) -> _Key | None:
         if key_id == self._section.root_access_key and self._section.root_secret_key:
-            return self._section.root_secret_key, None
-        return None if self._access is None else self._access.find_access_key(key_id, session_token)
+            return self._section.root_secret_key, None, None
+        if self._access is not None:
+            found = self._access.find_access_key(key_id, session_token)
+            return None if found is None else (*found, None)
+        session = None if self.root_access is None else self.root_access.find_session(key_id, session_token)
+        return None if session is None else (session.secret, None, session)
 
-    def _find_key(self, key_id: str, session_token: str, request: HttpRequest) -> _Key:
+    def _find_key(self, key_id: str, session_token: str, request: "AwsRequest") -> _Key:
         if (found := self._lookup_key(key_id, session_token)) is not None:
             return found
         self._record_failure(request)

@@ -19,10 +19,12 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, cast
 from cluster.aws import sts
 from cluster.aws.authentication import AwsAuthenticator
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope, find_query_action, parse_query_request
+from cluster.aws.root_access import RootAccess, RootSession
 from cluster.pipeline import OK, REJECTED, AccessDenied, ClientProtocol, Operation
 from cluster.pipeline.core import UNKNOWN
 from cluster.pipeline.http_api import HttpApi, HttpRequest
 from cluster.pipeline.outcomes import outcome_of_http_status
+from cluster.users.tokens import ROOT
 from net.http import Request, Response
 from runtime import Randomness
 
@@ -36,6 +38,8 @@ class AwsRequest(HttpRequest):
     request_id: str
     envelope: Envelope
     """The format of the response."""
+    root_session: RootSession | None = None
+    """The session that signed the request, in a cluster without users."""
 
     def describe_unknown(self) -> None:
         """Records the target or the action that the request names, or else its method and path."""
@@ -80,6 +84,7 @@ class AwsHandler(HttpApi[RequestT], Generic[RequestT, DecodedT]):
         self.sts_protocol = pipeline.protocol("sts", "STS")
         self.sts_operations = {name: self.sts_protocol.operation(name) for name in (*sorted(sts.ACTIONS), UNKNOWN)}
         self._authenticator = authenticator
+        self.root_access: RootAccess | None = None if authenticator is None else authenticator.root_access
         self._request_id_format = _with_random_digits(self.request_id_format, random)
         self._request_numbers = count()
 
@@ -170,7 +175,10 @@ class AwsHandler(HttpApi[RequestT], Generic[RequestT, DecodedT]):
     ) -> Response:
         """Performs an admitted STS request. `principal` is None for a user outside the user store. Raises AwsError."""
         try:
-            result = sts.sts_result(parameters, user, self.access, principal)
+            if self.root_access is not None and user == ROOT:
+                result = sts.root_sts_result(parameters, self.root_access, request.root_session)
+            else:
+                result = sts.sts_result(parameters, user, self.access, principal)
         except AwsError as error:
             if error.code == "AccessDenied":
                 request.deny(f"{request.operation.name} {sts.role_name(parameters)!r}")

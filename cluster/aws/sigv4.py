@@ -150,6 +150,11 @@ def parse_query_signature(query: Mapping[str, str], now_s: float) -> tuple[str, 
     return time, Signature(access_key, scope, signed_names, signature)
 
 
+def check_query_expiry(query: Mapping[str, str], now_s: float) -> None:
+    """Raises SignatureError if a presigned URL is malformed or has expired. The signer's clock may be ahead."""
+    parse_query_signature(query, max(now_s, parse_amz_date(query.get("X-Amz-Date", "")) or 0))
+
+
 @memoize(1024)
 def parse_credential(credential: str) -> tuple[str, CredentialScope] | None:
     """Parses `KEY/DATE/REGION/SERVICE/aws4_request`, or returns None. The key may contain slashes."""

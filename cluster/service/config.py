@@ -9,6 +9,7 @@ from msgspec import Meta
 from cluster.membership.config import MembershipSection, membership_options
 from cluster.pipeline.config import RequestsSection
 from cluster.presence.config import RegistrationSection
+from cluster.service.dev_config import DevSection
 from cluster.service.free_space import DiskSection
 from cluster.service.members import ClusterIdentity, build_identity, parse_members
 from cluster.telemetry.config import AdminSection, LogSection
@@ -33,6 +34,7 @@ class ServiceConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     tls: TlsSection = TlsSection()
     users: UsersSection = UsersSection()
     requests: RequestsSection = RequestsSection()
+    dev: DevSection = DevSection()
 
     cut_links_file: str = ""
     """A file, written by `orrery partition`, that lists the cluster ports that this process is cut off from. For local
@@ -53,6 +55,8 @@ class ServiceConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
             raise ValueError("shared_ports requires shared_ports_dir")
         if self.users.kv_peers and not (self.membership.keys or self.membership.keys_file):
             raise ValueError("users.kv_peers requires a cluster key: set [membership] keys_file")
+        if self.dev.enabled and (self.users.kv_peers or self.tls.certificate_file):
+            raise ValueError("dev.enabled cannot be combined with [users] or [tls], because it accepts any credentials")
         membership_options(self.membership, self.node)
 
     @property

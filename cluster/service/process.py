@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from cluster.jobs import JobMonitor
 from cluster.membership.internal_net import wrap_with_cluster_auth
 from cluster.pipeline import Pipeline
+from cluster.pipeline.config import RequestsSection
 from cluster.pipeline.grpc_calls import GrpcInterceptor, name_grpc_method
 from cluster.pipeline.http_api import HttpApi, report_unknown_request
 from cluster.pipeline.metrics import RequestMetrics
@@ -54,6 +55,8 @@ class Process:
         name_method: Callable[[str], tuple[str, str]] = name_grpc_method,
     ) -> None:
         self._name = name
+        self.dev = config.dev.in_effect()
+        """The rules that development mode relaxes. All switches are off outside that mode."""
         self.metrics = process_registry(name, config.node)
         self.disk = runtime.disk
         """A disk whose writes fail when it is full. The disk of `runtime` waits for free space instead."""
@@ -113,7 +116,8 @@ class Process:
         request_metrics, span_names = RequestMetrics(self.pipeline), SpanNames(self.tracer)
         self.pipeline.install(request_metrics)
         self.pipeline.install(span_names)
-        self.request_log = RequestLog(self.pipeline, span_names, runtime.clock, config.node, config.requests)
+        requests = RequestsSection(record=True, record_messages=True) if self.dev.request_log else config.requests
+        self.request_log = RequestLog(self.pipeline, span_names, runtime.clock, config.node, requests)
         self.grpc_interceptor = GrpcInterceptor(self.pipeline, runtime.clock, name_method)
         self.metrics.register(request_metrics)
         self.metrics.register(self.grpc_interceptor.series)

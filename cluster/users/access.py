@@ -1,7 +1,6 @@
 """Authenticates clients against the process's copy of the user store, and authorizes them. No request waits for kv."""
 
 import hashlib
-import hmac
 import logging
 from collections.abc import Callable, Sequence
 
@@ -14,6 +13,7 @@ from cluster.users.directory import Directory
 from cluster.users.passwords import CREDENTIAL_BYTES_MAX
 from cluster.users.policy import Policy
 from cluster.users.records import BUILT_IN_ROLES, User
+from cluster.users.sessions import derive_session, verify_session
 from net.s3.signature import Credentials
 from runtime import Clock
 
@@ -299,17 +299,16 @@ class AccessControl:
         """Returns temporary AWS credentials with the principal's permissions. Nothing is stored."""
         # The session token travels in requests and URLs, so it must not be usable as a bearer token.
         token = self.sign_token(principal, ttl_s, for_all_services=True)
-        return _session_credentials(self.keys[0], token.removeprefix(tokens.SIGNED_PREFIX).partition(".")[0])
+        return derive_session(self.keys[0], token.removeprefix(tokens.SIGNED_PREFIX).partition(".")[0])
 
     def find_access_key(self, key_id: str, session_token: str = "") -> tuple[str, Principal] | None:
         """Returns the secret and the owner of an access key, or None. The caller then verifies the signature."""
         if session_token:
-            for key in self.keys if len(session_token) <= CREDENTIAL_BYTES_MAX else ():
-                session = _session_credentials(key, session_token)
-                if hmac.compare_digest(session.id.encode(), key_id.encode(errors="replace")):
-                    principal = self.find_token(tokens.sign_payload(key, session_token))
-                    return None if principal is None else (session.secret, principal)
-            return None
+            if (session := verify_session(self.keys, key_id, session_token)) is None:
+                return None
+            key, secret = session
+            principal = self.find_token(tokens.sign_payload(key, session_token))
+            return None if principal is None else (secret, principal)
         found = self.directory.access_keys.get(key_id) if self.directory is not None else None
         return (found[1].secret, self.principal(found[0])) if found and self.find_user(found[0].name) else None
 
@@ -317,11 +316,6 @@ class AccessControl:
 def is_gateway_certificate(common_name: str) -> bool:
     """Returns whether a gateway node presents this name. It does so for anonymous clients, so it identifies no user."""
     return common_name.startswith("gateway-") and common_name.removeprefix("gateway-").isdecimal()
-
-
-def _session_credentials(key: bytes, payload: str) -> Credentials:
-    key_id = f"ASIA{tokens.derive_secret(key, f'session ID {payload}')[:32].upper()}"
-    return Credentials(key_id, tokens.derive_secret(key, f"session secret {payload}")[:40], payload)
 
 
 def _digest(token: str) -> bytes:

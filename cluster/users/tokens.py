@@ -47,7 +47,17 @@ class Claims(NamedTuple):
 
 def sign_claims(key: bytes, claims: Claims) -> str:
     """Returns a signed token."""
-    return sign_payload(key, urlsafe_b64encode(json.dumps(claims).encode()).decode().rstrip("="))
+    return sign_payload(key, encode_claims(claims))
+
+
+def encode_claims(claims: Claims) -> str:
+    """Returns the payload of a token."""
+    return urlsafe_b64encode(json.dumps(claims).encode()).decode().rstrip("=")
+
+
+def decode_claims(payload: str) -> Claims:
+    """Returns the claims in a payload that the caller has authenticated."""
+    return Claims(*json.loads(urlsafe_b64decode(payload + "==")))
 
 
 def sign_payload(key: bytes, payload: str) -> str:
@@ -59,5 +69,5 @@ def verify_claims(keys: Iterable[bytes], token: str) -> Claims | None:
     """Returns the claims of a token that one of `keys` has signed, or None. The caller checks the expiry."""
     payload, _, signature = token.removeprefix(SIGNED_PREFIX).partition(".")
     if token.isascii() and any(hmac.compare_digest(derive_secret(key, f"claims {payload}"), signature) for key in keys):
-        return Claims(*json.loads(urlsafe_b64decode(payload + "==")))
+        return decode_claims(payload)
     return None

@@ -11,6 +11,7 @@ from ipaddress import ip_network
 
 import grpc.aio
 
+from cluster.aws.authentication import root_access_of
 from cluster.delivery import Target, TargetSender
 from cluster.delivery.permissions import may_send
 from cluster.discovery.polled import PolledSource
@@ -242,6 +243,7 @@ class ObjectsService(ShardedService[ObjectsConfig]):
             supports=self._features.check,
             users=self.process.users,
             shared_users=None if self.process.users is None else SharedUsers(self.process.users.access),
+            root_access=root_access_of(self.process, section.root_secret_key),
         )
         handler = S3Handler(self.process.pipeline, store)
         self.process.metrics.register(handler.metrics)

@@ -4,9 +4,11 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import NamedTuple
 
+from cluster.aws.root_access import RootAccess, RootSession
 from cluster.aws.sigv4 import (
     QUERY_PARAMETERS,
     SignatureError,
+    check_query_expiry,
     check_signed_headers,
     check_skew,
     latin1_to_utf8,
@@ -19,11 +21,13 @@ from net.http.writer import http_date
 from net.s3.signature import (
     UNSIGNED_PAYLOAD,
     ChunkSignatureVerifier,
+    CredentialScope,
     canonical_query,
     canonical_request,
     signature_mismatch_details,
     signatures_equal,
 )
+from services.objects.access.root import ROOT
 from services.objects.access.shared_users import SharedUsers
 from services.objects.api.s3 import signature_v2
 from services.objects.api.s3.payload import DECLARED_CHECKSUM, check_content_sha256, is_checksum_header
@@ -46,6 +50,22 @@ class AuthenticatedUser(NamedTuple):
     """The verifier of the body's chunk signatures, or None if the request cannot have any."""
 
 
+class RootSessionUser(User, frozen=True, kw_only=True):
+    """Root, as the sender of a request that is signed with session credentials. It is never stored."""
+
+    session: RootSession
+
+
+class _AnyChunkSignature(ChunkSignatureVerifier):
+    """Accepts every chunk signature."""
+
+    def verify_next(self, signature: str, payload_sha256: str, *, is_trailer: bool = False) -> bool:
+        return True
+
+
+_ANY_CHUNK_SIGNATURE = _AnyChunkSignature(b"", "", CredentialScope("", "", ""), "")
+
+
 class SignedRequest(NamedTuple):
     """The parts of a request that a signature covers."""
 
@@ -58,17 +78,44 @@ class SignedRequest(NamedTuple):
 
 
 async def authenticate(
-    metadata: Metadata, now_s: float, sent: SignedRequest, shared: SharedUsers | None = None
+    metadata: Metadata,
+    now_s: float,
+    sent: SignedRequest,
+    shared: SharedUsers | None = None,
+    root: RootAccess | None = None,
 ) -> AuthenticatedUser | None:
     """Verifies the signature and returns the sender, or None for an unsigned request. Raises S3Error."""
-    token = ""
-    if shared is not None:
-        query = sent.query
-        token = sent.headers.get(SESSION_TOKEN) or query.get("X-Amz-Security-Token") or query.get(SESSION_TOKEN, "")
+    query = sent.query
+    token = sent.headers.get(SESSION_TOKEN) or query.get("X-Amz-Security-Token") or query.get(SESSION_TOKEN, "")
     try:
-        return await _authenticate(partial(find_access_key, metadata, shared, token), now_s, sent)
+        if root is not None and root.accepts_any_credentials and (sender := _accept_any(root, token, now_s, sent)):
+            return sender
+        return await _authenticate(partial(find_access_key, metadata, shared, token, root=root), now_s, sent)
     except SignatureError as error:
         raise S3Error(ErrorCode(error.code), error.message, **error.details) from error
+
+
+def _accept_any(root: RootAccess, token: str, now_s: float, sent: SignedRequest) -> AuthenticatedUser | None:
+    """Returns root for a request with any AWS signature, and None for one without. Presigned URLs still expire."""
+    query = sent.query
+    if (authorization := sent.headers.get("authorization")) is not None:
+        if not authorization.startswith(("AWS ", "AWS4-")):
+            return None
+        if (payload := sent.headers.get("x-amz-content-sha256")) is not None:
+            check_content_sha256(payload)
+        session = root.find_unverified_session(authorization, token) if token else None
+        return AuthenticatedUser(ROOT if session is None else _session_user(session), _ANY_CHUNK_SIGNATURE)
+    if "X-Amz-Algorithm" in query or "X-Amz-Signature" in query:
+        check_query_expiry(query, now_s)
+    elif "AWSAccessKeyId" in query:
+        _parse_query_v2(query, now_s)
+    else:
+        return None
+    return AuthenticatedUser(ROOT, None)
+
+
+def _session_user(session: RootSession) -> RootSessionUser:
+    return RootSessionUser(id=ROOT.id, name=ROOT.name, is_root=True, session=session)
 
 
 async def _authenticate(find_key: _KeyFinder, now_s: float, sent: SignedRequest) -> AuthenticatedUser | None:
@@ -101,9 +148,11 @@ async def _authenticate(find_key: _KeyFinder, now_s: float, sent: SignedRequest)
 
 
 async def find_access_key(
-    metadata: Metadata, shared: SharedUsers | None, session_token: str, key_id: str
+    metadata: Metadata, shared: SharedUsers | None, session_token: str, key_id: str, root: RootAccess | None = None
 ) -> tuple[AccessKey, User]:
     """Returns an access key and its user. Raises S3Error (InvalidAccessKeyId)."""
+    if session_token and root is not None and (session := root.find_session(key_id, session_token)) is not None:
+        return AccessKey(id=key_id, secret=session.secret, user=ROOT.id, created_ms=0), _session_user(session)
     found = shared.find_access_key(key_id, session_token) if shared is not None else None
     found = found or await metadata.query(GetAccessKey(id=key_id), fresh=False)
     if found is None:  # The local replica may not have a new key yet.
@@ -124,7 +173,11 @@ async def _authenticate_header_v2(
 
 
 async def _authenticate_query_v2(find_key: _KeyFinder, now_s: float, sent: SignedRequest) -> AuthenticatedUser:
-    query = sent.query
+    return await _verify_v2(find_key, sent, *_parse_query_v2(sent.query, now_s))
+
+
+def _parse_query_v2(query: Mapping[str, str], now_s: float) -> tuple[str, str, str]:
+    """Returns the access key, signature and expiry of a presigned URL. Raises S3Error if it has expired."""
     access_key, signature, expires = query["AWSAccessKeyId"], query.get("Signature"), query.get("Expires", "")
     if not signature or not (expires.isascii() and expires.isdigit() and len(expires) <= 18):
         raise S3Error(
@@ -134,7 +187,7 @@ async def _authenticate_query_v2(find_key: _KeyFinder, now_s: float, sent: Signe
     if int(expires) < now_s:
         details = {"Expires": http_date(min(int(expires), now_s)), "ServerTime": http_date(now_s)}
         raise S3Error(ErrorCode.ACCESS_DENIED, "Request has expired", **details)
-    return await _verify_v2(find_key, sent, access_key, signature, expires)
+    return access_key, signature, expires
 
 
 async def _verify_v2(

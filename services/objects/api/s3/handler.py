@@ -2,6 +2,7 @@
 
 import dataclasses
 import re
+from collections.abc import Awaitable
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -19,6 +20,7 @@ from services.objects.api.s3.address import parse_target
 from services.objects.api.s3.authentication import (
     SESSION_TOKEN,
     AuthenticatedUser,
+    RootSessionUser,
     SignedRequest,
     authenticate,
     headers_from_presigned_query,
@@ -70,6 +72,7 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
     def __init__(self, pipeline: Pipeline, store: ObjectStore) -> None:
         super().__init__(pipeline.protocol("s3", "S3"), None, store.random)
         self._store = store
+        self.root_access = store.root_access
         self._router = Router()
         iam = pipeline.protocol("iam", "IAM")
         self._form_operations = self.sts_operations | {
@@ -127,9 +130,7 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         address = request.address
         sent = SignedRequest(request.method, address.canonical_path, address.resource, request.query, request.headers)
         try:
-            sender = await authenticate(
-                self._store.metadata, self._store.clock.wall_s(), sent, self._store.shared_users
-            )
+            sender = await self._verify(sent)
         except S3Error as error:
             if error.code is not ErrorCode.SIGNATURE_DOES_NOT_MATCH or "+" not in request.path:
                 raise
@@ -148,7 +149,11 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         call.key = address.key
         call.record_keys([call.key])
         sent = sent._replace(path=address.canonical_path, resource=address.resource)
-        return await authenticate(self._store.metadata, self._store.clock.wall_s(), sent, self._store.shared_users)
+        return await self._verify(sent)
+
+    def _verify(self, sent: SignedRequest) -> Awaitable[AuthenticatedUser | None]:
+        store = self._store
+        return authenticate(store.metadata, store.clock.wall_s(), sent, store.shared_users, store.root_access)
 
     async def decode(self, request: S3Request) -> S3Operation:
         if (route := request.route) is None:
@@ -194,6 +199,8 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
             principal = requester.principal if isinstance(requester, SharedUser) else root
             if principal is not None:
                 request.user = principal.name
+            if isinstance(requester, RootSessionUser):
+                request.root_session = requester.session
             user = requester.id if principal is None else principal.name
             return self.execute_sts(request, request.decoded, user, principal)
         response = await decoded.respond(request)

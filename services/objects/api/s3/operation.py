@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 from cluster.aws.handler import AwsRequest
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope
+from cluster.aws.root_access import RootAccess
 from cluster.delivery import Target, TargetSender
 from net.s3.signature import ChunkSignatureVerifier
 from runtime import Clock, Randomness
@@ -80,6 +81,8 @@ class ObjectStore(NamedTuple):
     """The cluster's user store, or None in a cluster without users."""
     shared_users: SharedUsers | None = None
     """The access keys of `users`."""
+    root_access: RootAccess | None = None
+    """The credentials other than the root key that act as root, in a cluster without users."""
 
     def now_ms(self) -> int:
         return int(self.clock.wall_s() * 1000)

@@ -6,6 +6,7 @@ from urllib.parse import quote, urlencode
 from cluster.aws.sigv4 import parse_credential
 from net.s3.signature import ALGORITHM, sign, signatures_equal, signing_key
 from services.objects.access.request import PROXY_HEADERS, form_signature_context
+from services.objects.access.root import ROOT
 from services.objects.api.s3 import signature_v2
 from services.objects.api.s3.address import check_key_size
 from services.objects.api.s3.authentication import SESSION_TOKEN, find_access_key
@@ -79,7 +80,10 @@ async def _post_object(call: S3Request) -> S3Response:
 
 async def _authenticate_form(call: S3Request, fields: dict[str, str]) -> User:
     """Verifies the policy's signature (Version 4 or Version 2) and returns the signer. Raises S3Error."""
-    find_key = partial(find_access_key, call.store.metadata, call.store.shared_users, fields.get(SESSION_TOKEN, ""))
+    store, root = call.store, call.store.root_access
+    if root is not None and root.accepts_any_credentials and ("x-amz-signature" in fields or "signature" in fields):
+        return ROOT
+    find_key = partial(find_access_key, store.metadata, store.shared_users, fields.get(SESSION_TOKEN, ""), root=root)
     if "x-amz-signature" in fields:
         found = parse_credential(fields.get("x-amz-credential", ""))
         if found is None or fields.get("x-amz-algorithm") != ALGORITHM:

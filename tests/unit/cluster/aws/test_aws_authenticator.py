@@ -15,11 +15,12 @@ from cluster.aws.authentication import AwsAuthenticator
 from cluster.aws.config import AwsSection
 from cluster.aws.protocols import AwsError, find_query_action, parse_query_request
 from cluster.pipeline.http_api import HttpRequest
+from cluster.service.dev_config import STRICT
 from net.http import Headers, Request
 from runtime.real import SystemClock
 from tests.unit.cluster.pipeline.standalone import new_pipeline
 
-PROCESS = SimpleNamespace(runtime=SimpleNamespace(clock=SystemClock()), tls=None, users=None)
+PROCESS = SimpleNamespace(runtime=SimpleNamespace(clock=SystemClock()), tls=None, users=None, dev=STRICT)
 AUTHENTICATOR = AwsAuthenticator(cast(Any, PROCESS), AwsSection(root_secret_key="secret"))
 
 

@@ -12,6 +12,7 @@ from cluster.aws.authentication import AwsAuthenticator
 from cluster.aws.config import AwsSection
 from cluster.aws.handler import AwsHandler
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope, parse_query_request
+from cluster.service.dev_config import STRICT
 from cluster.users.authenticator import Authenticator
 from cluster.users.records import Grant
 from net.http import Headers, Request
@@ -30,7 +31,7 @@ class SeatsApi(AwsHandler):
         users.set_user("ann", Grant("seats", ("write",)).for_name(b"1A"))
         key = users.commit(lambda change: change.add_access_key("ann"))
         self.ann = key.id, key.secret
-        process = SimpleNamespace(runtime=SimpleNamespace(clock=SystemClock()), tls=None, users=users)
+        process = SimpleNamespace(runtime=SimpleNamespace(clock=SystemClock()), tls=None, users=users, dev=STRICT)
         pipeline = new_pipeline(authenticator=Authenticator(users.access, users.logins))
         authenticator = AwsAuthenticator(process, AwsSection(root_secret_key="secret"))
         super().__init__(pipeline.protocol("seats", "Seats"), authenticator, SystemRandomness())
