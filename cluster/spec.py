@@ -27,6 +27,17 @@ class PortSpec:
 
 
 @dataclass(frozen=True, slots=True)
+class StandardPort:
+    """A port on which clients of the original system expect an endpoint. `orrery up --ports` serves it."""
+
+    name: str
+    """The port's name in `--ports`, such as `redis`."""
+    endpoint: str
+    number: int = 0
+    """The conventional port number, or 0 if the port is served only when `--ports` gives it a number."""
+
+
+@dataclass(frozen=True, slots=True)
 class EnvironmentVariable:
     """An environment variable that gives clients a service's addresses or a fixed setting."""
 
@@ -114,6 +125,10 @@ class ServiceSpec:
     """Ports other than client, admin and membership, by name. Each non-internal port is also an endpoint."""
     outside: ExternalListener | None = None
     """The listener that serves a container's published client port, or None for the client port itself."""
+    standard_ports: tuple[StandardPort, ...] = ()
+    """The ports that `orrery up --ports` adds. Clients are given the first one of each endpoint."""
+    aws_endpoint: str = ""
+    """The endpoint that serves the service's AWS API, or empty if it has none."""
     has_members: bool = False
     """Whether the service is replicated, so that its processes know all members by their `peer` port."""
     needs: Mapping[str, tuple[str, str]] = field(default_factory=dict)
@@ -156,8 +171,12 @@ class ServiceSpec:
         the environment variables that hold a single address. The offsets count down from the first process's last port.
         """
         endpoints = [each.endpoint for each in self.environment if each.endpoint and not each.takes_all]
-        names = dict.fromkeys(name if name in self.more_ports else "client" for name in endpoints)
+        names = dict.fromkeys(map(self.port_of_endpoint, endpoints))
         return {name: self.first_port + 9 - number for number, name in enumerate(names)}
+
+    def port_of_endpoint(self, endpoint: str) -> str:
+        """Returns the name of the port that serves an endpoint."""
+        return endpoint if endpoint in self.more_ports else "client"
 
     @property
     def ports(self) -> dict[str, PortSpec]:

@@ -18,10 +18,11 @@ from cluster.deployment.catalog import default_services
 from cluster.service.free_space import DiskSection
 from orrery.layout import PORT_BASE, node_names
 from orrery.ports import port_unavailable_reason
+from orrery.standard_ports import find_standard_port_conflicts
 from plugin.admin_client import Unreachable, admin_get
 from plugin.errors import OperatorError
 from plugin.local.liveness import is_alive, is_process_suspended
-from plugin.local.nodes import cluster_nodes
+from plugin.local.nodes import cluster_nodes, standard_ports
 from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 from runtime.platform import sync_file
 from runtime.terminal import colourize
@@ -103,6 +104,16 @@ def _check_ports(directory: ClusterDirectory, state: ClusterState | None) -> Ite
     else:
         used = f", {ours} in use by this cluster" if ours else ""
         yield Finding("ports", "ok", f"{free} free from {state.port_base} on{used}")
+
+
+def _check_standard_ports(directory: ClusterDirectory, state: ClusterState | None) -> Iterator[Finding]:
+    if state is None or state.ports is None:
+        return
+    conflicts = list(find_standard_port_conflicts(directory, state, cluster_nodes(state)))
+    yield from (Finding("standard ports", "failure", conflict) for conflict in conflicts)
+    if not conflicts:
+        ports = (f"{each.name} {each.number}" for service in state.services for each in standard_ports(state, service))
+        yield Finding("standard ports", "ok", ", ".join(ports) or "none")
 
 
 def _check_open_files(directory: ClusterDirectory, state: ClusterState | None) -> Iterator[Finding]:
@@ -239,6 +250,7 @@ def _check_client_tools(directory: ClusterDirectory, state: ClusterState | None)
 _CHECKS: tuple[Callable[[ClusterDirectory, ClusterState | None], Iterator[Finding]], ...] = (
     _check_python,
     _check_ports,
+    _check_standard_ports,
     _check_open_files,
     _check_disks,
     _check_clocks,

@@ -15,6 +15,8 @@ from plugin.local.nodes import (
     console_address,
     console_url,
     shared_ports,
+    standard_ports,
+    with_standard_ports,
 )
 from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.toml_writer import Document, Value, to_toml
@@ -118,5 +120,6 @@ def derived_settings(directory: ClusterDirectory, state: ClusterState, node: Nod
         section, _, key = setting.partition(".")
         values = document[section]
         assert isinstance(values, dict)
-        values[key] = str(replace(other, ports=other.ports | shared_ports(state, other)).endpoints[endpoint])
+        other = replace(other, ports=other.ports | shared_ports(state, other))
+        values[key] = str(with_standard_ports(other, standard_ports(state, service)).endpoints[endpoint])
     return document

@@ -4,7 +4,7 @@ import errno
 import os
 import random
 import socket
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager
 
 from orrery.layout import PORT_BASE, PORT_SPAN
@@ -20,8 +20,8 @@ BLOCK = 100
 
 
 @contextmanager
-def reserve_ports(host: str, span: int) -> Iterator[int]:
-    """Yields the first of `span` free ports. Raises OperatorError if there are none.
+def reserve_ports(host: str, span: int, avoid: Collection[int] = ()) -> Iterator[int]:
+    """Yields the first of `span` free ports, which include none of `avoid`. Raises OperatorError if there are none.
 
     No other process can reserve them until the block ends or this process dies, even while a node is down.
     """
@@ -31,6 +31,8 @@ def reserve_ports(host: str, span: int) -> Iterator[int]:
     # A random order makes it unlikely that a stopped cluster finds its ports in use when it starts again.
     for base in random.sample(bases, len(bases)):
         if RANGE_VARIABLE not in os.environ and PORT_BASE - size < base < PORT_BASE + PORT_SPAN:
+            continue
+        if any(base <= port < base + size for port in avoid):
             continue
         with ExitStack() as guards:
             try:

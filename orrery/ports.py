@@ -37,9 +37,20 @@ def address_family(host: str) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in host else socket.AF_INET
 
 
+def has_ipv6() -> bool:
+    """Returns whether this machine has the IPv6 loopback address."""
+    try:
+        probe_port("::1", 0, socket.SOCK_STREAM)
+    except OSError:
+        return False
+    return True
+
+
 def probe_port(host: str, port: int, kind: socket.SocketKind) -> None:
     """Binds a port and releases it. Raises OSError."""
     with socket.socket(address_family(host), kind) as probe:
+        if probe.family == socket.AF_INET6:
+            probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         if kind == socket.SOCK_DGRAM:
             probe.bind((host, port))
             return

@@ -6,8 +6,6 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-import msgspec
-
 from cluster.deployment.catalog import SERVICES, config_class, find_spec, require_installed, service_class
 from cluster.service import Service, ServiceConfig
 from cluster.service import run as run_service
@@ -101,8 +99,10 @@ def load_service(
     return service_class(spec), config
 
 
-def _require_loopback(config: msgspec.Struct) -> None:
+def _require_loopback(config: ServiceConfig) -> None:
     """Rejects a listen address that other machines can reach, because clients are not authenticated."""
+    if any(each.host and not is_loopback(each.host) for each in config.shared_addresses):
+        raise _InvalidStartupConfig("shared_ports can be reached from other machines; add --insecure if intended")
     for key, _, value in iter_values(config):
         if not key.endswith((".listen", "_listen")):
             continue

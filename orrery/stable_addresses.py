@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from cluster.deployment.topology import Node
 from orrery.ports import port_unavailable_reason
+from orrery.standard_ports import standard_port_pairs
 from plugin.local.liveness import is_alive
 from plugin.local.nodes import shared_ports
 from plugin.local.state import ClusterDirectory, ClusterState
@@ -13,6 +14,7 @@ from runtime.toml_writer import Document
 def shared_port_settings(directory: ClusterDirectory, state: ClusterState, node: Node) -> Document:
     """Returns the part of a node's configuration that makes it serve the shared ports."""
     pairs = [f"{node.ports[name]}={port}" for name, port in shared_ports(state, node).items()]
+    pairs += standard_port_pairs(state, node)
     return {"shared_ports": pairs, "shared_ports_dir": str(directory.shared_sockets_dir)} if pairs else {}
 
 

@@ -1,13 +1,36 @@
-"""`orrery up --ports`: also serves the stable addresses on the ports that the original systems use."""
+"""`orrery up --ports`: also serves the stable addresses on the ports that the original systems use.
 
-from collections.abc import Mapping
+The services' specs declare the ports.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Literal
 
+from cluster.deployment.catalog import SERVICES
+from cluster.deployment.topology import Node, join_address
+from orrery.ports import has_ipv6, port_unavailable_reason
 from plugin.errors import OperatorError
-from plugin.local.state import ClusterState
+from plugin.local.liveness import is_alive
+from plugin.local.nodes import (
+    AWS_PORT,
+    AWS_PORT_NAME,
+    PORT_MAX,
+    cluster_nodes,
+    console_address,
+    is_port_held_by_cluster,
+    shared_ports,
+    standard_ports,
+)
+from plugin.local.state import ClusterDirectory, ClusterState
 
 PortChoice = Literal["auto"] | dict[str, list[int]]
 """`auto` for no standard ports, or the standard ports that are moved or turned off, by name."""
+
+DEFAULT_PORTS = {AWS_PORT_NAME: AWS_PORT} | {
+    each.name: each.number for spec in SERVICES.values() for each in spec.standard_ports
+}
+"""The number of each standard port, by name; 0 for a port that is served only on request."""
+PORTS_PER_NAME_MAX = 16
 
 
 def parse_ports(value: str | Mapping[str, object]) -> PortChoice:
@@ -16,7 +39,48 @@ def parse_ports(value: str | Mapping[str, object]) -> PortChoice:
         return "auto"
     if value == "standard":
         return {}
-    raise ValueError("expected `standard` or `auto`")
+    table = _split_pairs(value) if isinstance(value, str) else value
+    ports = {name: _parse_numbers(name, numbers) for name, numbers in table.items()}
+    owners: dict[int, str] = {}
+    for name, numbers in ports.items():
+        for number in numbers:
+            if owners.setdefault(number, name) != name:
+                raise ValueError(f"{owners[number]} and {name} cannot both use port {number}")
+    return ports
+
+
+def _split_pairs(text: str) -> dict[str, object]:
+    """Converts `redis=6380,redis=6381,s3=off` to the table form."""
+    table: dict[str, list[object]] = {}
+    for pair in text.split(","):
+        name, equals, value = (part.strip() for part in pair.partition("="))
+        if not equals:
+            raise ValueError(f"expected `standard`, `auto`, or a list such as redis=6380,s3=off, not {pair!r}")
+        is_number = value.isascii() and value.isdecimal() and len(value) <= len(str(PORT_MAX))
+        table.setdefault(name, []).append(int(value) if is_number else value)
+    return {name: False if values == ["off"] else values for name, values in table.items()}
+
+
+def _parse_numbers(name: str, value: object) -> list[int]:
+    if name not in DEFAULT_PORTS:
+        raise ValueError(f"there is no port {name!r}; there are: {', '.join(sorted(DEFAULT_PORTS))}")
+    numbers: list[int] = []
+    for number in [] if value is False else value if isinstance(value, list | tuple) else [value]:
+        if type(number) is not int or not 0 < number <= PORT_MAX:
+            raise ValueError(
+                f"{name} must be a port from 1 to {PORT_MAX}, or `off` (`false` in a file), not {number!r}"
+            )
+        numbers.append(number)
+    if len(numbers) > PORTS_PER_NAME_MAX:
+        raise ValueError(f"{name} has more than {PORTS_PER_NAME_MAX} ports")
+    return list(dict.fromkeys(numbers))
+
+
+def chosen_numbers(choice: PortChoice | None) -> set[int]:
+    """Returns the ports that a choice may need, which an automatically chosen port range must not include."""
+    if choice is None or choice == "auto":
+        return set()
+    return {number for name, default in DEFAULT_PORTS.items() for number in choice.get(name, [default]) if number}
 
 
 def choose_ports(state: ClusterState, choice: PortChoice | None, *, is_running: bool) -> None:
@@ -25,3 +89,60 @@ def choose_ports(state: ClusterState, choice: PortChoice | None, *, is_running: 
     if is_running and ports != state.ports:
         raise OperatorError("the cluster is running with other ports; run `orrery down` first")
     state.ports = ports
+
+
+def reject_duplicate_ports(state: ClusterState) -> None:
+    """Raises OperatorError if a port in the table is the default of another name that the cluster serves."""
+    owners: dict[int, str] = {}
+    for port in (each for service in state.services for each in standard_ports(state, service)):
+        if (other := owners.setdefault(port.number, port.name)) != port.name:
+            unnamed = other if port.name in (state.ports or {}) else port.name
+            problem = f"{other} and {port.name} cannot both use port {port.number}, the default of {unnamed}"
+            raise OperatorError(f"{problem}; {_remedy(unnamed)}", code=2)
+
+
+def _remedy(name: str) -> str:
+    return f"move it with `--ports {name}=PORT` (orrery.toml: `ports = {{ {name} = PORT }}`), or use `{name}=off`"
+
+
+def _listen_hosts(state: ClusterState) -> list[str]:
+    """Returns the hosts of the standard ports. Clients such as Node.js resolve `localhost` to ::1 first."""
+    if state.ports_are_public:
+        return ["0.0.0.0", *(["::"] if has_ipv6() else [])]  # noqa: S104
+    return [state.host, *(["::1"] if state.host in ("127.0.0.1", "localhost") and has_ipv6() else [])]
+
+
+def standard_port_pairs(state: ClusterState, node: Node) -> list[str]:
+    """Returns the entries of the `shared_ports` setting with which a node serves its standard ports."""
+    return [
+        f"{node.ports[node.service.port_of_endpoint(port.endpoint)]}="
+        f"{port.number if host == state.host else join_address(host, port.number)}"
+        for port in standard_ports(state, node.service.name)
+        for host in _listen_hosts(state)
+    ]
+
+
+def find_standard_port_conflicts(
+    directory: ClusterDirectory, state: ClusterState, nodes: Sequence[Node]
+) -> Iterator[str]:
+    """Yields an error message for each standard port of `nodes` that is in use, or is one of the cluster's own."""
+    if state.ports is None:
+        return
+    own = {console_address(state).port: "the console"}
+    for node in cluster_nodes(state):
+        own |= dict.fromkeys([*node.ports.values(), *shared_ports(state, node).values()], node.name)
+    for port in (each for service in state.services for each in standard_ports(state, service)):
+        if port.number in own:
+            yield f"the {port.name} port {port.number} is one of the ports of {own[port.number]}; {_remedy(port.name)}"
+    # A running node can hold a port without offering it yet, while it starts or stops.
+    running = {node.service for node in state.nodes.values() if is_alive(node.pid, node.start)}
+    for service in dict.fromkeys(node.service.name for node in nodes if node.service.name not in running):
+        spec = SERVICES[service]
+        for port in standard_ports(state, service):
+            # When a service is added, another one may still hold the AWS port.
+            if port.number in own or is_port_held_by_cluster(directory, state, port.number):
+                continue
+            datagrams = spec.ports[spec.port_of_endpoint(port.endpoint)].has_datagrams
+            reasons = (port_unavailable_reason(host, port.number, datagrams=datagrams) for host in _listen_hosts(state))
+            if reason := next(filter(None, reasons), None):
+                yield f"the {port.name} {reason}; free it, {_remedy(port.name)}"

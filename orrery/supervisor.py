@@ -27,7 +27,7 @@ from orrery.owned_files import reject_foreign_data
 from orrery.ports import port_unavailable_reason
 from orrery.preload import preload_services
 from orrery.stable_addresses import find_shared_port_conflicts
-from orrery.standard_ports import PortChoice, choose_ports
+from orrery.standard_ports import PortChoice, choose_ports, find_standard_port_conflicts, reject_duplicate_ports
 from plugin.admin_client import Unreachable, admin_get
 from plugin.errors import OperatorError
 from plugin.local.liveness import is_alive, is_process_suspended, process_start_time
@@ -51,12 +51,12 @@ ProgressCallback = Callable[[str, str, str], None]
 """A progress callback, called with a node, its status text and a colour."""
 
 
-def serve_nodes(directory: ClusterDirectory, nodes: Sequence[Node], log: Path) -> int:
+def serve_nodes(directory: ClusterDirectory, nodes: Sequence[Node], log: Path, *, insecure: bool) -> int:
     """Runs nodes in this process; returns the exit code."""
     from orrery.serve import serve_all
 
     files = [(node.service.name, str(directory.config_path(node.name))) for node in nodes]
-    return serve_all(files, os.environ, str(log), insecure=not is_loopback(nodes[0].host))
+    return serve_all(files, os.environ, str(log), insecure=insecure)
 
 
 def exec_console(directory: ClusterDirectory, address: Address) -> int:
@@ -166,6 +166,7 @@ class Supervisor:
         for path in map(self.directory.data_path, sorted(state.nodes.keys() - earlier_names)):
             reject_foreign_data(path)
         cluster_nodes(state)  # Validates the port range.
+        reject_duplicate_ports(state)
         self._merge_settings(state, settings or {}, there)
         return state
 
@@ -223,7 +224,8 @@ class Supervisor:
             self._write_node_files(state, node)
         log = self.directory.log_path(nodes[0].name)
         root = Path(__file__).resolve().parents[1]
-        main = partial(serve_nodes, self.directory, nodes, log)
+        insecure = state.ports_are_public or not is_loopback(state.host)
+        main = partial(serve_nodes, self.directory, nodes, log, insecure=insecure)
         child = processes.fork(main, log, environment_for_nodes(os.environ), root)
         start = process_start_time(child.pid) or "ended"
         for node in nodes:
@@ -402,6 +404,8 @@ class Supervisor:
 
     def require_free_ports(self, state: ClusterState, nodes: Sequence[Node]) -> None:
         """Raises OperatorError that names the first port of these nodes that is in use, and its owner."""
+        if conflicts := list(find_standard_port_conflicts(self.directory, state, nodes)):
+            raise OperatorError("\n".join(conflicts))
         problems = (
             f"{problem} (wanted by {node.name} as its {name} port)"
             for node in nodes

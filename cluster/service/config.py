@@ -17,6 +17,9 @@ from cluster.users.config import UsersSection
 from net.rpc.response_budget import BYTES_MAX
 from net.security.tls import TlsSection
 from runtime.loopback import is_loopback
+from runtime.real.shared_ports import SharedAddress
+
+_SHARED_PORT = Meta(pattern=r"^[0-9]{1,5}=([0-9.]{7,15}:|\[[0-9a-f:]{2,39}\]:)?[0-9]{1,5}$")
 
 
 class ServiceConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -44,9 +47,9 @@ class ServiceConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     """A file with the number of bytes that this process may still write, which `orrery chaos` uses to simulate a full
     disk. For local clusters only. If empty or missing, only the real free space applies.
     """
-    shared_ports: tuple[Annotated[str, Meta(pattern="^[0-9]{1,5}=[0-9]{1,5}$")], ...] = ()
-    """Ports that all processes of the service on this machine serve together, each as OWN=SHARED: clients of port
-    SHARED are served like those of port OWN. `orrery up` sets it."""
+    shared_ports: tuple[Annotated[str, _SHARED_PORT], ...] = ()
+    """Ports that all processes of the service on this machine serve together, each as OWN=SHARED or OWN=IP:SHARED:
+    clients of port SHARED are served like those of port OWN. `orrery up` sets it."""
     shared_ports_dir: str = ""
     """The private directory through which processes pass each other the sockets of `shared_ports`."""
 
@@ -60,9 +63,9 @@ class ServiceConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
         membership_options(self.membership, self.node)
 
     @property
-    def shared_port_numbers(self) -> dict[int, int]:
-        """The `shared_ports` setting as a map from each of this process's own ports to the shared port."""
-        return {int(own): int(shared) for own, _, shared in (each.partition("=") for each in self.shared_ports)}
+    def shared_addresses(self) -> list[SharedAddress]:
+        """The parsed `shared_ports` setting."""
+        return [SharedAddress.parse(each) for each in self.shared_ports]
 
     @property
     def http_scheme(self) -> str:

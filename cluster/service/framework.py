@@ -132,7 +132,7 @@ async def run(
     """Runs a service on the real runtime until `stop` is set. Raises the errors that `serve` raises."""
     runtime = real_runtime(config.data_dir, config.cut_links_file, config.room_file)
     if config.shared_ports:
-        runtime = replace(runtime, net=SharedPortsNet(runtime.net, config.shared_port_numbers, config.shared_ports_dir))
+        runtime = replace(runtime, net=SharedPortsNet(runtime.net, config.shared_addresses, config.shared_ports_dir))
     try:
         await serve(kind, runtime, config, stop, colocation)
     finally:

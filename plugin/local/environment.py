@@ -5,7 +5,13 @@ from pathlib import Path
 from cluster.deployment.catalog import SERVICES, import_service_module, services_with_module
 from cluster.deployment.topology import client_certificate
 from cluster.spec import CERTIFICATE_VARIABLES, TOKEN_VARIABLE
-from plugin.local.nodes import cluster_nodes, console_url_with_key, node_with_stable_addresses
+from plugin.local.nodes import (
+    aws_endpoint,
+    cluster_nodes,
+    console_url_with_key,
+    node_with_stable_addresses,
+    standard_endpoints,
+)
 from plugin.local.state import ClusterDirectory, ClusterState
 
 CONSOLE_VARIABLE = "ORRERY_CONSOLE_URL"
@@ -18,6 +24,7 @@ def client_environment(directory: ClusterDirectory, state: ClusterState) -> dict
     for service in state.services:
         nodes = [node for node in cluster_nodes(state) if node.service.name == service]
         one = node_with_stable_addresses(directory, state, nodes)
+        standard = standard_endpoints(directory, state, nodes)
         for variable in SERVICES[service].environment:
             if variable.secret or variable.is_token:
                 continue
@@ -26,7 +33,10 @@ def client_environment(directory: ClusterDirectory, state: ClusterState) -> dict
                     variables[variable.name] = getattr(certificate, variable.file)
                 continue
             named = nodes if variable.takes_all else [one]
-            variables[variable.name] = variable.value or ",".join(node.endpoints[variable.endpoint] for node in named)
+            value = variable.value or standard.get(variable.endpoint)
+            variables[variable.name] = str(value or ",".join(node.endpoints[variable.endpoint] for node in named))
+    if url := aws_endpoint(directory, state):
+        variables["AWS_ENDPOINT_URL"] = str(url)
     return variables
 
 

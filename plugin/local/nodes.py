@@ -3,7 +3,9 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
+from cluster.deployment.catalog import SERVICES
 from cluster.deployment.topology import PORTS_PER_NODE, Address, Node, join_address
+from cluster.spec import StandardPort
 from plugin.errors import OperatorError
 from plugin.local.liveness import is_alive
 from plugin.local.state import ClusterDirectory, ClusterState
@@ -11,6 +13,10 @@ from plugin.local.state import ClusterDirectory, ClusterState
 CONSOLE_PORT = 190
 """The console's port, as an offset from the cluster's port base."""
 PORT_MAX = 65_535
+AWS_PORT_NAME = "aws"
+AWS_PORT = 4566
+AWS_SERVICES = ("objects", "broker", "documents", "scheduler")
+"""The services with an AWS API. The first one in a cluster serves `AWS_ENDPOINT_URL`, and forwards the other APIs."""
 
 
 def resolve_node(state: ClusterState, name: str) -> Node:
@@ -59,7 +65,27 @@ def shared_ports(state: ClusterState, node: Node) -> dict[str, int]:
     return {name: state.port_base + offset for name, offset in node.service.shared_ports.items()}
 
 
-def _is_port_held_by_cluster(directory: ClusterDirectory, state: ClusterState, port: int) -> bool:
+def aws_service(state: ClusterState) -> str | None:
+    """Returns the service that serves `AWS_ENDPOINT_URL`, or None if the cluster has no AWS API."""
+    return next((name for name in AWS_SERVICES if name in state.services), None)
+
+
+def standard_ports(state: ClusterState, service: str) -> list[StandardPort]:
+    """Returns the standard ports that a service serves in this cluster, with the numbers that `--ports` chose."""
+    if state.ports is None:
+        return []
+    declared = SERVICES[service].standard_ports
+    if service == aws_service(state):
+        declared += (StandardPort(AWS_PORT_NAME, SERVICES[service].aws_endpoint, AWS_PORT),)
+    return [
+        replace(each, number=number)
+        for each in declared
+        for number in state.ports.get(each.name, [each.number])
+        if number
+    ]
+
+
+def is_port_held_by_cluster(directory: ClusterDirectory, state: ClusterState, port: int) -> bool:
     """Returns whether a running node of this cluster holds the shared port."""
     return any(
         (directory.shared_sockets_dir / f"{port}.tcp.{node.pid}").exists() and is_alive(node.pid, node.start)
@@ -67,15 +93,53 @@ def _is_port_held_by_cluster(directory: ClusterDirectory, state: ClusterState, p
     )
 
 
+def _running_nodes(state: ClusterState, nodes: Sequence[Node]) -> list[Node]:
+    return [node for node in nodes if is_alive(state.nodes[node.name].pid, state.nodes[node.name].start)]
+
+
+def _served_standard_ports(
+    directory: ClusterDirectory, state: ClusterState, nodes: Sequence[Node]
+) -> list[StandardPort]:
+    ports = standard_ports(state, nodes[0].service.name)
+    if ports and _running_nodes(state, nodes):
+        return [each for each in ports if is_port_held_by_cluster(directory, state, each.number)]
+    return ports
+
+
 def node_with_stable_addresses(directory: ClusterDirectory, state: ClusterState, nodes: Sequence[Node]) -> Node:
     """Returns a copy of one of `nodes` with its own ports replaced by the ports that the service's nodes share.
 
-    A port is not replaced if the running nodes do not serve the shared one, as in release 0.3.
+    Standard ports take precedence. A port is not replaced if the running nodes do not serve the shared one, as in
+    release 0.3.
     """
-    running = [node for node in nodes if is_alive(state.nodes[node.name].pid, state.nodes[node.name].start)]
+    running = _running_nodes(state, nodes)
     node = (running or nodes)[0]
     shared = shared_ports(state, node)
     served = {
-        name: port for name, port in shared.items() if not running or _is_port_held_by_cluster(directory, state, port)
+        name: port for name, port in shared.items() if not running or is_port_held_by_cluster(directory, state, port)
     }
-    return replace(node, ports=node.ports | served)
+    return with_standard_ports(
+        replace(node, ports=node.ports | served), _served_standard_ports(directory, state, nodes)
+    )
+
+
+def with_standard_ports(node: Node, ports: Sequence[StandardPort]) -> Node:
+    """Returns a copy of a node in which each port is replaced by the first of `ports` that it serves."""
+    numbers = {node.service.port_of_endpoint(each.endpoint): each.number for each in reversed(ports)}
+    return replace(node, ports=node.ports | numbers)
+
+
+def standard_endpoints(directory: ClusterDirectory, state: ClusterState, nodes: Sequence[Node]) -> dict[str, Address]:
+    """Returns the addresses of the standard ports that a service's nodes serve, by endpoint."""
+    ports = reversed(_served_standard_ports(directory, state, nodes))
+    return {each.endpoint: with_standard_ports(nodes[0], [each]).endpoints[each.endpoint] for each in ports}
+
+
+def aws_endpoint(directory: ClusterDirectory, state: ClusterState) -> Address | None:
+    """Returns the URL that serves all of the cluster's AWS APIs, or None if it has none."""
+    if (service := aws_service(state)) is None:
+        return None
+    nodes = [node for node in cluster_nodes(state) if node.service.name == service]
+    ports = [each for each in _served_standard_ports(directory, state, nodes) if each.name == AWS_PORT_NAME]
+    node = with_standard_ports(node_with_stable_addresses(directory, state, nodes), ports)
+    return node.endpoints[node.service.aws_endpoint]

@@ -10,10 +10,10 @@ import logging
 import selectors
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Unpack, cast
+from typing import NamedTuple, Unpack, cast
 
 from runtime.real.net import ACCEPT_BACKLOG, configure_listener
 from runtime.real.socket_handoff import offer_socket, receive_socket, wait_readable
@@ -26,16 +26,33 @@ QUEUE_POLL_S = 0.01
 ACCEPTS_PER_WAKEUP_MAX = 32
 
 _log = logging.getLogger(__name__)
+_Serve = Callable[[socket.socket], Awaitable[None]]
+
+
+class SharedAddress(NamedTuple):
+    """A shared port, whose clients are served like those of one of this process's own ports."""
+
+    own_port: int
+    port: int
+    host: str = ""
+    """The host to bind. Empty: the host of the own port."""
+
+    @staticmethod
+    def parse(text: str) -> "SharedAddress":
+        """Parses `OWN=PORT` or `OWN=HOST:PORT`. Raises ValueError."""
+        own, _, shared = text.partition("=")
+        host, _, port = shared.rpartition(":")
+        return SharedAddress(int(own), int(port), host.strip("[]"))
 
 
 class SharedPortsNet:
     """A `Net` whose listeners on selected ports also accept connections on a port that processes share."""
 
-    def __init__(self, net: Net, ports: Mapping[int, int], directory: str) -> None:
-        """Wraps `net`. `ports` maps this process's ports to shared ports, whose sockets are passed via `directory`."""
+    def __init__(self, net: Net, addresses: Sequence[SharedAddress], directory: str) -> None:
+        """Wraps `net`. The sockets of `addresses` are passed between processes via `directory`."""
         self._net = net
         self.connect = net.connect
-        self._ports = ports
+        self._addresses = addresses
         self._directory = directory
         self._tasks: set[asyncio.Task[None]] = set()
         self.accept_delay_s: Callable[[], float] = float
@@ -45,22 +62,18 @@ class SharedPortsNet:
         self, protocol_factory: StreamFactory, host: str, port: int, **options: Unpack[ListenOptions]
     ) -> asyncio.Server:
         server = await self._net.listen(protocol_factory, host, port, **options)
-        if port not in self._ports:
-            return server
         serve = partial(self._accept_loop, protocol_factory, options.get("tls"))
-        task = self._spawn(self._serve_shared_port((host, self._ports[port]), socket.SOCK_STREAM, serve))
-        return cast("asyncio.Server", _SharedPortListener(server, task))
+        tasks = self._share(host, port, socket.SOCK_STREAM, serve)
+        return cast("asyncio.Server", _SharedPortListener(server, tasks)) if tasks else server
 
     async def datagram(
         self, protocol_factory: DatagramFactory, host: str, port: int, *, remote: tuple[str, int] | None = None
     ) -> Datagrams:
         """Opens a UDP endpoint. On a shared port, it also serves the shared socket with a second protocol."""
         transport, protocol = await self._net.datagram(protocol_factory, host, port, remote=remote)
-        if port not in self._ports:
-            return transport, protocol
-        serve = partial(_serve_datagrams, protocol_factory)
-        task = self._spawn(self._serve_shared_port((host, self._ports[port]), socket.SOCK_DGRAM, serve))
-        return cast("asyncio.DatagramTransport", _SharedPortListener(transport, task)), protocol
+        if tasks := self._share(host, port, socket.SOCK_DGRAM, partial(_serve_datagrams, protocol_factory)):
+            transport = cast("asyncio.DatagramTransport", _SharedPortListener(transport, tasks))
+        return transport, protocol
 
     async def close(self) -> None:
         for task in self._tasks:
@@ -73,11 +86,17 @@ class SharedPortsNet:
         task.add_done_callback(self._tasks.discard)
         return task
 
+    def _share(self, host: str, port: int, kind: socket.SocketKind, serve: _Serve) -> list[asyncio.Task[None]]:
+        """Starts a task for each shared address of one of this process's own ports."""
+        addresses = (each for each in self._addresses if each.own_port == port)
+        return [self._spawn(self._serve_shared_port(each, host, kind, serve)) for each in addresses]
+
     async def _serve_shared_port(
-        self, address: tuple[str, int], kind: socket.SocketKind, serve: Callable[[socket.socket], Awaitable[None]]
+        self, at: SharedAddress, own_host: str, kind: socket.SocketKind, serve: _Serve
     ) -> None:
         """Binds the shared socket or receives it from a holder, and serves it until cancelled."""
-        name = f"{address[1]}.{'tcp' if kind == socket.SOCK_STREAM else 'udp'}"
+        address = at.host or own_host, at.port
+        name = f"{at.port}.{'tcp' if kind == socket.SOCK_STREAM else 'udp'}{'6' if ':' in at.host else ''}"
         attempts = 0
         while True:
             try:
@@ -106,14 +125,15 @@ class SharedPortsNet:
 
 
 class _SharedPortListener:
-    """A server or transport whose `close` also stops serving the shared port."""
+    """A server or transport whose `close` also stops serving the shared ports."""
 
-    def __init__(self, own: asyncio.Server | asyncio.DatagramTransport, sharing: asyncio.Task[None]) -> None:
+    def __init__(self, own: asyncio.Server | asyncio.DatagramTransport, sharing: list[asyncio.Task[None]]) -> None:
         self._own = own
         self._sharing = sharing
 
     def close(self) -> None:
-        self._sharing.cancel()
+        for task in self._sharing:
+            task.cancel()
         self._own.close()
 
     def __getattr__(self, name: str) -> object:
@@ -139,6 +159,8 @@ async def _stays_readable(listener: socket.socket, duration_s: float) -> bool:
 def _bind(address: tuple[str, int], kind: socket.SocketKind) -> socket.socket:
     sock = socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET, kind)
     try:
+        if sock.family == socket.AF_INET6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # IPv4 has a socket of its own.
         if kind == socket.SOCK_STREAM:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             configure_listener(sock.setsockopt)

@@ -1,6 +1,6 @@
 """The broker's service specification."""
 
-from cluster.spec import AWS_CREDENTIALS, EnvironmentVariable, ExternalListener, PortSpec, ServiceSpec
+from cluster.spec import AWS_CREDENTIALS, EnvironmentVariable, ExternalListener, PortSpec, ServiceSpec, StandardPort
 
 SPEC = ServiceSpec(
     name="broker",
@@ -18,6 +18,8 @@ SPEC = ServiceSpec(
     outside=ExternalListener("broker.outside_listen", "broker.outside_advertise", 19092),
     has_members=True,
     fixed_settings=("broker.shards",),
+    standard_ports=(StandardPort("kafka", "kafka", 9092), StandardPort("sqs", "sqs", 9324)),
+    aws_endpoint="sqs",
     environment=(
         EnvironmentVariable("ORRERY_KAFKA_BOOTSTRAP", "kafka"),
         EnvironmentVariable("ORRERY_BROKER_ENDPOINTS", "grpc"),

@@ -1,6 +1,6 @@
 """The cache's service specification: its ports, processes and environment variables."""
 
-from cluster.spec import EnvironmentVariable, PortSpec, ServiceSpec
+from cluster.spec import EnvironmentVariable, PortSpec, ServiceSpec, StandardPort
 
 SPEC = ServiceSpec(
     name="cache",
@@ -18,6 +18,7 @@ SPEC = ServiceSpec(
     },
     has_members=True,
     command="import an RDB file or a running Redis into the cache",
+    standard_ports=(StandardPort("redis", "redis", 6379),),
     environment=(
         EnvironmentVariable("REDIS_URL", "redis", takes_all=False, has_credentials=True),
         EnvironmentVariable("REDIS_SENTINELS", "sentinel"),

@@ -1,6 +1,6 @@
 """The document store's specification: ports and environment variables."""
 
-from cluster.spec import AWS_CREDENTIALS, EnvironmentVariable, PortSpec, ServiceSpec
+from cluster.spec import AWS_CREDENTIALS, EnvironmentVariable, PortSpec, ServiceSpec, StandardPort
 
 SPEC = ServiceSpec(
     name="documents",
@@ -15,6 +15,8 @@ SPEC = ServiceSpec(
         "dynamodb": PortSpec("documents.dynamodb_listen", 4, 8000, scheme="http://"),
     },
     has_members=True,
+    standard_ports=(StandardPort("dynamodb", "dynamodb"),),
+    aws_endpoint="dynamodb",
     environment=(
         EnvironmentVariable("ORRERY_DOCUMENTS_ENDPOINTS", "documents"),
         EnvironmentVariable("AWS_ENDPOINT_URL_DYNAMODB", "dynamodb", takes_all=False),

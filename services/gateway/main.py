@@ -65,7 +65,7 @@ class GatewayService(Service[GatewayConfig]):
             else None,
             pipeline=process.pipeline,
         )
-        self._proxy.other_ports = list(config.shared_port_numbers.values())
+        self._proxy.other_ports = [each.port for each in config.shared_addresses]
         if section.access_log:
             append = partial(append_bytes, section.access_log)
             self._proxy.access_log = AccessLog(append, process.runtime.clock)

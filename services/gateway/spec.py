@@ -1,6 +1,6 @@
 """The gateway's service specification: ports, settings and environment variables."""
 
-from cluster.spec import EnvironmentVariable, ServiceSpec
+from cluster.spec import EnvironmentVariable, ServiceSpec, StandardPort
 
 SPEC = ServiceSpec(
     name="gateway",
@@ -16,6 +16,7 @@ SPEC = ServiceSpec(
     needs={"discovery.registry": ("registry", "client"), "gateway.kv_peers": ("kv", "peer")},
     local_settings=("gateway.access_log", "gateway.shares_port"),
     console="gateway.console",
+    standard_ports=(StandardPort("gateway", "gateway"),),
     environment=(EnvironmentVariable("ORRERY_GATEWAY_URL", "gateway", takes_all=False),),
     examples=("curl {gateway}/v1/registry/services      # or open {gateway} in a browser, and try all the others",),
     command="route to your applications; manage routes and API keys",

@@ -1,6 +1,6 @@
 """The static description of the kv service."""
 
-from cluster.spec import EnvironmentVariable, PortSpec, ServiceSpec
+from cluster.spec import EnvironmentVariable, PortSpec, ServiceSpec, StandardPort
 
 SPEC = ServiceSpec(
     name="kv",
@@ -12,6 +12,7 @@ SPEC = ServiceSpec(
     endpoints={"etcd": "http://"},
     more_ports={"peer": PortSpec("kv.peer_listen", 1, 2380, is_inner=True)},
     has_members=True,
+    standard_ports=(StandardPort("etcd", "etcd", 2379),),
     environment=(
         EnvironmentVariable("ETCDCTL_API", value="3"),
         EnvironmentVariable("ETCDCTL_ENDPOINTS", "etcd"),

@@ -1,6 +1,14 @@
 """The object store's service specification: ports, settings and environment variables."""
 
-from cluster.spec import AWS_CREDENTIALS, AWS_REGION, AWS_ROOT_ACCESS_KEY, EnvironmentVariable, PortSpec, ServiceSpec
+from cluster.spec import (
+    AWS_CREDENTIALS,
+    AWS_REGION,
+    AWS_ROOT_ACCESS_KEY,
+    EnvironmentVariable,
+    PortSpec,
+    ServiceSpec,
+    StandardPort,
+)
 
 ROOT_ACCESS_KEY = AWS_ROOT_ACCESS_KEY
 """The root user's access key ID. It is not secret; the corresponding secret key is random."""
@@ -24,6 +32,8 @@ SPEC = ServiceSpec(
     refers_to=("broker",),
     local_settings=("objects.zone", "objects.metadata_nodes"),
     fixed_settings=("objects.shards", "objects.metadata_nodes"),
+    standard_ports=(StandardPort("s3", "s3", 9000),),
+    aws_endpoint="s3",
     environment=(
         EnvironmentVariable("AWS_ENDPOINT_URL", "s3", takes_all=False),
         *AWS_CREDENTIALS,

@@ -1,6 +1,6 @@
 """The registry's entry in the list of services: its processes, ports, endpoints and variables."""
 
-from cluster.spec import EnvironmentVariable, PortSpec, ServiceSpec
+from cluster.spec import EnvironmentVariable, PortSpec, ServiceSpec, StandardPort
 
 SPEC = ServiceSpec(
     name="registry",
@@ -15,6 +15,7 @@ SPEC = ServiceSpec(
     more_ports={"dns": PortSpec("dns.listen", 4, 8600, has_datagrams=True, takes_list=True)},
     needs={"registry.kv_peers": ("kv", "peer")},
     local_settings=("registry.kv", "registry.shared_address"),
+    standard_ports=(StandardPort("consul", "consul", 8500), StandardPort("dns", "dns")),
     environment=(
         EnvironmentVariable("CONSUL_HTTP_ADDR", "consul", takes_all=False),
         EnvironmentVariable("CONSUL_CACERT", file="ca"),

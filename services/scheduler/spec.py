@@ -1,6 +1,6 @@
 """The scheduler's specification: ports, dependencies and environment variables."""
 
-from cluster.spec import AWS_CREDENTIALS, EnvironmentVariable, PortSpec, ServiceSpec
+from cluster.spec import AWS_CREDENTIALS, EnvironmentVariable, PortSpec, ServiceSpec, StandardPort
 
 SPEC = ServiceSpec(
     name="scheduler",
@@ -17,6 +17,8 @@ SPEC = ServiceSpec(
     has_members=True,
     needs={"scheduler.brokers": ("broker", "grpc")},
     refers_to=("broker",),
+    standard_ports=(StandardPort("scheduler", "eventbridge"),),
+    aws_endpoint="eventbridge",
     environment=(
         EnvironmentVariable("ORRERY_SCHEDULER_ENDPOINTS", "scheduler"),
         EnvironmentVariable("AWS_ENDPOINT_URL_SCHEDULER", "eventbridge", takes_all=False),

@@ -1,6 +1,6 @@
 """The search service's specification: ports, endpoints and environment variables."""
 
-from cluster.spec import EnvironmentVariable, PortSpec, ServiceSpec
+from cluster.spec import EnvironmentVariable, PortSpec, ServiceSpec, StandardPort
 
 SPEC = ServiceSpec(
     name="search",
@@ -12,6 +12,7 @@ SPEC = ServiceSpec(
     endpoints={"search": "", "opensearch": "http://"},
     more_ports={"peer": PortSpec("search.peer_listen", 1, 9300, is_inner=True)},
     has_members=True,
+    standard_ports=(StandardPort("opensearch", "opensearch", 9200),),
     environment=(
         EnvironmentVariable("OPENSEARCH_URL", "opensearch", takes_all=False),
         EnvironmentVariable("OPENSEARCH_CA_CERTS", file="ca"),

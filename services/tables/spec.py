@@ -1,6 +1,6 @@
 """The specification of the tables service: ports, dependencies and environment variables."""
 
-from cluster.spec import AWS_CREDENTIALS, EnvironmentVariable, PortSpec, ServiceSpec
+from cluster.spec import AWS_CREDENTIALS, EnvironmentVariable, PortSpec, ServiceSpec, StandardPort
 
 SPEC = ServiceSpec(
     name="tables",
@@ -19,6 +19,7 @@ SPEC = ServiceSpec(
     stable_urls={"tables.client_s3_endpoint": ("objects", "s3")},
     refers_to=("objects", "broker"),
     local_settings=("tables.client_s3_endpoint",),
+    standard_ports=(StandardPort("iceberg", "iceberg", 8181),),
     environment=(
         EnvironmentVariable("PYICEBERG_CATALOG__DEFAULT__URI", "iceberg", takes_all=False),
         EnvironmentVariable("PYICEBERG_CATALOG__DEFAULT__TOKEN", is_token=True),

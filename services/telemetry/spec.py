@@ -1,6 +1,6 @@
 """The telemetry service's specification: ports, endpoints and environment variables."""
 
-from cluster.spec import EnvironmentVariable, PortSpec, ServiceSpec
+from cluster.spec import EnvironmentVariable, PortSpec, ServiceSpec, StandardPort
 
 SPEC = ServiceSpec(
     name="telemetry",
@@ -17,6 +17,12 @@ SPEC = ServiceSpec(
     },
     has_members=True,
     local_settings=("rules.files",),
+    standard_ports=(
+        StandardPort("otlp-grpc", "otlp", 4317),
+        StandardPort("otlp-http", "otlp", 4318),
+        StandardPort("prometheus", "prometheus", 9090),
+        StandardPort("jaeger", "jaeger"),
+    ),
     environment=(
         EnvironmentVariable("OTEL_EXPORTER_OTLP_ENDPOINT", "otlp", takes_all=False),
         EnvironmentVariable("OTEL_EXPORTER_OTLP_CERTIFICATE", file="ca"),

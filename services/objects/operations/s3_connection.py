@@ -25,7 +25,7 @@ def cluster_s3_variables(data_dir: str) -> Mapping[str, str]:
     directory = ClusterDirectory(data_dir)
     state = directory.require_state()
     variables = client_environment(directory, state) | secret_env_variables(directory, state)
-    if "AWS_ENDPOINT_URL" not in variables:
+    if "objects" not in state.services:
         raise OperatorError(f"the cluster in {data_dir} has no object store; $AWS_ENDPOINT_URL names another")
     return variables
 

@@ -37,7 +37,7 @@ class BucketsView(View):
     async def read(self, api: ServiceApiClient, asked: ViewQuery) -> RowPage:
         state = api.directory.require_state()
         variables = client_environment(api.directory, state) | secret_env_variables(api.directory, state)
-        if "AWS_ENDPOINT_URL" not in variables:
+        if "objects" not in state.services:
             raise HttpError(404, "this cluster has no object store")
         s3 = s3_client(variables, api.http, SystemClock(), attempts_max=2)
         try:

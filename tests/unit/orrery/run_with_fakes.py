@@ -22,7 +22,7 @@ def fake_argument(config_file: Path) -> str:
     return ",".join((config["node"], *addresses))
 
 
-def serve_fake(directory: ClusterDirectory, nodes: Sequence[Node], log: Path) -> int:
+def serve_fake(directory: ClusterDirectory, nodes: Sequence[Node], log: Path, *, insecure: bool = False) -> int:
     """Replaces `supervisor.serve_nodes`."""
     arguments = [fake_argument(directory.config_path(node.name)) for node in nodes]
     os.execv(sys.executable, [sys.executable, "-S", str(FAKE), str(directory.root), *arguments])

@@ -87,7 +87,7 @@ def test_settings_that_could_not_be_applied_are_pending(cluster, capsys, monkeyp
 
 
 def test_settings_with_which_a_node_fails_are_rolled_back(cluster, capsys, monkeypatch):
-    def serve(directory, nodes, log):
+    def serve(directory, nodes, log, insecure):
         fails = nodes[0].name == "kv-2" and "lsm" in directory.config_path("kv-2").read_text()
         return 3 if fails else serve_fake(directory, nodes, log)
 
@@ -119,7 +119,7 @@ def test_the_shard_count_of_a_stopped_service_with_data_cannot_change(cluster, c
 
 
 def test_a_setting_with_which_a_stopped_node_fails_is_not_kept(cluster, capsys, monkeypatch):
-    def serve(directory, nodes, log):
+    def serve(directory, nodes, log, insecure):
         return 3 if "lsm" in directory.config_path(nodes[0].name).read_text() else serve_fake(directory, nodes, log)
 
     monkeypatch.setattr("orrery.supervisor.serve_nodes", serve)

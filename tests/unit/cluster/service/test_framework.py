@@ -162,7 +162,7 @@ async def test_unhealthy_process_delays_accept_on_shared_port(monkeypatch: pytes
     kind, config = make_service_class()
     kind.open_now.set()
     runtime, stop = real_runtime("", "", ""), StopSignal()
-    net = SharedPortsNet(runtime.net, {}, "")
+    net = SharedPortsNet(runtime.net, [], "")
     serving = asyncio.create_task(serve(kind, replace(runtime, net=net), config, stop))
     await until(lambda: "port opens" in kind.told, "the port is open")
     with monkeypatch.context() as patch:

@@ -9,7 +9,7 @@ import pytest
 import uvloop
 
 from runtime.real import EventLoopNet, socket_handoff
-from runtime.real.shared_ports import SharedPortsNet, _stays_readable
+from runtime.real.shared_ports import SharedAddress, SharedPortsNet, _stays_readable
 from tests.unit.free_ports import free_port
 from tests.waiting import until
 
@@ -36,7 +36,7 @@ class Service:
 
     async def start(self, name):
         own, offers = free_port(), self.offers()
-        net = SharedPortsNet(EventLoopNet(), {own: self.port}, str(self.directory))
+        net = SharedPortsNet(EventLoopNet(), [SharedAddress(own, self.port)], str(self.directory))
         server = await net.listen(lambda: Greeter(name), HOST, own)
         transport, _ = await net.datagram(lambda: Greeter(name), HOST, own)
         await until(lambda: self.offers() == offers + 2)
