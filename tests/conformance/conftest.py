@@ -16,6 +16,7 @@ from tests.conformance.clusters import (
 from tests.scheduling import GroupScheduling, move_to_front
 
 LONG_FOLDERS = (
+    "terraform",
     *("users", "requests", "etcdctl", "s3", "kafka", "telemetry", "cache", "examples", "transactions", "proxy"),
     *("registry", "backup", "tutorial", "registry_dns", "gateway", "kubernetes", "systems", "tables", "issuer"),
 )
