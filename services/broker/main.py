@@ -56,7 +56,13 @@ from services.broker.metrics import GroupMetrics, KafkaMetrics, TransactionMetri
 from services.broker.node import BrokerNode
 from services.broker.permissions import PERMISSIONS
 from services.broker.queues.commands import Queues
-from services.broker.queues.service import QUEUE_POLICIES, RELOCATION_QUEUE_ID, RESTORE_DEAD_LETTERS, QueueService
+from services.broker.queues.service import (
+    IMMEDIATE_PURGE,
+    QUEUE_POLICIES,
+    RELOCATION_QUEUE_ID,
+    RESTORE_DEAD_LETTERS,
+    QueueService,
+)
 from services.broker.shard.checkpoint import DamagedCheckpoint, PersistentShardMachine, ShardDisk
 from services.broker.shard.machine import ShardSection, ShardSectionId, StructStateSection
 from services.broker.shard.repair import SegmentRepairer
@@ -76,7 +82,7 @@ CATALOG_GROUP = 1
 RETRY_S = 0.5
 BARRIER_S = 10.0
 SERVICE, METHOD = "orrery.broker.v1.Features", "List"
-FEATURES = Features(SERVICE, METHOD, (QUEUE_POLICIES, RELOCATION_QUEUE_ID, RESTORE_DEAD_LETTERS))
+FEATURES = Features(SERVICE, METHOD, (QUEUE_POLICIES, RELOCATION_QUEUE_ID, RESTORE_DEAD_LETTERS, IMMEDIATE_PURGE))
 
 
 class BrokerService(ReplicatedService[BrokerConfig]):
@@ -153,7 +159,7 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         stalls = self._stalls = StallDetector(node, groups)
         GroupMetrics(self.process.metrics, node, groups, stalls)
         gate = self.create_feature_gate(FEATURES)
-        queue_service = QueueService(node, gate.is_supported)
+        queue_service = QueueService(node, gate.is_supported, immediate_purge=self.process.dev.immediate_purge)
         TransactionMetrics(self.process.metrics, transactions)
         if self.config.broker.auto_leader_rebalance:
             balancer = LeadershipBalancer(node.leader_preferences, node.clock, self.full_disks.members)

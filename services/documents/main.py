@@ -21,6 +21,7 @@ from services.documents.api.admin import AdminApi, BackupApi
 from services.documents.api.dynamodb import LIMITS, DynamoDbApi
 from services.documents.config import DocumentsConfig
 from services.documents.execution.batching import WriteBatcher
+from services.documents.execution.consistent_reads import ConsistentItemExecutor
 from services.documents.execution.items import ItemExecutor
 from services.documents.execution.leader import LeaderTasks
 from services.documents.execution.space import ShardSpace, is_mostly_garbage
@@ -107,7 +108,8 @@ class DocumentsService(ShardedService[DocumentsConfig]):
         super().start_tasks(scope)
         store = self.store
         batcher, coordinator = WriteBatcher(store, scope), Coordinator(store, scope)
-        self._api.items = ItemExecutor(store, batcher, coordinator)
+        executor = ConsistentItemExecutor if self.process.dev.consistent_reads else ItemExecutor
+        self._api.items = executor(store, batcher, coordinator)
         self._has_started.set()
         leader_tasks = LeaderTasks(store, batcher, coordinator, self.config.documents)
         scope.spawn(store.shards.run(), name="shards")

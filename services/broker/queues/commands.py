@@ -326,9 +326,12 @@ class ResetQueue(QueueCommand[None], tag="ResetQueue"):
     """Purges a queue and clears its deduplication IDs. Raises CommandRefused (PURGED_RECENTLY) if repeated too soon."""
 
     now_ms: int
+    ignores_interval: bool = False
+    """Whether the purge may follow another one at once. It requires the feature `IMMEDIATE_PURGE`."""
 
     def apply_to_queue(self, queue: Queue, state: Queues) -> None:
-        if queue.record.purged_ms and self.now_ms < queue.record.purged_ms + PURGE_INTERVAL_MS:
+        is_recent = queue.record.purged_ms and self.now_ms < queue.record.purged_ms + PURGE_INTERVAL_MS
+        if is_recent and not self.ignores_interval:
             raise CommandRefused("PURGED_RECENTLY", self.name)
         queue.record.purged_ms, queue.record.dedups = self.now_ms, {}
         queue.purge(dead=False)

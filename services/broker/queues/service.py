@@ -36,6 +36,7 @@ from services.broker.queues.commands import (
     RedriveDeadLetters,
     ReleaseMessages,
     RelocateMessageBodies,
+    ResetQueue,
     RestoreDeadLetters,
     SendMessages,
     StartMove,
@@ -88,6 +89,8 @@ RESTORE_DEAD_LETTERS = "restore-dead-letters"
 """The name of the feature that comprises the command `RestoreDeadLetters`."""
 RELOCATION_QUEUE_ID = "relocation-queue-id"
 """The name of the feature that checks `RelocateMessageBodies.queue_id`."""
+IMMEDIATE_PURGE = "immediate-purge"
+"""The name of the feature that comprises `ResetQueue.ignores_interval`."""
 
 ItemT = TypeVar("ItemT")
 
@@ -98,9 +101,16 @@ _log = logging.getLogger(__name__)
 class QueueService:
     """Implements the queue operations, such as send and receive, for all queues of the cluster."""
 
-    def __init__(self, node: BrokerNode, is_supported: Callable[[str], Awaitable[bool]] | None = None) -> None:
+    def __init__(
+        self,
+        node: BrokerNode,
+        is_supported: Callable[[str], Awaitable[bool]] | None = None,
+        *,
+        immediate_purge: bool = False,
+    ) -> None:
         """Creates the service. `is_supported` returns whether the other brokers, if any, support a feature."""
         self._node = node
+        self._immediate_purge = immediate_purge
         self._is_supported = is_supported
         self._mover = MessageMover(node, self)
         self._sends = QueueBatcher(self._commit_sends)
@@ -158,6 +168,12 @@ class QueueService:
             await self.require_policies()
             if await self.propose(RedefineQueue(name, current, changed, self._node.now_ms())):
                 return self._get_local_queue(name)
+
+    async def reset(self, name: str) -> None:
+        """Purges a queue as SQS does. Raises CommandRefused (PURGED_RECENTLY) unless `immediate_purge` is set."""
+        await self.require_policies()
+        ignores_interval = self._immediate_purge and await self._has_feature(IMMEDIATE_PURGE)
+        await self.propose(ResetQueue(name, self._node.now_ms(), ignores_interval))
 
     async def start_move(
         self, name: str, destination: str, rate: int, allowed_sources: list[str] | None = None

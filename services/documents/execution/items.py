@@ -94,10 +94,13 @@ class ItemExecutor:
 
     async def read_range(self, read: RangeRead) -> Response:
         """Returns one page of a query or scan, which continues from shard to shard."""
+        return await self._read_page(read, consistent=read.consistent)
+
+    async def _read_page(self, read: RangeRead, *, consistent: bool) -> Response:
         page, start, yielder = Page(read), read.start, CooperativeYielder()
         while start < read.end:
-            state = await self._store.state_for(start, fresh=read.consistent)
-            if state.locks and await self._finish_committed(state, read):
+            state = await self._store.state_for(start, fresh=consistent)
+            if state.locks and await self._finish_committed(state, read, consistent=consistent):
                 state = await self._store.state_for(start, fresh=False)
             start = await self._read_shard(page, state, read, start, yielder)
             if page.is_full or not read.is_scan:
@@ -120,11 +123,11 @@ class ItemExecutor:
             start, end = (start, last) if read.reverse else (last + b"\0", end)
             state = await self._store.state_for(last, fresh=False)
 
-    async def _finish_committed(self, state: ItemShard, read: RangeRead) -> bool:
+    async def _finish_committed(self, state: ItemShard, read: RangeRead, *, consistent: bool) -> bool:
         """Applies the committed transactions that hold locks in the range. Returns False if there are no locks."""
         prefix = read.start[: ID_BYTES if read.is_scan else ROUTING_BYTES]
         locks = {key: holder for key, holder in state.locks.items() if key.startswith(prefix)}
-        if locks and read.consistent:
+        if locks and consistent:
             await self._coordinator.release_decided(locks)
         elif locks:
             with suppress(ReplicaError, TimeoutError):

@@ -21,7 +21,7 @@ from services.broker.api.sqs.identifiers import (
 )
 from services.broker.api.sqs.inputs import Call
 from services.broker.node import BrokerNode
-from services.broker.queues.commands import DeleteQueue, ResetQueue
+from services.broker.queues.commands import DeleteQueue
 from services.broker.queues.records import QueueDefinition, tags_error
 from services.broker.queues.service import QueueService
 
@@ -114,9 +114,7 @@ class QueueOperations:
         await self._queues.propose(DeleteQueue(authorized_queue_name(call, request.queue_url, "admin")))
 
     async def purge_queue(self, call: Call, request: inputs.QueueInput) -> None:
-        name = authorized_queue_name(call, request.queue_url, "admin")
-        await self._queues.require_policies()
-        await self._queues.propose(ResetQueue(name, self._node.now_ms()))
+        await self._queues.reset(authorized_queue_name(call, request.queue_url, "admin"))
 
     async def get_queue_attributes(self, call: Call, request: inputs.GetQueueAttributes) -> Output:
         name = queue_name(request.queue_url)

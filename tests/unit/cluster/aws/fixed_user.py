@@ -7,6 +7,8 @@ from cluster.users.access import Principal
 class FixedUser:
     """Authenticates every request as `principal`, or as the root key if that is None."""
 
+    root_access = None
+
     def __init__(self, principal: Principal | None = None) -> None:
         self.principal = principal
 
