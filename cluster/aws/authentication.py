@@ -10,6 +10,7 @@ from cluster.aws.protocols import AwsError, parse_form
 from cluster.aws.root_access import RootAccess, RootSession
 from cluster.aws.signature_templates import PREFIX_CHARACTERS_MAX, SIGNATURE_CHARACTERS, find_template
 from cluster.pipeline import DenialReason
+from cluster.service.web_guard import describe_foreign_origin
 from cluster.users.tokens import ROOT
 from net.http import Request
 from net.s3.signature import canonical_query, canonical_request
@@ -40,10 +41,14 @@ class AwsAuthenticator:
         self._section = section
         self._access = process.users.access if process.users is not None else None
         is_open = not section.root_secret_key and process.tls is None
+        self._guard = process.dev.web_guard()
         self.root_access = root_access_of(process, section.root_secret_key, is_open=is_open)
 
     def authenticate(self, request: "AwsRequest") -> None:
         """Sets the user of a request, and its principal unless it acts as root. Raises AwsError."""
+        if self._guard is not None and (origin := self._guard.foreign_origin(request.http)) is not None:
+            request.deny(message := describe_foreign_origin(origin))
+            raise AwsError("AccessDeniedException", message, 403, query_code="AccessDenied")
         root = self.root_access
         try:
             if root is not None and root.accepts_any_credentials:

@@ -1,11 +1,14 @@
 """The `[dev]` configuration section: development mode, and one switch for each rule that it relaxes."""
 
+from collections.abc import Sequence
 from typing import Annotated
 
 import msgspec
 from msgspec import Meta
 
-_Origin = Annotated[str, Meta(pattern=r"^(\*|null|[a-z][a-z0-9+.-]*://[a-z0-9_.:\[\]*-]+)\Z", max_length=300)]
+from cluster.service.web_guard import WebGuard
+
+_Origin = Annotated[str, Meta(pattern=r"^(\*|null|[a-z][a-z0-9+.-]*://(\*\.)?[a-z0-9_.:\[\]-]+)\Z", max_length=300)]
 _Host = Annotated[str, Meta(pattern=r"^(\*|(\*\.)?[a-z0-9_.-]+)\Z", max_length=300)]
 
 
@@ -29,6 +32,13 @@ class DevSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     allowed_hosts: tuple[_Host, ...] = ()
     """Public host names, without a port, that requests may have in their Host header, such as dev.example.com or
     *.example.com. * allows all."""
+    init_marker: str = ""
+    """A file that exists while the cluster's resources are being created, which /_localstack/init reports. `orrery up`
+    sets it."""
+
+    def web_guard(self, further_origins: Sequence[str] = ()) -> WebGuard | None:
+        """Returns the guard of an HTTP port that also allows `further_origins`, or None outside development mode."""
+        return WebGuard([*self.allowed_origins, *further_origins], self.allowed_hosts) if self.enabled else None
 
     def in_effect(self) -> "DevSection":
         """Returns the settings that apply: all switches are off unless the mode is enabled."""

@@ -193,8 +193,16 @@ async def serve(
         runtime.net.accept_delay_s = accept_delay_s
     # The admin port has its own pipeline, which authorizes requests but neither counts nor logs them.
     pages = RestDispatcher(process.new_pipeline().protocol("admin"), ADMIN)
+    guard = process.dev.web_guard()
     admin = AdminServer(
-        process.net, runtime.clock, config.admin.listen, process.metrics, process_info, readiness_checks, pages
+        process.net,
+        runtime.clock,
+        config.admin.listen,
+        process.metrics,
+        process_info,
+        readiness_checks,
+        pages,
+        None if guard is None else guard.wrap,
     )
     admin.add_page(SETTINGS_PATH, partial(serve_settings, config))
     admin.add_page(FILES_PATH, partial(serve_file_settings, config))

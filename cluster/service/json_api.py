@@ -7,12 +7,11 @@
 Paths start with `/v1/` and the service's name in the registry, so that a gateway can route them.
 """
 
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING
 
 from net.http import Handler, HttpError, HttpLimits, Request, Response
 from net.http.connection import RejectionObserver
-from net.http.server import with_local_host_check
 from net.rpc.grpc import Server
 from net.rpc.grpc.server.metrics import CallMetrics
 from net.rpc.in_process import InProcessServer
@@ -42,18 +41,18 @@ def json_handler(
     path: str,
     server: Server,
     metrics: CallMetrics | None,
-    listen: str,
+    check_host: Callable[[Handler], Handler],
     *,
     otherwise: Handler | None,
     on_rejection: RejectionObserver | None = None,
 ) -> tuple[Handler, RejectionObserver]:
     """Returns a handler that maps requests under `path` to the servicers of `server`, and passes others to `otherwise`.
 
-    If `listen` is a loopback address, only local clients are served. The second result is the HTTP server's observer.
+    `check_host` wraps the handler of the mapped requests. The second result is the HTTP server's observer.
     It counts a rejected request as a failed call of its method, and passes one without a method to `on_rejection`.
     """
     transcoder = Transcoder(services, InProcessServer(metrics, server), plain=True)
-    json = with_local_host_check(transcoder, listen)
+    json = check_host(transcoder)
     root = path.removesuffix("/")
 
     def report_rejection(error: HttpError, peer: str, request: Request | None) -> None:

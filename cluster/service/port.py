@@ -2,12 +2,15 @@
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from cluster.pipeline.grpc_calls import GrpcInterceptor
 from cluster.service.json_api import http_limits_for_json, json_error_response, json_handler, services_with_json_paths
+from cluster.service.web_guard import WebGuard
 from net.http import Handler, HttpConnections, HttpLimits, text_error_response, with_origin_check
 from net.http.connection import RejectionObserver
+from net.http.server import with_local_host_check
 from net.rpc.factories import DEFAULT_OPTIONS, RpcOptions, create_server, listen
 from net.rpc.response_budget import ResponseBudget
 from net.rpc.standard_services import HealthStatus, add_standard_services
@@ -50,6 +53,7 @@ class GrpcPort:
         json_path: str = "",
         http: tuple[Handler, HttpLimits] | None = None,
         allowed_origins: Sequence[str] = (),
+        guard: WebGuard | None = None,
         tracer: Tracer | None = None,
         on_rejection: RejectionObserver | None = None,
     ) -> None:
@@ -58,7 +62,7 @@ class GrpcPort:
 
         `interceptor` passes the calls to the pipeline. `json_path` is the path prefix of annotated methods,
         `/v1/NAME/`; if empty, none is served as JSON. `http` handles other HTTP/1.1 requests. Browsers may send
-        requests from `allowed_origins`.
+        requests from `allowed_origins`. `guard` replaces the check of the Host header in development mode.
         """
         self._address = address
         metrics = interceptor.metrics if interceptor is not None else None
@@ -79,14 +83,16 @@ class GrpcPort:
                 interceptor.series.register_methods(api)
         handler, limits = http or (None, http_limits_for_json(options.message_bytes_max))
         if in_json:
+            check_host = partial(with_local_host_check, listen=address) if guard is None else _unchanged
             handler, on_rejection = json_handler(
-                in_json, json_path, self.server, metrics, address, otherwise=handler, on_rejection=on_rejection
+                in_json, json_path, self.server, metrics, check_host, otherwise=handler, on_rejection=on_rejection
             )
         self._http: HttpConnections | None = None
         if handler is not None:
             refusal = json_error_response if http is None else text_error_response
+            handler = with_origin_check(handler, allowed_origins)
             self._http = HttpConnections(
-                with_origin_check(handler, allowed_origins),
+                handler if guard is None else guard.wrap(handler),
                 clock,
                 limits,
                 budget,
@@ -121,3 +127,7 @@ class GrpcPort:
     def _accept_http(self) -> asyncio.Protocol:
         assert self._http is not None, "connections come when the port is started"
         return self._http.accept()
+
+
+def _unchanged(handler: Handler) -> Handler:
+    return handler

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from cluster.jobs import JobMonitor
 from cluster.membership.internal_net import wrap_with_cluster_auth
@@ -57,6 +57,9 @@ class Process:
         self._name = name
         self.dev = config.dev.in_effect()
         """The rules that development mode relaxes. All switches are off outside that mode."""
+        self.own_endpoints = {(name, endpoint) for endpoint in config.endpoints}
+        """The service's name, paired with the name of each of this process's endpoints."""
+        self._checks = checks
         self.metrics = process_registry(name, config.node)
         self.disk = runtime.disk
         """A disk whose writes fail when it is full. The disk of `runtime` waits for free space instead."""
@@ -144,6 +147,10 @@ class Process:
             enforce_permissions(pipeline, self.users.authenticator)
         return pipeline
 
+    def is_ready(self) -> bool:
+        """Returns whether all readiness checks pass."""
+        return all(check.ok for check in self._checks())
+
     @property
     def grpc_ports(self) -> list[GrpcPort]:
         return [port for port in self.ports if isinstance(port, GrpcPort)]
@@ -174,7 +181,7 @@ class Process:
             net,
             self.runtime.clock,
             address,
-            handler or api,
+            self._guard_http_port(api, handler or api),
             limits,
             budget=self.budget,
             streams=streams,
@@ -184,6 +191,17 @@ class Process:
         )
         self.ports.append(port)
         return port
+
+    def _guard_http_port(self, api: HttpApi[Any], handler: Handler | InlineHandler) -> Handler | InlineHandler:
+        if (guard := self.dev.web_guard()) is None:
+            return handler
+        # Imported lazily: most processes have no AWS API.
+        from cluster.aws.dev_port import DevAwsPort
+        from cluster.aws.handler import AwsHandler
+
+        # The wrappers return the result of an inline handler unchanged, or await it if it is not yet a response.
+        inner = cast("Handler", handler)
+        return DevAwsPort(self, guard, api, inner) if isinstance(api, AwsHandler) else guard.wrap(inner)
 
     def _wrap_tls(self, net: Net, *, certificates_required: bool) -> Net:
         return TlsNet(net, self.tls, certificates_required=certificates_required) if self.tls is not None else net
@@ -212,6 +230,7 @@ class Process:
             if rest is None
             else rest[0].report_rejection
         )
+        guard = self.dev.web_guard(allowed_origins)
         port = GrpcPort(
             self.net,
             self.runtime.clock,
@@ -221,8 +240,9 @@ class Process:
             apis,
             options=options,
             json_path=f"/v1/{self._name}/",
-            http=rest and (with_local_host_check(rest[0], address) if checks_host else rest[0], rest[1]),
+            http=rest and (with_local_host_check(rest[0], address) if checks_host and not guard else rest[0], rest[1]),
             allowed_origins=allowed_origins,
+            guard=guard,
             tracer=self.tracer,
             on_rejection=on_rejection,
         )

@@ -41,10 +41,11 @@ class AdminServer:
         info: Callable[[], Info],
         ready: Callable[[], Sequence[Check]],
         pages: "RestDispatcher",
+        guard: Callable[[Handler], Handler] | None = None,
     ) -> None:
         """Creates a server for `listen` (`host:port`; 0 picks a port). Requests call `info` and `ready` anew.
 
-        `pages` is a dispatcher without routes.
+        `pages` is a dispatcher without routes. `guard` wraps it, and replaces the check of the Host header.
         """
         self._clock = clock
         self._info = info
@@ -60,7 +61,8 @@ class AdminServer:
             ("/info", self._serve_info),
         ):
             self.add_page(path, handler, PUBLIC)  # Probes and scrapers have no credentials.
-        self._server = HttpServer(net, clock, listen, with_local_host_check(pages, listen), LIMITS)
+        handler = with_local_host_check(pages, listen) if guard is None else guard(pages)
+        self._server = HttpServer(net, clock, listen, handler, LIMITS)
 
     def add_page(self, path: str, handler: Handler, permission: Permission = ADMIN) -> None:
         """Adds a page that responds to GET."""

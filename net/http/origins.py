@@ -36,11 +36,15 @@ def with_origin_check(handler: Handler, allowed: Sequence[str]) -> Handler:
             raise HttpError(403, f"the origin {origin} is not among the allowed_origins")
         if not is_allowed:
             return await handler(request)
-        response = Response(200) if request.method == "OPTIONS" else await handler(request)
-        headers = (("access-control-allow-origin", origin), ("vary", "origin"), *_CORS_HEADERS)
-        return replace(response, headers=(*response.headers, *headers))
+        return with_cors_headers(Response(200) if request.method == "OPTIONS" else await handler(request), origin)
 
     return handle
+
+
+def with_cors_headers(response: Response, origin: str) -> Response:
+    """Returns a response that pages of `origin` may read."""
+    headers = (("access-control-allow-origin", origin), ("vary", "origin"), *_CORS_HEADERS)
+    return replace(response, headers=(*response.headers, *headers))
 
 
 def _is_same_origin(origin: str, request: Request) -> bool:

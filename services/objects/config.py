@@ -38,7 +38,7 @@ class ObjectsSection(ReplicationSection, frozen=True, forbid_unknown_fields=True
     """File that contains the root secret key, as an alternative to `root_secret_key`."""
     region: Annotated[str, Meta(min_length=1)] = REGION
     """The region reported to clients. Signatures for any region are accepted."""
-    domains: tuple[str, ...] = ("s3.localhost", "localhost")
+    domains: tuple[str, ...] = ("s3.localhost", "localhost", "s3.localhost.localstack.cloud")
     """Domains whose subdomains address buckets, as in http://photos.localhost:9000/2030.jpg. List a subdomain before
     its parent domain.
     """

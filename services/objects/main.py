@@ -244,6 +244,7 @@ class ObjectsService(ShardedService[ObjectsConfig]):
             users=self.process.users,
             shared_users=None if self.process.users is None else SharedUsers(self.process.users.access),
             root_access=root_access_of(self.process, section.root_secret_key),
+            web_guard=self.process.dev.web_guard(),
         )
         handler = S3Handler(self.process.pipeline, store)
         self.process.metrics.register(handler.metrics)

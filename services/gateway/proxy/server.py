@@ -75,11 +75,45 @@ class Proxy:
 
     # Without slots, CPython accesses attributes more slowly if there are more than 30.
     __slots__ = (
-        "_connections", "_connections_max", "_durations", "_host", "_is_for_this_machine", "_is_pipeline_active",
-        "_long_lived", "_net", "_new", "_none_left", "_port", "_requests", "_server", "_shares_port", "_sweep_delay_s",
-        "_sweeping", "_tls", "_trusted", "access_log", "addresses", "clock", "held_bytes", "is_draining", "known_heads",
-        "limits", "now_s", "other_ports", "pipeline", "plain_heads", "request_ids", "routing", "sampler", "scheme",
-        "shedder", "starts_traces", "tcp_memory_share", "write_s_max", "writes",
+        "_connections",
+        "_connections_max",
+        "_durations",
+        "_host",
+        "_is_for_this_machine",
+        "_is_pipeline_active",
+        "_long_lived",
+        "_net",
+        "_new",
+        "_none_left",
+        "_port",
+        "_requests",
+        "_server",
+        "_shares_port",
+        "_sweep_delay_s",
+        "_sweeping",
+        "_tls",
+        "_trusted",
+        "access_log",
+        "addresses",
+        "clock",
+        "held_bytes",
+        "is_draining",
+        "is_foreign_host",
+        "known_heads",
+        "limits",
+        "now_s",
+        "other_ports",
+        "pipeline",
+        "plain_heads",
+        "request_ids",
+        "routing",
+        "sampler",
+        "scheme",
+        "shedder",
+        "starts_traces",
+        "tcp_memory_share",
+        "write_s_max",
+        "writes",
     )  # fmt: skip
 
     def __init__(
@@ -121,6 +155,8 @@ class Proxy:
         self.starts_traces = False
         """Whether the proxy may start a new trace for a request that has no sampled `traceparent` header."""
         self.shedder: LoadShedder | None = None
+        self.is_foreign_host: Callable[[str], bool] | None = None
+        """In development mode, a callback that returns whether a public host name is still rejected."""
         self.tcp_memory_share: Callable[[], float] | None = None
         """A callback that returns the fraction of the machine's memory that the kernel uses for TCP buffers."""
         self.write_s_max = limits.write_s_max
@@ -466,6 +502,8 @@ class Proxy:
         raw = target.partition("?")[0]
         path = normalize_path(raw) if "%" in raw or "//" in raw else raw
         host, is_public = _parse_host(exchange.host)
+        if is_public and self.is_foreign_host is not None:
+            is_public = self.is_foreign_host(host)
         chain = self._find_chain(host, path, exchange)
         if chain is None:
             return GatewayResponse(404, "no route matches this request", code=NO_ROUTE)

@@ -27,6 +27,7 @@ from services.objects.api.s3.authentication import (
 )
 from services.objects.api.s3.content import UPLOAD_BYTES_MAX
 from services.objects.api.s3.copying import parse_source
+from services.objects.api.s3.foreign_origins import check_origin
 from services.objects.api.s3.operation import (
     ENVELOPE,
     ObjectStore,
@@ -142,6 +143,8 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
                 request.headers = in_query | request.headers
                 if _COPY_SOURCE in in_query:
                     request.route = None  # `decode` routes the request again.
+        if self._store.web_guard is not None:
+            await check_origin(request, self._store.web_guard)
 
     async def _authenticate_with_literal_plus(self, call: S3Request, sent: SignedRequest) -> AuthenticatedUser | None:
         """Verifies a signature of a client of another store, for which `+` in a path is a plus and not a space."""

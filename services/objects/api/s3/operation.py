@@ -10,6 +10,7 @@ from cluster.aws.handler import AwsRequest
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope
 from cluster.aws.root_access import RootAccess
 from cluster.delivery import Target, TargetSender
+from cluster.service.web_guard import WebGuard
 from net.s3.signature import ChunkSignatureVerifier
 from runtime import Clock, Randomness
 from services.objects.access.authorization import (
@@ -83,6 +84,8 @@ class ObjectStore(NamedTuple):
     """The access keys of `users`."""
     root_access: RootAccess | None = None
     """The credentials other than the root key that act as root, in a cluster without users."""
+    web_guard: WebGuard | None = None
+    """The check of a request's origin in development mode."""
 
     def now_ms(self) -> int:
         return int(self.clock.wall_s() * 1000)

@@ -1,0 +1,116 @@
+"""The front of an AWS port in development mode: the health checks of other emulators, and the host check."""
+
+import json
+import os.path
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any
+
+from cluster.aws.handler import AwsHandler, AwsRequest
+from cluster.aws.protocols import AwsError
+from cluster.pipeline.core import HEALTH
+from cluster.pipeline.http_api import HttpRequest
+from cluster.service.web_guard import WebGuard
+from net.http import Handler, HttpError, Request, Response
+
+if TYPE_CHECKING:
+    from cluster.service import Process
+
+_AWS_APIS = {
+    ("objects", "s3"): ("s3", "iam", "sts"),
+    ("broker", "sqs"): ("sqs", "sts"),
+    ("documents", "dynamodb"): ("dynamodb", "dynamodbstreams", "sts"),
+    ("scheduler", "eventbridge"): ("scheduler", "sts"),
+}
+"""LocalStack's names of the APIs at each endpoint of a service."""
+_MINIO_CHECKS = ("live", "ready", "cluster", "cluster/read")
+
+
+class DevAwsPort:
+    """A handler that wraps the handler of an AWS port."""
+
+    def __init__(self, process: "Process", guard: WebGuard, api: AwsHandler[Any, Any], handler: Handler) -> None:
+        self._process = process
+        self._guard = guard
+        self._api = api
+        self._handler = handler
+        self._health_check = process.pipeline.protocol(HEALTH).operation("Emulator", span_name="GET health")
+        self._pages: dict[str, Callable[[], Response]] = {
+            "/_localstack/health": self._localstack_health,
+            "/_localstack/init": self._localstack_init,
+            **{
+                f"/_localstack/init/{stage.lower()}": self._stage_page(stage)
+                for stage in ("BOOT", "START", "READY", "SHUTDOWN")
+            },
+            **{f"/minio/health/{name}": self._minio_health for name in _MINIO_CHECKS},
+            "/minio/health/live": Response,
+        }
+
+    def __call__(self, request: Request) -> Awaitable[Response]:
+        page = self._find_page(request)
+        try:
+            # A bucket's CORS rules can allow a foreign origin, so the API that authenticates the request checks it.
+            if page is None and _may_address_bucket(request):
+                self._guard.check_host(request)
+            else:
+                self._guard.check(request)
+        except HttpError as error:
+            return self._reject(request, error)
+        return self._guard.serve(self._handler if page is None else self._serve_page, request)
+
+    def _find_page(self, request: Request) -> Callable[[], Response] | None:
+        # A signed request reads an object of the bucket `minio`.
+        if (
+            request.method not in ("GET", "HEAD")
+            or request.headers.get("authorization")
+            or "Signature=" in request.target
+        ):
+            return None
+        return self._pages.get(request.target.partition("?")[0].removesuffix("/"))
+
+    async def _serve_page(self, request: Request) -> Response:
+        page = self._find_page(request)
+        assert page is not None
+        return HttpRequest(self._health_check, request).finish_with(page())
+
+    async def _reject(self, request: Request, error: HttpError) -> Response:
+        call: AwsRequest = self._api.describe_rejected(request)
+        rejection = AwsError("AccessDenied", error.message, error.status)
+        call.deny(error.message)
+        call.set_error(rejection.code, rejection.message)
+        return call.finish_with(call.envelope.error_response(rejection, call.request_id))
+
+    def _minio_health(self) -> Response:
+        return Response(200 if self._process.is_ready() else 503)
+
+    def _localstack_health(self) -> Response:
+        services = {}
+        membership = self._process.presence.membership
+        members = [] if membership is None else membership.members()
+        running = [each.metadata for each in members if each.status.name in ("ALIVE", "SUSPECT")]
+        endpoints = {(each.service, name) for each in running for name in each.endpoints}
+        for endpoint, apis in _AWS_APIS.items():
+            if endpoint in endpoints or endpoint in self._process.own_endpoints:
+                services |= dict.fromkeys(apis, "running")
+        document = {"services": dict(sorted(services.items())), "edition": "orrery"}
+        return _json_response(document, 200 if self._process.is_ready() else 503)
+
+    def _completed_stages(self) -> dict[str, bool]:
+        is_pending = os.path.exists(self._process.dev.init_marker)  # noqa: PTH110 - outside the data directory
+        return {"BOOT": True, "START": True, "READY": self._process.is_ready() and not is_pending, "SHUTDOWN": False}
+
+    def _localstack_init(self) -> Response:
+        return _json_response({"completed": self._completed_stages(), "scripts": []})
+
+    def _stage_page(self, stage: str) -> Callable[[], Response]:
+        return lambda: _json_response({"completed": self._completed_stages()[stage], "scripts": []})
+
+
+def _may_address_bucket(request: Request) -> bool:
+    """Returns whether a request has a path, or a host name with a subdomain."""
+    name = request.headers.get("host", "").partition(":")[0]
+    return request.target.partition("?")[0] != "/" or ("." in name and not name.replace(".", "").isdigit())
+
+
+def _json_response(document: object, status: int = 200) -> Response:
+    # Scripts search the text for `"s3": "running"`, so the spaces after the colons matter.
+    return Response(status, json.dumps(document).encode(), "application/json")
