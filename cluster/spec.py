@@ -135,6 +135,8 @@ class ServiceSpec:
     """The required services, as a map from the setting that holds their addresses to (service, port name)."""
     stable_urls: Mapping[str, tuple[str, str]] = field(default_factory=dict)
     """The settings that hold the stable address of a required service in a local cluster, as (service, endpoint)."""
+    aws_apis: Mapping[str, str] = field(default_factory=dict)
+    """The AWS APIs that the service owns, as a map from the service name in their signatures to the endpoint."""
     refers_to: tuple[str, ...] = ()
     """The services to which this service refers or delivers data. A backup reads them later than this service."""
     secret_files: tuple[str, ...] = ()

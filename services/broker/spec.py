@@ -6,6 +6,7 @@ SPEC = ServiceSpec(
     name="broker",
     service="services.broker.main:BrokerService",
     config="services.broker.config:BrokerConfig",
+    aws_apis={"sqs": "sqs"},
     processes=3,
     first_port=100,
     standard_port=9092,

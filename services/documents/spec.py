@@ -6,6 +6,7 @@ SPEC = ServiceSpec(
     name="documents",
     service="services.documents.main:DocumentsService",
     config="services.documents.config:DocumentsConfig",
+    aws_apis={"dynamodb": "dynamodb"},
     processes=3,
     first_port=640,
     standard_port=7640,

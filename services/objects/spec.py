@@ -18,6 +18,7 @@ SPEC = ServiceSpec(
     name="objects",
     service="services.objects.main:ObjectsService",
     config="services.objects.config:ObjectsConfig",
+    aws_apis={"s3": "s3", "iam": "s3", "sts": "s3"},
     processes=3,
     first_port=150,
     room=4,

@@ -6,6 +6,7 @@ SPEC = ServiceSpec(
     name="scheduler",
     service="services.scheduler.main:SchedulerService",
     config="services.scheduler.config:SchedulerConfig",
+    aws_apis={"scheduler": "eventbridge"},
     processes=3,
     first_port=580,
     standard_port=7580,
