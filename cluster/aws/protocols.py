@@ -25,6 +25,10 @@ class AwsProtocol(Enum):
     QUERY = "awsQuery"
     REST_JSON = "restJson1"
     REST_XML = "restXml"
+    # No API of Orrery uses the following protocols, so only their errors are implemented.
+    EC2_QUERY = "ec2Query"
+    CBOR = "awsCbor1_1"
+    RPC_V2_CBOR = "rpcv2Cbor"
 
 
 _JSON = AwsProtocol.JSON
@@ -127,8 +131,12 @@ class Envelope:
         body = self.error_body(error, request_id)
         headers = self.headers(request_id, body)
         match self.protocol:
-            case AwsProtocol.QUERY:
+            case AwsProtocol.QUERY | AwsProtocol.EC2_QUERY:
                 return Response(error.status, body, "text/xml", headers)
+            case AwsProtocol.CBOR:
+                return Response(error.status, body, "application/x-amz-cbor-1.1", headers)
+            case AwsProtocol.RPC_V2_CBOR:
+                return Response(error.status, body, "application/cbor", (*headers, ("smithy-protocol", "rpc-v2-cbor")))
             case AwsProtocol.REST_XML:
                 return Response(error.status, body, "", (("content-type", "application/xml"), *headers))
             case AwsProtocol.REST_JSON:
@@ -149,6 +157,11 @@ class Envelope:
                 return render(
                     "ErrorResponse", [("Error", details), ("RequestId", request_id)], namespace=self.namespace
                 )
+            case AwsProtocol.EC2_QUERY:
+                details = [("Code", error.code), ("Message", error.message)]
+                return render("Response", [("Errors", [("Error", details)]), ("RequestID", request_id)], namespace="")
+            case AwsProtocol.CBOR | AwsProtocol.RPC_V2_CBOR:
+                return _encode_cbor_map({"__type": error.code, "message": error.message})
             case AwsProtocol.REST_XML:
                 fields = {"Code": error.code, "Message": error.message, **error.fields, "RequestId": request_id}
                 return _render_xml_error(fields | {"HostId": request_id} if self.has_host_id else fields)
@@ -161,6 +174,12 @@ class Envelope:
 
 def _fault(error: AwsError) -> str:
     return "Sender" if error.status < 500 else "Receiver"
+
+
+def _encode_cbor_map(fields: dict[str, str]) -> bytes:
+    """Encodes up to 23 pairs of text strings (RFC 8949, section 3.1), each with a length of four bytes."""
+    texts = (text.encode() for pair in fields.items() for text in pair)
+    return bytes([0xA0 + len(fields)]) + b"".join(b"\x7a%b%b" % (len(text).to_bytes(4), text) for text in texts)
 
 
 def _render_xml_error(fields: dict[str, str]) -> bytes:

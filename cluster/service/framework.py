@@ -171,6 +171,7 @@ async def serve(
         await colocation.wait_for_dependencies(kind.name)
     process = Process(kind.name, runtime, config, readiness_checks, kind.permissions, kind.name_grpc_method)
     process.jobs.install()
+    process.colocation = colocation
     service = kind(process, config)
 
     def process_info() -> Info:

@@ -17,6 +17,7 @@ from cluster.pipeline.request_log import RequestLog
 from cluster.pipeline.rest import ProtectedHandler, RestDispatcher
 from cluster.pipeline.spans import SpanNames
 from cluster.presence import Presence, ProcessIdentity
+from cluster.service.colocation import StartupCoordinator
 from cluster.service.config import ServiceConfig
 from cluster.service.port import GrpcPort, Port
 from cluster.service.quorum import QuorumMonitor
@@ -110,6 +111,8 @@ class Process:
         self.quorum = QuorumMonitor(self.ports)
         self.redirect_reason = ""
         """The reason that clients are redirected to other processes, set by `redirect_clients`."""
+        self.colocation: StartupCoordinator | None = None
+        """The coordinator of the services that share the operating system process, or None if there are no others."""
         self.admin_pages: dict[str, Handler] = {}
         self.tracer = Tracer(runtime.clock, runtime.random)
         """The recorder of this process's own spans, for listeners that the service creates itself."""

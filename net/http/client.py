@@ -89,14 +89,14 @@ class HttpClient:
                 headers = [*headers, default]
         head = encode_request_head(method, url, headers, length=length, close=False)
         reply_s_max = self._limits.reply_s_max
-        connection = await self._acquire_connection(url)
+        connection = await self.acquire_connection(url)
         was_reused = connection.is_reused
         try:
             return await connection.send_request(method, head, body, length=length, reply_s_max=reply_s_max)
         except NoResponse:
             if not (was_reused and isinstance(body, bytes) and method in _IDEMPOTENT_METHODS):
                 raise
-        connection = await self._acquire_connection(url, is_new=True)
+        connection = await self.acquire_connection(url, is_new=True)
         return await connection.send_request(method, head, body, reply_s_max=reply_s_max)
 
     def close(self) -> None:
@@ -108,8 +108,8 @@ class HttpClient:
             while origin.idle:
                 origin.idle.pop().abort()
 
-    async def _acquire_connection(self, url: Url, *, is_new: bool = False) -> HttpClientConnection:
-        """Returns a connection for one exchange. `_on_connection_released` is called when the exchange ends."""
+    async def acquire_connection(self, url: Url, *, is_new: bool = False) -> HttpClientConnection:
+        """Returns a connection on which the caller must send one request. Raises OSError, with nothing sent."""
         key = (url.scheme, url.host, url.port)
         origin = self._origins.get(key)
         if origin is None:

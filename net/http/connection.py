@@ -81,6 +81,7 @@ class HttpConnection(HttpProtocol):
         self._expects_continue = False
         """Whether the client is waiting for 100 Continue (RFC 9110, 10.1.1)."""
         self._next_request: Request | None = None
+        self._current_request: Request | None = None
         self._keep_alive = False
         self._protocol_error: HttpError | None = None
         self._task: asyncio.Task[None] | None = None
@@ -132,6 +133,9 @@ class HttpConnection(HttpProtocol):
         assert self._transport is not None
         if not self.is_busy or self._is_sending_unknown_length or not self._transport.can_write_eof():
             return False  # TLS does not support half-close
+        request, ends = self._current_request or self._next_request, self._limits.ends_at_half_close
+        if request is not None and ends is not None and ends(request):
+            return False
         self._closing = True
         self._fail_incomplete_body()
         self._set_deadline(self._limits.half_closed_s_max, self.abort)
@@ -323,6 +327,7 @@ class HttpConnection(HttpProtocol):
             while True:
                 request, self._next_request = self._next_request, None
                 if request is not None:
+                    self._current_request = request
                     if not await (
                         self._handle_sampled_request(request, self._tracer)
                         if request.headers.may_be_sampled and self._tracer is not None and self._tracer.is_enabled
@@ -330,7 +335,7 @@ class HttpConnection(HttpProtocol):
                     ):
                         self._close_gracefully(is_sending=not request.stream.has_ended)
                         return
-                    del request  # Otherwise an idle connection would keep it alive.
+                    self._current_request = request = None  # Otherwise an idle connection would keep it alive.
                     if more := self._reader.start_next_message():
                         self._handle_events(more)
                     if not self._is_reading:
@@ -353,7 +358,7 @@ class HttpConnection(HttpProtocol):
         finally:
             self.is_busy = False
             # Break the cycle: a cancelled task's frames reference the response and this connection.
-            self._task = None
+            self._task = self._current_request = None
 
     def _render_error(self, error: HttpError, request: Request | None) -> Response:
         if self._on_rejection is not None:

@@ -37,6 +37,8 @@ class HttpLimits:
     """Seconds that a peer may take to read the next part of a response."""
     half_closed_s_max: float = 30.0
     """Seconds for which the server keeps sending responses after the peer half-closes the connection."""
+    ends_at_half_close: Callable[["Request"], bool] | None = None
+    """Selects the requests that a half-close cancels at once, because it cannot be distinguished from a disconnect."""
     connections_max: int = 1024
     """Maximum open connections per listener. At the limit, a new connection evicts an idle one, or is closed if none is
     idle.

@@ -5,6 +5,7 @@ from collections.abc import Coroutine
 from typing import Any
 
 from cluster.aws.authentication import AwsAuthenticator
+from cluster.aws.endpoint import AwsEndpoint
 from cluster.jobs import spawn_job
 from cluster.pb.orrery.documents.v1 import documents_pb2
 from cluster.pb.orrery.documents.v1.backups_pb2_grpc import add_BackupsServicer_to_server
@@ -88,9 +89,8 @@ class DocumentsService(ShardedService[DocumentsConfig]):
             process.pipeline, AwsAuthenticator(process, self.config.aws), self.store, process.budget
         )
         register_request_metrics(process.metrics, self._api.protocol)
-        process.http_port(
-            process.signed_request_net, section.dynamodb_listen, self._api, LIMITS, handler=self._handle, inline=True
-        )
+        endpoint = AwsEndpoint(process, self.config, self.name, self._api, LIMITS, handler=self._handle)
+        endpoint.listen(section.dynamodb_listen, inline=True)
 
     def _handle(self, request: Request) -> Response | Coroutine[Any, Any, Response]:
         return self._api.handle(request) if self._has_started.is_set() else self._handle_after_start(request)

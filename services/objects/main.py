@@ -12,6 +12,7 @@ from ipaddress import ip_network
 import grpc.aio
 
 from cluster.aws.authentication import root_access_of
+from cluster.aws.endpoint import AwsEndpoint
 from cluster.delivery import Target, TargetSender
 from cluster.delivery.permissions import may_send
 from cluster.discovery.polled import PolledSource
@@ -248,7 +249,8 @@ class ObjectsService(ShardedService[ObjectsConfig]):
         )
         handler = S3Handler(self.process.pipeline, store)
         self.process.metrics.register(handler.metrics)
-        self.process.http_port(self.process.signed_request_net, section.listen, handler, LIMITS, streams=True)
+        endpoint = AwsEndpoint(self.process, self.config, self.name, handler, LIMITS, has_bucket=handler.has_bucket)
+        endpoint.listen(section.listen)
 
     def _may_send(self, user: User | None, target: Target) -> bool:
         if self.process.users is None or (user is not None and user.is_root):

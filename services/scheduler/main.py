@@ -4,6 +4,7 @@ import asyncio
 from ipaddress import ip_network
 
 from cluster.aws.authentication import AwsAuthenticator
+from cluster.aws.endpoint import AwsEndpoint
 from cluster.delivery import TargetSender
 from cluster.pb.orrery.scheduler.v1 import scheduler_pb2
 from cluster.replica import ReplicaError
@@ -68,7 +69,8 @@ class SchedulerService(ShardedService[SchedulerConfig]):
         SchedulerApi(self.store, access).register(self._port.server)
         process = self.process
         api = EventBridgeApi(process.pipeline, AwsAuthenticator(process, self.config.aws), runtime.random, self.store)
-        process.http_port(process.signed_request_net, self.config.scheduler.eventbridge_listen, api, EVENTBRIDGE_LIMITS)
+        endpoint = AwsEndpoint(process, self.config, self.name, api, EVENTBRIDGE_LIMITS)
+        endpoint.listen(self.config.scheduler.eventbridge_listen)
         self._metrics.schedules.set_function(lambda: len(shard.state.cursors))
         self._metrics.pending.set_function(lambda: sum(map(len, shard.state.pending.values())))
         self._metrics.overdue.set_function(self._overdue_s)

@@ -176,6 +176,10 @@ class Swim:
         """Returns all live members, including this one unless it has left. The caller must not modify them."""
         return [member for member in self._core.members.by_name.values() if member.is_live]
 
+    def departed_members(self) -> list[SwimMember]:
+        """Returns the members that failed or left, until they are reaped. The caller must not modify them."""
+        return [member for member in self._core.members.by_name.values() if not member.is_live]
+
     def member(self, name: str) -> SwimMember | None:
         """Returns the record for a name, even if that member recently failed or left, or None."""
         return self._core.members.get(name)

@@ -105,6 +105,11 @@ class Membership:
         """Returns all live members, including this one, sorted by name. O(n log n)."""
         return sorted((MemberView.from_member(member) for member in self.core.members()), key=lambda view: view.name)
 
+    def knows_service(self, service: str) -> bool:
+        """Returns whether a service has a member that is live, or that recently failed or left."""
+        members = (*self.core.members(), *self.core.departed_members())
+        return any(metadata_codec.decode(member.details.metadata).service == service for member in members)
+
     def member(self, name: str) -> MemberView | None:
         """Returns the member with this name, even if it recently failed or left, or None."""
         member = self.core.member(name)

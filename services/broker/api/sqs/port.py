@@ -1,6 +1,7 @@
 """The SQS listener and its metrics."""
 
 from cluster.aws.authentication import AwsAuthenticator
+from cluster.aws.endpoint import AwsEndpoint
 from cluster.pipeline import ClientProtocol
 from cluster.pipeline.metrics import MetricAlias, code_label, operation_label
 from cluster.service import Process
@@ -11,8 +12,8 @@ from services.broker.config import BrokerConfig
 from services.broker.node import BrokerNode
 from services.broker.queues.service import QueueService
 
-LIMITS = HttpLimits(body_bytes_max=4 << 20, connections_max=4096, half_closed_s_max=0.0)
-"""A request has up to 1 MiB of messages, which escaping can triple. Each long poll holds a connection.
+LIMITS = HttpLimits(body_bytes_max=4 << 20, half_closed_s_max=0.0)
+"""A request has up to 1 MiB of messages, which escaping can triple.
 
 A disconnect looks like a half-close. It must end a long poll at once, or the poll would lease the next message.
 """
@@ -23,8 +24,8 @@ def add_sqs_port(process: Process, config: BrokerConfig, node: BrokerNode, queue
     api = SqsHandler(process.pipeline, AwsAuthenticator(process, config.aws), node, queues, config.http_scheme)
     for alias in metric_aliases(api.protocol):
         process.metrics.register(alias)
-    address = config.broker.sqs_listen
-    process.http_port(process.signed_request_net, address, api, LIMITS, handler=with_origin_check(api, ()))
+    endpoint = AwsEndpoint(process, config, "broker", api, LIMITS, handler=with_origin_check(api, ()))
+    endpoint.listen(config.broker.sqs_listen)
 
 
 def metric_aliases(protocol: ClientProtocol) -> list[MetricAlias]:

@@ -8,6 +8,7 @@ from functools import lru_cache
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
+from cluster.aws.classifier import localstack_bucket
 from services.objects.errors import ErrorCode, S3Error
 
 KEY_BYTES_MAX = 1024
@@ -87,6 +88,8 @@ def bucket_of_host(host: str, domains: tuple[str, ...]) -> str:
     name = name.rstrip(".").lower()
     if name in domains:
         return ""
+    if bucket := localstack_bucket(name):
+        return bucket
     for domain in domains:
         if name.endswith(f".{domain}"):
             return name.removesuffix(f".{domain}")

@@ -46,7 +46,6 @@ from services.objects.rules.cors import cors_headers
 LIMITS = HttpLimits(
     # The aws-chunked encoding adds less than 1% to the maximum upload size.
     body_bytes_max=UPLOAD_BYTES_MAX + UPLOAD_BYTES_MAX // 100,
-    connections_max=4096,
 )
 """The limits of the HTTP server that serves the S3 API. Request bodies are streamed."""
 
@@ -98,6 +97,17 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         if call.address is not None and call.method != "HEAD":
             self.metrics.sent_bytes += len(response.body) if isinstance(response.body, bytes) else response.length or 0
         return response
+
+    async def has_bucket(self, http: Request) -> bool:
+        """Returns False if a request names no existing bucket. The request is neither counted nor logged."""
+        call = self.begin(http)
+        if not call.bucket:
+            return False
+        try:
+            await call.find_bucket()
+        except S3Error as error:
+            return error.code is not ErrorCode.NO_SUCH_BUCKET
+        return True
 
     def route(self, request: S3Request) -> str:
         request.store = self._store

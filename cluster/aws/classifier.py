@@ -1,0 +1,140 @@
+"""Finds the AWS API and the protocol of a request, for the AWS ports and the gateway. It verifies nothing.
+
+An API is identified by the service name in its signatures, such as `sqs`.
+"""
+
+import re
+from collections.abc import Callable
+from typing import TypeAlias
+
+from cluster.aws.apis import OWNERS, S3, STS
+from cluster.aws.protocols import AwsProtocol
+
+HeaderLookup: TypeAlias = Callable[[str], str | None]
+"""Returns the value of the header with a lower-case name."""
+
+UNKNOWN_QUERY_API = "?"
+"""The result for a request in the Query protocol whose body is needed, or does not identify the API either."""
+
+_TARGET_PREFIXES = {"AmazonSQS": "sqs", "DynamoDB_20120810": "dynamodb", "DynamoDBStreams_20120810": "dynamodb"}
+_QUERY_VERSIONS = {
+    "2012-11-05": "sqs",
+    "2011-06-15": STS,
+    "2010-05-08": "iam",
+    "2010-03-31": "sns",
+    "2010-12-01": "ses",
+    "2016-11-15": "ec2",
+}
+_QUERY_ACTIONS = (
+    (re.compile(r"Queue|Message").search, "sqs"),
+    (re.compile(r"Topic|Publish|[Ss]ubscri").search, "sns"),
+    (re.compile(r"Email").search, "ses"),
+    (re.compile(r"GetCallerIdentity|GetSessionToken|AssumeRole").match, STS),
+)
+"""The APIs of requests without a `Version`, such as those typed for curl."""
+_S3_ALIASES = ("s3express", "s3-object-lambda")
+_REST_XML_APIS = ("cloudfront", "route53")
+"""The REST-XML APIs other than S3. Their errors have the format of the Query protocol."""
+
+_NAME = r"[A-Za-z0-9._-]{1,64}"
+_find_header_scope = re.compile(rf"/({_NAME})/aws4_request").search
+_find_query_scope = re.compile(rf"(?:/|%2[Ff])({_NAME})(?:/|%2[Ff])aws4_request").search
+_find_credential = re.compile(r"[?&]X-Amz-Credential=([^&]{1,512})").search
+_find_version_2_key = re.compile(r"[?&]AWSAccessKeyId=").search
+_find_action = re.compile(r"&Action=([A-Za-z0-9]{1,64})&").search
+_find_version = re.compile(r"&Version=([0-9-]{10})&").search
+_match_name = re.compile(_NAME).match
+_match_rpc_path = re.compile(rf"/service/({_NAME})/operation/").match
+_is_query_path = re.compile(r"/|/(?:queue/[a-z0-9-]{1,32}/)?[0-9]{12}/[A-Za-z0-9_.-]{1,85}/?").fullmatch
+"""Matches the root and the paths of queue URLs, of which LocalStack has two forms."""
+_match_localstack_host = re.compile(
+    r"(?:([a-z0-9.-]{1,63})\.)?(s3|sqs|queue)\.(?:[a-z0-9-]{1,32}\.)?localhost\.localstack\.cloud\.?(?::[0-9]{1,5})?"
+).fullmatch
+
+
+def find_api(method: str, target: str, header: HeaderLookup, body: bytes = b"") -> str:
+    """Returns the API that a request names, UNKNOWN_QUERY_API, or an empty string, as for an unsigned S3 request.
+
+    The signature decides, unless it has a foreign service name and the operation belongs to one of Orrery's APIs.
+    """
+    authorization = header("authorization") or ""
+    scope = _find_scope(authorization, target)
+    if scope in OWNERS:
+        return scope
+    named = _find_api_of_operation(method, target, header, body)
+    if scope:
+        return named if named in OWNERS else scope
+    if named not in ("", UNKNOWN_QUERY_API):
+        return named
+    if host := _match_localstack_host((header("host") or "").lower()):
+        return S3 if host[2] == S3 else "sqs"
+    return named or (S3 if _has_version_2_signature(authorization, target) else "")
+
+
+def signed_api(authorization: str, target: str) -> str:
+    """Returns the API in the signature of a header or a presigned URL, or an empty string for an unsigned request.
+
+    Signature Version 2 has no service name, and only S3 accepts it.
+    """
+    return _find_scope(authorization, target) or (S3 if _has_version_2_signature(authorization, target) else "")
+
+
+def find_protocol(api: str, method: str, target: str, header: HeaderLookup) -> AwsProtocol:
+    """Returns the protocol in which the client of `api` expects an error."""
+    if header("smithy-protocol") == "rpc-v2-cbor":
+        return AwsProtocol.RPC_V2_CBOR
+    if header("x-amz-target"):
+        return AwsProtocol.CBOR if "cbor" in (header("content-type") or "") else AwsProtocol.JSON
+    if api == "ec2":
+        return AwsProtocol.EC2_QUERY
+    if api == S3:
+        return AwsProtocol.REST_XML
+    if api in _REST_XML_APIS or is_query_request(method, target, header):
+        return AwsProtocol.QUERY
+    return AwsProtocol.REST_JSON
+
+
+def is_query_request(method: str, target: str, header: HeaderLookup) -> bool:
+    """Returns whether a request has the form of the Query protocol, which no S3 request has."""
+    path, _, query = target.partition("?")
+    is_form = method == "POST" and (header("content-type") or "").startswith("application/x-www-form-urlencoded")
+    # curl sends that content type by default, also with S3's `POST /?delete` and `POST /BUCKET/KEY?uploads`.
+    return bool((_find_action(f"&{query}&") if query else is_form) and _is_query_path(path))
+
+
+def localstack_bucket(host: str) -> str:
+    """Returns the bucket in a lower-case host of the form BUCKET.s3.localhost.localstack.cloud, or an empty string."""
+    found = _match_localstack_host(host)
+    return (found[1] or "") if found and found[2] == S3 else ""
+
+
+def _find_scope(authorization: str, target: str) -> str:
+    if authorization.startswith("AWS4-"):
+        found = _find_header_scope(authorization)
+    elif "X-Amz-Credential=" in target and (credential := _find_credential(target)):
+        found = _find_query_scope(credential[1])
+    else:
+        return ""
+    return "" if found is None else S3 if found[1] in _S3_ALIASES else found[1]
+
+
+def _has_version_2_signature(authorization: str, target: str) -> bool:
+    return authorization.startswith("AWS ") or _find_version_2_key(target) is not None
+
+
+def _find_api_of_operation(method: str, target: str, header: HeaderLookup, body: bytes) -> str:
+    """Returns the API of the operation in a request. The name of a foreign API may differ from that in signatures."""
+    if prefix := _match_name((header("x-amz-target") or "").rpartition(".")[0]):
+        return _TARGET_PREFIXES.get(prefix[0], prefix[0])
+    if header("smithy-protocol") and (service := _match_rpc_path(target)):
+        return service[1]
+    if not is_query_request(method, target, header):
+        return ""
+    path, _, query = target.partition("?")
+    if path != "/":
+        return "sqs"
+    parameters = f"&{query}&{body.decode('latin-1')}&"
+    if version := _find_version(parameters):
+        return _QUERY_VERSIONS.get(version[1], UNKNOWN_QUERY_API)
+    action = _find_action(parameters)
+    return next((api for matches, api in _QUERY_ACTIONS if action and matches(action[1])), UNKNOWN_QUERY_API)

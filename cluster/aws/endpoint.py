@@ -1,0 +1,193 @@
+"""A service's AWS port, which serves every AWS API of the cluster. Decision: docs/decisions/0122-one-aws-endpoint.md.
+
+A request for another service's API is passed to its owner unchanged: by a call if the owner is in the same operating
+system process, and otherwise over HTTP. Only the owner authenticates, counts and logs it. S3 is never forwarded.
+"""
+
+import asyncio
+import dataclasses
+from collections.abc import Awaitable, Callable
+from typing import Any, cast
+
+from msgspec.structs import replace
+
+from cluster.aws.apis import OWNERS, S3, STS
+from cluster.aws.classifier import UNKNOWN_QUERY_API, find_api, find_protocol, is_query_request
+from cluster.aws.forwarded_header import FORWARDED_HEADER, NO_BUCKET_HEADER, ForwardedHeader, Hop
+from cluster.aws.forwarder import Forwarder
+from cluster.aws.handler import AwsHandler, AwsRequest
+from cluster.aws.protocols import AwsError, Envelope
+from cluster.aws.routing_errors import unsupported_api, wrong_endpoint
+from cluster.membership.config import membership_keys
+from cluster.pipeline.core import UNKNOWN
+from cluster.service import Process, ServiceConfig
+from net.http import BodyStream, Handler, HttpError, HttpLimits, Request, Response, text_error_response
+from net.http.body import NO_BODY
+from net.http.inline import InlineHandler
+from runtime.logs import LOG_IDENTITY
+from runtime.tasks import wait_for_event
+
+BODY_BYTES_MAX = 16 << 20
+"""The maximum size of a request to an API other than S3. It is DynamoDB's limit."""
+CONNECTIONS_MAX = 16_384
+"""The connection limit of every AWS port. Each long poll holds a connection."""
+
+
+class AwsEndpoint:
+    """The handler of an AWS port. It is also a `Port`, so that it starts and stops with the listener."""
+
+    def __init__(
+        self,
+        process: Process,
+        config: ServiceConfig,
+        service: str,
+        api: AwsHandler[Any, Any],
+        limits: HttpLimits,
+        *,
+        handler: Handler | InlineHandler | None = None,
+        has_bucket: Callable[[Request], Awaitable[bool]] | None = None,
+    ) -> None:
+        """Creates the endpoint of `service`. `handler` is a wrapper of `api` that is called instead.
+
+        `limits` apply to the service's own APIs. Only S3 has `has_bucket`, and its request bodies are streamed.
+        """
+        self._process = process
+        self._service = service
+        self._api = api
+        self._limits = limits
+        self._handler = cast("Handler", handler or api)
+        self._has_bucket = has_bucket
+        self._streams = has_bucket is not None
+        owned = [name for name, owner in OWNERS.items() if owner.service == service]
+        self._own_apis = frozenset({*owned, STS, ""})
+        self._own_scope = f"/{owned[0]}/aws4_request"
+        self._forwarded = ForwardedHeader(membership_keys(config.membership))
+        tls = process.tls.client_context("http/1.1") if process.tls is not None else None
+        self._forwarder = Forwarder(process.presence, process.runtime.net, tls)
+        self._unrouted = process.pipeline.protocol("aws", "AWS").operation(UNKNOWN, is_write=False)
+        self._colocated = {} if process.colocation is None else process.colocation.aws_endpoints
+        self._log_identity = LOG_IDENTITY.get()
+        self._colocated_calls = 0
+        self._is_idle = asyncio.Event()
+
+    def listen(self, address: str, *, inline: bool = False) -> None:
+        """Adds the port to the process. With `inline`, the service's handler is an `InlineHandler`."""
+        limits = dataclasses.replace(
+            self._limits,
+            body_bytes_max=max(self._limits.body_bytes_max, BODY_BYTES_MAX),
+            connections_max=CONNECTIONS_MAX,
+            ends_at_half_close=self._may_be_foreign,
+        )
+        net = self._process.signed_request_net
+        self._process.http_port(
+            net, address, self._api, limits, handler=self.handle, streams=self._streams, inline=inline
+        )
+        self._process.ports.append(self)
+
+    async def start(self) -> None:
+        self._colocated[self._service] = self
+
+    async def stop(self, within_s: float) -> None:
+        self._colocated.pop(self._service, None)
+        if self._colocated_calls:
+            self._is_idle.clear()
+            await wait_for_event(self._is_idle, within_s)
+        await self._forwarder.close()
+
+    def handle(self, http: Request) -> Awaitable[Response]:
+        """Serves a request. For the service's own API, it returns the result of the service's handler."""
+        headers = http.headers.first_values
+        if FORWARDED_HEADER in headers:
+            hop, peer = self._forwarded.decode(headers[FORWARDED_HEADER], http.target)
+            http = replace(http, peer=peer or http.peer)
+            if hop is Hop.IF_BUCKET:
+                return self._serve_if_bucket_exists(http)
+            if hop is Hop.LAST:
+                return self._serve_own(http)
+        if self._own_scope in headers.get("authorization", ""):
+            return self._serve_own(http)
+        api = find_api(http.method, http.target, headers.get, http.body)
+        return self._serve_own(http) if api in self._own_apis else self._serve_foreign(api, http)
+
+    def _may_be_foreign(self, http: Request) -> bool:
+        """Returns whether a request may be a long poll of another API, which must not lease a message for a client that
+        has left.
+        """
+        return find_api(http.method, http.target, http.headers.get, http.body) not in self._own_apis
+
+    def _serve_own(self, http: Request) -> Awaitable[Response]:
+        if len(http.body) > self._limits.body_bytes_max:
+            raise _too_large(self._limits.body_bytes_max)
+        return self._handler(http)
+
+    async def _serve_if_bucket_exists(self, http: Request) -> Response:
+        if self._has_bucket is None or not await self._has_bucket(http):
+            return Response(404, headers=((NO_BUCKET_HEADER, "1"),))
+        return await self._handler(http)
+
+    async def _serve_foreign(self, api: str, http: Request) -> Response:
+        started_s = self._unrouted.pipeline.now_s()
+        try:
+            if self._streams and (api in OWNERS or is_query_request(http.method, http.target, http.headers.get)):
+                http = replace(http, body=await _read_body(http.stream), stream=NO_BODY)
+                if api not in OWNERS:
+                    api = find_api(http.method, http.target, http.headers.get, http.body)
+            # The service's own handler reports a missing or unknown action.
+            if api in self._own_apis or (api == UNKNOWN_QUERY_API and b"Version=" not in http.body):
+                return await self._serve_buffered(http)
+            if api not in OWNERS:
+                raise unsupported_api(api)
+            if api == S3:
+                raise wrong_endpoint(await self._forwarder.find_url(S3))
+            # A sampled request takes the network, so that the owner records its own span.
+            owner = self._colocated.get(OWNERS[api].service)
+            if owner is not None and not (http.headers.may_be_sampled and self._process.tracer.is_enabled):
+                return await owner.serve_colocated(http)
+            return await self._forwarder.forward(api, http, self._forwarded.encode(Hop.LAST, http.peer, http.target))
+        except AwsError as error:
+            return self._reject(api, http, error, started_s)
+
+    async def serve_colocated(self, http: Request) -> Response:
+        """Serves a buffered request that another service of the same operating system process has received."""
+        token = LOG_IDENTITY.set(self._log_identity)
+        self._colocated_calls += 1
+        try:
+            return await self._serve_buffered(http)
+        except HttpError as error:
+            self._api.report_rejection(error, http.peer, http)
+            return text_error_response(error)
+        finally:
+            LOG_IDENTITY.reset(token)
+            self._colocated_calls -= 1
+            if not self._colocated_calls:
+                self._is_idle.set()
+
+    async def _serve_buffered(self, http: Request) -> Response:
+        if self._streams:
+            http = replace(http, body=b"", stream=BodyStream.from_bytes(http.body))
+        result: Response | Awaitable[Response] = self._serve_own(http)
+        return result if isinstance(result, Response) else await result
+
+    def _reject(self, api: str, http: Request, error: AwsError, started_s: float) -> Response:
+        request = AwsRequest(self._unrouted, http)
+        request.started_s = started_s
+        if api != UNKNOWN_QUERY_API:
+            request.add_resource(api)
+        request.describe_unknown()
+        request.set_error(error.code, error.message)
+        envelope = Envelope(find_protocol(api, http.method, http.target, http.headers.get))
+        return request.finish_with(envelope.error_response(error, self._process.runtime.random.bytes(16).hex()))
+
+
+async def _read_body(stream: BodyStream) -> bytes:
+    """Returns a streamed request body. Raises HttpError and IncompleteBody."""
+    body = bytearray()
+    while max(stream.length or 0, stream.received_bytes) <= BODY_BYTES_MAX:
+        if not (chunk := await stream.read(BODY_BYTES_MAX)):
+            return bytes(body)
+        body += chunk
+    raise _too_large(BODY_BYTES_MAX)
+
+
+def _too_large(bytes_max: int) -> HttpError:
+    return HttpError(413, f"the request's body is larger than {bytes_max} bytes")

@@ -1,0 +1,242 @@
+"""Forwards buffered requests to the nodes of another service, which it finds in the membership.
+
+A request goes only to a node that has just responded to a readiness probe, so a dead, paused or partitioned node is
+skipped before it can receive anything. A request that was sent is never repeated. Only nodes in use are probed.
+"""
+
+import asyncio
+import math
+import ssl
+import sys
+from contextlib import suppress
+from typing import Self
+from zlib import crc32
+
+from cluster.aws.apis import OWNERS, Owner
+from cluster.aws.forwarded_header import FORWARDED_HEADER
+from cluster.aws.routing_errors import service_not_enabled, service_unavailable
+from cluster.presence import Presence
+from cluster.presence.presence import endpoint_addresses
+from net.http import ClientLimits, HttpClient, Request, Response, Url
+from net.http.address import split_address
+from net.http.client_connection import StreamedResponse
+from net.http.writer import LAST_CHUNK, SHORT_BYTES, encode_chunk
+from runtime import Net
+from runtime.tasks import wait_for_event
+
+PROBE_INTERVAL_S = 0.5
+PROBE_VALID_S = 1.25
+"""Seconds for which a node receives requests after its last response to a probe."""
+SILENT_S_MAX = 4.0
+"""Seconds without any response from a node, after which the requests that wait for it fail."""
+IN_USE_S = 5.0
+"""Seconds for which a node is probed after its service's last request."""
+READY_WAIT_S = 1.0
+"""Seconds that a request waits for a ready node before it goes to one that only responds."""
+RESPONSE_S_MAX = 120.0
+DISCOVERY_S, STARTUP_DISCOVERY_S, STARTUP_S = 0.5, 3.0, 20.0
+"""Seconds for which gossip may still announce an unknown service: normally, and in a process's first STARTUP_S."""
+DISCOVERY_POLL_S = 0.05
+
+_LIMITS = ClientLimits(connections_max=sys.maxsize, idle_max=256, connect_s_max=2.0)
+"""Each long poll needs its own connection. The listener's connection limit bounds their number."""
+_RESPONSE_FRAMING = frozenset({"connection", "content-length", "date", "transfer-encoding"})
+
+
+class _Node:
+    """A node that owns an API, and the results of its probes. Times are the event loop's."""
+
+    def __init__(self, url: Url, readiness_url: Url) -> None:
+        self.url = url
+        self.readiness_url = readiness_url
+        self.is_ready = False
+        self.probed_s = -math.inf
+        """The time of the last response to a probe, unless a connection has failed since."""
+        self.failed_s = -math.inf
+        """The time at which a probe last failed."""
+        self.responded_s = -math.inf
+        """The time of the last response to a forwarded request."""
+        self.wanted_s = -math.inf
+        self.waiting: dict[asyncio.Timeout, None] = {}
+        """The timeouts of the requests that wait for the node's response."""
+        self.prober: asyncio.Task[None] | None = None
+
+
+class Forwarder:
+    """The client with which an AWS port calls the other services' AWS ports."""
+
+    def __init__(self, presence: Presence, net: Net, tls: ssl.SSLContext | None) -> None:
+        """Creates a forwarder. `net` must add no credentials to requests."""
+        self._presence = presence
+        self._client = HttpClient(net, _LIMITS, tls=tls)
+        self._scheme = "http" if tls is None else "https"
+        self._loop = asyncio.get_running_loop()
+        self._started_s = self._loop.time()
+        self._nodes: dict[Owner, tuple[int, list[_Node]]] = {}
+        """The live nodes of each owner, with the digest of the member list that they are from."""
+        self._probers: set[asyncio.Task[None]] = set()
+        self._probe_ended = asyncio.Event()
+
+    async def close(self) -> None:
+        for prober in self._probers:
+            prober.cancel()
+        await asyncio.gather(*self._probers, return_exceptions=True)
+        self._client.close()
+
+    async def find_url(self, api: str) -> str:
+        """Returns the URL of a node that owns an API. Raises AwsError if there is none."""
+        url = (await self._discover(api))[0].url
+        return f"{url.scheme}://{url.authority}"
+
+    async def forward(self, api: str, request: Request, forwarded: str) -> Response:
+        """Returns the owner's response. `forwarded` is the value of FORWARDED_HEADER. Raises AwsError."""
+        nodes = self._live_nodes(OWNERS[api]) or await self._discover(api)
+        # A client's connection stays with one node, as it would at the owner's own address.
+        first = crc32(request.peer.encode()) % len(nodes)
+        nodes = nodes[first:] + nodes[:first]
+        while (node := await self._select(nodes)) is not None:
+            try:
+                connection = await self._client.acquire_connection(node.url)
+            except OSError:
+                node.probed_s = -math.inf
+                nodes.remove(node)
+                continue
+            try:
+                async with asyncio.timeout(RESPONSE_S_MAX) as timeout:
+                    node.waiting[timeout] = None
+                    reply = await connection.send_request(request.method, *_encode_request(request, forwarded))
+                    response = await _to_response(reply, request.method)
+            except OSError as error:
+                cause = "a node received the request but did not respond, so the request may have been executed"
+                raise service_unavailable(api, cause) from error
+            finally:
+                del node.waiting[timeout]
+            node.responded_s = self._loop.time()
+            if reply.status >= 500 and reply.headers.get("connection") == "close":
+                node.is_ready = False  # It has lost its quorum or is stopping.
+            return response
+        raise service_unavailable(api, "no node responds")
+
+    def _live_nodes(self, owner: Owner) -> list[_Node]:
+        if (membership := self._presence.membership) is None:
+            return []
+        digest, nodes = self._nodes.get(owner, (None, []))
+        if digest != membership.core.digest:
+            known = {(node.url, node.readiness_url): node for node in nodes}
+            nodes = []
+            for member in membership.members():
+                addresses = [endpoint_addresses([member], owner.service, name) for name in (owner.endpoint, "admin")]
+                if all(addresses):
+                    urls = self._url(addresses[0][0], "/"), self._url(addresses[1][0], "/readyz")
+                    nodes.append(known.get(urls) or _Node(*urls))
+            self._nodes[owner] = membership.core.digest, nodes
+        return nodes
+
+    def _url(self, address: str, path: str) -> Url:
+        return Url(self._scheme, *split_address(address), path)
+
+    async def _discover(self, api: str) -> list[_Node]:
+        """Returns the owner's live nodes, of which there is at least one. Raises AwsError."""
+        owner, membership, now_s = OWNERS[api], self._presence.membership, self._loop.time()
+        if membership is None:
+            raise service_not_enabled(api)
+        until_s = now_s + (STARTUP_DISCOVERY_S if now_s < self._started_s + STARTUP_S else DISCOVERY_S)
+        while not (nodes := self._live_nodes(owner)):
+            if self._loop.time() < until_s:
+                await asyncio.sleep(DISCOVERY_POLL_S)
+            elif not membership.has_joined:
+                raise service_unavailable(api, "this node has not joined the cluster")
+            elif membership.knows_service(owner.service):
+                raise service_unavailable(api, "none of its nodes is running and reachable")
+            else:
+                raise service_not_enabled(api)
+        return nodes
+
+    async def _select(self, nodes: list[_Node]) -> _Node | None:
+        """Returns the first node that is ready, or else one that responds, or None."""
+        now_s = began_s = self._loop.time()
+        for node in nodes:
+            node.wanted_s = now_s
+            if node.prober is None:
+                node.prober = self._loop.create_task(self._probe_while_in_use(node), name="AWS readiness probes")
+                self._probers.add(node.prober)
+                node.prober.add_done_callback(self._probers.discard)
+        while True:
+            responsive = [node for node in nodes if now_s - node.probed_s < PROBE_VALID_S]
+            for node in responsive:
+                if node.is_ready:
+                    return node
+            is_complete = all(node in responsive or node.failed_s >= began_s for node in nodes)
+            if is_complete or now_s - began_s >= (READY_WAIT_S if responsive else SILENT_S_MAX):
+                return responsive[0] if responsive else None
+            await wait_for_event(self._probe_ended, PROBE_INTERVAL_S)
+            now_s = self._loop.time()
+
+    async def _probe_while_in_use(self, node: _Node) -> None:
+        try:
+            while node.waiting or self._loop.time() - node.wanted_s < IN_USE_S:
+                await self._probe(node)
+                ended, self._probe_ended = self._probe_ended, asyncio.Event()
+                ended.set()
+                await asyncio.sleep(PROBE_INTERVAL_S)
+        finally:
+            node.prober = None
+
+    async def _probe(self, node: _Node) -> None:
+        began_s = self._loop.time()
+        try:
+            async with asyncio.timeout(SILENT_S_MAX), await self._client.request("GET", node.readiness_url) as reply:
+                while await reply.stream.read(SHORT_BYTES):
+                    pass
+        except OSError as error:
+            node.probed_s, node.failed_s = -math.inf, self._loop.time()
+            if isinstance(error, TimeoutError) and node.responded_s < began_s:
+                for timeout in node.waiting:
+                    with suppress(RuntimeError):  # It has already expired.
+                        timeout.reschedule(node.failed_s)
+        else:
+            node.probed_s, node.is_ready = self._loop.time(), reply.status == 200
+
+
+def _encode_request(request: Request, forwarded: str) -> tuple[bytes, bytes]:
+    """Returns the head and the body. Even hop-by-hop headers are kept, because some SDKs sign them."""
+    headers, body = request.headers, request.body
+    lines = [f"{name}: {value}\r\n" for name, value in headers.fields if name != FORWARDED_HEADER]
+    if headers.get("host") is None:  # HTTP/1.0 does not require it.
+        lines.append("host: localhost\r\n")
+    if headers.get("transfer-encoding") is not None:
+        body = (encode_chunk(body) if body else b"") + LAST_CHUNK
+    fields = f"{''.join(lines)}{FORWARDED_HEADER}: {forwarded}\r\n\r\n"
+    return f"{request.method} {request.target} HTTP/1.1\r\n".encode() + fields.encode("latin-1"), body
+
+
+async def _to_response(reply: StreamedResponse, method: str) -> Response:
+    headers = [field for field in reply.headers.fields if field[0] not in _RESPONSE_FRAMING]
+    length = reply.stream.length
+    if method == "HEAD":
+        return Response(reply.status, b"", "", headers, int(reply.headers.get("content-length", "0")))
+    if length is None or length > SHORT_BYTES:
+        return Response(reply.status, _RelayedBody(reply), "", headers, length)
+    async with reply:
+        body = await reply.stream.read(SHORT_BYTES)
+        while len(body) < length:
+            body += await reply.stream.read(SHORT_BYTES)
+    return Response(reply.status, body, "", headers)
+
+
+class _RelayedBody:
+    """A response body that is read as fast as the client takes it. Unlike a generator, it can be closed unread."""
+
+    def __init__(self, reply: StreamedResponse) -> None:
+        self._reply = reply
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> bytes:
+        if chunk := await self._reply.stream.read(SHORT_BYTES):
+            return chunk
+        raise StopAsyncIteration
+
+    async def aclose(self) -> None:
+        self._reply.close()
