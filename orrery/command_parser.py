@@ -6,6 +6,8 @@ from cluster.deployment.catalog import import_project_module
 
 COMPLETE = "__complete"
 """The hidden command that completion scripts call."""
+CONTROLLER = "_controller"
+"""The hidden command that owns a temporary cluster; see `orrery.testing.controller`."""
 
 
 class LazyCommandParser(argparse.ArgumentParser):

@@ -1,14 +1,13 @@
 """`orrery completion`: prints shell completion scripts, which run `orrery` to get current candidates."""
 
 import argparse
-import os
 from collections.abc import Sequence
 from contextlib import suppress
 
-from cluster.deployment.catalog import SERVICES
+from cluster.deployment.catalog import ALIASES, SERVICES
 from orrery.command_parser import COMPLETE, LazyCommandParser
-from plugin.arguments import DATA_DIR
 from plugin.errors import OperatorError
+from plugin.local.discovery import default_data_dir
 from plugin.local.state import ClusterDirectory
 
 SCRIPTS = {
@@ -69,19 +68,17 @@ def _argument_values(action: argparse.Action, argv: Sequence[str]) -> list[str]:
     if action.choices:
         return [str(choice) for choice in action.choices]
     if action.dest == "services":
-        return [*SERVICES, "all"]
+        return [*SERVICES, *ALIASES, "all"]
     kinds = str(action.metavar).removesuffix(",...").split("|")
     return [
         *(SERVICES if "SERVICE" in kinds else ()),
         *(_node_names(argv) if "NODE" in kinds else ()),
-        *(kind for kind in kinds if kind in ("auto", "check")),
+        *(kind for kind in kinds if kind in ("auto", "check", "standard")),
     ]
 
 
 def _node_names(argv: Sequence[str]) -> list[str]:
     given = argv[argv.index("--data-dir") + 1 :] if "--data-dir" in argv else ()
     with suppress(OperatorError):
-        return list(
-            ClusterDirectory(given[0] if given else os.environ.get("ORRERY_DATA_DIR") or DATA_DIR).require_state().nodes
-        )
+        return list(ClusterDirectory(given[0] if given else default_data_dir()).require_state().nodes)
     return []

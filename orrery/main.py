@@ -2,6 +2,7 @@
 
 import argparse
 import errno
+import gc
 import os
 import sys
 from collections.abc import Callable, Sequence
@@ -10,10 +11,13 @@ from importlib import import_module
 from typing import cast
 
 from cluster.deployment.catalog import SERVICES
-from orrery.command_parser import COMPLETE, LazyCommandParser
+from orrery.cluster_arguments import add_cluster_arguments
+from orrery.command_parser import COMPLETE, CONTROLLER, LazyCommandParser
 from plugin.arguments import add_data_dir
+from plugin.local.discovery import DATA_DIR, ParentCluster
 
 COMMANDS = {
+    "run": ("orrery.project.run", "run a command against a temporary cluster"),
     "users": ("orrery.users.command", "manage users, roles and credentials, and read the audit log"),
     "requests": ("orrery.requests.command", "print the requests that clients send, and why they fail"),
     "backup": ("orrery.backup.command", "back up a running cluster; list and verify backups"),
@@ -33,7 +37,7 @@ OPERATOR_COMMANDS = ("users", "requests", "backup", "restore", "recover", "chaos
 """The commands that read or change a cluster's data with its key, regardless of ORRERY_TOKEN."""
 SERVICE_GROUP = "Use the services"
 GROUPS = {
-    "Run a local cluster": ("up", "env", "status", "logs", "requests", "down", "reset"),
+    "Run a local cluster": ("up", "run", "env", "status", "logs", "requests", "down", "reset"),
     SERVICE_GROUP: (),
     "Inject faults": ("kill", "stop", "start", "pause", "resume", "partition", "heal", "chaos"),
     "Operate a cluster": ("restart", "add", "remove", "users", "backup", "restore", "recover", "doctor", "console"),
@@ -45,7 +49,7 @@ GROUPS = {
 MODULES = {
     "up": "up",
     "status": "status_command",
-    "env": "status",
+    "env": "env_command",
     "logs": "logs",
     "doctor": "doctor",
     "add": "members",
@@ -59,6 +63,8 @@ takes the cluster directory, and its options as keyword arguments.
 def main(arguments: Sequence[str] | None = None) -> int:
     """Runs one command and returns its exit code: 0 success, 1 failure, 2 usage error, 130 interrupted."""
     argv = list(sys.argv[1:] if arguments is None else arguments)
+    if argv == [CONTROLLER]:
+        _run_controller()
     parser = command_parser()
     if argv[:1] == [COMPLETE]:
         from orrery.completion import completion_candidates
@@ -79,6 +85,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
         # The reader (`| head`) has exited. Python would report the error again when it flushes stdout at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 0
+
+
+def _run_controller() -> None:
+    # Garbage collections during the imports would find nothing.
+    gc.disable()
+    from orrery.testing import controller
+
+    gc.freeze()
+    gc.enable()
+    controller.main()
 
 
 def _run_command(command: str, options: dict[str, object]) -> int:
@@ -115,7 +131,14 @@ def _run_command(command: str, options: dict[str, object]) -> int:
         if run is None:
             from plugin.local.state import ClusterDirectory
 
-            directory = ClusterDirectory(str(options.pop("data_dir")))
+            data_dir = cast("str", options.pop("data_dir"))
+            if isinstance(data_dir, ParentCluster) and command == "reset" and options["yes"]:
+                raise OperatorError(
+                    f"there is no cluster in this directory; to wipe the one in {data_dir}, name it with --data-dir", 2
+                )
+            if isinstance(data_dir, ParentCluster) and command == "up":
+                print_error(f"using the cluster in {data_dir}; `--data-dir {DATA_DIR}` creates one in this directory")
+            directory = ClusterDirectory(data_dir)
             run = partial(getattr(import_module(f"orrery.{MODULES.get(command, 'commands')}"), command), directory)
         return int(run(**options))
     except OperatorError as error:
@@ -154,43 +177,9 @@ def command_parser() -> argparse.ArgumentParser:
         return command
 
     up = add_command("up", "start the cluster as local processes and wait until it is ready")
-    up.add_argument(
-        "--services",
-        metavar="A,B",
-        help="services to add to the cluster, with their dependencies; `all` includes the optional ones"
-        " (default for a new cluster: all that are not optional)",
-    )
-    up.add_argument(
-        "--port-base",
-        metavar="N|auto",
-        type=_parse_port_base,
-        help="the first port of a new cluster; `auto` finds a free range (default: 23790)",
-    )
-    up.add_argument(
-        "--ports",
-        metavar="standard|auto|NAME=PORT,...",
-        help="also listen on the standard ports, such as 6379 and 4566; redis=6380 moves one, and s3=off omits one",
-    )
-    up.add_argument(
-        "--dev", action=argparse.BooleanOptionalAction, help="behave like an emulator: accept any AWS credentials"
-    )
+    add_cluster_arguments(up)
     up.add_argument(
         "-d", "--detach", action="store_true", help="return when the cluster is ready, and leave it running"
-    )
-    up.add_argument("--profile", choices=("standard", "small"), help="small: one node per service, in one process")
-    up.add_argument("--host", default="127.0.0.1", help="the address to listen on (default: %(default)s)")
-    up.add_argument("--insecure", action="store_true", help="allow a --host that other machines can reach")
-    up.add_argument("--secure", action="store_true", help="use mutual TLS on all ports of a new cluster")
-    up.add_argument("--users", action="store_true", help="require clients to log in; see `orrery users`")
-    up.add_argument("--timeout", metavar="S", type=float, default=60.0, help="seconds to become ready (default: 60)")
-    up.add_argument(
-        "--set",
-        metavar="SERVICE.KEY=VALUE",
-        dest="settings",
-        action="append",
-        default=[],
-        help="change a setting permanently, such as kv.engine=lsm; running nodes get it by a rolling restart;"
-        " repeatable; `orrery config` lists the settings",
     )
 
     add_command("env", "print the environment variables that clients read").add_argument(
@@ -297,17 +286,9 @@ def _format_command_groups(summaries: dict[str, str]) -> str:
     )
     footer = (
         "`orrery COMMAND --help` describes a command. The cluster's directory is\n"
-        "--data-dir, $ORRERY_DATA_DIR or ./.orrery."
+        "--data-dir, $ORRERY_DATA_DIR, or .orrery here or next to orrery.toml."
     )
     return "\n\n".join([*sections, footer])
-
-
-def _parse_port_base(text: str) -> int | str:
-    if text == "auto":
-        return text
-    if not text.isdecimal() or len(text) > 5:
-        raise argparse.ArgumentTypeError(f"{text!r} is neither a port number nor `auto`")
-    return int(text)
 
 
 if __name__ == "__main__":

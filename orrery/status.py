@@ -1,8 +1,5 @@
-"""`orrery status` and `orrery env`: the state and problems of each node, and the variables for clients."""
+"""`orrery status`: the state and problems of each node."""
 
-import json
-import os
-import shlex
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -14,21 +11,16 @@ import msgspec
 
 from cluster.deployment.catalog import SERVICES
 from cluster.deployment.topology import Node
-from orrery.aws_overrides import AWS_OVERRIDES
 from orrery.layout import pending_settings
 from orrery.logs import find_exit_cause
 from orrery.registry_health import RegistryHealth, fetch_registry_health
 from orrery.supervisor import unready_reason
 from plugin.admin_client import Unreachable, admin_get
-from plugin.local.environment import (
-    CONSOLE_VARIABLE,
-    client_variables_with_secrets,
-)
 from plugin.local.liveness import is_alive, is_process_suspended
 from plugin.local.nodes import cluster_nodes
 from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.decode_errors import DECODE_ERRORS
-from runtime.terminal import MULTILINE_WHITESPACE, escape_unprintable, format_elapsed, format_table, print_error
+from runtime.terminal import MULTILINE_WHITESPACE, escape_unprintable, format_elapsed, format_table
 from runtime.toml_writer import Value
 
 CONCURRENT_REQUESTS_MAX = 16
@@ -283,18 +275,3 @@ def _format_table(rows: list[StatusRow]) -> str:
         for row in rows
     ]
     return format_table(header, cells, sys.stdout)
-
-
-def env(directory: ClusterDirectory, *, as_json: bool = False) -> int:
-    """Prints the cluster's environment variables as exports for `eval "$(orrery env)"`, or as JSON."""
-    found = client_variables_with_secrets(directory, directory.require_state())
-    for name in AWS_OVERRIDES if "AWS_ENDPOINT_URL" in found else ():
-        if os.environ.get(name, "").lower() not in ("", "false", found["AWS_ENDPOINT_URL"]):
-            print_error(f"{name} is set, so S3 clients will not use this cluster; run `unset {name}`")
-    if as_json:
-        print(json.dumps(found, indent=2))
-        return 0
-    for name, value in found.items():
-        # A path can contain spaces. `#` starts a comment only at the beginning of a word.
-        print(f"export {name}={value if name == CONSOLE_VARIABLE else shlex.quote(value)}")
-    return 0

@@ -8,19 +8,21 @@ from contextlib import ExitStack, contextmanager
 from types import FrameType
 from typing import Literal
 
-from net.http.address import is_wildcard_address
 from orrery import layout, processes
 from orrery.owned_files import find_conflicts, hide_from_git
 from orrery.port_ranges import reserve_ports
+from orrery.project.binding import project_for_start, record_new_cluster
+from orrery.project.file import Project
+from orrery.project.options import combine_options, parse_ports_option, require_safe_host
+from orrery.project.seed import apply_create
 from orrery.rolling import rolling_restart
-from orrery.settings import Settings, parse_settings
-from orrery.standard_ports import parse_ports
+from orrery.settings import Settings
+from orrery.standard_ports import chosen_numbers
 from orrery.status import StatusReport, collect_status
 from orrery.summary import StartProgress, format_summary
 from orrery.supervisor import POLL_S, NodeFailed, Supervisor
 from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory, ClusterState
-from runtime.loopback import is_loopback
 from runtime.terminal import colourize, print_error
 
 WATCH_S = 1.0
@@ -30,8 +32,8 @@ REGISTERED_S_MAX = 5.0
 """The maximum time in seconds to wait until the registry lists the ready processes as healthy."""
 
 
-class Interrupted(Exception):
-    """The process received SIGINT, SIGTERM or SIGHUP."""
+class Interrupted(KeyboardInterrupt):
+    """The process received SIGINT, SIGTERM or SIGHUP. An event loop passes this base class on to its caller."""
 
 
 def up(
@@ -54,20 +56,14 @@ def up(
 
     Without `detach`, it then stays in the foreground until it is interrupted, unless the cluster was already running.
     """
-    if not is_loopback(host) and not insecure and not secure:
-        raise OperatorError(
-            f"--host {host} is reachable from other machines, and clients are not authenticated. "
-            "Add --secure, or --insecure to accept that.",
-            code=2,
-        )
-    if is_wildcard_address(host):
-        raise OperatorError(f"--host {host} is not an address that clients can connect to; name one interface", code=2)
-    wanted, changes = layout.parse_services(services), parse_settings(settings)
-    try:
-        port_choice = None if ports is None else parse_ports(ports)
-    except ValueError as error:
-        raise OperatorError(f"--ports: {error}", code=2) from error
-    if port_choice is not None and port_base is None:
+    require_safe_host(host, insecure=insecure, secure=secure)
+    supervisor = Supervisor(directory, ready_s_max=timeout)
+    project = project_for_start(directory, is_new=not supervisor.is_running_or_has_data(directory.load()))
+    options = combine_options(
+        project, services, profile, dev, parse_ports_option(ports), settings, authenticates=users or secure
+    )
+    changes = options.settings
+    if options.ports is not None and port_base is None:
         port_base = "auto"
     directory.create()
     if conflicts := find_conflicts(directory.root):
@@ -76,7 +72,6 @@ def up(
             "use a directory of its own as --data-dir"
         )
     hide_from_git(directory.root)
-    supervisor = Supervisor(directory, ready_s_max=timeout)
     running: list[str] = []
     try:
         with _raise_on_signals():
@@ -85,12 +80,29 @@ def up(
                 running = supervisor.running_nodes(known) if known is not None else []
                 previous = known.settings if known is not None else {}
                 base = port_base if port_base != "auto" else None
-                if port_base == "auto" and not supervisor.is_running_or_has_data(known):
-                    base = reservation.enter_context(reserve_ports(host, layout.PORT_SPAN))
+                is_new = not supervisor.is_running_or_has_data(known)
+                if port_base == "auto" and is_new:
+                    base = reservation.enter_context(
+                        reserve_ports(host, layout.PORT_SPAN, chosen_numbers(options.ports))
+                    )
+                profile = options.profile if is_new else profile
                 state = supervisor.prepare_state(
-                    wanted, host, base, profile, secure, changes, users=users, dev=dev, ports=port_choice
+                    options.services,
+                    host,
+                    base,
+                    profile,
+                    secure,
+                    changes,
+                    users=users,
+                    dev=options.dev,
+                    ports=options.ports,
                 )
-                if running and not detach and not changes and known is not None and state.services == known.services:
+                if options.profile not in (None, state.profile):
+                    print_error(f"warning: the cluster keeps the profile {state.profile} until `orrery reset`")
+                if is_new:
+                    record_new_cluster(directory, project)
+                has_work = bool(changes) or project is not None or known is None or state.services != known.services
+                if running and not detach and not has_work:
                     raise OperatorError(
                         f"the cluster in {directory.root} is already running; see `orrery status`, `orrery logs -f` "
                         "and `orrery down`"
@@ -105,6 +117,8 @@ def up(
             if restarted:
                 headline = f"is ready. Restarted {', '.join(restarted)} to apply the settings."
             found = wait_until_registered(directory, state, REGISTERED_S_MAX if started or restarted else 0.0)
+            if project is not None:
+                _apply_create(supervisor, state, project, keeps_running=detach or bool(running))
             print(
                 format_summary(directory, state, found, console, f"The cluster in {directory.root} {headline}"),
                 flush=True,
@@ -166,6 +180,17 @@ def _apply_settings(
             raise OperatorError(f"{failure}\nThe rollback to the previous settings also failed: {error}") from error
         raise OperatorError(f"{failure}\nThe cluster was rolled back to the previous settings.") from failure
     return pending
+
+
+def _apply_create(supervisor: Supervisor, state: ClusterState, project: Project, *, keeps_running: bool) -> None:
+    """Applies `[create]`. After a failure, a cluster that this command would have supervised is stopped."""
+    try:
+        apply_create(supervisor.directory, state, project)
+    except OperatorError as error:
+        if not keeps_running:
+            _stop_cluster(supervisor.directory, supervisor)
+        outcome = "is running" if keeps_running else "was stopped"
+        raise OperatorError(f"{error}\nThe cluster {outcome}. The next `orrery up` retries what failed.") from error
 
 
 def _start_console(supervisor: Supervisor, state: ClusterState) -> str:

@@ -4,8 +4,11 @@ import argparse
 import os
 from typing import TypeAlias
 
-DATA_DIR = ".orrery"
-"""The default directory of a local cluster, relative to the working directory. See --data-dir and ORRERY_DATA_DIR."""
+from plugin.local.discovery import default_data_dir
+
+DATA_DIR_HELP = "$ORRERY_DATA_DIR, or .orrery here or next to orrery.toml"
+_NOT_GIVEN = "\0"
+"""The default of --data-dir. argparse converts it only for the chosen command, so the search runs at most once."""
 
 Actions: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"
 
@@ -22,8 +25,9 @@ def add_data_dir(command: argparse.ArgumentParser, what: str = "a local cluster'
     command.add_argument(
         "--data-dir",
         metavar="DIR",
-        default=os.environ.get("ORRERY_DATA_DIR") or DATA_DIR,
-        help=f"{what} (default: $ORRERY_DATA_DIR or %(default)s)",
+        default=_NOT_GIVEN,
+        type=lambda text: default_data_dir() if text == _NOT_GIVEN else text,
+        help=f"{what} (default: {DATA_DIR_HELP})",
     )
 
 

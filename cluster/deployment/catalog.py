@@ -24,6 +24,25 @@ NAMES = (
     "tables",
 )
 
+ALIASES = {
+    "etcd": "kv",
+    "consul": "registry",
+    "kafka": "broker",
+    "sqs": "broker",
+    "s3": "objects",
+    "minio": "objects",
+    "redis": "cache",
+    "valkey": "cache",
+    "otlp": "telemetry",
+    "prometheus": "telemetry",
+    "jaeger": "telemetry",
+    "opensearch": "search",
+    "elasticsearch": "search",
+    "dynamodb": "documents",
+    "iceberg": "tables",
+}
+"""The names of the original systems, which commands and project files accept in place of the services' names."""
+
 _PREFIX = __name__.removesuffix("cluster.deployment.catalog")
 """The import prefix of the project's packages: empty in a checkout, `orrery._layers.` in a wheel."""
 
@@ -36,6 +55,11 @@ def import_project_module(module: str) -> ModuleType:
 SERVICES: dict[str, ServiceSpec] = {
     name: cast("ServiceSpec", import_project_module(f"services.{name}.spec").SPEC) for name in NAMES
 }
+
+
+def service_name(name: str) -> str:
+    """Returns the service that an alias such as `redis` stands for. Any other name is returned unchanged."""
+    return ALIASES.get(name, name)
 
 
 def default_services() -> list[str]:

@@ -1,11 +1,11 @@
 """`orrery restore`: creates a new cluster, or one member, from a backup."""
 
 import argparse
-import os
 import shlex
 
 from orrery.backup.command import REPOSITORY_HELP, SERVICES_HELP, add_passphrase_file_option, split_service_names
-from plugin.arguments import DATA_DIR
+from plugin.arguments import DATA_DIR_HELP
+from plugin.local.discovery import DATA_DIR, ParentCluster, default_data_dir
 
 
 def add_arguments(command: argparse.ArgumentParser) -> None:
@@ -38,7 +38,7 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--data-dir",
         metavar="DIR",
-        help=f"an empty or new directory for the cluster (default: $ORRERY_DATA_DIR or {DATA_DIR}); with --member, for"
+        help=f"an empty or new directory for the cluster (default: {DATA_DIR_HELP}); with --member, for"
         " that member (default: as in its settings)",
     )
 
@@ -81,7 +81,9 @@ def run(
         return _restore_member(source, copy, member, passphrase_file, (config, node, data_dir), exact=exact, json=json)
     if config is not None or node is not None:
         raise OperatorError("--config and --node need --member", code=2)
-    data_dir = data_dir or os.environ.get("ORRERY_DATA_DIR") or DATA_DIR
+    data_dir = data_dir or default_data_dir()
+    if isinstance(data_dir, ParentCluster):  # A restore needs an empty directory.
+        data_dir = DATA_DIR
     directory = ClusterDirectory(data_dir)
     hint = f"is in {directory.root}. `orrery up --data-dir {shlex.quote(data_dir)}` starts it."
     if (path := Path(source)).is_file():

@@ -1,4 +1,4 @@
-"""The process that owns a temporary cluster. Decision: docs/decisions/0087-test-clusters.md.
+"""`orrery _controller`: the process that owns a temporary cluster. Decision: docs/decisions/0087-test-clusters.md.
 
 It reads `[id, operation, arguments]` from stdin and writes `[id, error, result]` to stdout, one JSON array per line. It
 imports the services once and forks the nodes, so a reset imports nothing. When its parent exits or sends SIGTERM, it
@@ -16,16 +16,27 @@ import time
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import asdict
+from pathlib import Path
 
+from cluster.deployment.catalog import service_name
 from orrery import layout, processes, status
 from orrery.chaos import faults
+from orrery.node_selection import find_leader
 from orrery.owned_files import hide_from_git
 from orrery.port_ranges import reserve_ports
-from orrery.settings import parse_settings
-from orrery.supervisor import KILL_S_MAX, POLL_S, Supervisor
+from orrery.project.binding import find_project, record_new_cluster
+from orrery.project.environment import aws_isolation, command_environment, project_variables
+from orrery.project.file import Project
+from orrery.project.inherited import variables_to_unset
+from orrery.project.leftovers import end_leftovers
+from orrery.project.options import combine_options, parse_ports_option, require_safe_host
+from orrery.project.seed import apply_create
+from orrery.standard_ports import chosen_numbers
+from orrery.supervisor import KILL_S_MAX, POLL_S, READY_S_MAX, Supervisor
 from orrery.up import REGISTERED_S_MAX, wait_until_registered
 from plugin.errors import OperatorError
 from plugin.local.environment import client_variables_with_secrets
+from plugin.local.liveness import process_start_time
 from plugin.local.nodes import cluster_nodes, resolve_node
 from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.platform import disable_fsync
@@ -47,6 +58,11 @@ class Controller:
         self._cleanup = cleanup
         self._parent = os.getppid()
         self._is_terminated = False
+        self._project: Project | None = None
+        self._sessions = [os.getsid(0)]
+        """The sessions in which seed steps and the parent's command run."""
+        self._commands: list[tuple[int, str]] = []
+        self._command_start_wall_s = 0.0
         # The handler only sets a flag: an exception between fork() and the record of the child would leak a node.
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             signal.signal(number, lambda *_: setattr(self, "_is_terminated", True))
@@ -58,15 +74,38 @@ class Controller:
 
     def create(
         self,
-        services: str | None,
-        profile: str,
-        settings: Sequence[str],
-        secure: bool,
-        port_base: int | str | None,
-        parent_dir: str | None,
-        timeout_s: float,
+        *,
+        services: str | None = None,
+        profile: str | None = None,
+        settings: Sequence[str] | None = None,
+        secure: bool | None = None,
+        port_base: int | str | None = None,
+        parent_dir: str | None = None,
+        timeout_s: float | None = None,
+        dev: bool | None = None,
+        ports: str | dict[str, object] | None = None,
+        project_dir: str | None = None,
+        users: bool = False,
+        host: str = HOST,
+        insecure: bool = False,
     ) -> str:
-        """Creates the test cluster's data directory, reserves its ports, and returns the directory's path."""
+        """Creates the test cluster's data directory, reserves its ports, and returns the directory's path.
+
+        An option that is None comes from the project file that is found from `project_dir`, or has its default.
+        """
+        require_safe_host(host, insecure=insecure, secure=bool(secure))
+        self._project = None if project_dir is None else find_project(Path(project_dir))
+        options = combine_options(
+            self._project,
+            services,
+            profile,
+            dev,
+            parse_ports_option(ports),
+            settings or (),
+            authenticates=users or bool(secure),
+        )
+        profile = "small" if options.profile is None else options.profile
+        timeout_s = READY_S_MAX if timeout_s is None else timeout_s
         if profile not in layout.PROFILES:
             raise OperatorError(f"unknown profile {profile!r}; choose from: {', '.join(layout.PROFILES)}")
         if isinstance(port_base, str) or (port_base is not None and port_base < 0):
@@ -81,22 +120,57 @@ class Controller:
         self._directory.create()
         hide_from_git(self._directory.root)
         self._supervisor = Supervisor(self._directory, timeout_s)
-        wanted = layout.parse_services(services)
-        state = self._supervisor.prepare_state(wanted, HOST, port_base, profile, secure, parse_settings(settings))
+        state = self._supervisor.prepare_state(
+            options.services,
+            host,
+            port_base,
+            profile,
+            bool(secure),
+            options.settings,
+            users=users,
+            dev=options.dev,
+            ports=options.ports,
+        )
         if port_base is None:
-            state.port_base = self._cleanup.enter_context(reserve_ports(HOST, layout.required_port_count(state)))
+            reservation = reserve_ports(host, layout.required_port_count(state), chosen_numbers(options.ports))
+            state.port_base = self._cleanup.enter_context(reservation)
         self._initial = state
         self._cleanup.callback(self._kill_all)
+        self._cleanup.callback(self._end_commands)
         return root
 
     def up(self) -> dict[str, object]:
-        """Starts the cluster, and returns the client environment variables and each node's endpoints."""
+        """Starts the cluster and applies `[create]`. Returns the variables for clients, each node's endpoints, and the
+        inherited variables to remove before the others are set.
+        """
         state = self._initial
         self._start_all(state)
+        self._seed()
+        variables = client_variables_with_secrets(self._directory, state)
+        if "AWS_ACCESS_KEY_ID" in variables:
+            variables |= aws_isolation(self._directory.root)
         return {
-            "env": client_variables_with_secrets(self._directory, state),
+            "env": variables | project_variables(self._project, variables),
             "endpoints": {node.name: node.endpoints for node in cluster_nodes(state)},
+            "unset": variables_to_unset(state.services),
         }
+
+    def prepare_command(self) -> dict[str, str]:
+        """Returns the whole environment for a command that the parent is about to start."""
+        self._sessions.append(os.getsid(self._parent))
+        self._command_start_wall_s = time.time()
+        return command_environment(self._directory, self._initial, self._project, self._directory.root)
+
+    def watch_command(self, pid: int) -> None:
+        """Records a process that must not outlive the cluster."""
+        if start := process_start_time(pid):
+            self._commands.append((pid, start))
+
+    def failed_requests(self) -> list[str]:
+        """Returns the last errors in the request log since `prepare_command`, as lines of text."""
+        from orrery.requests.recent_errors import format_recent_errors
+
+        return format_recent_errors(str(self._directory.root), self._command_start_wall_s)
 
     def kill(self, nodes: Sequence[str]) -> None:
         with self._directory.locked_state() as state:
@@ -127,7 +201,7 @@ class Controller:
             self._start_all(state)
 
     def reset(self) -> None:
-        """Replaces all processes with new ones that have empty data directories."""
+        """Replaces all processes with new ones that have empty data directories, and applies `[create]`."""
         with self._directory.locked():
             self._kill_all()
             state = self._initial
@@ -138,25 +212,17 @@ class Controller:
                 for name in node.service.secret_files:
                     (self._directory.secrets / name).unlink(missing_ok=True)
             self._start_all(state)
+        self._seed()
 
     def leader(self, service: str) -> str:
-        deadline_s = time.monotonic() + self._timeout_s
+        service, deadline_s = service_name(service), time.monotonic() + self._timeout_s
         while True:
             state = self._directory.require_state()
             nodes = [node for node in cluster_nodes(state) if node.service.name == service]
             if not nodes or not nodes[0].service.has_members:
                 raise OperatorError(f"{service!r} is not a replicated service of this cluster")
-            active = [node for node in nodes if state.nodes[node.name].is_active]
-            # A partitioned leader keeps its role until its election timeout expires.
-            cuts = {frozenset(link) for link in state.cuts}
-            leaders = [
-                node.name
-                for node in active
-                if sum(frozenset((node.name, peer.name)) not in cuts for peer in nodes) > len(nodes) // 2
-                and status.fetch_process_info(node).role == "leader"
-            ]
-            if len(leaders) == 1:
-                return leaders[0]
+            if leader := find_leader(state, service):
+                return leader
             if time.monotonic() > deadline_s:
                 raise OperatorError(f"{service} has no leader after {self._timeout_s:g} s")
             self.exit_if_orphaned()
@@ -170,6 +236,15 @@ class Controller:
         # The gateway routes only to registered nodes. In one process, it starts after they have registered.
         if state.profile != "small":
             wait_until_registered(self._directory, state, REGISTERED_S_MAX)
+
+    def _seed(self) -> None:
+        if self._project is not None:
+            record_new_cluster(self._directory, self._project)
+            apply_create(self._directory, self._initial, self._project, self.exit_if_orphaned)
+
+    def _end_commands(self) -> None:
+        if self._project is not None or self._command_start_wall_s:
+            end_leftovers(self._directory.root, self._sessions, self._commands)
 
     def _one_node_per_process(self, state: ClusterState, nodes: Sequence[str]) -> list[str]:
         return list(dict.fromkeys(state.colocated_nodes(resolve_node(state, name).name)[0] for name in nodes))

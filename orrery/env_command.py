@@ -1,0 +1,29 @@
+"""The command `orrery env`."""
+
+import json
+import os
+import shlex
+
+from orrery.aws_overrides import AWS_OVERRIDES
+from orrery.project.binding import project_of_cluster
+from orrery.project.environment import project_variables
+from plugin.local.environment import CONSOLE_VARIABLE, client_variables_with_secrets
+from plugin.local.state import ClusterDirectory
+from runtime.terminal import print_error
+
+
+def env(directory: ClusterDirectory, *, as_json: bool = False) -> int:
+    """Prints the cluster's and the project's variables as exports for `eval "$(orrery env)"`, or as JSON."""
+    found = client_variables_with_secrets(directory, directory.require_state())
+    for name in AWS_OVERRIDES if "AWS_ENDPOINT_URL" in found else ():
+        if os.environ.get(name, "").lower() not in ("", "false", found["AWS_ENDPOINT_URL"]):
+            print_error(f"{name} is set, so S3 clients will not use this cluster; run `unset {name}`")
+    added = project_variables(project_of_cluster(directory), found)
+    found |= added
+    if as_json:
+        print(json.dumps(found, indent=2))
+        return 0
+    for name, value in found.items():
+        # A path can contain spaces. `#` starts a comment only at the beginning of a word.
+        print(f"export {name}={value if name == CONSOLE_VARIABLE and name not in added else shlex.quote(value)}")
+    return 0

@@ -1,0 +1,1 @@
+"""The project file, `orrery.toml`, and `orrery run`. See docs/projects.md."""

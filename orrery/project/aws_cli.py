@@ -1,0 +1,35 @@
+"""The programs `awslocal` and `aws` for commands that run against a cluster.
+
+Both run the user's AWS CLI with `--endpoint-url`, because older versions ignore AWS_ENDPOINT_URL. Of several such
+options, the CLI uses the last.
+"""
+
+import os
+import shlex
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+
+_MISSING = "the AWS CLI is not installed; install it so that `aws` is on PATH, for example with `pipx install awscli`"
+
+
+def write_wrappers(folder: Path, endpoint: str, environment: Mapping[str, str], *, overrides: bool) -> str:
+    """Writes the programs into `folder`, and returns a PATH that starts with it.
+
+    `awslocal` always uses `endpoint`. `aws` uses it in place of its own --endpoint-url only with `overrides`.
+    """
+    path = environment.get("PATH", os.defpath)
+    folder.mkdir(exist_ok=True)
+    if found := shutil.which("aws", path=path):
+        # Without the wrappers on its PATH, a version manager's shim cannot find them in place of the CLI.
+        run = f"export PATH={shlex.quote(path)}\nexec {shlex.quote(str(Path(found).absolute()))}"
+        option = f"--endpoint-url {shlex.quote(endpoint)}"
+        always = f'{run} "$@" {option}'
+        programs = {"awslocal": always, "aws": always if overrides else f'{run} {option} "$@"'}
+    else:
+        failure = f"echo {shlex.quote(f'orrery: {_MISSING}')} >&2\nexit 127"
+        programs = dict.fromkeys(("awslocal", "aws") if overrides else ("awslocal",), failure)
+    for name, text in programs.items():
+        (folder / name).write_bytes(os.fsencode(f"#!/bin/sh\n{text}\n"))
+        (folder / name).chmod(0o700)
+    return f"{folder}{os.pathsep}{path}"

@@ -1,0 +1,81 @@
+"""Decides which project file applies to a cluster, and records which of its seed steps have run."""
+
+from pathlib import Path
+
+import msgspec
+
+from orrery.project.file import Project, load_project
+from plugin.errors import OperatorError
+from plugin.local.discovery import DATA_DIR, PROJECT_FILE, is_project_file, locate
+from plugin.local.state import ClusterDirectory, write_atomically
+from runtime.terminal import print_error
+
+RECORD_FILE = "orrery-project.json"
+
+
+class ProjectRecord(msgspec.Struct):
+    """The contents of RECORD_FILE in a cluster's `config` directory. Without the file, the defaults apply."""
+
+    file: str = ""
+    """The project file with which the cluster was created."""
+    seeded: list[str] | None = None
+    """The seed steps that have succeeded. None if no step is left to run."""
+
+
+def load_record(directory: ClusterDirectory) -> ProjectRecord:
+    """Returns the cluster's record. Raises OperatorError."""
+    path = directory.root / "config" / RECORD_FILE
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=ProjectRecord)
+    except (FileNotFoundError, NotADirectoryError):
+        return ProjectRecord()
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise OperatorError(f"{path} cannot be parsed: {error}; remove the file") from error
+
+
+def save_record(directory: ClusterDirectory, record: ProjectRecord) -> None:
+    """Replaces the cluster's record."""
+    path = directory.root / "config" / RECORD_FILE
+    if record == ProjectRecord():
+        path.unlink(missing_ok=True)
+    else:
+        write_atomically(path, msgspec.json.encode(record))
+
+
+def record_new_cluster(directory: ClusterDirectory, project: Project | None) -> None:
+    """Records the project of a cluster that has no data yet, and that all its seed steps are left to run."""
+    has_steps = project is not None and bool(project.init or project.commands)
+    save_record(directory, ProjectRecord(str(project.path) if project else "", [] if has_steps else None))
+
+
+def project_of_cluster(directory: ClusterDirectory) -> Project | None:
+    """Returns the project next to a cluster, or else the one with which it was created. Raises OperatorError."""
+    beside = directory.root.parent / PROJECT_FILE
+    if directory.root.name == DATA_DIR and is_project_file(beside):
+        return load_project(beside)
+    recorded = load_record(directory).file
+    return load_project(Path(recorded)) if recorded and is_project_file(Path(recorded)) else None
+
+
+def find_project(start: Path | None = None) -> Project | None:
+    """Returns the project of a directory, by default of the working directory. Raises OperatorError."""
+    location = locate(start)
+    for file in location.foreign_files:
+        print_error(f"warning: ignoring {file}, because another user owns it")
+    return load_project(location.project_file) if location.project_file else None
+
+
+def project_for_start(directory: ClusterDirectory, *, is_new: bool) -> Project | None:
+    """Returns the project that `orrery up` applies. The working directory's applies only to a new cluster, so that
+    --data-dir never reconfigures an unrelated one. Raises OperatorError.
+    """
+    if project := project_of_cluster(directory):
+        return project
+    if is_new:
+        return find_project()
+    location = locate()
+    for file in location.foreign_files:
+        print_error(f"warning: ignoring {file}, because another user owns it")
+    if location.project_file:
+        print_error(f"warning: ignoring {location.project_file}, because {directory.root} was created without it")
+    return None

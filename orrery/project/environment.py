@@ -1,0 +1,75 @@
+"""The variables of `[env]`, and the environment of the commands that Orrery runs against a cluster."""
+
+import os
+from collections import ChainMap
+from collections.abc import Mapping
+from pathlib import Path
+
+from cluster.deployment.catalog import SERVICES, default_services
+from cluster.spec import CERTIFICATE_VARIABLES, TOKEN_VARIABLE
+from orrery.layout import services_with_dependencies
+from orrery.project.aws_cli import write_wrappers
+from orrery.project.file import Project
+from orrery.project.inherited import without_redirections
+from orrery.project.templates import expand, find_references
+from plugin.local.environment import CONSOLE_VARIABLE, client_variables_with_secrets
+from plugin.local.state import ClusterDirectory, ClusterState
+from runtime.terminal import print_error
+
+_PROXY_VARIABLES = ("http_proxy", "https_proxy", "all_proxy", "grpc_proxy")
+
+
+def require_defined_variables(project: Project) -> None:
+    """Raises OperatorError if `[env]` needs a variable that neither the project's services nor the caller defines."""
+    services = services_with_dependencies(project.services or default_services())
+    known = {variable.name for service in services for variable in SERVICES[service].environment}
+    known |= {"AWS_ENDPOINT_URL"} if "AWS_ACCESS_KEY_ID" in known else set()
+    known |= {TOKEN_VARIABLE, CONSOLE_VARIABLE, *CERTIFICATE_VARIABLES, *without_redirections(os.environ)}
+    for name, template in project.env.items():
+        for needed in find_references(template):
+            if needed not in known:
+                owners = [key for key, spec in SERVICES.items() if any(v.name == needed for v in spec.environment)]
+                advice = f"add {owners[0]} to `services`" if owners else f"write ${{{needed}:-default}} for a default"
+                raise project.error(("env", name), f"{name} needs {needed}, which is not set; {advice}")
+        known.add(name)
+
+
+def project_variables(project: Project | None, cluster: Mapping[str, str]) -> dict[str, str]:
+    """Returns the expanded `[env]`. An entry that needs a variable that is not set is omitted with a warning."""
+    if project is None:
+        return {}
+    expanded: dict[str, str] = {}
+    variables = ChainMap(expanded, dict(cluster), without_redirections(os.environ))
+    for name, template in project.env.items():
+        try:
+            expanded[name] = expand(template, variables)
+        except KeyError as error:
+            problem = f"{name} is omitted, because {error.args[0]} is not set"
+            print_error(f"warning: {project.describe(('env', name), problem)}")
+    return expanded
+
+
+def aws_isolation(scratch: Path) -> dict[str, str]:
+    """Returns the variables that keep AWS clients from using ~/.aws and an instance's role. `aws configure` then
+    writes to `scratch`.
+    """
+    files = {"AWS_CONFIG_FILE": "aws-config", "AWS_SHARED_CREDENTIALS_FILE": "aws-credentials", "BOTO_CONFIG": "boto"}
+    for name in files.values():
+        (scratch / name).touch(mode=0o600)
+    return {variable: str(scratch / name) for variable, name in files.items()} | {"AWS_EC2_METADATA_DISABLED": "true"}
+
+
+def command_environment(
+    directory: ClusterDirectory, state: ClusterState, project: Project | None, scratch: Path
+) -> dict[str, str]:
+    """Returns the whole environment for a command that must reach only this cluster, with files in `scratch`."""
+    own = client_variables_with_secrets(directory, state) | aws_isolation(scratch)
+    environment = without_redirections(os.environ)
+    if any(name.lower() in _PROXY_VARIABLES for name in environment):
+        listed = environment.get("no_proxy") or environment.get("NO_PROXY")
+        hosts = ",".join(dict.fromkeys(filter(None, (listed, "localhost", "127.0.0.1", state.host))))
+        environment |= dict.fromkeys(("no_proxy", "NO_PROXY"), "*" if listed == "*" else hosts)
+    environment |= own | project_variables(project, own) | {"ORRERY_DATA_DIR": str(directory.root)}
+    if "AWS_ENDPOINT_URL" in own:
+        environment["PATH"] = write_wrappers(scratch / "bin", own["AWS_ENDPOINT_URL"], environment, overrides=False)
+    return environment

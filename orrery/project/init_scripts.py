@@ -1,0 +1,112 @@
+"""Finds and prepares the scripts of `create.init`, which were written for LocalStack's `ready.d` directory."""
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from codecs import BOM_UTF8
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+from orrery.project.aws_cli import write_wrappers
+from orrery.project.file import Project
+from runtime.toml_lines import KeyPath
+
+SUFFIXES = (".sh", ".py")
+READY = "ready.d"
+_STAGES = ("boot.d", "start.d", READY, "shutdown.d")
+_MOUNT_POINTS = (f"/etc/localstack/init/{READY}", "/docker-entrypoint-initaws.d")
+"""The paths of the init folder in LocalStack's container, under which scripts refer to their data files."""
+
+
+class InitScript(NamedTuple):
+    """A script, with the folder that LocalStack would mount and its entry in the project file."""
+
+    path: Path
+    folder: Path
+    key: KeyPath
+
+
+def find_init_scripts(project: Project) -> list[InitScript]:
+    """Returns the scripts in the order in which they run. Raises OperatorError for an entry that does not exist."""
+    scripts = []
+    for index, entry in enumerate(project.init):
+        path, key = project.path.parent / entry, ("create", "init", index)
+        if path.is_dir():
+            # The other stages prepare or clean up LocalStack's container.
+            folder = path / READY if any((path / stage).is_dir() for stage in _STAGES) else path
+            scripts += [InitScript(each, folder, key) for each in _walk(folder)]
+        elif path.is_file():
+            scripts.append(InitScript(path, path.parent, key))
+        else:
+            raise project.error(key, f"init: {path} does not exist")
+    return scripts
+
+
+def _walk(folder: Path) -> Iterator[Path]:
+    """Yields a folder's scripts in alphabetical order, and then those of each subdirectory."""
+    for parent, directories, files in os.walk(folder):
+        directories.sort()
+        yield from (
+            path for name in sorted(files) if (path := Path(parent, name)).suffix in SUFFIXES and path.is_file()
+        )
+
+
+def localstack_environment(environment: Mapping[str, str], scratch: Path) -> dict[str, str]:
+    """Returns the environment with the variables of LocalStack's container, and an `aws` that reaches only the
+    cluster: scripts name endpoints such as http://localstack:4566.
+    """
+    if not (endpoint := environment.get("AWS_ENDPOINT_URL")):
+        return dict(environment)
+    url = urlsplit(endpoint)
+    defaults = {"AWS_PAGER": "", "DEFAULT_REGION": environment["AWS_DEFAULT_REGION"]}
+    own = {"LOCALSTACK_HOST": url.netloc, "LOCALSTACK_HOSTNAME": url.hostname or "", "EDGE_PORT": str(url.port or "")}
+    path = write_wrappers(scratch / "init-bin", endpoint, environment, overrides=True)
+    return {**defaults, **environment, **own, "PATH": path}
+
+
+def script_command(script: InitScript, environment: Mapping[str, str], scratch: Path) -> list[str]:
+    """Returns the command that runs a script, which needs neither an execute bit nor a shebang line.
+
+    A script with CRLF line endings, a byte order mark or the container's paths runs from a corrected copy in `scratch`.
+    """
+    path, original = script.path, script.path.read_bytes()
+    text = original.removeprefix(BOM_UTF8).replace(b"\r\n", b"\n")
+    for mount_point in _MOUNT_POINTS:
+        if mount_point.encode() in text and script.folder != Path(mount_point):
+            # The path of a link needs no quotes, unlike that of the folder.
+            link = Path(tempfile.mkdtemp(dir=scratch), READY)
+            link.symlink_to(script.folder)
+            text = text.replace(mount_point.encode(), bytes(link))
+    if text != original:
+        path = _write_copy(path, text, Path(tempfile.mkdtemp(dir=scratch)))
+    search_path = environment.get("PATH", os.defpath)
+    if path.suffix == ".py":
+        return [_find_python(environment), str(path)]
+    shebang = os.fsdecode(text.partition(b"\n")[0][2:]).split() if text.startswith(b"#!") else []
+    if not shebang:
+        return [shutil.which("bash", path=search_path) or "/bin/sh", str(path)]
+    interpreter = shebang[0] if Path(shebang[0]).exists() else Path(shebang[0]).name
+    return [interpreter, *shebang[1:], str(path)]
+
+
+def _write_copy(path: Path, text: bytes, folder: Path) -> Path:
+    """Writes a copy next to links to the original's siblings, which the script may find through `dirname "$0"`."""
+    for sibling in path.parent.iterdir():
+        if sibling != path:
+            (folder / sibling.name).symlink_to(sibling)
+    (folder / path.name).write_bytes(text)
+    return folder / path.name
+
+
+def _find_python(environment: Mapping[str, str]) -> str:
+    """Returns the project's Python, unless only Orrery's has boto3."""
+    candidates = [shutil.which("python3", path=environment.get("PATH")) or sys.executable, sys.executable]
+    probe = "import importlib.util, sys; sys.exit(importlib.util.find_spec('boto3') is None)"
+    for python in candidates:
+        if not subprocess.run([python, "-c", probe], env=environment, capture_output=True, check=False).returncode:
+            return python
+    return candidates[0]

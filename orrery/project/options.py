@@ -1,0 +1,81 @@
+"""Combines a cluster's options from the command line with those of the project file."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from cluster.deployment.catalog import SERVICES, default_services, service_name
+from net.http.address import is_wildcard_address
+from orrery import layout
+from orrery.project.environment import require_defined_variables
+from orrery.project.file import Project, setting_with_service_name, validate_resources
+from orrery.project.init_scripts import find_init_scripts
+from orrery.settings import Settings, parse_settings
+from orrery.standard_ports import PortChoice, parse_ports
+from plugin.errors import OperatorError
+from runtime.loopback import is_loopback
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterOptions:
+    """The options that a project file can set. None keeps an existing cluster's value, or selects the default."""
+
+    services: list[str] | None
+    profile: str | None
+    dev: bool | None
+    ports: PortChoice | None
+    settings: Settings
+
+
+def require_safe_host(host: str, *, insecure: bool, secure: bool) -> None:
+    """Raises OperatorError for a --host that clients cannot use, or that would expose the cluster by accident."""
+    if not is_loopback(host) and not insecure and not secure:
+        raise OperatorError(
+            f"--host {host} is reachable from other machines, and clients are not authenticated. "
+            "Add --secure, or --insecure to accept that.",
+            code=2,
+        )
+    if is_wildcard_address(host):
+        raise OperatorError(f"--host {host} is not an address that clients can connect to; name one interface", code=2)
+
+
+def combine_options(
+    project: Project | None,
+    services: str | None,
+    profile: str | None,
+    dev: bool | None,
+    ports: PortChoice | None,
+    settings: Sequence[str],
+    *,
+    authenticates: bool,
+) -> ClusterOptions:
+    """Returns the given options, with the project's in place of those that are None. Raises OperatorError, also for
+    the errors in the project that parsing alone does not find.
+
+    `authenticates` is true with --users or --secure, which override the project's `dev`.
+    """
+    names = layout.parse_services(services)
+    wanted = None if names is None else [service_name(name) for name in names]
+    changes = [setting_with_service_name(text) for text in settings]
+    if project is None:
+        return ClusterOptions(wanted, profile, dev, ports, parse_settings(changes))
+    validate_resources(project)
+    find_init_scripts(project)
+    require_defined_variables(project)
+    wanted = wanted or project.services
+    running = layout.services_with_dependencies([name for name in wanted or default_services() if name in SERVICES])
+    omitted = SERVICES.keys() - running
+    return ClusterOptions(
+        wanted,
+        profile or project.profile,
+        project.dev if dev is None and not authenticates else dev,
+        project.ports if ports is None else ports,
+        parse_settings([*(text for text in project.settings if text.partition(".")[0] not in omitted), *changes]),
+    )
+
+
+def parse_ports_option(value: "str | dict[str, object] | None") -> PortChoice | None:
+    """Parses the value of --ports, if it is given. Raises OperatorError."""
+    try:
+        return None if value is None else parse_ports(value)
+    except ValueError as error:
+        raise OperatorError(f"--ports: {error}", code=2) from error

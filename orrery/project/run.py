@@ -1,0 +1,157 @@
+"""`orrery run`: runs a command against a temporary cluster.
+
+The cluster belongs to a controller process (`orrery.testing.controller`), which deletes it even if this process is
+killed. The command stays in this process group, so it shares the terminal, Ctrl-C and Ctrl-Z with its caller.
+"""
+
+import argparse
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import redirect_stdout, suppress
+from pathlib import Path
+from types import FrameType
+from typing import Any
+
+from orrery.cluster_arguments import add_cluster_arguments
+from orrery.command_parser import CONTROLLER
+from plugin.errors import OperatorError
+from runtime.terminal import print_error
+
+FORWARDED = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2)
+_KEYBOARD_SIGNALS = (signal.SIGINT, signal.SIGQUIT)
+NOT_EXECUTABLE = 126
+NOT_FOUND = 127
+SIGNAL_BASE = 128
+"""A shell reports the death of a process by signal N as the exit code SIGNAL_BASE + N."""
+
+
+def add_arguments(command: argparse.ArgumentParser) -> None:
+    """Declares the arguments of `orrery run`."""
+    command.usage = "orrery run [OPTION ...] -- COMMAND [ARGUMENT ...]"
+    command.epilog = "Options default to those in orrery.toml, and the profile to small."
+    add_cluster_arguments(command)
+    command.add_argument("argv", nargs=argparse.REMAINDER, metavar="COMMAND", help="the command and its arguments")
+
+
+def run(argv: list[str], port_base: int | str | None, timeout: float, **options: object) -> int:
+    """Starts the cluster, runs the command, deletes the cluster, and returns the command's exit code."""
+    argv = argv[1:] if argv[:1] == ["--"] else argv
+    if not argv:
+        raise OperatorError("name the command to run, as in `orrery run -- npm test`", code=2)
+    for number in FORWARDED:
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, _exit_on_signal)
+    controller = _ControllerProcess()
+    try:
+        controller.data_dir = controller.request(
+            "create",
+            port_base=None if port_base == "auto" else port_base,
+            timeout_s=timeout,
+            project_dir=".",
+            **options,
+        )
+        controller.request("up")
+        code = _run_command(argv, controller.request("prepare_command"), controller)
+        if code:
+            _print_failed_requests(controller)
+        return code
+    finally:
+        signal.pthread_sigmask(signal.SIG_BLOCK, FORWARDED)
+        controller.close()
+
+
+def _exit_on_signal(number: int, frame: FrameType | None) -> None:
+    raise SystemExit(SIGNAL_BASE + number)
+
+
+class _ControllerProcess:
+    def __init__(self) -> None:
+        self.data_dir = ""
+        self._process = subprocess.Popen(
+            [sys.executable, "-P", "-m", "orrery.main", CONTROLLER],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            bufsize=0,
+            start_new_session=True,
+        )
+
+    def notify(self, operation: str, **arguments: object) -> None:
+        """Sends a request whose response is ignored."""
+        self._send(0, operation, arguments)
+
+    def request(self, operation: str, **arguments: object) -> Any:
+        """Sends a request and returns its result. Raises OperatorError."""
+        self._send(1, operation, arguments)
+        for line in self._process.stdout or ():
+            request_id, error, result = json.loads(line)
+            if request_id and error:
+                raise OperatorError(error, code=2 if operation == "create" else 1)
+            if request_id:
+                return result
+        raise OperatorError(f"the cluster's controller process exited with code {self._process.wait()}")
+
+    def _send(self, request_id: int, operation: str, arguments: Mapping[str, object]) -> None:
+        assert self._process.stdin is not None
+        with suppress(BrokenPipeError):
+            self._process.stdin.write(json.dumps([request_id, operation, arguments]).encode() + b"\n")
+
+    def close(self) -> None:
+        """Waits until the cluster is deleted."""
+        self._process.terminate()
+        self._process.communicate()
+        if self.data_dir and Path(self.data_dir).exists():  # The controller was killed.
+            from orrery.commands import down
+            from plugin.local.state import ClusterDirectory
+
+            with redirect_stdout(sys.stderr):
+                down(ClusterDirectory(self.data_dir))
+            shutil.rmtree(self.data_dir, ignore_errors=True)
+
+
+def _run_command(argv: Sequence[str], environment: Mapping[str, str], controller: _ControllerProcess) -> int:
+    """Runs the command and forwards signals to it. Returns its exit code as a shell would."""
+    awaited = {*FORWARDED, signal.SIGCHLD}
+    signal.signal(signal.SIGCHLD, lambda *_: None)  # macOS discards a blocked signal that has no handler.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
+    try:
+        process = subprocess.Popen(
+            argv,
+            env=environment,
+            close_fds=False,  # Such as those of make's job server.
+            preexec_fn=lambda: signal.pthread_sigmask(signal.SIG_SETMASK, mask),  # noqa: PLW1509 - there are no threads
+        )
+    except OSError as error:
+        is_missing = isinstance(error, FileNotFoundError)
+        print_error(f"{argv[0]}: {'command not found' if is_missing else error.strerror}")
+        return NOT_FOUND if is_missing else NOT_EXECUTABLE
+    controller.notify("watch_command", pid=process.pid)
+    while (code := process.poll()) is None:
+        number, is_from_terminal = _wait_for_signal(awaited)
+        # The terminal has also signalled the command, and many programs skip their cleanup after a second Ctrl-C.
+        if number != signal.SIGCHLD and not (is_from_terminal and number in _KEYBOARD_SIGNALS):
+            process.send_signal(number)
+    return code if code >= 0 else SIGNAL_BASE - code
+
+
+def _wait_for_signal(numbers: set[signal.Signals]) -> tuple[int, bool]:
+    """Returns the next signal, and whether the terminal sent it."""
+    if hasattr(signal, "sigwaitinfo"):
+        received = signal.sigwaitinfo(numbers)
+        return received.si_signo, received.si_code > 0  # The codes of kill(2) and sigqueue(3) are not positive.
+    number = signal.sigwait(numbers)
+    with suppress(OSError):
+        return number, os.tcgetpgrp(0) == os.getpgrp()
+    return number, False
+
+
+def _print_failed_requests(controller: _ControllerProcess) -> None:
+    with suppress(OperatorError):
+        if lines := controller.request("failed_requests"):
+            print_error(
+                "\n  ".join(["the last requests that had an error, which the command may have expected:", *lines])
+            )

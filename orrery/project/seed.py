@@ -1,0 +1,140 @@
+"""Applies `[create]` to a running cluster: resources at every start, and then the seed steps once.
+
+The seed steps are the init scripts and the commands. Each one that succeeds is recorded, so a start after a failure
+repeats only the others: scripts are rarely idempotent.
+"""
+
+import asyncio
+import fcntl
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from itertools import groupby
+from pathlib import Path
+
+from cluster.deployment.catalog import import_service_module
+from orrery.project.binding import load_record, save_record
+from orrery.project.environment import command_environment
+from orrery.project.file import Project
+from orrery.project.init_scripts import find_init_scripts, localstack_environment, script_command
+from orrery.project.templates import expand
+from plugin.errors import OperatorError
+from plugin.local.environment import client_variables_with_secrets
+from plugin.local.state import ClusterDirectory, ClusterState
+from runtime.terminal import print_error
+
+POLL_S = 0.05
+STOP_S_MAX = 2.0
+"""Seconds that an interrupted seed step has to exit before it is killed."""
+
+
+def apply_create(
+    directory: ClusterDirectory, state: ClusterState, project: Project, on_wait: Callable[[], None] = lambda: None
+) -> None:
+    """Creates the resources, and runs the seed steps that are left. Raises OperatorError.
+
+    The caller must not hold the cluster's lock, because a step may run `orrery`. `on_wait` is called periodically
+    while a step runs; an exception from it stops the step.
+    """
+    if project.resources:
+        asyncio.run(_create_resources(directory, state, project))
+    if load_record(directory).seeded is not None:
+        with _seed_lock(directory), tempfile.TemporaryDirectory(prefix="orrery-seed-") as scratch:
+            _Seeder(directory, project, on_wait).run(state, Path(scratch))
+
+
+async def _create_resources(directory: ClusterDirectory, state: ClusterState, project: Project) -> None:
+    variables = client_variables_with_secrets(directory, state)
+    # A resource belongs to the region in which it is created, so it must be the application's.
+    if region := project.env.get("AWS_REGION") or project.env.get("AWS_DEFAULT_REGION"):
+        with suppress(KeyError):
+            variables["AWS_REGION"] = expand(region, {**os.environ, **variables})
+    for service, entries in groupby(project.resources.items(), lambda entry: entry[1].service):
+        if service not in state.services:
+            print_error(f"warning: the cluster has no {service}, so its part of [create] is skipped")
+            continue
+        async with import_service_module(service, "operations.resources").connect(directory, variables) as create:
+            for key, resource in entries:
+                try:
+                    await create(resource)
+                except OperatorError as error:
+                    problem = f"cannot create the {type(resource).__name__.lower()} {resource.name}: {error}"
+                    raise OperatorError(project.describe(key, problem)) from error
+
+
+@contextmanager
+def _seed_lock(directory: ClusterDirectory) -> Iterator[None]:
+    descriptor = os.open(directory.root / "config", os.O_RDONLY)
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise OperatorError(f"another orrery command is seeding the cluster in {directory.root}") from None
+        yield
+    finally:
+        os.close(descriptor)
+
+
+class _Seeder:
+    def __init__(self, directory: ClusterDirectory, project: Project, on_wait: Callable[[], None]) -> None:
+        self._directory = directory
+        self._project = project
+        self._on_wait = on_wait
+        self._record = load_record(directory)
+        self._earlier = list(self._record.seeded or ())
+        """The steps that succeeded at an earlier start and have not been skipped yet. A command can appear twice."""
+
+    def run(self, state: ClusterState, scratch: Path) -> None:
+        if self._record.seeded is None:
+            return
+        environment = command_environment(self._directory, state, self._project, scratch)
+        self._run_init_scripts(localstack_environment(environment, scratch), scratch)
+        for index, command in enumerate(self._project.commands):
+            if problem := self._run_step(command, ["/bin/sh", "-c", command], environment):
+                raise OperatorError(self._project.describe(("create", "commands", index), problem))
+        self._record.seeded = None
+        save_record(self._directory, self._record)
+
+    def _run_init_scripts(self, environment: Mapping[str, str], scratch: Path) -> None:
+        """Runs all scripts even if one fails, as LocalStack does."""
+        problems = []
+        for script in find_init_scripts(self._project):
+            name = os.path.relpath(script.path, self._project.path.parent)
+            if problem := self._run_step(name, script_command(script, environment, scratch), environment):
+                problems.append(self._project.describe(script.key, problem))
+        if problems:
+            raise OperatorError("\n".join(problems))
+
+    def _run_step(self, name: str, command: Sequence[str], environment: Mapping[str, str]) -> str:
+        """Runs a step unless it has succeeded before. Returns why it failed, or an empty string."""
+        if name in self._earlier:
+            self._earlier.remove(name)
+            return ""
+        print(f"Running {name}", file=sys.stderr, flush=True)
+        try:
+            process = subprocess.Popen(
+                command, env=environment, cwd=self._project.path.parent, stdin=subprocess.DEVNULL, stdout=2
+            )
+        except OSError as error:
+            return f"cannot run {name}: {command[0]}: {error.strerror}"
+        if code := self._wait(process):
+            return f"`{name}` " + (f"exited with code {code}" if code > 0 else f"was ended by signal {-code}")
+        self._record.seeded = [*(self._record.seeded or ()), name]
+        save_record(self._directory, self._record)
+        return ""
+
+    def _wait(self, process: "subprocess.Popen[bytes]") -> int:
+        try:
+            while True:
+                with suppress(subprocess.TimeoutExpired):
+                    return process.wait(POLL_S)
+                self._on_wait()
+        finally:
+            process.terminate()
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(STOP_S_MAX)
+            process.kill()
+            process.wait()
