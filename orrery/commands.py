@@ -5,8 +5,10 @@ import time
 from collections.abc import Sequence
 
 from orrery.chaos import faults
+from orrery.node_selection import is_paused, select_all, select_leaders
 from orrery.owned_files import remove_owned_files
 from orrery.rolling import rolling_restart
+from orrery.summary import StartProgress
 from orrery.supervisor import Supervisor
 from plugin.errors import OperatorError
 from plugin.local.nodes import resolve_node
@@ -64,7 +66,7 @@ def stop(directory: ClusterDirectory, nodes: Sequence[str]) -> int:
     """Stops nodes concurrently. It is not an error if one is already stopped."""
     supervisor = Supervisor(directory)
     with directory.locked_state() as state:
-        errors, known = _resolve_nodes(supervisor, state, nodes)
+        errors, known = _resolve_nodes(supervisor, state, select_all(state, nodes))
         running = supervisor.running_nodes(state)
         forced = supervisor.stop(state, known)
     for node in known:
@@ -79,6 +81,8 @@ def start(directory: ClusterDirectory, nodes: Sequence[str], wait: float) -> int
     supervisor = Supervisor(directory)
     started = []
     with directory.locked_state() as state:
+        if not (nodes := select_all(state, nodes, lambda node: not node.is_active)):
+            print("All of its nodes are already running.")
         errors, known = _resolve_nodes(supervisor, state, nodes)
         report = Progress([other for node in known for other in state.colocated_nodes(node)]).update
         for node in known:
@@ -103,6 +107,7 @@ def restart(directory: ClusterDirectory, nodes: Sequence[str], wait: float, roll
     """Restarts processes one at a time with this release. Stops at the first one that does not become ready."""
     supervisor = Supervisor(directory)
     state = directory.require_state()
+    nodes = select_all(state, nodes)
     for node in nodes:
         resolve_node(state, node)
     rolling_restart(supervisor, nodes or supervisor.running_nodes(state), Progress(list(state.nodes)).update, wait)
@@ -116,6 +121,7 @@ def restart(directory: ClusterDirectory, nodes: Sequence[str], wait: float, roll
 def kill(directory: ClusterDirectory, nodes: Sequence[str]) -> int:
     """Kills nodes with SIGKILL."""
     supervisor = Supervisor(directory)
+    nodes = select_leaders(directory.require_state(), nodes)
     with directory.locked_state() as state:
         errors, known = _resolve_nodes(supervisor, state, nodes)
         for node in known:
@@ -128,7 +134,7 @@ def kill(directory: ClusterDirectory, nodes: Sequence[str]) -> int:
 def pause(directory: ClusterDirectory, nodes: Sequence[str]) -> int:
     """Freezes nodes with SIGSTOP."""
     errors = _NodeErrorReporter()
-    for node in dict.fromkeys(nodes):
+    for node in dict.fromkeys(select_leaders(directory.require_state(), nodes)):
         with errors:
             faults.pause(directory, [node])
             print(f"{_describe_process(directory.require_state(), node)} paused; `orrery resume {node}` resumes it.")
@@ -138,6 +144,8 @@ def pause(directory: ClusterDirectory, nodes: Sequence[str]) -> int:
 def resume(directory: ClusterDirectory, nodes: Sequence[str]) -> int:
     """Resumes paused nodes."""
     errors = _NodeErrorReporter()
+    if not (nodes := select_all(directory.require_state(), nodes, is_paused)):
+        print("None of its nodes is paused.")
     for node in dict.fromkeys(nodes):
         with errors:
             faults.resume(directory, [node])
@@ -147,15 +155,29 @@ def resume(directory: ClusterDirectory, nodes: Sequence[str]) -> int:
 
 def partition(directory: ClusterDirectory, sides: Sequence[str], one_way: bool) -> int:
     """Partitions the cluster into `sides`, each a comma-separated list of node names. Returns the exit code."""
-    parted = [[name for name in side.split(",") if name] for side in sides]
+    state = directory.require_state()
+    parted = [select_leaders(state, [name for name in side.split(",") if name]) for side in sides]
+    sides = [",".join(side) for side in parted]
     faults.partition(directory, parted, one_way=one_way)
     print(f"{' | '.join(sides) if sides[1:] else f'{sides[0]} | all others'}; `orrery heal` restores the links.")
     return 0
 
 
-def heal(directory: ClusterDirectory) -> int:
-    """Heals all network partitions of the local cluster."""
-    print("All links are restored." if faults.heal_partitions(directory) else "No link was cut.")
+def heal(directory: ClusterDirectory, all_faults: bool = False) -> int:
+    """Heals all network partitions. With `all_faults`, also resumes and starts nodes, and waits until all are ready."""
+    print("All links are restored." if faults.heal_partitions(directory) else "No link was cut.", flush=True)
+    if all_faults:
+        supervisor = Supervisor(directory)
+        with directory.locked_state() as state:
+            paused = [name for name, node in state.nodes.items() if is_paused(node)]
+            with StartProgress(state) as progress:
+                started = supervisor.start_all(state, progress.update)
+        for verb, names in (("Resumed", paused), ("Started", started)):
+            if names:
+                print(f"{verb} {', '.join(names)}.")
+        print("All nodes are ready.")
+    elif down := [name for name, node in directory.require_state().nodes.items() if not node.is_active]:
+        print(f"Paused or down: {', '.join(down)}; `orrery heal --all` also resumes and starts nodes.")
     return 0
 
 

@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
+from cluster.deployment.catalog import service_name
 from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory
 from runtime.terminal import MULTILINE_WHITESPACE, NODE_COLOURS, colourize, escape_unprintable, has_colour
@@ -59,7 +60,7 @@ def find_exit_cause(path: Path, since_wall_s: float) -> str:
 def logs(directory: ClusterDirectory, which: Sequence[str], lines: int, *, follow: bool, raw: bool) -> int:
     """Prints the last lines of each log, merged by time. With `follow`, keeps printing new lines."""
     state = directory.require_state()
-    wanted = [name for each in which for name in each.split(",")] or state.services
+    wanted = [service_name(name) for each in which for name in each.split(",")] or state.services
     known = [*state.services, *state.nodes]
     for name in wanted:
         if name not in known:

@@ -203,15 +203,15 @@ def command_parser() -> argparse.ArgumentParser:
         "--json", dest="as_json", action="store_true", help="print JSON"
     )
 
-    for name, text in (
-        ("stop", "stop nodes gracefully"),
-        ("start", "start nodes and wait until they are ready"),
-        ("kill", "kill nodes with SIGKILL; they stay down until started"),
-        ("pause", "freeze nodes with SIGSTOP"),
-        ("resume", "resume paused nodes"),
+    for name, text, meaning in (
+        ("stop", "stop nodes gracefully", "all its nodes"),
+        ("start", "start nodes and wait until they are ready", "its nodes that are down"),
+        ("kill", "kill nodes with SIGKILL; they stay down until started", "its leader"),
+        ("pause", "freeze nodes with SIGSTOP", "its leader"),
+        ("resume", "resume paused nodes", "its paused nodes"),
     ):
         command = add_command(name, text)
-        command.add_argument("nodes", nargs="+", metavar="NODE", help="such as kv-1")
+        command.add_argument("nodes", nargs="+", metavar="NODE|SERVICE", help=f"such as kv-1, or kv for {meaning}")
         if name == "start":
             command.add_argument(
                 "--wait",
@@ -236,7 +236,9 @@ def command_parser() -> argparse.ArgumentParser:
         )
 
     restart = add_command("restart", "restart nodes one at a time without losing a quorum")
-    restart.add_argument("nodes", nargs="*", metavar="NODE", help="such as kv-1 (default: all running nodes)")
+    restart.add_argument(
+        "nodes", nargs="*", metavar="NODE|SERVICE", help="such as kv-1 or kv (default: all running nodes)"
+    )
     restart.add_argument(
         "--wait", metavar="S", type=float, default=60.0, help="seconds for each to become ready (default: %(default)g)"
     )
@@ -245,10 +247,15 @@ def command_parser() -> argparse.ArgumentParser:
 
     partition = add_command("partition", "cut the links between nodes; clients still reach all of them")
     partition.add_argument(
-        "sides", nargs="+", metavar="NODE,...", help="groups such as kv-1,kv-2 kv-3; a single group is isolated"
+        "sides",
+        nargs="+",
+        metavar="NODE,...",
+        help="groups such as kv-1,kv-2 kv-3; a single group is isolated; a service means its leader",
     )
     partition.add_argument("--one-way", action="store_true", help="drop only the messages that the first group sends")
-    add_command("heal", "end all partitions")
+    add_command("heal", "end all partitions, or all faults").add_argument(
+        "--all", dest="all_faults", action="store_true", help="also resume paused nodes and start those that are down"
+    )
 
     serve = add_command("serve", "run one node in the foreground, as a container does", cluster=False)
     serve.add_argument("service", metavar="SERVICE")

@@ -25,6 +25,7 @@ from runtime.toml_writer import Value
 
 CONCURRENT_REQUESTS_MAX = 16
 VOTING_ROLES = ("leader", "follower")
+DEV_MODE_NOTICE = "Development mode is on: any AWS credentials act as root."
 
 
 @dataclass(frozen=True, slots=True)

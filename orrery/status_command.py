@@ -3,7 +3,7 @@
 import json
 from dataclasses import asdict
 
-from orrery.status import collect_status, format_status
+from orrery.status import DEV_MODE_NOTICE, collect_status, format_status
 from plugin.local.state import ClusterDirectory
 
 
@@ -23,5 +23,7 @@ def status(directory: ClusterDirectory, *, as_json: bool, registry: str | None =
         print(json.dumps([asdict(row) for row in rows], indent=2))
     elif state is not None:
         print(format_status(collect_status(directory, state)))
+        if state.dev:
+            print(f"\n{DEV_MODE_NOTICE}")
     directory.require_state()
     return 0

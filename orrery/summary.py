@@ -5,19 +5,23 @@ import shlex
 import shutil
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import zip_longest
 from pathlib import Path
 from typing import Self
 
 from cluster.deployment.topology import Node, client_certificate
-from orrery.status import StatusReport, StatusRow
+from orrery.status import DEV_MODE_NOTICE, StatusReport, StatusRow
+from plugin.local.discovery import default_data_dir
+from plugin.local.environment import client_environment
 from plugin.local.nodes import cluster_nodes, node_with_stable_addresses
 from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.terminal import colourize, escape_unprintable, format_table
 
 LINES_MAX = 29
 """Maximum number of lines in the cluster summary. In the foreground, `orrery up` prints one more."""
+ADDRESSES_MAX = 2
+"""Maximum number of addresses in a service's row."""
 LOG_INTERVAL_S = 20.0
 """Interval in seconds at which a slow start logs its progress to stderr when there is no terminal."""
 _KAFKA_LOGIN = (
@@ -83,8 +87,9 @@ def format_summary(
         node_with_stable_addresses(directory, state, [n for n in nodes if n.service.name == name])
         for name in state.services
     ]
+    variables = client_environment(directory, state)
     services = [
-        _service_cells(node, [row for row in report.rows if row.service == node.service.name]) for node in stable
+        (*_service_cells(node.service.name, report.rows), _client_addresses(node, variables)) for node in stable
     ]
     lines = [
         headline,
@@ -94,6 +99,8 @@ def format_summary(
     ]
     if any(row.problem or row.notices for row in report.rows):
         lines.append("Some nodes report problems; see `orrery status`.")
+    if state.dev:
+        lines.append(DEV_MODE_NOTICE)
     if console:
         lines.append(f"Console: {colourize(console, 'cyan', sys.stdout)}")
     if console and state.certificates:
@@ -106,17 +113,29 @@ def format_summary(
         lines.append("Browsers warn about the cluster's own certificate authority. Other pages need a certificate:")
         lines.append(f"import {bundle}, password {BUNDLE_PASSWORD.decode()}.")
     lines += ["", "Try:"] if lines[-1] else ["Try:"]
-    where = "" if directory.root == Path.cwd() / ".orrery" else f" --data-dir {shlex.quote(str(directory.root))}"
+    where = (
+        ""
+        if directory.root == Path(default_data_dir()).absolute()
+        else f" --data-dir {shlex.quote(str(directory.root))}"
+    )
     orrery = "orrery" if sys.argv[0].endswith(("main.py", "pytest")) else shlex.quote(sys.argv[0])
     examples = _example_commands(state, stable, LINES_MAX - len(lines) - 3)
     commands = [f'eval "$({orrery} env{where})"', *examples, f"{orrery} status{where}", f"{orrery} down{where}"]
     return "\n".join([*lines, *(f"  {colourize(command, 'cyan', sys.stdout)}" for command in commands)])
 
 
-def _service_cells(node: Node, rows: Sequence[StatusRow]) -> tuple[str, str, str, str]:
+def _service_cells(service: str, rows: Sequence[StatusRow]) -> tuple[str, str, str]:
+    rows = [row for row in rows if row.service == service]
     ready = sum(row.state == "running" for row in rows)
-    leader = next((row.node for row in rows if row.role == "leader"), "-")
-    return rows[0].service, f"{ready}/{len(rows)}", leader, next(iter(node.endpoints.values()))
+    return service, f"{ready}/{len(rows)}", next((row.node for row in rows if row.role == "leader"), "-")
+
+
+def _client_addresses(node: Node, variables: Mapping[str, str]) -> str:
+    """Returns the addresses that `orrery env` gives the original systems' clients, or else the first endpoint."""
+    protocols = {each.endpoint for each in node.service.standard_ports}
+    names = [each.name for each in node.service.environment if each.endpoint in protocols]
+    addresses = list(dict.fromkeys(variables[name].partition(",")[0] for name in names))
+    return " ".join(addresses[:ADDRESSES_MAX]) or next(iter(node.endpoints.values()))
 
 
 def _example_commands(state: ClusterState, stable: Sequence[Node], count: int) -> list[str]:

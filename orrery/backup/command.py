@@ -5,6 +5,7 @@ import re
 import shlex
 from pathlib import Path
 
+from cluster.deployment.catalog import service_name
 from plugin.arguments import add_data_dir
 from plugin.errors import OperatorError
 
@@ -153,4 +154,4 @@ def run(
 
 def split_service_names(services: str) -> list[str]:
     """Splits a comma-separated list of services."""
-    return [name.strip() for name in services.split(",") if name.strip()]
+    return [service_name(name.strip()) for name in services.split(",") if name.strip()]
