@@ -3,7 +3,7 @@
 import shutil
 from collections.abc import Sequence
 
-from cluster.deployment.catalog import SERVICES
+from cluster.deployment.catalog import SERVICES, service_name
 from cluster.deployment.topology import Node
 from orrery.owned_files import reject_foreign_data
 from orrery.registry_discovery import RegistryDiscovery, parse_addresses
@@ -40,6 +40,7 @@ def add(directory: ClusterDirectory, *, service: str, wait: float, registry: str
     supervisor = Supervisor(directory)
     with directory.locked():
         state = directory.require_state()
+        service = service_name(service)
         name = _next_node_name(state, service)
         reject_foreign_data(directory.data_path(name))
         state.nodes[name] = NodeState(service)

@@ -99,6 +99,11 @@ class Supervisor:
         """Returns whether the cluster is running or has data, so that its ports and profile are fixed."""
         return state is not None and bool(self.running_nodes(state) or any((self.directory.root / "data").glob("*/*")))
 
+    def can_move_ports(self, state: ClusterState | None) -> bool:
+        """Returns whether the port base can change: the cluster has no data, or was restored and has never started."""
+        has_started = state is not None and any(node.pid is not None for node in state.nodes.values())
+        return not (has_started and self.is_running_or_has_data(state))
+
     # Starting.
 
     def prepare_state(
@@ -129,6 +134,8 @@ class Supervisor:
         there, earlier_names = {}, {*state.nodes, *state.left}
         if known is not None and self.is_running_or_has_data(known):
             there = known.nodes
+            if port_base is not None and self.can_move_ports(known):
+                known.port_base = port_base
             wishes = {"--port-base": (port_base, known.port_base), "--profile": (profile, known.profile)}
             for option, (wish, fact) in wishes.items():
                 if wish is not None and wish != fact:
@@ -414,7 +421,10 @@ class Supervisor:
             is not None
         )
         if first := next(chain(problems, find_shared_port_conflicts(state, nodes)), None):
-            raise OperatorError(f"{first}. Free the port, or start a new cluster with `--port-base auto`.")
+            advice = "use `--port-base auto`"
+            if not self.can_move_ports(state):
+                advice = "start a new cluster with another --data-dir and `--port-base auto`; this one keeps its ports"
+            raise OperatorError(f"{first}. Free the port, or {advice}.")
 
     def _wait_for_exit(self, name: str, node: NodeState, within_s: float) -> bool:
         gone = processes.wait_for_exit(node.pid, node.start, within_s)

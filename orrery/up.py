@@ -63,8 +63,6 @@ def up(
         project, services, profile, dev, parse_ports_option(ports), settings, authenticates=users or secure
     )
     changes = options.settings
-    if options.ports is not None and port_base is None:
-        port_base = "auto"
     directory.create()
     if conflicts := find_conflicts(directory.root):
         raise OperatorError(
@@ -81,7 +79,8 @@ def up(
                 previous = known.settings if known is not None else {}
                 base = port_base if port_base != "auto" else None
                 is_new = not supervisor.is_running_or_has_data(known)
-                if port_base == "auto" and is_new:
+                is_auto = port_base == "auto" or (port_base is None and is_new and options.ports is not None)
+                if is_auto and supervisor.can_move_ports(known):
                     base = reservation.enter_context(
                         reserve_ports(host, layout.PORT_SPAN, chosen_numbers(options.ports))
                     )

@@ -1,6 +1,7 @@
 """Finds and prepares the scripts of `create.init`, which were written for LocalStack's `ready.d` directory."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -20,6 +21,7 @@ READY = "ready.d"
 _STAGES = ("boot.d", "start.d", READY, "shutdown.d")
 _MOUNT_POINTS = (f"/etc/localstack/init/{READY}", "/docker-entrypoint-initaws.d")
 """The paths of the init folder in LocalStack's container, under which scripts refer to their data files."""
+_LOCALSTACK_URL = re.compile(rb"http://(?:localstack|localhost|127\.0\.0\.1):4566\b")
 
 
 class InitScript(NamedTuple):
@@ -71,10 +73,13 @@ def localstack_environment(environment: Mapping[str, str], scratch: Path) -> dic
 def script_command(script: InitScript, environment: Mapping[str, str], scratch: Path) -> list[str]:
     """Returns the command that runs a script, which needs neither an execute bit nor a shebang line.
 
-    A script with CRLF line endings, a byte order mark or the container's paths runs from a corrected copy in `scratch`.
+    A script with CRLF line endings, a byte order mark, the container's paths or LocalStack's URL runs from a corrected
+    copy in `scratch`.
     """
     path, original = script.path, script.path.read_bytes()
     text = original.removeprefix(BOM_UTF8).replace(b"\r\n", b"\n")
+    if endpoint := environment.get("AWS_ENDPOINT_URL", "").encode():
+        text = _LOCALSTACK_URL.sub(lambda match: match[0] if _is_same_server(match[0], endpoint) else endpoint, text)
     for mount_point in _MOUNT_POINTS:
         if mount_point.encode() in text and script.folder != Path(mount_point):
             # The path of a link needs no quotes, unlike that of the folder.
@@ -91,6 +96,10 @@ def script_command(script: InitScript, environment: Mapping[str, str], scratch: 
         return [shutil.which("bash", path=search_path) or "/bin/sh", str(path)]
     interpreter = shebang[0] if Path(shebang[0]).exists() else Path(shebang[0]).name
     return [interpreter, *shebang[1:], str(path)]
+
+
+def _is_same_server(url: bytes, endpoint: bytes) -> bool:
+    return url.replace(b"localhost", b"127.0.0.1") == endpoint
 
 
 def _write_copy(path: Path, text: bytes, folder: Path) -> Path:

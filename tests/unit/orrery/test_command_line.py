@@ -53,7 +53,7 @@ def test_bash_completes_the_nodes_of_the_cluster(cluster):
     script = f"""eval "$({orrery} completion bash)"
 COMP_WORDS=(orrery kill --data-dir {cluster.directory.root} k); COMP_CWORD=4; _orrery {orrery}; echo "${{COMPREPLY[@]}}"
 """
-    assert subprocess.run(["bash", "-c", script], capture_output=True, text=True).stdout == "kv-1 kv-2 kv-3\n"
+    assert subprocess.run(["bash", "-c", script], capture_output=True, text=True).stdout == "kv kv-1 kv-2 kv-3\n"
 
 
 @pytest.mark.parametrize(
