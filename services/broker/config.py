@@ -24,6 +24,10 @@ class BrokerSection(ReplicationSection, frozen=True, forbid_unknown_fields=True,
     """
     outside_advertise: str = ""
     """host:port advertised to clients for `outside_listen`. Empty: same as `outside_listen`."""
+    published_address_file: str = ""
+    """A file with the host:port at which the Kafka port of a single broker in a container is published. Clients in the
+    container's networks are given the address to which they connected. `orrery container` sets it.
+    """
     grpc_listen: str = "127.0.0.1:9094"
     """host:port of the gRPC API for queues and topics. It is advertised with the host of `advertise`."""
     sqs_listen: str = ""

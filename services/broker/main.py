@@ -205,6 +205,7 @@ class BrokerService(ReplicatedService[BrokerConfig]):
                     idle_s_max=self.config.broker.connections_idle_s_max,
                     connections_max=connection_limit(),
                     new_session=new_session,
+                    published_address_file=self.config.broker.published_address_file,
                 )
                 self.process.ports.append(port)
         server = self.process.grpc_port(self.config.broker.grpc_listen, [broker_pb2.DESCRIPTOR]).server

@@ -11,7 +11,7 @@ import struct
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from typing import Any, TypeAlias, cast
 
 from msgspec.structs import astuple
@@ -24,6 +24,7 @@ from services.broker.api.client_requests import KafkaClientRequest, KafkaOperati
 from services.broker.api.frames import FrameReader
 from services.broker.api.outcomes import outcome_of_response
 from services.broker.api.pacing import RequestPacer
+from services.broker.api.published_address import address_for_client
 from services.broker.api.route import (
     ApiRoute,
     DeferredResponse,
@@ -106,6 +107,7 @@ class KafkaPort:
         idle_s_max: float,
         connections_max: int,
         new_session: SessionFactory | None = None,
+        published_address_file: str = "",
     ) -> None:
         """Creates a listener. `frame_max` is the maximum request size in bytes. Connections are closed after
         `idle_s_max` idle seconds, or evicted when `connections_max` is reached. Without `new_session`, every client has
@@ -114,6 +116,7 @@ class KafkaPort:
         self.name = name
         self.frame_max = frame_max
         self.new_session = new_session
+        self.published_address_file = published_address_file
         self.operations = operations
         self.routes: Mapping[int, ApiRoute] = {route.request.api.key: route for route in routes}
         self.held_bytes = 0
@@ -210,6 +213,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._transport: asyncio.Transport | None = None
         self._host = ""
         self._peer = ""
+        self._own_address: Callable[[], str] | None = None
         self._waiting: deque[memoryview] = deque()
         self._in_flight: deque[asyncio.Future[list[Buffer] | None]] = deque()
         """Pending responses, in request order."""
@@ -236,6 +240,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if isinstance(peer, tuple) and len(peer) >= 2:
             self._host = str(peer[0])
             self._peer = join_address(self._host, peer[1])
+        if (file := self._port.published_address_file) and (local := transport.get_extra_info("sockname")):
+            self._own_address = partial(address_for_client, file, self._host, join_address(*local[:2]))
         if self._port.new_session is not None:
             self._session = self._port.new_session(self, transport)
         self._port.connections.add(self)
@@ -498,7 +504,16 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if message is None:
             message = await asyncio.get_running_loop().run_in_executor(None, decode, route.request, body, version)
         request.admit(message)
-        call = RequestContext(version, request.client_id, self._host, self._port.name, id(self), session, request)
+        call = RequestContext(
+            version,
+            request.client_id,
+            self._host,
+            self._port.name,
+            id(self),
+            session,
+            request,
+            own_address=cache(self._own_address) if self._own_address is not None else None,
+        )
         result = await route.handler(message, call)
         if callable(result):
             return partial(_encode_deferred_response, request, result, version, correlation, call.pacer)

@@ -44,24 +44,24 @@ class GroupsApi:
 
     async def find_coordinator(self, request: FindCoordinatorRequest, call: RequestContext) -> FindCoordinatorResponse:
         keys = request.coordinator_keys if call.version >= 4 else [request.key]
-        found = [self._find_coordinator(key, request.key_type, call.listener) async for key in call.pacer.each(keys)]
+        found = [self._find_coordinator(key, request.key_type, call) async for key in call.pacer.each(keys)]
         if call.version >= 4:
             return FindCoordinatorResponse(coordinators=found)
         (one,) = found
         return FindCoordinatorResponse(0, one.error_code, one.error_message, one.node_id, one.host, one.port)
 
-    def _find_coordinator(self, key: str, key_type: int, listener: str) -> FindCoordinatorResponse.Coordinator:
+    def _find_coordinator(self, key: str, key_type: int, call: RequestContext) -> FindCoordinatorResponse.Coordinator:
         answer = FindCoordinatorResponse.Coordinator(key=key, node_id=-1, port=-1)
         if key_type not in (GROUP, TRANSACTION):
             answer.error_code, answer.error_message = ErrorCode.INVALID_REQUEST, f"no coordinator of type {key_type}"
             return answer
         broker = self._node.shard_leader(self._node.shard_for_key(key))
-        if broker is None or listener not in broker.addresses:
+        if broker is None or (address := call.advertised_address(broker, self._node.id)) is None:
             answer.error_code = ErrorCode.COORDINATOR_NOT_AVAILABLE
             answer.error_message = "the coordinator's shard currently has no leader"
             return answer
         answer.node_id = broker.id
-        answer.host, answer.port = split_address(broker.addresses[listener])
+        answer.host, answer.port = split_address(address)
         return answer
 
     async def join(self, request: JoinGroupRequest, call: RequestContext) -> JoinGroupResponse:

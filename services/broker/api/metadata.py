@@ -204,7 +204,7 @@ class MetadataApi:
         """Yields the ID, host, port and rack of each live broker, as advertised for the caller's listener."""
         gone = self._node.offline_brokers()
         for broker in self._node.brokers:
-            address = broker.addresses.get(call.listener)
+            address = call.advertised_address(broker, self._node.id)
             if address is not None and broker.id not in gone:
                 yield broker.id, *split_address(address), broker.rack
 

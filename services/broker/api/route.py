@@ -14,6 +14,7 @@ import msgspec
 
 from services.broker.api.client_requests import KafkaClientRequest
 from services.broker.api.pacing import RequestPacer
+from services.broker.catalog import BrokerRecord
 from services.broker.wire.codec import KafkaMessage, KafkaRequest
 from services.broker.wire.messages.connection import SaslAuthenticateResponse
 
@@ -86,6 +87,14 @@ class RequestContext(msgspec.Struct, frozen=True):
     client_request: KafkaClientRequest | None = None
     """The request in the pipeline, or None if the handler is called without a connection."""
     pacer: RequestPacer = msgspec.field(default_factory=RequestPacer)
+    own_address: Callable[[], str] | None = None
+    """Returns this broker's address for this client, if the address depends on the client."""
+
+    def advertised_address(self, broker: BrokerRecord, own_id: int) -> str | None:
+        """Returns the `host:port` at which the client reaches a broker, or None if it has no such listener."""
+        if self.own_address is not None and broker.id == own_id:
+            return self.own_address()
+        return broker.addresses.get(self.listener)
 
 
 class ApiRoute:
