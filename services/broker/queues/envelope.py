@@ -23,6 +23,8 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     deliveries: int = 0
     """The number of deliveries in earlier queues."""
     first_received_ms: int = 0
+    source_arn: str = ""
+    """The ARN of `source_queue`, or empty if it is in the default region. Release 0.4 ignores this field."""
 
 
 _EMPTY = Envelope()

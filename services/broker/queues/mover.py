@@ -29,7 +29,7 @@ from services.broker.node import BrokerNode
 from services.broker.queues.commands import QueueCommand, ReceiptHandle, ReleaseMessages, RemoveDeadLetters, UpdateMove
 from services.broker.queues.envelope import decode_envelope, encode_envelope, message_id
 from services.broker.queues.queue import Queue
-from services.broker.queues.records import DeliveredMessage, Delivery, MoveStatus, SendOptions
+from services.broker.queues.records import QUEUE_ARN, DeliveredMessage, Delivery, MoveStatus, QueueRecord, SendOptions
 from services.broker.wire.records import KafkaRecord
 from storage.log import LogCorrupted
 
@@ -157,7 +157,7 @@ class MessageMover:
         if not letters or self._led_queue(name) is not queue:
             await asyncio.sleep(RETRY_S)
             return
-        copies = _make_copies(name, letters, partial(_as_dead_letter, name, record.id, destination))
+        copies = _make_copies(name, letters, partial(_as_dead_letter, name, record, destination))
         for number in {each.delivery.number for each in letters} - {each.delivery.number for each in copies}:
             self._set_aside.setdefault(name, {})[number] = self._node.clock.monotonic_s() + SET_ASIDE_S
         if batch := first_batch(copies, size=lambda each: each.size):
@@ -272,24 +272,25 @@ def _copy_options(source_id: bytes, message: DeliveredMessage, purpose: str) -> 
     return SendOptions(group=message.delivery.group, dedup=dedup)
 
 
-def _as_dead_letter(source: str, source_id: bytes, destination: str, message: DeliveredMessage) -> _Copy:
+def _as_dead_letter(source: str, queue: QueueRecord, destination: str, message: DeliveredMessage) -> _Copy:
     """Returns a copy of a message that keeps its ID, its send time and its delivery history."""
     delivery, envelope = message.delivery, decode_envelope(message.record.key)
     envelope = replace(
         envelope,
         source_queue=source,
-        message_id=envelope.message_id or message_id(source_id, delivery.number),
+        source_arn=queue.attributes.get(QUEUE_ARN, ""),
+        message_id=envelope.message_id or message_id(queue.id, delivery.number),
         deliveries=envelope.deliveries + delivery.deliveries,
         first_received_ms=envelope.first_received_ms or delivery.first_received_ms,
     )
     # The deadline distinguishes a message that was redriven and then dead-lettered again.
-    options = _copy_options(source_id, message, f"dead:{delivery.deadline_ms}")
+    options = _copy_options(queue.id, message, f"dead:{delivery.deadline_ms}")
     return _Copy(delivery, destination, message.record._replace(key=encode_envelope(envelope)), options)
 
 
 def _as_new_message(source_id: bytes, destination: str, now_ms: int, message: DeliveredMessage) -> _Copy:
     """Returns a copy of a message without its delivery history. An empty `destination` selects its source queue."""
     old = decode_envelope(message.record.key)
-    envelope = replace(old, source_queue="", message_id=b"", deliveries=0, first_received_ms=0)
+    envelope = replace(old, source_queue="", source_arn="", message_id=b"", deliveries=0, first_received_ms=0)
     record = message.record._replace(key=encode_envelope(envelope), timestamp=now_ms)
     return _Copy(message.delivery, destination or old.source_queue, record, _copy_options(source_id, message, "move"))

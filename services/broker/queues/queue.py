@@ -65,6 +65,8 @@ class Queue:
         for priority in record.plain:
             self._ready_sets(priority)
         self._timers: DeadlineHeap[int] = DeadlineHeap()
+        self._follower_delays: DeadlineHeap[int] = DeadlineHeap()
+        """The end of each blocked message's delay. Only `statistics` reads it, so it may differ between replicas."""
         self._dedups: DeadlineHeap[str] = DeadlineHeap()
         self._counts = [0] * len(MessageState)
         for number, message in record.messages.items():
@@ -508,8 +510,9 @@ class Queue:
             self.dead.add(number)
             if message.reason == _exhausted_reason(message):
                 self.exhausted.add(number)
-        if message.deadline_ms and message.state is not MessageState.BEHIND:
-            self._timers.set(number, message.deadline_ms)
+        if message.deadline_ms:
+            deadlines = self._follower_delays if message.state is MessageState.BEHIND else self._timers
+            deadlines.set(number, message.deadline_ms)
 
     def _remove_from_indexes(self, number: int, message: MessageRecord) -> None:
         self._counts[message.state] -= 1
@@ -519,7 +522,7 @@ class Queue:
         elif message.state is MessageState.DEAD:
             self.dead.discard(number)
             self.exhausted.discard(number)
-        self._timers.remove(number)
+        (self._follower_delays if message.state is MessageState.BEHIND else self._timers).remove(number)
 
     # ---- bodies and statistics
 
@@ -556,8 +559,9 @@ class Queue:
     def leased_count(self) -> int:
         return self._counts[MessageState.LEASED]
 
-    @property
-    def statistics(self) -> QueueStatistics:
+    def statistics(self, now_ms: int) -> QueueStatistics:
+        """Returns the message counts. A blocked message counts as delayed until its delay ends."""
+        self._follower_delays.pop_due(now_ms, len(self._follower_delays))
         plain = self._oldest_untracked_message()
         firsts = [first for ready in self._ready.values() if (first := ready.others.smallest()) is not None]
         messages = self.record.messages
@@ -566,8 +570,8 @@ class Queue:
         return QueueStatistics(
             self.ready_count,
             self.leased_count,
-            self._counts[MessageState.DELAYED],
-            len(self.record.followers) - leased_followers,
+            self._counts[MessageState.DELAYED] + len(self._follower_delays),
+            len(self.record.followers) - leased_followers - len(self._follower_delays),
             self._counts[MessageState.DEAD],
             min(sent if plain is None else [*sent, self._send_time_ms(plain)], default=0),
         )

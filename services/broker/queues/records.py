@@ -8,6 +8,8 @@ import msgspec
 from services.broker.wire.records import KafkaRecord
 
 TAGS_MAX, TAG_NAME_CHARACTERS_MAX, TAG_VALUE_CHARACTERS_MAX = 50, 128, 256
+QUEUE_ARN = "QueueArn"
+"""The attribute that stores the ARN of a queue that was created outside the default region."""
 
 
 class MessageState(IntEnum):
@@ -226,7 +228,7 @@ class QueueStatistics(NamedTuple):
     leased: int
     delayed: int
     behind: int
-    """The number of messages that are blocked by an earlier message in their message group."""
+    """The number of messages that are blocked by an earlier message in their message group, and not delayed."""
     dead: int
     oldest_ms: int
     """Send time of the oldest ready message, or 0 if there is none."""

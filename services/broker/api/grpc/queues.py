@@ -250,7 +250,7 @@ class QueueServicer(QueuesServicer):
         )
 
     def _queue_to_proto(self, name: str, queue: Queue) -> pb.Queue:
-        settings, now = queue.record.settings, queue.statistics
+        settings, now = queue.record.settings, queue.statistics(self._node.now_ms())
         return pb.Queue(
             name=name,
             settings=pb.QueueSettings(**asdict(settings), **asdict(queue.record.policy)),  # The field names match.

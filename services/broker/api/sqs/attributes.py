@@ -8,9 +8,9 @@ from msgspec.structs import replace
 
 from cluster.aws.protocols import AwsError
 from services.broker.api.sqs.errors import invalid_value, quoted, sqs_error
-from services.broker.api.sqs.identifiers import name_in_arn, queue_arn
+from services.broker.api.sqs.identifiers import format_arn, name_in_arn, queue_arn
 from services.broker.queues.queue import Queue
-from services.broker.queues.records import QueueDefinition, QueuePolicy, QueueSettings
+from services.broker.queues.records import QUEUE_ARN, QueueDefinition, QueuePolicy, QueueSettings
 
 MESSAGE_BYTES_MAX = 1 << 20
 VISIBILITY_S_MAX, DELAY_S_MAX, WAIT_S_MAX = 43_200, 900, 20
@@ -41,6 +41,8 @@ _FIFO_DEFAULTS = {
 _OPTIONAL = ("KmsMasterKeyId", "Policy", "RedriveAllowPolicy", "RedrivePolicy")
 """The attributes that an empty value removes."""
 _SETTABLE = frozenset((*_RANGES, *_BOOLEANS, *_CHOICES, *_OPTIONAL))
+_TARGET_ARN = "DeadLetterTargetArn"
+"""The stored attribute with the ARN in RedrivePolicy, if that names another region or account than the default."""
 
 
 class _RedrivePolicy(msgspec.Struct, rename="camel", forbid_unknown_fields=True):
@@ -65,10 +67,13 @@ def is_fifo(attributes: Mapping[str, str]) -> bool:
     return "FifoQueue" in attributes
 
 
-def new_definition(*, fifo: bool) -> QueueDefinition:
+def new_definition(name: str, region: str, *, fifo: bool) -> QueueDefinition:
     """Returns the definition of a queue with SQS's default attributes."""
+    stored = dict(_FIFO_DEFAULTS) if fifo else {}
+    if (arn := format_arn(name, region)) != format_arn(name):
+        stored[QUEUE_ARN] = arn
     settings = QueueSettings(deliveries_max=0, ttl_ms=RETENTION_DEFAULT_MS)
-    return QueueDefinition(settings, QueuePolicy(fifo, drop_expired=True), dict(_FIFO_DEFAULTS) if fifo else {})
+    return QueueDefinition(settings, QueuePolicy(fifo, drop_expired=True), stored)
 
 
 def normalize(attributes: Mapping[str, str], *, fifo: bool) -> dict[str, str]:
@@ -108,13 +113,25 @@ def _normalize_json(name: str, value: str) -> str:
         ) from error
     if not isinstance(parsed, _RedrivePolicy):
         return value
-    if not (target := name_in_arn(parsed.dead_letter_target_arn)):
+    if not name_in_arn(parsed.dead_letter_target_arn):
         raise invalid_value(name, value, "Invalid value for deadLetterTargetArn.")
-    return _format_redrive_policy(target, parsed.max_receive_count)
+    return msgspec.json.encode(parsed).decode()
 
 
-def _format_redrive_policy(target: str, receive_count_max: int) -> str:
-    return msgspec.json.encode(_RedrivePolicy(queue_arn(target), receive_count_max)).decode()
+def first_difference(definition: QueueDefinition, normalized: Mapping[str, str]) -> str:
+    """Returns the name of an attribute that has another value in a definition, or an empty string.
+
+    Redrive policies are equal if their ARNs name the same queue.
+    """
+    actual = settable_attributes(definition)
+    for name, value in normalized.items():
+        if name == "RedrivePolicy" and value:
+            changed = with_attributes(definition, {name: value})
+            if (changed.settings, changed.policy) != (definition.settings, definition.policy):
+                return name
+        elif actual.get(name, "") != value:
+            return name
+    return ""
 
 
 def _unknown_attribute(name: str) -> AwsError:
@@ -137,6 +154,9 @@ def with_attributes(definition: QueueDefinition, normalized: Mapping[str, str]) 
             redrive = msgspec.json.decode(value, type=_RedrivePolicy) if value else _RedrivePolicy("", 0)
             settings = replace(settings, deliveries_max=redrive.max_receive_count)
             policy = replace(policy, dead_letter_queue=name_in_arn(redrive.dead_letter_target_arn))
+            stored.pop(_TARGET_ARN, None)
+            if value and redrive.dead_letter_target_arn != format_arn(policy.dead_letter_queue):
+                stored[_TARGET_ARN] = redrive.dead_letter_target_arn
         elif value:
             stored[name] = value
         else:
@@ -152,16 +172,19 @@ def settable_attributes(definition: QueueDefinition) -> dict[str, str]:
     attributes = _DEFAULTS | definition.attributes | {"VisibilityTimeout": str(settings.lease_ms // 1000)}
     if settings.ttl_ms:
         attributes["MessageRetentionPeriod"] = str(settings.ttl_ms // 1000)
+    stored_arn = attributes.pop(_TARGET_ARN, "")
     if target:
-        attributes["RedrivePolicy"] = _format_redrive_policy(target, settings.deliveries_max)
+        # The gRPC API and release 0.4 change the target without the stored ARN.
+        arn = stored_arn if name_in_arn(stored_arn) == target else format_arn(target)
+        attributes["RedrivePolicy"] = msgspec.json.encode(_RedrivePolicy(arn, settings.deliveries_max)).decode()
     return attributes
 
 
-def select_attributes(name: str, queue: Queue, wanted: list[str]) -> dict[str, str]:
+def select_attributes(name: str, queue: Queue, wanted: list[str], now_ms: int) -> dict[str, str]:
     """Returns the requested attributes of a queue, including its message counts. Raises AwsError."""
-    record, counts = queue.record, queue.statistics
+    record, counts = queue.record, queue.statistics(now_ms)
     attributes = {
-        "QueueArn": queue_arn(name),
+        QUEUE_ARN: queue_arn(name, record.attributes),
         "ApproximateNumberOfMessages": str(counts.ready + counts.behind),
         "ApproximateNumberOfMessagesNotVisible": str(counts.leased),
         "ApproximateNumberOfMessagesDelayed": str(counts.delayed),

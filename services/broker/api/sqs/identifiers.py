@@ -1,12 +1,14 @@
 """Queue URLs, ARNs, message IDs and receipt handles."""
 
 import struct
+from collections.abc import Mapping
 
 from cluster.aws.sts import ACCOUNT_ID
 from cluster.replica.commands import CommandRefused
 from cluster.spec import AWS_REGION
 from services.broker.api.sqs.errors import missing_parameter, quoted, sqs_error
 from services.broker.api.sqs.inputs import Call
+from services.broker.queues.records import QUEUE_ARN
 
 _RECEIPT = struct.Struct(">16sQQ")
 """A receipt handle: the queue's ID, the message number and the lease."""
@@ -37,9 +39,14 @@ def require_own_account(account: str, name: str) -> None:
         raise CommandRefused("NOT_FOUND", name)
 
 
-def queue_arn(name: str) -> str:
-    """Returns the ARN of a queue."""
-    return f"arn:aws:sqs:{AWS_REGION}:{ACCOUNT_ID}:{name}"
+def format_arn(name: str, region: str = AWS_REGION) -> str:
+    """Returns the ARN of a queue in a region."""
+    return f"arn:aws:sqs:{region}:{ACCOUNT_ID}:{name}"
+
+
+def queue_arn(name: str, attributes: Mapping[str, str]) -> str:
+    """Returns the ARN of the queue that has these stored attributes."""
+    return attributes.get(QUEUE_ARN) or format_arn(name)
 
 
 def name_in_arn(arn: str) -> str:

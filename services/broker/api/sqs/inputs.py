@@ -2,13 +2,13 @@
 
 from msgspec import Struct, field
 
-from cluster.pipeline import ClientRequest
+from cluster.pipeline.http_api import HttpRequest
 
 
 class Call(Struct, frozen=True):
     """The context of a request."""
 
-    caller: ClientRequest
+    caller: HttpRequest
     origin: str
     """The scheme and host that the client used. Queue URLs start with it."""
     trace_header: str

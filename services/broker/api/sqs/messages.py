@@ -232,7 +232,7 @@ def _system_attributes(
         ("MessageDeduplicationId", identifier if source and envelope.dedup else envelope.dedup),
         ("SequenceNumber", identifiers.sequence_number(delivery.number) if is_fifo(queue.attributes) else ""),
         ("AWSTraceHeader", envelope.trace_header),
-        ("DeadLetterQueueSourceArn", source and identifiers.queue_arn(source)),
+        ("DeadLetterQueueSourceArn", source and (envelope.source_arn or identifiers.format_arn(source))),
     ]
 
 

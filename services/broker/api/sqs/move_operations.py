@@ -60,13 +60,23 @@ class MoveOperations:
                 call.require("write", origin)
             allowed_sources = None if call.allows("write", "") else origins
         task = await self._queues.start_move(name, destination, rate or 0, allowed_sources)
-        return {"TaskHandle": _task_handle(name, task)}
+        return {"TaskHandle": _task_handle(queue_arn(name, source.attributes), task)}
 
     async def list_message_move_tasks(self, call: Call, request: inputs.ListMessageMoveTasks) -> Output:
         name, source = await self._find(call, "SourceArn", request.source_arn, "read")
         if not 1 <= request.max_results <= MOVE_TASKS_MAX:
             raise invalid_value("MaxResults", request.max_results, f"Must be between 1 and {MOVE_TASKS_MAX}.")
-        return {"Results": [_describe(name, each) for each in source.move_tasks[: request.max_results]]}
+        arn, tasks = queue_arn(name, source.attributes), source.move_tasks[: request.max_results]
+        return {"Results": [_describe(arn, await self._destination_arn(each, source), each) for each in tasks]}
+
+    async def _destination_arn(self, task: MoveTask, source: QueueRecord) -> str:
+        """Returns an empty string for a task without a destination. A deleted destination has the source's region."""
+        if not (name := task.destination):
+            return ""
+        try:
+            return queue_arn(name, (await self._queues.get_queue(name)).record.attributes)
+        except CommandRefused:
+            return f"{queue_arn('', source.attributes).rpartition(':')[0]}:{name}"
 
     async def cancel_message_move_task(self, call: Call, request: inputs.CancelMessageMoveTask) -> Output:
         try:
@@ -78,20 +88,20 @@ class MoveOperations:
         return {"ApproximateNumberOfMessagesMoved": (await self._queues.cancel_move(name, task_id)).moved}
 
 
-def _task_handle(source: str, task: MoveTask) -> str:
-    return b64encode(msgspec.json.encode(_TaskHandle(format_uuid(task.id), queue_arn(source)))).decode()
+def _task_handle(source_arn: str, task: MoveTask) -> str:
+    return b64encode(msgspec.json.encode(_TaskHandle(format_uuid(task.id), source_arn))).decode()
 
 
-def _describe(source: str, task: MoveTask) -> Output:
+def _describe(source_arn: str, destination_arn: str, task: MoveTask) -> Output:
     optional = {
-        "TaskHandle": task.status is MoveStatus.RUNNING and _task_handle(source, task),
-        "DestinationArn": task.destination and queue_arn(task.destination),
+        "TaskHandle": task.status is MoveStatus.RUNNING and _task_handle(source_arn, task),
+        "DestinationArn": destination_arn,
         "MaxNumberOfMessagesPerSecond": task.rate,
         "FailureReason": NON_EXISTENT_QUEUE if task.failure == NO_DESTINATION else task.failure,
     }
     return {
         "Status": task.status.value,
-        "SourceArn": queue_arn(source),
+        "SourceArn": source_arn,
         "ApproximateNumberOfMessagesMoved": task.moved,
         "ApproximateNumberOfMessagesToMove": task.total,
         "StartedTimestamp": task.started_ms,

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from cluster.aws.regions import signing_region
 from cluster.replica.commands import CommandRefused
 from services.broker.api.sqs import attributes, inputs
 from services.broker.api.sqs.denials import ADVICE, has_denial
@@ -53,15 +54,15 @@ class QueueOperations:
             )
         wanted = attributes.normalize(request.attributes, fifo=fifo)
         await self._reject_new_denial(name, request.attributes)
-        definition = _with_tags(attributes.with_attributes(attributes.new_definition(fifo=fifo), wanted), request.tags)
+        defaults = attributes.new_definition(name, signing_region(call.caller.http), fifo=fifo)
+        definition = _with_tags(attributes.with_attributes(defaults, wanted), request.tags)
         await self._validate_dead_letter_queue(call, name, definition)
         if reason := self._node.disk_full_reason():
             raise unavailable(reason)
-        actual = attributes.settable_attributes((await self._queues.define(name, definition)).record.definition)
-        for attribute, value in wanted.items():
-            if actual.get(attribute, "") != value:
-                message = f"A queue already exists with the same name and a different value for attribute {attribute}"
-                raise sqs_error("QueueNameExists", message)
+        actual = (await self._queues.define(name, definition)).record.definition
+        if attribute := attributes.first_difference(actual, wanted):
+            message = f"A queue already exists with the same name and a different value for attribute {attribute}"
+            raise sqs_error("QueueNameExists", message)
         return {"QueueUrl": queue_url(call, name)}
 
     async def _reject_new_denial(self, name: str, wanted: dict[str, str]) -> None:
@@ -119,7 +120,8 @@ class QueueOperations:
     async def get_queue_attributes(self, call: Call, request: inputs.GetQueueAttributes) -> Output:
         name = queue_name(request.queue_url)
         _require_any_access(call, name)
-        selected = attributes.select_attributes(name, await self._queues.get_queue(name), request.attribute_names)
+        queue = await self._queues.get_queue(name)
+        selected = attributes.select_attributes(name, queue, request.attribute_names, self._node.now_ms())
         return {"Attributes": selected} if selected else {}
 
     async def set_queue_attributes(self, call: Call, request: inputs.SetQueueAttributes) -> None:
@@ -162,7 +164,7 @@ class QueueOperations:
             "Effect": "Allow",
             "Principal": {"AWS": _one_or_list([f"arn:aws:iam::{each}:root" for each in request.accounts])},
             "Action": _one_or_list([f"SQS:{each}" for each in request.actions]),
-            "Resource": queue_arn(name),
+            "Resource": queue_arn(name, (await self._queues.get_queue(name)).record.attributes),
         }
 
         def add(statements: list[Any]) -> list[Any]:
@@ -189,7 +191,7 @@ class QueueOperations:
             policy = (
                 msgspec.json.decode(text)
                 if text
-                else {"Version": "2008-10-17", "Id": f"{queue_arn(name)}/SQSDefaultPolicy"}
+                else {"Version": "2008-10-17", "Id": f"{queue_arn(name, definition.attributes)}/SQSDefaultPolicy"}
             )
             statements = policy.get("Statement", [])
             policy["Statement"] = edit(statements if isinstance(statements, list) else [statements])

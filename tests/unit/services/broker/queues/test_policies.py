@@ -58,7 +58,7 @@ def test_fast_path_for_plain_messages_gives_the_same_state():
             queue.send(10 * step, len(options), options, now_ms)
             queue.tick(now_ms, 1000 * (step % 20 == 0))
         assert fast.receive(count, lease_ms, now_ms) == general.receive(count, lease_ms, now_ms)
-        assert (fast.record, fast.statistics) == (general.record, general.statistics)
+        assert (fast.record, fast.statistics(now_ms)) == (general.record, general.statistics(now_ms))
         assert fast.next_deadline() == general.next_deadline()
 
 
@@ -92,7 +92,7 @@ def test_random_operations_keep_groups_in_order(seed):
     groups, held = {}, []
     for now_ms in range(10, 3000, 10):
         restored = Queue(msgspec.msgpack.decode(msgspec.msgpack.encode(queue.record), type=QueueRecord))
-        assert restored.statistics == queue.statistics
+        assert restored.statistics(now_ms) == queue.statistics(now_ms)
         queue = restored if rng.random() < 0.2 else queue
         queue.tick(now_ms, 100)
         if rng.random() < 0.5:
@@ -108,17 +108,17 @@ def test_random_operations_keep_groups_in_order(seed):
         if held:
             each = held.pop(rng.randrange(len(held)))
             queue.update_lease(LeaseUpdate(each.number, each.lease, rng.choice((None, None, 0, 100))), now_ms)
-        assert sum(queue.statistics[:5]) == len(queue.live)
+        assert sum(queue.statistics(now_ms)[:5]) == len(queue.live)
     for now_ms in range(4000, 9000, 1000):
         queue.tick(now_ms, 1000)
     record = queue.record
     assert record.groups == record.followers == record.predecessors == record.requeued == {}
 
 
-def test_envelope_encoding_is_unchanged():
+def test_envelope_encoding_only_appends_to_that_of_release_0_4():
     envelope = Envelope("s", "g", "d", "t", {"n": "Number"}, "q", b"i", 2, 3)
     recorded = b"\x01\x99\xa1s\xa1g\xa1d\xa1t\x81\xa1n\xa6Number\xa1q\xc4\x01i\x02\x03"
-    assert (encode_envelope(envelope), decode_envelope(recorded)) == (recorded, envelope)
+    assert (encode_envelope(envelope), decode_envelope(recorded)) == (b"\x01\x9a" + recorded[2:] + b"\xa0", envelope)
 
 
 @pytest.mark.parametrize("is_created_late", [False, True])
@@ -141,7 +141,7 @@ def test_dead_letter_moves_to_its_queue_and_back(is_created_late):
             task = await queues.start_move("dead", "", 0)
             await asyncio.sleep(5)
             assert (task.status, task.moved, len(dead.live)) == (MoveStatus.COMPLETED, 1, 0)
-            assert (source.statistics.ready, source.statistics.dead) == (1, 0)
+            assert (source.statistics(0).ready, source.statistics(0).dead) == (1, 0)
 
     run_simulated(main)
 

@@ -231,12 +231,13 @@ class QueueMachine(RuleBasedStateMachine):
         assert self.queue.record == self.twin.record
         waiting, ready = self.model.in_state("waiting"), self.model.ready()
         firsts = [message for message in waiting if self.model.is_group_head(message)]
+        delayed_followers = sum(each.due_ms > self.model.now_ms for each in waiting if each not in firsts)
         for queue in self.queues:
-            now = queue.statistics
+            now = queue.statistics(self.model.now_ms)
             assert (now.ready, now.delayed, now.behind) == (
                 len(ready),
-                len(firsts) - len(ready),
-                len(waiting) - len(firsts),
+                len(firsts) - len(ready) + delayed_followers,
+                len(waiting) - len(firsts) - delayed_followers,
             )
             assert (now.leased, now.dead) == (len(self.model.in_state("leased")), len(self.model.in_state("dead")))
             # Exactly the bodies of live messages are retained.
@@ -257,9 +258,9 @@ def test_message_past_queue_ttl_is_dead_lettered(count: int) -> None:
     queue.send(0, count, [], 1000)
     queue.send(count, 1, [], 5000)
     queue.tick(11_000, 1000)
-    assert queue.statistics.ready == count + 1
+    assert queue.statistics(0).ready == count + 1
     queue.tick(11_000 + SEND_TIME_RESOLUTION_MS, 1000)
-    assert queue.statistics.ready == 1
+    assert queue.statistics(0).ready == 1
     assert {each.reason for each in queue.dead_letters(0, 1000)} == {"expired"}
 
 
@@ -270,16 +271,16 @@ def test_only_lease_holder_can_acknowledge() -> None:
     assert queue.release(0, given.lease, 0, 1000)
     assert not queue.acknowledge(0, given.lease, 1000)
     assert not queue.acknowledge(0, 0, 1000)
-    assert queue.statistics.ready == 1
+    assert queue.statistics(0).ready == 1
 
 
 def test_statistics_report_oldest_waiting_message() -> None:
     queue = queue_of()
     for second in range(10):
         queue.send(second, 1, [], 1000 * second + 1000)
-    assert queue.statistics.oldest_ms == 1000
+    assert queue.statistics(0).oldest_ms == 1000
     queue.lease_messages(4, 0, 20_000)
-    assert queue.statistics.oldest_ms == 5000
+    assert queue.statistics(0).oldest_ms == 5000
 
 
 def test_large_expired_group_is_drained_without_recursion() -> None:
@@ -288,16 +289,16 @@ def test_large_expired_group_is_drained_without_recursion() -> None:
     queue.send(0, count, [SendOptions(group="g", ttl_ms=10)] * count, 1000)
     (first,) = queue.lease_messages(10, 1000, 1000)
     assert queue.acknowledge(first.number, first.lease, 1500)
-    assert queue.statistics.dead == count - 1
+    assert queue.statistics(0).dead == count - 1
 
 
 def test_delayed_message_after_expired_one_keeps_its_delay() -> None:
     queue = queue_of()
     queue.send(0, 2, [SendOptions(group="g", ttl_ms=80), SendOptions(group="g", ttl_ms=80, delay_ms=500)], 1000)
     queue.tick(1100, 10)
-    assert (queue.statistics.dead, queue.statistics.delayed) == (1, 1)
+    assert (queue.statistics(0).dead, queue.statistics(0).delayed) == (1, 1)
     queue.tick(1500, 10)
-    assert (queue.statistics.dead, queue.statistics.delayed) == (2, 0)
+    assert (queue.statistics(0).dead, queue.statistics(0).delayed) == (2, 0)
 
 
 def test_million_waiting_messages_encode_compactly() -> None:
@@ -306,4 +307,4 @@ def test_million_waiting_messages_encode_compactly() -> None:
         queue.send(first, 1000, [], first)
     assert len(msgspec.msgpack.encode(queue.record)) < 1_000_000
     assert [each.number for each in queue.lease_messages(3, 0, 2_000_000)] == [0, 1, 2]
-    assert queue.statistics.ready == 999_997
+    assert queue.statistics(0).ready == 999_997

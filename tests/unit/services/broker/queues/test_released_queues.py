@@ -24,7 +24,7 @@ def test_stored_queue_behaves_as_in_its_release(release):
         queue.tick(now_ms, 100)
         taken = queue.lease_messages(3, 0, now_ms)
         acknowledged = [queue.acknowledge(each.number, each.lease, now_ms) for each in taken[:1]]
-        assert [[list(each[:6]) for each in taken], acknowledged, list(queue.statistics)] == expected
+        assert [[list(each[:6]) for each in taken], acknowledged, list(queue.statistics(now_ms))] == expected
     assert [list(each[:6]) for each in queue.dead_letters(0, 100)] == recorded["dead"]
 
 

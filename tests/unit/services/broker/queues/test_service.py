@@ -330,7 +330,7 @@ def test_no_message_is_lost_on_crash_or_leader_loss(applied: bool) -> None:
                 acknowledged |= {each.delivery.number for each, ok in zip(messages, results, strict=True) if ok}
             except ReplicaError:
                 # The acknowledgement was applied but its response was lost, so no redelivery follows.
-                if applied and not any((await queues.get_queue("jobs")).statistics[:5]):
+                if applied and not any((await queues.get_queue("jobs")).statistics(0)[:5]):
                     break
         assert seen == sent
         assert not (await queues.get_queue("jobs")).live

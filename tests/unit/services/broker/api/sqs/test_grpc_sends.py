@@ -24,7 +24,7 @@ def test_groups_and_deduplication_depend_on_the_queue_type(name, attributes, cou
             await client.call("CreateQueue", QueueName=name, Attributes=attributes)
             messages = [pb.OutgoingMessage(body=b"same", group="g", deduplication_id=each) for each in "abcc"]
             await servicer.Send(pb.SendRequest(queue=name, messages=messages, sqs_rules=True), None)
-            statistics = (await queues.get_queue(name)).statistics
+            statistics = (await queues.get_queue(name)).statistics(0)
             assert (statistics.ready + statistics.behind, statistics.ready) == (count, 1 if attributes else count)
             _, received = await client.call("ReceiveMessage", QueueUrl=name, AttributeNames=["All"])
             found = received["Messages"][0]["Attributes"]

@@ -43,8 +43,9 @@ class Client:
         self.handler = SqsHandler(self.pipeline, FixedUser(self.caller), node, queues, "http://")
         self.actions = {operation.name: action for operation, action in self.handler._actions.items()}
 
-    async def call(self, action, **document):
-        headers = Headers([("host", "sqs"), ("x-amz-target", f"AmazonSQS.{action}")])
+    async def call(self, action, region="us-east-1", **document):
+        credential = f"AWS4-HMAC-SHA256 Credential=key/20260101/{region}/sqs/aws4_request"
+        headers = Headers([("host", "sqs"), ("x-amz-target", f"AmazonSQS.{action}"), ("authorization", credential)])
         response = await self.handler(Request("POST", "/", headers, json.dumps(document).encode(), "1.1"))
         return response.status, json.loads(response.body)
 
@@ -305,7 +306,7 @@ def test_grpc_sends_use_the_delay_and_deduplication_of_the_queue():
             messages.append(pb.OutgoingMessage(body=b"same", group="c", deduplication_id="explicit"))
             ids = (await servicer.Send(pb.SendRequest(queue="q.fifo", messages=messages), None)).ids
             assert ids[0] < ids[1] == ids[2] < ids[3]
-            statistics = (await queues.get_queue("q.fifo")).statistics
+            statistics = (await queues.get_queue("q.fifo")).statistics(0)
             assert (statistics.ready, statistics.delayed, statistics.behind) == (0, 3, 0)
 
     run_simulated(main)
