@@ -20,6 +20,8 @@ EXPECTED_DUE_TIME = "expected-due-time"
 """The feature of members that check `PutSchedule.expected_due_ms`."""
 EXPECTED_GROUP = "expected-group"
 """The feature of members that check `DeleteGroup.expected_created_ms`."""
+REGIONS = "regions"
+"""The feature of members that store `Schedule.region` and `Group.region`."""
 
 
 class PutSchedule(Command[SchedulerState, int], tag="PutSchedule"):

@@ -45,6 +45,8 @@ class Schedule(Struct, frozen=True, omit_defaults=True):
     delete_when_done: bool = False
     eventbridge: bytes = b""
     """The JSON input of the EventBridge API. Empty for a schedule from another API."""
+    region: str = ""
+    """The region in which the EventBridge API created it. If empty, its ARN names the region of each request."""
 
     @property
     def targets(self) -> tuple[Target, ...]:

@@ -53,6 +53,8 @@ class Group(Struct, frozen=True):
     created_ms: int
     tags: dict[str, str] = {}
     client_token: str = ""
+    region: str = ""
+    """The region in which it was created. If empty, its ARN names the region of each request."""
 
 
 def encode_record(value: Struct) -> bytes:

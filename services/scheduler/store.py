@@ -12,7 +12,14 @@ from cluster.replica import CommandRefused, NoLeader, Overloaded
 from cluster.replica.state import ReplicatedState, StateReplica
 from cluster.service.cluster_clocks import RetentionClock
 from runtime import Randomness
-from services.scheduler.commands import EXPECTED_DUE_TIME, EXPECTED_GROUP, DeleteGroup, PutSchedule, StartManualRun
+from services.scheduler.commands import (
+    EXPECTED_DUE_TIME,
+    EXPECTED_GROUP,
+    REGIONS,
+    DeleteGroup,
+    PutSchedule,
+    StartManualRun,
+)
 from services.scheduler.schedule import Progress, Run, Schedule
 from services.scheduler.state import HISTORY_RUNS, SCHEDULE, Cursor, SchedulerState, decode_record
 
@@ -55,6 +62,10 @@ class ScheduleStore:
         if reason := self._reject_reason():
             raise Overloaded(reason)
 
+    async def storable_region(self, region: str) -> str:
+        """Returns the region to store in a new schedule or group: none while an older member would drop it."""
+        return region if await self._is_supported(REGIONS) else ""
+
     async def put(self, schedule: Schedule, expected_revision: int | None = None) -> int:
         """Creates or replaces a schedule, and returns its next due time."""
         schedule.validate()
@@ -78,8 +89,9 @@ class ScheduleStore:
             if checks_due_time and previous and not (schedule.paused or schedule.has_same_timing(previous.schedule)):
                 due_ms = previous.next_due_ms
             first_due_ms = schedule.first_due_ms(now_ms, previous, resuming=resuming)
+            stored = replace(schedule, region=previous.schedule.region) if previous else schedule
             try:
-                return await self.replicas.propose(PutSchedule(schedule, first_due_ms, now_ms, revision, due_ms))
+                return await self.replicas.propose(PutSchedule(stored, first_due_ms, now_ms, revision, due_ms))
             except CommandRefused as refused:
                 if refused.code != "Conflict":
                     raise

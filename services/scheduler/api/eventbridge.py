@@ -1,19 +1,19 @@
 """The 12 operations of Amazon EventBridge Scheduler, in the REST-JSON protocol."""
 
-import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from cluster.aws.authentication import AwsAuthenticator
 from cluster.aws.handler import AwsHandler, AwsRequest
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope, parse_form, parse_json_body
+from cluster.aws.regions import signing_region
 from cluster.delivery.permissions import TargetDenied, require_send
 from cluster.pipeline import Operation, Pipeline
 from cluster.replica import CommandRefused, ReplicaError
-from cluster.spec import AWS_REGION
 from net.http import Response
 from runtime import Randomness
 from services.scheduler.api import eventbridge_shapes as shapes
@@ -25,7 +25,6 @@ from services.scheduler.store import PAGE_SCHEDULES_MAX, ScheduleStore
 T = TypeVar("T")
 Output = dict[str, Any]
 
-_REGION = re.compile(r"/([a-z0-9-]{1,32})/scheduler/aws4_request")
 _ERRORS = {
     "NotFound": ("ResourceNotFoundException", 404),
     "Conflict": ("ConflictException", 409),
@@ -125,10 +124,7 @@ class EventBridgeApi(AwsHandler[AwsRequest, _Call]):
         if request.operation is self.unknown:
             raise AwsError("UnknownOperationException", "The method and path name no operation.", 404)
         http = request.http
-        scope = _REGION.search(http.headers.get("authorization", ""))
-        call = _Call(
-            request, http.path[1:].partition("/")[2], parse_form(http.query), scope[1] if scope else AWS_REGION
-        )
+        call = _Call(request, http.path[1:].partition("/")[2], parse_form(http.query), signing_region(http))
         if self.protocol.pipeline.is_active:
             request.add_resource(call.named_resource())
         return call
@@ -150,25 +146,29 @@ class EventBridgeApi(AwsHandler[AwsRequest, _Call]):
     async def _create_schedule(self, call: _Call) -> Output:
         shape = call.input(shapes.ScheduleInput)
         name = call.schedule_name("write", shape.group_name)
-        schedule = self._parse_schedule(call, name, shape)
+        region = await self._store.storable_region(call.region)
+        schedule = replace(self._parse_schedule(call, name, shape, call.region), region=region)
         try:
             await self._store.put(schedule, expected_revision=0)
         except CommandRefused as error:
             # A retry has the same input, including the client token.
-            if error.code != "Conflict" or not shape.client_token or (await self._store.get(name))[0] != schedule:
+            if error.code != "Conflict" or not shape.client_token:
+                raise
+            if replace((await self._store.get(name))[0], region=region) != schedule:
                 raise
         return {"ScheduleArn": shapes.schedule_arn(call.region, name)}
 
     async def _update_schedule(self, call: _Call) -> Output:
         shape = call.input(shapes.ScheduleInput)
         name = call.schedule_name("write", shape.group_name)
-        _, cursor = await self._store.get(name)
-        await self._store.put(self._parse_schedule(call, name, shape), cursor.revision)
-        return {"ScheduleArn": shapes.schedule_arn(call.region, name)}
+        old, cursor = await self._store.get(name)
+        region = old.region or call.region
+        await self._store.put(self._parse_schedule(call, name, shape, region), cursor.revision)
+        return {"ScheduleArn": shapes.schedule_arn(region, name)}
 
-    def _parse_schedule(self, call: _Call, name: str, shape: shapes.ScheduleInput) -> Schedule:
+    def _parse_schedule(self, call: _Call, name: str, shape: shapes.ScheduleInput, region: str) -> Schedule:
         """Returns the requested schedule, if the caller may write to its targets."""
-        schedule = shapes.parse_schedule(name, shape, call.region)
+        schedule = shapes.parse_schedule(name, shape, region)
         try:
             require_send(self.access, call.caller.principal, schedule.targets)
         except TargetDenied as error:
@@ -207,7 +207,8 @@ class EventBridgeApi(AwsHandler[AwsRequest, _Call]):
     async def _create_group(self, call: _Call) -> Output:
         name, shape = call.group_name("write"), call.input(shapes.TagsInput)
         self._store.require_free_space()
-        group = Group(name, await self._store.now_ms(), {tag.key: tag.value for tag in shape.tags}, shape.client_token)
+        tags, region = {tag.key: tag.value for tag in shape.tags}, await self._store.storable_region(call.region)
+        group = Group(name, await self._store.now_ms(), tags, shape.client_token, region)
         await self._store.replicas.propose(CreateGroup(group))
         return {"ScheduleGroupArn": shapes.group_output(group, call.region)["Arn"]}
 

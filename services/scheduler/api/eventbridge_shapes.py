@@ -14,6 +14,7 @@ from services.scheduler.state import DEFAULT_GROUP, Cursor, Group
 from services.scheduler.timing import TIME_MS_MAX, format_time
 
 _TARGET_ARN = re.compile(r"arn:aws[a-z-]{0,20}:(sqs|kinesis):[a-z0-9-]{0,32}:[0-9]{0,12}:(?:stream/)?([\w.-]{1,249})")
+_SEND_MESSAGE_ARN = "arn:aws:scheduler:::aws-sdk:sqs:sendMessage"
 Text = Annotated[str, Meta(max_length=1600)]
 Timestamp = Annotated[float, Meta(ge=0, lt=TIME_MS_MAX // 1000)]
 
@@ -68,6 +69,15 @@ class ScheduleInput(_Shape):
     state: Literal["ENABLED", "DISABLED"] = "ENABLED"
     action_after_completion: Literal["NONE", "DELETE"] = "NONE"
     client_token: Text = ""
+    kms_key_arn: Annotated[str, Meta(max_length=2048)] = ""
+
+
+class _SendMessage(_Shape):
+    """The `Input` of the universal target for SQS."""
+
+    queue_url: Text
+    message_body: str
+    message_group_id: Text = ""
 
 
 class _Tag(_Shape):
@@ -110,10 +120,14 @@ def parse_schedule(name: str, shape: ScheduleInput, region: str) -> Schedule:
     message_group = target.sqs_parameters.message_group_id if target.sqs_parameters else ""
     key = target.kinesis_parameters.partition_key if target.kinesis_parameters else ""
     body = "{}" if target.input is None else target.input
+    if target.arn == _SEND_MESSAGE_ARN:
+        destination, body = _parse_send_message(body)
+    else:
+        destination = _parse_target(target.arn, message_group, key)
     return Schedule(
         name,
         expression,
-        _parse_target(target.arn, message_group, key),
+        destination,
         body=body.replace("<aws.scheduler.schedule-arn>", schedule_arn(region, name)),
         time_zone=shape.schedule_expression_timezone,
         description=shape.description,
@@ -126,6 +140,17 @@ def parse_schedule(name: str, shape: ScheduleInput, region: str) -> Schedule:
         delete_when_done=shape.action_after_completion == "DELETE",
         eventbridge=msgspec.json.encode(shape),
     )
+
+
+def _parse_send_message(text: str) -> tuple[Target, str]:
+    """Returns the queue and the message body of a SendMessage request."""
+    try:
+        request = msgspec.json.decode(text, type=_SendMessage)
+    except msgspec.DecodeError as error:
+        raise ValueError(
+            f"Input must be JSON with QueueUrl, MessageBody and optionally MessageGroupId: {error}"
+        ) from None
+    return QueueTarget(request.queue_url.rpartition("/")[2], request.message_group_id), request.message_body
 
 
 def _parse_target(text: str, message_group: str = "", key: str = "") -> Target:
@@ -161,7 +186,7 @@ def dead_letter_attributes(schedule: Schedule, run: Run) -> list[tuple[str, str]
         ("EXECUTION_ID", run.id),
         ("RETRY_ATTEMPTS", str(run.attempts - 1)),
         ("SCHEDULED_TIME", format_time(run.due_ms // 1000 * 1000)),
-        ("SCHEDULE_ARN", schedule_arn(target_arn.split(":")[3] or AWS_REGION, schedule.name)),
+        ("SCHEDULE_ARN", schedule_arn(schedule.region or target_arn.split(":")[3] or AWS_REGION, schedule.name)),
         ("TARGET_ARN", target_arn),
     ]
 
@@ -170,7 +195,7 @@ def schedule_summary(schedule: Schedule, cursor: Cursor, region: str) -> dict[st
     """Returns an item of the output of ListSchedules."""
     group, _, name = schedule.name.rpartition("/")
     return {
-        "Arn": schedule_arn(region, schedule.name),
+        "Arn": schedule_arn(schedule.region or region, schedule.name),
         "Name": name,
         "GroupName": group or DEFAULT_GROUP,
         "State": "DISABLED" if schedule.paused else "ENABLED",
@@ -194,4 +219,5 @@ def schedule_output(schedule: Schedule, cursor: Cursor, region: str) -> dict[str
 def group_output(group: Group, region: str) -> dict[str, Any]:
     """Returns the output of GetScheduleGroup."""
     dates = dict.fromkeys(("CreationDate", "LastModificationDate"), group.created_ms / 1000)
-    return {"Arn": arn(region, f"schedule-group/{group.name}"), "Name": group.name, "State": "ACTIVE", **dates}
+    group_arn = arn(group.region or region, f"schedule-group/{group.name}")
+    return {"Arn": group_arn, "Name": group.name, "State": "ACTIVE", **dates}
