@@ -32,11 +32,11 @@ from services.documents.execution.transactions import Coordinator
 from services.documents.metrics import DocumentMetrics, ShardCollector, register_request_metrics
 from services.documents.model import operations
 from services.documents.permissions import PERMISSIONS
-from services.documents.state.catalog import CATALOG_GROUP, STREAM_ORIGINS, Catalog
+from services.documents.state.catalog import CATALOG_GROUP, STORED_SETTINGS, STREAM_ORIGINS, Catalog
 from services.documents.state.shard import ItemShard
 
 ADMIN_MESSAGE_BYTES_MAX = 4 << 20
-FEATURES = Features("orrery.documents.v1.Features", "List", (STREAM_ORIGINS,))
+FEATURES = Features("orrery.documents.v1.Features", "List", (STORED_SETTINGS, STREAM_ORIGINS))
 FIRST_SHARD_GROUP = 2
 INITIAL_BOUNDARIES = (b"\x55", b"\xaa")
 """The routing keys that separate the three initial shards. They are part of the stored format."""

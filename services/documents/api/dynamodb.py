@@ -10,6 +10,7 @@ import msgspec
 from cluster.aws.authentication import AwsAuthenticator
 from cluster.aws.handler import AwsHandler, AwsRequest
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope
+from cluster.aws.regions import signing_region
 from cluster.pipeline import OK, Caller, ClientRequest, Pipeline, Result
 from cluster.pipeline.core import HEALTH
 from cluster.pipeline.http_api import HttpRequest
@@ -53,7 +54,7 @@ _ITEM_OPERATIONS = ("GetItem", "PutItem", "UpdateItem", "DeleteItem", "Query")
 _ACTIONS = {
     **dict.fromkeys(("GetItem", "BatchGetItem", "TransactGetItems", "Query", "Scan"), "read"),
     **dict.fromkeys(("PutItem", "UpdateItem", "DeleteItem", "BatchWriteItem"), "write"),
-    **dict.fromkeys(("CreateTable", "UpdateTable", "DeleteTable"), "admin"),
+    **dict.fromkeys(("CreateTable", "UpdateTable", "UpdateContinuousBackups", "DeleteTable"), "admin"),
 }
 """The actions that operations need whatever their input is, for a denial that precedes parsing."""
 
@@ -289,6 +290,8 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
             return await self.items.read_range(operation)
         if isinstance(operation, ServiceRequest):
             return _describe_service(operation, request.http)
+        if isinstance(operation, CreateTable):
+            return await self._tables.create(operation, signing_region(request.http))
         response = await self._execute(operation, request)
         if isinstance(operation, _BATCHES):
             request.set_error(*_first_item_error(response))
@@ -317,8 +320,6 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
 
     async def _execute_on_catalog(self, operation: Operation, caller: Caller) -> operations.Response:
         match operation:
-            case CreateTable():
-                return await self._tables.create(operation)
             case ChangeTable():
                 return await self._tables.change(operation)
             case TableRequest():

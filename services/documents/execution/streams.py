@@ -11,11 +11,9 @@ import msgspec
 from msgspec import Meta, Struct
 
 from cluster.replica import Query
-from cluster.spec import AWS_REGION
 from services.documents.execution.store import Store
 from services.documents.execution.stream_shards import StreamShard, stream_shards
-from services.documents.execution.tables import arn_of
-from services.documents.model.descriptions import describe_change, describe_key_schema
+from services.documents.model.descriptions import describe_change, describe_key_schema, table_arn
 from services.documents.model.errors import RequestError, invalid, not_found
 from services.documents.model.keys import prefix_end
 from services.documents.model.operations import PAGE_BYTES_MAX, Response
@@ -57,7 +55,7 @@ def _sequence_number(position: int) -> str:
 
 
 def _stream_arn(stream: Stream) -> str:
-    return f"{arn_of(stream.table)}/stream/{stream.table.stream_label}"
+    return f"{table_arn(stream.table)}/stream/{stream.table.stream_label}"
 
 
 class ReadChanges(Query[ItemShard, tuple[list[tuple[int, bytes]], bool] | None], tag="ReadChanges"):
@@ -181,7 +179,7 @@ class StreamExecutor:
         for position, value in rows:
             change = decode_record(value, Change)
             images, number = (change.old, change.new), _sequence_number(position)
-            record = describe_change(table, table.stream_view or "", images, number, change.time_ms, AWS_REGION)
+            record = describe_change(table, table.stream_view or "", images, number, change.time_ms)
             record["eventID"] += f"{iterator.group:x}"
             found.append(record | _TTL_IDENTITY if change.is_expiry else record)
         next_position = rows[-1][0] + 1 if rows else iterator.position

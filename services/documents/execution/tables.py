@@ -7,24 +7,23 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from cluster.aws.sts import ACCOUNT_ID
 from cluster.jobs import job_item
 from cluster.replica.commands import Command, CommandRefused
 from cluster.replica.interface import ReplicaError
-from cluster.spec import AWS_REGION
 from runtime.tasks import TaskScope
 from runtime.timers import aligned_delay_s
 from services.documents.execution.store import RETRY_INTERVAL_S, Store, Unavailable, routing_key
 from services.documents.execution.stream_shards import last_splits
-from services.documents.model.catalog import ChangeTable, CreateTable, new_table
-from services.documents.model.descriptions import describe_table, describe_ttl, table_arn
-from services.documents.model.errors import RequestError, not_found
+from services.documents.model.catalog import ChangeTable, CreateTable, new_table, without_settings
+from services.documents.model.descriptions import describe_backups, describe_table, describe_ttl
+from services.documents.model.errors import RequestError, invalid, not_found
 from services.documents.model.keys import SERIAL_BYTES, prefix_end
 from services.documents.model.operations import Response
 from services.documents.model.tables import Index, Table
 from services.documents.requests.tables import TableRequest
 from services.documents.state.catalog import (
     PAUSED,
+    STORED_SETTINGS,
     STREAM_ORIGINS,
     AddTable,
     AlterTable,
@@ -41,11 +40,6 @@ DELIVERY_POLL_S = 0.02
 BACKUP_WAITS_MAX = 100
 
 ResultT = TypeVar("ResultT")
-
-
-def arn_of(table: Table) -> str:
-    """Returns a table's ARN."""
-    return table_arn(table, AWS_REGION, ACCOUNT_ID)
 
 
 def _stream_label(now_ms: int) -> str:
@@ -66,12 +60,15 @@ class TableExecutor:
 
     def _describe(self, table: Table) -> Response:
         sizes = {index.name if index else None: self.sizes(table, index) for index in (None, *table.indexes)}
-        return describe_table(table, arn_of(table), sizes)
+        return describe_table(table, sizes)
 
-    async def create(self, operation: CreateTable) -> Response:
+    async def create(self, operation: CreateTable, region: str) -> Response:
+        """Creates a table. While an older member runs, it has the default region and no stored settings."""
         self._store.require_space()
         now_ms = self._store.now_ms()
         table = new_table(operation, self._store.new_id(), now_ms, _stream_label(now_ms))
+        full, basic = replace(table, region=region), without_settings(table)
+        table = full if full != basic and await self._store.is_supported(STORED_SETTINGS) else basic
         # The catalog replaces the end of the ID with a serial number.
         splits = await self._earlier_splits(table.id[:-SERIAL_BYTES]) if table.stream_view else {}
         return {"TableDescription": self._describe(await self._propose(AddTable(table, now_ms, splits)))}
@@ -87,7 +84,12 @@ class TableExecutor:
         if (table := store.catalog.tables.get(operation.name)) is None:
             raise not_found()
         splits = await self._earlier_splits(table.id) if operation.stream_enabled else {}
+        if operation.has_settings and not await store.is_supported(STORED_SETTINGS):
+            raise invalid("This setting can be changed once all nodes of the service have been upgraded")
         now_ms = store.now_ms()
+        becomes_on_demand = operation.billing_mode == "PAY_PER_REQUEST" and table.throughput is not None
+        if becomes_on_demand and await store.is_supported(STORED_SETTINGS):
+            operation = replace(operation, settings=replace(operation.settings, on_demand_since_ms=now_ms))
         command = AlterTable(table.id, operation, store.new_id(), _stream_label(now_ms), now_ms, splits)
         table = await self._propose(command)
         # A member with a stale catalog must not accept a later write that bypasses a new stream or index.
@@ -97,6 +99,8 @@ class TableExecutor:
             raise ReplicaError(f"the table was changed, but some shards do not have the change yet: {error}") from error
         if operation.ttl is not None:
             return {"TimeToLiveSpecification": {"AttributeName": operation.ttl[0], "Enabled": operation.ttl[1]}}
+        if operation.action == "UpdateContinuousBackups":
+            return {"ContinuousBackupsDescription": describe_backups(table)}
         return {"TableDescription": self._describe(table)} if operation.action == "UpdateTable" else {}
 
     async def execute(self, request: TableRequest) -> Response:
@@ -112,8 +116,7 @@ class TableExecutor:
             case "ListTagsOfResource":
                 return {"Tags": [{"Key": key, "Value": value} for key, value in table.tags.items()]}
             case "DescribeContinuousBackups":
-                recovery = {"PointInTimeRecoveryDescription": {"PointInTimeRecoveryStatus": "DISABLED"}}
-                return {"ContinuousBackupsDescription": {"ContinuousBackupsStatus": "DISABLED", **recovery}}
+                return {"ContinuousBackupsDescription": describe_backups(table)}
         return {"Table": self._describe(table)}
 
     async def _propose(self, command: Command[Catalog, ResultT]) -> ResultT:

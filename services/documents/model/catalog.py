@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from services.documents.model.errors import RequestError, invalid, invalid_parameter, not_found
 from services.documents.model.keys import ID_BYTES
-from services.documents.model.tables import Index, KeyAttribute, Table, key_attributes
+from services.documents.model.tables import NO_SETTINGS, Index, KeyAttribute, StoredSettings, Table, key_attributes
 
 GLOBAL_INDEXES_MAX = 20
 LOCAL_INDEXES_MAX = 5
@@ -25,7 +25,7 @@ class CreateTable(Struct, frozen=True):
 
 
 class ChangeTable(Struct, frozen=True, omit_defaults=True):
-    """An UpdateTable, UpdateTimeToLive, TagResource or UntagResource request. `action` is the operation's name."""
+    """A request that changes a table's definition, settings or tags. `action` is the operation's name."""
 
     action: str
     name: str
@@ -41,6 +41,13 @@ class ChangeTable(Struct, frozen=True, omit_defaults=True):
     ttl: tuple[str, bool] | None = None
     tags: dict[str, str | None] = {}
     """The tags to set. None removes a tag."""
+    settings: StoredSettings = NO_SETTINGS
+    index_settings: dict[str, StoredSettings] = {}
+
+    @property
+    def has_settings(self) -> bool:
+        created = self.create_index.settings if self.create_index else NO_SETTINGS
+        return any(each != NO_SETTINGS for each in (self.settings, created, *self.index_settings.values()))
 
 
 def _identifier(seed: bytes, name: str) -> bytes:
@@ -55,6 +62,12 @@ def new_table(request: CreateTable, seed: bytes, now_ms: int, stream_label: str)
     indexes = tuple(each if each.is_local else replace(each, id=_identifier(seed, each.name)) for each in table.indexes)
     label = stream_label if table.stream_view else None
     return replace(table, id=_identifier(seed, ""), indexes=indexes, created_ms=now_ms, stream_label=label)
+
+
+def without_settings(table: Table) -> Table:
+    """Returns a table without the settings that release 0.4 does not store."""
+    indexes = tuple(replace(index, settings=NO_SETTINGS) for index in table.indexes)
+    return replace(table, indexes=indexes, settings=NO_SETTINGS)
 
 
 def defined_attributes(table: Table) -> tuple[KeyAttribute, ...]:
@@ -115,6 +128,9 @@ def _change_indexes(table: Table, change: ChangeTable, seed: bytes) -> Table:
         raise RequestError("LimitExceededException", message)
     for name, throughput in change.index_throughput.items():
         indexes[name] = replace(indexes[name], throughput=throughput)
+    for name, settings in change.index_settings.items():
+        if name in indexes:
+            indexes[name] = replace(indexes[name], settings=indexes[name].settings.updated(settings))
     if change.delete_index:
         indexes[change.delete_index] = replace(indexes[change.delete_index], status="DELETING")
     if created := change.create_index:
@@ -153,6 +169,7 @@ def change_table(table: Table, change: ChangeTable, seed: bytes, stream_label: s
             table = replace(table, deletion_protection=change.deletion_protection)
         tags = {key: value for key, value in {**table.tags, **change.tags}.items() if value is not None}
         table = replace(table, tags=tags, table_class=change.table_class or table.table_class)
+        table = replace(table, settings=table.settings.updated(change.settings))
         check_table(table)
     except RequestError as error:
         return error

@@ -3,17 +3,20 @@
 from collections.abc import Mapping
 from typing import Any
 
+from cluster.aws.sts import ACCOUNT_ID
 from services.documents.model.catalog import defined_attributes
 from services.documents.model.items import decode_item, raw_item, stored_size
 from services.documents.model.tables import Index, Table, key_of
 from services.documents.model.values import item_size
 
 Description = dict[str, Any]
+ON_DEMAND_WARM_UNITS = (12_000, 4_000)
+"""The read and write units per second for which DynamoDB prepares a new on-demand table."""
 
 
-def table_arn(table: Table, region: str, account: str) -> str:
+def table_arn(table: Table) -> str:
     """Returns the table's ARN. A stream's ARN appends `/stream/` and its label."""
-    return f"arn:aws:dynamodb:{region}:{account}:table/{table.name}"
+    return f"arn:aws:dynamodb:{table.region}:{ACCOUNT_ID}:table/{table.name}"
 
 
 def describe_key_schema(schema: Table | Index) -> list[Description]:
@@ -27,10 +30,35 @@ def _throughput(units: tuple[int, int] | None) -> Description:
     return {"NumberOfDecreasesToday": 0, "ReadCapacityUnits": read, "WriteCapacityUnits": write}
 
 
-def _describe_index(index: Index, arn: str, count: int, size: int) -> Description:
+def _describe_capacity(owner: Table | Index, *, is_on_demand: bool) -> Description:
+    """Returns the members that describe the throughput of a table or global index."""
+    settings, (read, write) = owner.settings, owner.throughput or ON_DEMAND_WARM_UNITS
+    description: Description = {
+        "ProvisionedThroughput": _throughput(owner.throughput),
+        "WarmThroughput": {
+            "ReadUnitsPerSecond": settings.warm_read_units or read,
+            "WriteUnitsPerSecond": settings.warm_write_units or write,
+            "Status": owner.status,
+        },
+    }
+    if is_on_demand and (settings.read_units_max or settings.write_units_max):
+        description["OnDemandThroughput"] = {
+            "MaxReadRequestUnits": settings.read_units_max or -1,
+            "MaxWriteRequestUnits": settings.write_units_max or -1,
+        }
+    return description
+
+
+def _describe_encryption(key: str, region: str) -> Description:
+    resource = key if key.startswith("alias/") else f"key/{key}"
+    arn = key if key.startswith("arn:") else f"arn:aws:kms:{region}:{ACCOUNT_ID}:{resource}"
+    return {"Status": "ENABLED", "SSEType": "KMS", "KMSMasterKeyArn": arn}
+
+
+def _describe_index(table: Table, index: Index, count: int, size: int) -> Description:
     description: Description = {
         "IndexName": index.name,
-        "IndexArn": f"{arn}/index/{index.name}",
+        "IndexArn": f"{table_arn(table)}/index/{index.name}",
         "KeySchema": describe_key_schema(index),
         "Projection": {"ProjectionType": index.projection},
         "ItemCount": count,
@@ -39,16 +67,16 @@ def _describe_index(index: Index, arn: str, count: int, size: int) -> Descriptio
     if index.included:
         description["Projection"]["NonKeyAttributes"] = list(index.included)
     if not index.is_local:
-        description.update(IndexStatus=index.status, ProvisionedThroughput=_throughput(index.throughput))
+        description.update(_describe_capacity(index, is_on_demand=table.throughput is None), IndexStatus=index.status)
     if index.status == "CREATING":
         description["Backfilling"] = True
     return description
 
 
-def describe_table(table: Table, arn: str, sizes: Mapping[str | None, tuple[int, int]]) -> Description:
+def describe_table(table: Table, sizes: Mapping[str | None, tuple[int, int]]) -> Description:
     """Returns a `TableDescription`. `sizes` has the item count and bytes by index name (None for the table)."""
     count, size = sizes.get(None, (0, 0))
-    digits = table.id.hex() * 2
+    arn, digits, settings = table_arn(table), table.id.hex() * 2, table.settings
     description: Description = {
         "TableName": table.name,
         "TableArn": arn,
@@ -59,13 +87,18 @@ def describe_table(table: Table, arn: str, sizes: Mapping[str | None, tuple[int,
             {"AttributeName": key.name, "AttributeType": key.type} for key in defined_attributes(table)
         ],
         "KeySchema": describe_key_schema(table),
-        "ProvisionedThroughput": _throughput(table.throughput),
+        **_describe_capacity(table, is_on_demand=table.throughput is None),
         "ItemCount": count,
         "TableSizeBytes": size,
         "DeletionProtectionEnabled": table.deletion_protection,
     }
     if table.throughput is None:
-        description["BillingModeSummary"] = {"BillingMode": "PAY_PER_REQUEST"}
+        description["BillingModeSummary"] = {
+            "BillingMode": "PAY_PER_REQUEST",
+            "LastUpdateToPayPerRequestDateTime": (settings.on_demand_since_ms or table.created_ms) / 1000,
+        }
+    if settings.kms_key:
+        description["SSEDescription"] = _describe_encryption(settings.kms_key, table.region)
     if table.table_class:
         description["TableClassSummary"] = {"TableClass": table.table_class}
     if table.stream_view:
@@ -74,7 +107,7 @@ def describe_table(table: Table, arn: str, sizes: Mapping[str | None, tuple[int,
         description.update(LatestStreamLabel=table.stream_label, LatestStreamArn=f"{arn}/stream/{table.stream_label}")
     for index in table.indexes:
         group = description.setdefault("LocalSecondaryIndexes" if index.is_local else "GlobalSecondaryIndexes", [])
-        group.append(_describe_index(index, arn, *sizes.get(index.name, (0, 0))))
+        group.append(_describe_index(table, index, *sizes.get(index.name, (0, 0))))
     return description
 
 
@@ -85,8 +118,17 @@ def describe_ttl(table: Table) -> Description:
     return {"TimeToLiveStatus": "ENABLED", "AttributeName": table.ttl_attribute}
 
 
+def describe_backups(table: Table) -> Description:
+    """Returns a `ContinuousBackupsDescription`. It names no restorable times, because nothing can be restored."""
+    days = table.settings.recovery_days
+    recovery: Description = {"PointInTimeRecoveryStatus": "ENABLED" if days else "DISABLED"}
+    if days:
+        recovery["RecoveryPeriodInDays"] = days
+    return {"ContinuousBackupsStatus": "ENABLED", "PointInTimeRecoveryDescription": recovery}
+
+
 def describe_change(
-    table: Table, view: str, images: tuple[bytes | None, bytes | None], sequence: str, time_ms: int, region: str
+    table: Table, view: str, images: tuple[bytes | None, bytes | None], sequence: str, time_ms: int
 ) -> Description:
     """Returns the stream record of a change, given the stored item before and after it."""
     old, new = images
@@ -109,6 +151,6 @@ def describe_change(
         "eventName": "INSERT" if old is None else "REMOVE" if new is None else "MODIFY",
         "eventVersion": "1.1",
         "eventSource": "aws:dynamodb",
-        "awsRegion": region,
+        "awsRegion": table.region,
         "dynamodb": change,
     }

@@ -8,7 +8,9 @@ Each local index has its own `keyspace`, so that a scan of it reads one key rang
 """
 
 from msgspec import Struct
+from msgspec.structs import asdict, replace
 
+from cluster.spec import AWS_REGION
 from services.documents.model.errors import invalid, invalid_parameter
 from services.documents.model.items import Image, encode_item
 from services.documents.model.keys import encode_component, partition_prefix
@@ -26,6 +28,34 @@ class KeyAttribute(Struct, frozen=True, array_like=True):
     type: str
 
 
+class StoredSettings(Struct, frozen=True, omit_defaults=True):
+    """The settings of a table or global index that are reported, but have no effect.
+
+    No command may depend on them, because a member that has run release 0.4 can lack them.
+    """
+
+    kms_key: str | None = None
+    """The ID, alias or ARN of the encryption key. Empty if encryption with a KMS key was disabled."""
+    recovery_days: int | None = None
+    """The period of point-in-time recovery, or 0 if it was disabled."""
+    read_units_max: int | None = None
+    write_units_max: int | None = None
+    """The limits of on-demand throughput. -1 removes a limit."""
+    warm_read_units: int | None = None
+    warm_write_units: int | None = None
+    on_demand_since_ms: int | None = None
+    """The time of the last change from provisioned to on-demand billing."""
+
+    def updated(self, change: "StoredSettings") -> "StoredSettings":
+        """Returns these settings with those of `change` that are not None."""
+        given = {name: value for name, value in asdict(change).items() if value is not None}
+        return replace(self, **given) if given else self
+
+
+NO_SETTINGS = StoredSettings()
+"""The default. Definitions accompany every write, and only this instance is omitted from their encoding."""
+
+
 class Index(Struct, frozen=True, omit_defaults=True):
     """A secondary index. The ID is 8 random bytes for a global index and a one-byte ordinal for a local index."""
 
@@ -38,6 +68,7 @@ class Index(Struct, frozen=True, omit_defaults=True):
     included: tuple[str, ...] = ()
     throughput: tuple[int, int] | None = None
     status: str = "ACTIVE"
+    settings: StoredSettings = NO_SETTINGS
 
 
 class Table(Struct, frozen=True, omit_defaults=True):
@@ -59,6 +90,9 @@ class Table(Struct, frozen=True, omit_defaults=True):
     table_class: str | None = None
     version: int = 0
     """The number of changes to the definition. A shard never replaces a definition with an older one."""
+    region: str = AWS_REGION
+    """The region in which the table was created."""
+    settings: StoredSettings = NO_SETTINGS
 
     def index(self, name: str) -> Index | None:
         return next((index for index in self.indexes if index.name == name), None)

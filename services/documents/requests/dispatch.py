@@ -27,6 +27,8 @@ Operation = (
 )
 _Validator = Callable[[Fields, Tables], Operation]
 
+_UNSUPPORTED = "The operation is not supported"
+_BACKUP_ACTIONS = ("CreateBackup", "ExportTableToPointInTime", "RestoreTableFromBackup", "RestoreTableToPointInTime")
 _ACTIONS: dict[str, _Validator] = {
     "GetItem": items.get_item,
     "PutItem": partial(items.write_item, "put"),
@@ -44,6 +46,7 @@ _ACTIONS: dict[str, _Validator] = {
     "CreateTable": tables.create_table,
     "UpdateTable": tables.update_table,
     "UpdateTimeToLive": tables.update_time_to_live,
+    "UpdateContinuousBackups": tables.update_continuous_backups,
     "ListTables": tables.list_tables,
     "DescribeLimits": lambda _fields, _tables: tables.ServiceRequest("DescribeLimits"),
     "DescribeEndpoints": lambda _fields, _tables: tables.ServiceRequest("DescribeEndpoints"),
@@ -64,6 +67,15 @@ TARGETS: dict[str, _Validator] = {
 }
 
 
+def _explain_unsupported(action: str) -> str:
+    if action in _BACKUP_ACTIONS:
+        return (
+            f"{action} is not supported: tables have no backups of their own, and point-in-time recovery is only a "
+            "stored setting. Use `orrery backup` and `orrery restore`"
+        )
+    return f"The operation {action} is not supported" if action.isalpha() and len(action) <= 64 else _UNSUPPORTED
+
+
 def parse_request(target: str, body: bytes, find: Tables) -> Operation:
     """Returns the operation that a request asks for, or raises RequestError."""
     decoder = plain.DECODERS.get(target)
@@ -71,5 +83,5 @@ def parse_request(target: str, body: bytes, find: Tables) -> Operation:
         return operation
     validator = TARGETS.get(target)
     if validator is None:
-        raise RequestError("UnknownOperationException", "The operation is not supported")
+        raise RequestError("UnknownOperationException", _explain_unsupported(target.partition(".")[2]))
     return validator(Fields(decode_body(body)), find)

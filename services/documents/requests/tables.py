@@ -13,8 +13,14 @@ from services.documents.model.catalog import (
     defined_attributes,
 )
 from services.documents.model.errors import RequestError, invalid, invalid_parameter, not_found
-from services.documents.model.tables import Index, KeyAttribute, Table
-from services.documents.requests.fields import Fields, Tables, decode_body, table_name_of
+from services.documents.model.tables import NO_SETTINGS, Index, KeyAttribute, Table
+from services.documents.requests.fields import Fields, Tables, table_name_of
+from services.documents.requests.settings import (
+    check_resource_policy,
+    index_settings,
+    recovery_settings,
+    table_settings,
+)
 
 ELEMENTS_MAX = 200
 """The limit on the lists for which the API model has none."""
@@ -25,7 +31,6 @@ _BILLING_MODES = ("PROVISIONED", "PAY_PER_REQUEST")
 _TABLE_CLASSES = ("STANDARD", "STANDARD_INFREQUENT_ACCESS")
 _GLOBAL_TABLE_PARAMETERS = ("ReplicaUpdates", "GlobalTableWitnessUpdates", "GlobalTableSourceArn")
 """The parameters that create or change replicas. The other settings of global tables have no effect without them."""
-POLICY_CHARACTERS_MAX = 64 << 10
 _Schema = list[tuple[str, str]]
 _Keys = tuple[KeyAttribute, ...]
 
@@ -76,19 +81,6 @@ def _reject_unsupported(fields: Fields, *names: str) -> None:
     for name in names:
         if fields.raw.get(name):
             raise invalid(f"The parameter {name} is not supported")
-
-
-def _check_resource_policy(fields: Fields) -> None:
-    """Rejects a policy unless it only allows access. Policies are not enforced, so a denial would deny nothing."""
-    if not (text := fields.get("ResourcePolicy", str, None, POLICY_CHARACTERS_MAX)):
-        return
-    try:
-        statements = decode_body(text.encode()).get("Statement")
-    except RequestError:
-        raise invalid("The parameter ResourcePolicy must be a JSON object") from None
-    for statement in statements if isinstance(statements, list) else [statements]:
-        if not isinstance(statement, dict) or statement.get("Effect") != "Allow":
-            raise invalid("Each statement of ResourcePolicy must have the effect Allow. Use a grant to deny access")
 
 
 def _throughput(fields: Fields) -> tuple[int, int] | None:
@@ -144,7 +136,10 @@ def _parse_index(fields: Fields, *, is_local: bool) -> tuple[Index, _Schema]:
     projection = fields.child("Projection", required=True) or Fields({})
     kind = projection.choice("ProjectionType", ("ALL", "INCLUDE", "KEYS_ONLY"))
     included = tuple(projection.strings("NonKeyAttributes", 1, 20))
-    return Index(name, b"", is_local, (), (), kind, included, None if is_local else _throughput(fields)), schema
+    index = Index(name, b"", is_local, (), (), kind, included)
+    if not is_local:
+        index = replace(index, throughput=_throughput(fields), settings=index_settings(fields))
+    return index, schema
 
 
 def _complete_index(index: Index, schema: _Schema, types: dict[str, str]) -> Index:
@@ -191,7 +186,7 @@ def create_table(fields: Fields, _: Tables) -> CreateTable:
         raise invalid("The parameter 'TableName' is required but was not present in the request")
     name = fields.table_name(3)
     _reject_unsupported(fields, "VectorIndexes", *_GLOBAL_TABLE_PARAMETERS)
-    _check_resource_policy(fields)
+    check_resource_policy(fields)
     definitions, schema = _definitions(fields, required=True), _schema(fields, 2)
     billing, throughput = fields.choice("BillingMode", _BILLING_MODES), _throughput(fields)
     parsed = [
@@ -200,7 +195,7 @@ def create_table(fields: Fields, _: Tables) -> CreateTable:
         for each in fields.children(f"{kind}SecondaryIndexes", 1, ELEMENTS_MAX)
     ]
     tags, table_class = _tags(fields, required=False), fields.choice("TableClass", _TABLE_CLASSES)
-    view = _stream(fields)[1]
+    view, settings = _stream(fields)[1], table_settings(fields)
     fields.check()
     if billing == "PAY_PER_REQUEST" and throughput is not None:
         raise invalid_parameter(ON_DEMAND_WITH_THROUGHPUT)
@@ -233,6 +228,7 @@ def create_table(fields: Fields, _: Tables) -> CreateTable:
         tags=tags,
         deletion_protection=protected,
         table_class=table_class or None,
+        settings=settings,
     )
     check_table(table)
     if len(types) != len(definitions):
@@ -246,8 +242,10 @@ def create_table(fields: Fields, _: Tables) -> CreateTable:
     return CreateTable(table)
 
 
-def _existing(tables: Tables, name: str) -> Table:
+def _existing(tables: Tables, name: str, *, is_backup_request: bool = False) -> Table:
     table = tables(name)
+    if table is None and is_backup_request:
+        raise RequestError("TableNotFoundException", f"Table not found: {name}")
     if table is None:
         raise not_found(f"Table: {name} not found")
     return table
@@ -258,16 +256,20 @@ def update_table(fields: Fields, tables: Tables) -> ChangeTable:
     name, definitions = fields.table_name(3), _definitions(fields, required=False)
     _reject_unsupported(fields, "VectorIndexUpdates", *_GLOBAL_TABLE_PARAMETERS)
     billing, throughput = fields.choice("BillingMode", _BILLING_MODES), _throughput(fields)
-    created, deleted, updated = [], [], {}
+    created, deleted, updated, settings_by_index = [], [], {}, {}
     for update in fields.children("GlobalSecondaryIndexUpdates", None, ELEMENTS_MAX):
         if request := update.child("Create"):
             created.append(_parse_index(request, is_local=False))
         if request := update.child("Delete"):
             deleted.append(request.name("IndexName", required=True))
-        if (request := update.child("Update")) and (units := _throughput(request)):
-            updated[request.name("IndexName", required=True)] = units
+        if request := update.child("Update"):
+            index_name = request.name("IndexName", required=True)
+            if units := _throughput(request):
+                updated[index_name] = units
+            if (settings := index_settings(request)) != NO_SETTINGS:
+                settings_by_index[index_name] = settings
     table_class, protected = fields.choice("TableClass", _TABLE_CLASSES), fields.get("DeletionProtectionEnabled", bool)
-    enabled, view = _stream(fields)
+    (enabled, view), settings = _stream(fields), table_settings(fields)
     fields.check()
     if billing == "PAY_PER_REQUEST" and throughput is not None:
         raise invalid_parameter(ON_DEMAND_WITH_THROUGHPUT)
@@ -287,14 +289,27 @@ def update_table(fields: Fields, tables: Tables) -> ChangeTable:
         updated,
         protected,
         table_class or None,
+        settings=settings,
+        index_settings=settings_by_index,
     )
     if change == ChangeTable("UpdateTable", name):
         raise invalid(
             "At least one of ProvisionedThroughput, BillingMode, UpdateStreamEnabled, GlobalSecondaryIndexUpdates "
             "or SSESpecification or ReplicaUpdates is required"
         )
-    _existing(tables, name)
+    global_indexes = [each.name for each in _existing(tables, name).indexes if not each.is_local]
+    if missing := [each for each in settings_by_index if each not in global_indexes]:
+        raise not_found(f"Index: {missing[0]} not found")
     return change
+
+
+def update_continuous_backups(fields: Fields, tables: Tables) -> ChangeTable:
+    """Validates UpdateContinuousBackups."""
+    name, settings = fields.table_name(3), recovery_settings(fields)
+    fields.check()
+    return ChangeTable(
+        "UpdateContinuousBackups", _existing(tables, name, is_backup_request=True).name, settings=settings
+    )
 
 
 def update_time_to_live(fields: Fields, tables: Tables) -> ChangeTable:
@@ -307,7 +322,7 @@ def update_time_to_live(fields: Fields, tables: Tables) -> ChangeTable:
 
 def table_request(action: str, fields: Fields, tables: Tables) -> TableRequest:
     """Validates DescribeTable, DeleteTable, DescribeTimeToLive or DescribeContinuousBackups."""
-    table = _existing(tables, fields.table_name(3))
+    table = _existing(tables, fields.table_name(3), is_backup_request=action == "DescribeContinuousBackups")
     if action == "DeleteTable" and table.deletion_protection:
         raise invalid(
             "Resource cannot be deleted as it is currently protected against deletion. "

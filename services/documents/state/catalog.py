@@ -17,6 +17,8 @@ TABLES_MAX = 2500
 STREAMS_MAX = 10_000
 STREAM_ORIGINS = "stream-origins"
 """The feature of members that store `Stream.earlier_splits`."""
+STORED_SETTINGS = "stored-settings"
+"""The feature of members that store `StoredSettings` and `Table.region`."""
 PAUSED = "Paused"
 """The code with which the catalog rejects a change during a backup."""
 

@@ -63,7 +63,7 @@ class LocalStore:
     loop: asyncio.AbstractEventLoop
 
     def __init__(self):
-        self._tasks = []
+        self._tasks, self.is_upgraded, self.region = [], True, "us-east-1"
         self.loop.run_until_complete(self._start())
 
     async def _start(self):
@@ -75,12 +75,17 @@ class LocalStore:
         shards._add(self._shard)
         group = LocalReplicatedState([StateReplica(ImmediateReplica(catalog), catalog)])
         randomness = SimpleNamespace(bytes=random.Random(1).randbytes)
-        self._store = store = Store(group, shards, SystemClock(), SystemClock(), randomness, METRICS, str, None)
+        self._store = store = Store(
+            group, shards, SystemClock(), SystemClock(), randomness, METRICS, str, self._has_feature
+        )
         self.caller = FixedUser()
         self.pipeline = new_pipeline()
         self._api = DynamoDbApi(self.pipeline, self.caller, store, ResponseBudget())
         self._api.items = ItemExecutor(store, WriteBatcher(store, self), Coordinator(store, self))
         self.spawn(deliver_index_changes(store, self._shard), name="indexes")
+
+    async def _has_feature(self, _feature):
+        return self.is_upgraded
 
     def spawn(self, work, *, name):
         self._tasks.append(self.loop.create_task(work, name=name))
@@ -98,7 +103,8 @@ class LocalStore:
 
     def send(self, target, body):
         """Returns the decoded response, or raises RequestError."""
-        request = Request("POST", "/", Headers([("x-amz-target", target)]), body, "1.1")
+        credential = f"AWS4-HMAC-SHA256 Credential=key/20260101/{self.region}/dynamodb/aws4_request"
+        request = Request("POST", "/", Headers([("x-amz-target", target), ("authorization", credential)]), body, "1.1")
         response = self.loop.run_until_complete(self._serve(request))
         document = msgspec.json.decode(response.body)
         if response.status == 200:

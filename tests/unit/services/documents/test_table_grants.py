@@ -42,6 +42,10 @@ REQUESTS = REQUESTS_BY_ARN | {
     },
     "UpdateTable": {"TableName": ARN, "DeletionProtectionEnabled": True},
     "UpdateTimeToLive": {"TableName": ARN, "TimeToLiveSpecification": {"Enabled": True, "AttributeName": "t"}},
+    "UpdateContinuousBackups": {
+        "TableName": ARN,
+        "PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True},
+    },
     "TagResource": {"ResourceArn": ARN, "Tags": [{"Key": "a", "Value": "b"}]},
     "UntagResource": {"ResourceArn": ARN, "TagKeys": ["a"]},
     "ListStreams": {"TableName": "things"},

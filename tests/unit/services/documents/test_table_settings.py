@@ -1,0 +1,114 @@
+"""A table's region, and the settings that are only stored."""
+
+import msgspec
+import pytest
+
+from services.documents.model.errors import RequestError
+from services.documents.model.tables import Table
+from tests.unit.services.documents.local_store import LocalStore, store_loop  # noqa: F401
+
+NAME = {"TableName": "things"}
+KEYS = {"KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}]}
+INDEX = {"IndexName": "by_id", "Projection": {"ProjectionType": "ALL"}, **KEYS}
+TABLE = {"AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}], **NAME, **KEYS}
+ON_DEMAND = TABLE | {"BillingMode": "PAY_PER_REQUEST"}
+RECOVERY = {"PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True}}
+
+
+def describe(store):
+    return store.call("DescribeTable", **NAME)["Table"]
+
+
+def call_streams(store, action, **request):
+    return store.send(f"DynamoDBStreams_20120810.{action}", msgspec.json.encode(request))
+
+
+def test_a_table_and_its_stream_have_the_region_of_its_creation():
+    store, arn = LocalStore(), "arn:aws:dynamodb:eu-west-1:000000000000:table/things"
+    store.region = "eu-west-1"
+    store.call("CreateTable", **ON_DEMAND, GlobalSecondaryIndexes=[INDEX])
+    store.region = "us-west-2"
+    store.call("UpdateTable", **NAME, StreamSpecification={"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"})
+    store.call("PutItem", TableName=arn.replace("eu-west-1", "ap-south-1"), Item={"id": {"S": "a"}})
+    table = describe(store)
+    assert (table["TableArn"], table["GlobalSecondaryIndexes"][0]["IndexArn"]) == (arn, f"{arn}/index/by_id")
+    assert table["LatestStreamArn"].startswith(f"{arn}/stream/")
+    elsewhere = {"StreamArn": table["LatestStreamArn"].replace("eu-west-1", "us-east-1")}
+    stream = call_streams(store, "DescribeStream", **elsewhere)["StreamDescription"]
+    assert stream["StreamArn"] == table["LatestStreamArn"]
+    start = {"ShardId": stream["Shards"][0]["ShardId"], "ShardIteratorType": "TRIM_HORIZON"}
+    iterator = call_streams(store, "GetShardIterator", **elsewhere, **start)
+    assert [each["awsRegion"] for each in call_streams(store, "GetRecords", **iterator)["Records"]] == ["eu-west-1"]
+
+
+@pytest.mark.parametrize(
+    ("key", "resource"),
+    [(None, "alias/aws/dynamodb"), ("1234", "key/1234"), ("arn:aws:kms:us-east-1:000000000000:key/a", "key/a")],
+)
+def test_encryption_is_reported_until_it_is_disabled(key, resource):
+    store = LocalStore()
+    store.call("CreateTable", **ON_DEMAND, SSESpecification={"Enabled": True, "KMSMasterKeyId": key})
+    store.call("UpdateContinuousBackups", **NAME, **RECOVERY)
+    assert describe(store)["SSEDescription"]["KMSMasterKeyArn"] == f"arn:aws:kms:us-east-1:000000000000:{resource}"
+    store.call("UpdateTable", **NAME, SSESpecification={"Enabled": False})
+    assert "SSEDescription" not in describe(store)
+
+
+def test_throughput_settings_change_one_at_a_time():
+    store, limits = LocalStore(), {"OnDemandThroughput": {"MaxReadRequestUnits": 5, "MaxWriteRequestUnits": 6}}
+    store.call("CreateTable", **ON_DEMAND, **limits, GlobalSecondaryIndexes=[INDEX | limits])
+    change = {"OnDemandThroughput": {"MaxReadRequestUnits": -1}, "WarmThroughput": {"WriteUnitsPerSecond": 5000}}
+    store.call(
+        "UpdateTable", **NAME, **change, GlobalSecondaryIndexUpdates=[{"Update": {"IndexName": "by_id"} | change}]
+    )
+    for each in (table := describe(store)), table["GlobalSecondaryIndexes"][0]:
+        assert each["OnDemandThroughput"] == {"MaxReadRequestUnits": -1, "MaxWriteRequestUnits": 6}
+        assert each["WarmThroughput"] == {"ReadUnitsPerSecond": 12000, "WriteUnitsPerSecond": 5000, "Status": "ACTIVE"}
+    with pytest.raises(RequestError, match="Index: absent not found"):
+        store.call("UpdateTable", **NAME, GlobalSecondaryIndexUpdates=[{"Update": {"IndexName": "absent"} | change}])
+
+
+def test_point_in_time_recovery_is_reported_and_a_restore_is_rejected():
+    store = LocalStore()
+    with pytest.raises(RequestError, match="Table not found"):
+        store.call("UpdateContinuousBackups", **NAME, **RECOVERY)
+    store.call("CreateTable", **ON_DEMAND)
+    for is_enabled, expected in (
+        (True, {"PointInTimeRecoveryStatus": "ENABLED", "RecoveryPeriodInDays": 35}),
+        (False, {"PointInTimeRecoveryStatus": "DISABLED"}),
+    ):
+        recovery = {"PointInTimeRecoveryEnabled": is_enabled}
+        response = store.call("UpdateContinuousBackups", **NAME, PointInTimeRecoverySpecification=recovery)
+        assert response == store.call("DescribeContinuousBackups", **NAME)
+        assert response["ContinuousBackupsDescription"]["PointInTimeRecoveryDescription"] == expected
+    with pytest.raises(RequestError, match="less than or equal to 35"):
+        store.call(
+            "UpdateContinuousBackups", **NAME, PointInTimeRecoverySpecification=recovery | {"RecoveryPeriodInDays": 36}
+        )
+    with pytest.raises(RequestError, match="only a stored setting"):
+        store.call("RestoreTableToPointInTime", SourceTableName="things", TargetTableName="copy")
+
+
+def test_nothing_is_stored_that_an_older_member_would_drop():
+    store, warm = LocalStore(), {"WarmThroughput": {"ReadUnitsPerSecond": 20000}}
+    store.is_upgraded, store.region = False, "eu-west-1"
+    units = {"ProvisionedThroughput": {"ReadCapacityUnits": 1, "WriteCapacityUnits": 1}}
+    store.call("CreateTable", **TABLE, **units, **warm, GlobalSecondaryIndexes=[INDEX | units | warm])
+    store.call("UpdateTable", **NAME, BillingMode="PAY_PER_REQUEST")
+    for action, request in ("UpdateTable", warm), ("UpdateContinuousBackups", RECOVERY):
+        with pytest.raises(RequestError, match="have been upgraded"):
+            store.call(action, **NAME, **request)
+    stored = msgspec.msgpack.encode(store.tables["things"])
+    assert b"settings" not in stored
+    assert b"region" not in stored
+
+
+def test_a_table_of_release_0_4_keeps_its_arn():
+    stored = bytes.fromhex(
+        "85a46e616d65a36f6c64a26964c4086969696969696969a9706172746974696f6e9192a26964a153a4736f727490a7696e6465786573"
+        "9185a46e616d65a3696478a26964c4086a6a6a6a6a6a6a6aa869735f6c6f63616cc2a9706172746974696f6e9192a161a153a4736f727490"
+    )
+    store = LocalStore()
+    store.tables["old"], store.region = msgspec.msgpack.decode(stored, type=Table), "eu-west-1"
+    table = store.call("DescribeTable", TableName="old")["Table"]
+    assert table["TableArn"] == "arn:aws:dynamodb:us-east-1:000000000000:table/old"
