@@ -25,13 +25,14 @@ from services.documents.execution.store import StaleCatalog, Store
 from services.documents.execution.streams import Iterator, StreamExecutor
 from services.documents.execution.tables import TableExecutor
 from services.documents.model import operations
-from services.documents.model.catalog import ChangeTable, CreateTable
+from services.documents.model.catalog import ChangePolicy, ChangeTable, CreateTable
 from services.documents.model.errors import RequestError, not_found
 from services.documents.model.operations import BatchGet, GetItem, RangeRead, TransactGet, WriteItem, WriteItems
 from services.documents.model.tables import Table
 from services.documents.requests.dispatch import TARGETS, Operation, parse_request
 from services.documents.requests.statements import Statement, StatementBatch
-from services.documents.requests.tables import ListTables, ServiceRequest, StreamRequest, TableRequest
+from services.documents.requests.streams import StreamRequest
+from services.documents.requests.tables import ListTables, ServiceRequest, TableRequest
 
 REQUEST_BYTES_MAX = 16 << 20
 LIMITS = HttpLimits(body_bytes_max=REQUEST_BYTES_MAX)
@@ -42,7 +43,7 @@ INLINE_EXPRESSIONS_BYTES_MAX = 32 << 10
 _MANY_EXPRESSIONS = ("GetItems", "WriteItems", "BatchGetItem", "BatchExecuteStatement", "ExecuteTransaction")
 CAPACITY_UNITS_MAX = 40_000
 """The capacity that DescribeLimits reports. Capacity is never enforced."""
-_CATALOG_OPERATIONS = (ChangeTable, TableRequest, ListTables, StreamRequest, StatementBatch)
+_CATALOG_OPERATIONS = (ChangePolicy, ChangeTable, TableRequest, ListTables, StreamRequest, StatementBatch)
 """The operations that always use the current catalog."""
 _READ_PREFIXES = ("Get", "BatchGet", "TransactGet", "Query", "Scan", "List", "Describe")
 _PARTIQL = ("ExecuteStatement", "BatchExecuteStatement", "ExecuteTransaction")
@@ -55,6 +56,7 @@ _ACTIONS = {
     **dict.fromkeys(("GetItem", "BatchGetItem", "TransactGetItems", "Query", "Scan"), "read"),
     **dict.fromkeys(("PutItem", "UpdateItem", "DeleteItem", "BatchWriteItem"), "write"),
     **dict.fromkeys(("CreateTable", "UpdateTable", "UpdateContinuousBackups", "DeleteTable"), "admin"),
+    **dict.fromkeys(("PutResourcePolicy", "DeleteResourcePolicy"), "admin"),
 }
 """The actions that operations need whatever their input is, for a denial that precedes parsing."""
 
@@ -90,7 +92,7 @@ def required_grants(operation: Operation | RequestError) -> Iterable[tuple[str, 
                 yield from required_grants(part)
         case Statement():
             yield from required_grants(operation.operation)
-        case CreateTable() | TableRequest(action="DeleteTable"):
+        case CreateTable() | ChangePolicy() | TableRequest(action="DeleteTable"):
             yield "admin", operation.table.name
         case ChangeTable():
             yield "admin", operation.name
@@ -322,6 +324,8 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
         match operation:
             case ChangeTable():
                 return await self._tables.change(operation)
+            case ChangePolicy():
+                return await self._tables.change_policy(operation)
             case TableRequest():
                 return await self._tables.execute(operation)
             case ListTables():

@@ -17,7 +17,7 @@ from services.documents.model.descriptions import describe_change, describe_key_
 from services.documents.model.errors import RequestError, invalid, not_found
 from services.documents.model.keys import prefix_end
 from services.documents.model.operations import PAGE_BYTES_MAX, Response
-from services.documents.requests.tables import StreamRequest
+from services.documents.requests.streams import StreamRequest
 from services.documents.state import records
 from services.documents.state.catalog import Stream
 from services.documents.state.records import Change, decode_record, first_position, position_key

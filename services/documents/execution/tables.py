@@ -14,7 +14,14 @@ from runtime.tasks import TaskScope
 from runtime.timers import aligned_delay_s
 from services.documents.execution.store import RETRY_INTERVAL_S, Store, Unavailable, routing_key
 from services.documents.execution.stream_shards import last_splits
-from services.documents.model.catalog import ChangeTable, CreateTable, new_table, without_settings
+from services.documents.model.catalog import (
+    ChangePolicy,
+    ChangeTable,
+    CreateTable,
+    new_table,
+    policy_revision,
+    without_settings,
+)
 from services.documents.model.descriptions import describe_backups, describe_table, describe_ttl
 from services.documents.model.errors import RequestError, invalid, not_found
 from services.documents.model.keys import SERIAL_BYTES, prefix_end
@@ -30,6 +37,7 @@ from services.documents.state.catalog import (
     Catalog,
     CompleteChange,
     DeleteTable,
+    SetPolicy,
 )
 from services.documents.state.maintenance import Backfill, DropEntries, InstallTable
 from services.documents.state.records import counter_prefix
@@ -63,15 +71,16 @@ class TableExecutor:
         return describe_table(table, sizes)
 
     async def create(self, operation: CreateTable, region: str) -> Response:
-        """Creates a table. While an older member runs, it has the default region and no stored settings."""
+        """Creates a table. While an older member runs, it has the default region, and no settings or policy."""
         self._store.require_space()
         now_ms = self._store.now_ms()
         table = new_table(operation, self._store.new_id(), now_ms, _stream_label(now_ms))
         full, basic = replace(table, region=region), without_settings(table)
-        table = full if full != basic and await self._store.is_supported(STORED_SETTINGS) else basic
+        is_full = (full != basic or operation.policy) and await self._store.is_supported(STORED_SETTINGS)
+        table, policy = (full, operation.policy) if is_full else (basic, "")
         # The catalog replaces the end of the ID with a serial number.
         splits = await self._earlier_splits(table.id[:-SERIAL_BYTES]) if table.stream_view else {}
-        return {"TableDescription": self._describe(await self._propose(AddTable(table, now_ms, splits)))}
+        return {"TableDescription": self._describe(await self._propose(AddTable(table, now_ms, splits, policy)))}
 
     async def _earlier_splits(self, prefix: bytes) -> dict[int, int]:
         splits = last_splits(self._store, prefix)
@@ -84,8 +93,8 @@ class TableExecutor:
         if (table := store.catalog.tables.get(operation.name)) is None:
             raise not_found()
         splits = await self._earlier_splits(table.id) if operation.stream_enabled else {}
-        if operation.has_settings and not await store.is_supported(STORED_SETTINGS):
-            raise invalid("This setting can be changed once all nodes of the service have been upgraded")
+        if operation.has_settings:
+            await self._require_stored_settings()
         now_ms = store.now_ms()
         becomes_on_demand = operation.billing_mode == "PAY_PER_REQUEST" and table.throughput is not None
         if becomes_on_demand and await store.is_supported(STORED_SETTINGS):
@@ -103,6 +112,16 @@ class TableExecutor:
             return {"ContinuousBackupsDescription": describe_backups(table)}
         return {"TableDescription": self._describe(table)} if operation.action == "UpdateTable" else {}
 
+    async def change_policy(self, operation: ChangePolicy) -> Response:
+        await self._require_stored_settings()
+        table, policy = operation.table, operation.policy
+        old = await self._propose(SetPolicy(table.name, table.id, policy, operation.expected_revision))
+        return {"RevisionId": policy_revision(policy or old)} if policy or old else {}
+
+    async def _require_stored_settings(self) -> None:
+        if not await self._store.is_supported(STORED_SETTINGS):
+            raise invalid("This setting can be changed once all nodes of the service have been upgraded")
+
     async def execute(self, request: TableRequest) -> Response:
         table = request.table
         match request.action:
@@ -115,6 +134,10 @@ class TableExecutor:
                 return {"TimeToLiveDescription": describe_ttl(table)}
             case "ListTagsOfResource":
                 return {"Tags": [{"Key": key, "Value": value} for key, value in table.tags.items()]}
+            case "GetResourcePolicy":
+                if not (policy := self._store.catalog.policies.get(table.name)):
+                    raise RequestError("PolicyNotFoundException", f"Table {table.name} has no resource policy")
+                return {"Policy": policy, "RevisionId": policy_revision(policy)}
             case "DescribeContinuousBackups":
                 return {"ContinuousBackupsDescription": describe_backups(table)}
         return {"Table": self._describe(table)}

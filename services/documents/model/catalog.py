@@ -22,6 +22,15 @@ class CreateTable(Struct, frozen=True):
     """A valid table definition that has no IDs yet. `new_table` completes it."""
 
     table: Table
+    policy: str = ""
+
+
+class ChangePolicy(Struct, frozen=True):
+    """A PutResourcePolicy request or, if `policy` is empty, a DeleteResourcePolicy request."""
+
+    table: Table
+    policy: str
+    expected_revision: str | None
 
 
 class ChangeTable(Struct, frozen=True, omit_defaults=True):
@@ -48,6 +57,11 @@ class ChangeTable(Struct, frozen=True, omit_defaults=True):
     def has_settings(self) -> bool:
         created = self.create_index.settings if self.create_index else NO_SETTINGS
         return any(each != NO_SETTINGS for each in (self.settings, created, *self.index_settings.values()))
+
+
+def policy_revision(policy: str) -> str:
+    """Returns the revision ID of a resource policy. An empty policy has the ID that means "no policy" in requests."""
+    return str(int.from_bytes(blake2b(policy.encode(), digest_size=8).digest())) if policy else "NO_POLICY"
 
 
 def _identifier(seed: bytes, name: str) -> bytes:

@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from functools import partial
 
-from services.documents.model.catalog import ChangeTable, CreateTable
+from services.documents.model.catalog import ChangePolicy, ChangeTable, CreateTable
 from services.documents.model.errors import RequestError
 from services.documents.model.operations import BatchGet, GetItem, RangeRead, TransactGet, WriteItem, WriteItems
-from services.documents.requests import items, plain, ranges, statements, tables
+from services.documents.requests import items, plain, ranges, statements, streams, tables
 from services.documents.requests.fields import Fields, Tables, decode_body
 
 Operation = (
@@ -20,10 +20,11 @@ Operation = (
     | statements.StatementBatch
     | CreateTable
     | ChangeTable
+    | ChangePolicy
     | tables.TableRequest
     | tables.ListTables
     | tables.ServiceRequest
-    | tables.StreamRequest
+    | streams.StreamRequest
 )
 _Validator = Callable[[Fields, Tables], Operation]
 
@@ -57,11 +58,15 @@ _ACTIONS: dict[str, _Validator] = {
     **{
         action: partial(tables.tag_request, action) for action in ("TagResource", "UntagResource", "ListTagsOfResource")
     },
+    **{
+        action: partial(tables.policy_request, action)
+        for action in ("PutResourcePolicy", "GetResourcePolicy", "DeleteResourcePolicy")
+    },
 }
 TARGETS: dict[str, _Validator] = {
     **{f"DynamoDB_20120810.{action}": validator for action, validator in _ACTIONS.items()},
     **{
-        f"DynamoDBStreams_20120810.{action}": partial(tables.stream_request, action)
+        f"DynamoDBStreams_20120810.{action}": partial(streams.stream_request, action)
         for action in ("ListStreams", "DescribeStream", "GetShardIterator", "GetRecords")
     },
 }

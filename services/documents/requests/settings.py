@@ -42,14 +42,16 @@ def recovery_settings(fields: Fields) -> StoredSettings:
     return StoredSettings(recovery_days=days if is_enabled else 0)
 
 
-def check_resource_policy(fields: Fields) -> None:
-    """Rejects a policy unless it only allows access. Policies are not enforced, so a denial would deny nothing."""
-    if not (text := fields.get("ResourcePolicy", str, None, POLICY_CHARACTERS_MAX)):
-        return
+def resource_policy(fields: Fields, name: str, *, required: bool = False) -> str:
+    """Returns a policy that only allows access, or an empty string. A denial is rejected, as it would deny nothing."""
+    text: str | None = fields.get(name, str, int(required), POLICY_CHARACTERS_MAX, required=required)
+    if not text:
+        return ""
     try:
         statements = decode_body(text.encode()).get("Statement")
     except RequestError:
-        raise invalid("The parameter ResourcePolicy must be a JSON object") from None
+        raise invalid(f"The parameter {name} must be a JSON object") from None
     for statement in statements if isinstance(statements, list) else [statements]:
         if not isinstance(statement, dict) or statement.get("Effect") != "Allow":
-            raise invalid("Each statement of ResourcePolicy must have the effect Allow. Use a grant to deny access")
+            raise invalid(f"Each statement of {name} must have the effect Allow. Use a grant to deny access")
+    return text

@@ -1,4 +1,4 @@
-"""Validates the requests for tables, tags, time to live and streams."""
+"""Validates the requests for tables, tags, time to live and stored settings."""
 
 from typing import Any
 
@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from services.documents.model.catalog import (
     ON_DEMAND_WITH_THROUGHPUT,
+    ChangePolicy,
     ChangeTable,
     CreateTable,
     check_table,
@@ -16,9 +17,9 @@ from services.documents.model.errors import RequestError, invalid, invalid_param
 from services.documents.model.tables import NO_SETTINGS, Index, KeyAttribute, Table
 from services.documents.requests.fields import Fields, Tables, table_name_of
 from services.documents.requests.settings import (
-    check_resource_policy,
     index_settings,
     recovery_settings,
+    resource_policy,
     table_settings,
 )
 
@@ -26,7 +27,6 @@ ELEMENTS_MAX = 200
 """The limit on the lists for which the API model has none."""
 COMPOUND_KEY_ATTRIBUTES_MAX = 4
 _VIEWS = ("NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES", "KEYS_ONLY")
-_ITERATOR_TYPES = ("AFTER_SEQUENCE_NUMBER", "LATEST", "AT_SEQUENCE_NUMBER", "TRIM_HORIZON")
 _BILLING_MODES = ("PROVISIONED", "PAY_PER_REQUEST")
 _TABLE_CLASSES = ("STANDARD", "STANDARD_INFREQUENT_ACCESS")
 _GLOBAL_TABLE_PARAMETERS = ("ReplicaUpdates", "GlobalTableWitnessUpdates", "GlobalTableSourceArn")
@@ -58,23 +58,6 @@ class ServiceRequest(Struct, frozen=True):
     """A DescribeLimits or DescribeEndpoints request."""
 
     action: str
-
-
-class StreamRequest(Struct, frozen=True):
-    """A ListStreams, DescribeStream, GetShardIterator or GetRecords request. The service looks up the stream."""
-
-    action: str
-    table_name: str = ""
-    label: str = ""
-    limit: int = 100
-    after: str = ""
-    """The ExclusiveStartStreamArn or ExclusiveStartShardId."""
-    shard: str = ""
-    iterator_type: str = ""
-    sequence: int | None = None
-    iterator: str = ""
-    children_of: str = ""
-    """The shard ID in a ShardFilter."""
 
 
 def _reject_unsupported(fields: Fields, *names: str) -> None:
@@ -186,7 +169,7 @@ def create_table(fields: Fields, _: Tables) -> CreateTable:
         raise invalid("The parameter 'TableName' is required but was not present in the request")
     name = fields.table_name(3)
     _reject_unsupported(fields, "VectorIndexes", *_GLOBAL_TABLE_PARAMETERS)
-    check_resource_policy(fields)
+    policy = resource_policy(fields, "ResourcePolicy")
     definitions, schema = _definitions(fields, required=True), _schema(fields, 2)
     billing, throughput = fields.choice("BillingMode", _BILLING_MODES), _throughput(fields)
     parsed = [
@@ -239,7 +222,7 @@ def create_table(fields: Fields, _: Tables) -> CreateTable:
             "Number of attributes in KeySchema does not exactly match "
             "number of attributes defined in AttributeDefinitions"
         )
-    return CreateTable(table)
+    return CreateTable(table, policy)
 
 
 def _existing(tables: Tables, name: str, *, is_backup_request: bool = False) -> Table:
@@ -338,6 +321,26 @@ def list_tables(fields: Fields, _: Tables) -> ListTables:
     return request
 
 
+def _name_in_arn(arn: str) -> str:
+    if (name := table_name_of(arn)) == arn:
+        raise invalid(f"Invalid TableArn: Invalid ResourceArn provided as input {arn}")
+    return name
+
+
+def policy_request(action: str, fields: Fields, tables: Tables) -> ChangePolicy | TableRequest:
+    """Validates PutResourcePolicy, GetResourcePolicy or DeleteResourcePolicy."""
+    arn, revision = (
+        fields.get("ResourceArn", str, 1, 1283, required=True),
+        fields.get("ExpectedRevisionId", str, 1, 255),
+    )
+    policy = resource_policy(fields, "Policy", required=True) if action == "PutResourcePolicy" else ""
+    fields.check()
+    if "/" in (name := _name_in_arn(arn)):
+        raise invalid("Only tables can have a resource policy")
+    table = _existing(tables, name)
+    return TableRequest(action, table) if action == "GetResourcePolicy" else ChangePolicy(table, policy, revision)
+
+
 def tag_request(action: str, fields: Fields, tables: Tables) -> ChangeTable | TableRequest:
     """Validates TagResource, UntagResource or ListTagsOfResource."""
     arn = fields.get("ResourceArn", str, 1, 1283, required=True)
@@ -345,46 +348,9 @@ def tag_request(action: str, fields: Fields, tables: Tables) -> ChangeTable | Ta
     if action == "UntagResource":
         tags = dict.fromkeys(fields.strings("TagKeys", None, ELEMENTS_MAX, required=True))
     fields.check()
-    name = table_name_of(arn)
-    if name == arn:
-        raise invalid(f"Invalid TableArn: Invalid ResourceArn provided as input {arn}")
+    name = _name_in_arn(arn)
     if action != "ListTagsOfResource":
         return ChangeTable(action, _existing(tables, name).name, tags=tags)
     if (table := tables(name)) is None:
         raise RequestError("AccessDeniedException", f"Not authorized to perform dynamodb:{action} on resource: {arn}")
     return TableRequest(action, table)
-
-
-def stream_request(action: str, fields: Fields, _: Tables) -> StreamRequest:
-    """Validates a request of the DynamoDB Streams API."""
-    limit_max = 1000 if action == "GetRecords" else 100
-    request = StreamRequest(action, limit=fields.get("Limit", int, 1, limit_max) or limit_max)
-    if action == "GetRecords":
-        request = replace(request, iterator=fields.get("ShardIterator", str, 1, 2048, required=True))
-    elif action == "ListStreams":
-        after = fields.get("ExclusiveStartStreamArn", str, 37, 1024) or ""
-        request = replace(request, table_name=fields.name("TableName"), after=after)
-    else:
-        arn = fields.get("StreamArn", str, 37, 1024, required=True)
-        fields.check()
-        name, separator, label = table_name_of(arn).partition("/stream/")
-        if not separator:
-            raise invalid("Invalid StreamArn")
-        request = replace(
-            request, table_name=name, label=label, after=fields.get("ExclusiveStartShardId", str, 28, 65) or ""
-        )
-    if action == "DescribeStream" and (shard_filter := fields.child("ShardFilter")) is not None:
-        shard_filter.choice("Type", ("CHILD_SHARDS",), required=True)
-        request = replace(request, children_of=shard_filter.get("ShardId", str, 28, 65, required=True))
-    if action == "GetShardIterator":
-        shard, kind = (
-            fields.get("ShardId", str, 28, 65, required=True),
-            fields.choice("ShardIteratorType", _ITERATOR_TYPES, required=True),
-        )
-        sequence = fields.get("SequenceNumber", str, 21, 40) or ""
-        fields.check()
-        if kind.endswith("SEQUENCE_NUMBER") != bool(sequence) or sequence.strip("0123456789"):
-            raise invalid("A numeric SequenceNumber is required for, and only for, AT_ and AFTER_SEQUENCE_NUMBER")
-        request = replace(request, shard=shard, iterator_type=kind, sequence=int(sequence) if sequence else None)
-    fields.check()
-    return request

@@ -4,7 +4,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cluster.replica.commands import Command, CommandRefused
-from services.documents.model.catalog import ChangeTable, change_table
+from services.documents.model.catalog import ChangeTable, change_table, policy_revision
 from services.documents.model.errors import RequestError
 from services.documents.model.keys import with_serial
 from services.documents.model.tables import Table
@@ -18,7 +18,7 @@ STREAMS_MAX = 10_000
 STREAM_ORIGINS = "stream-origins"
 """The feature of members that store `Stream.earlier_splits`."""
 STORED_SETTINGS = "stored-settings"
-"""The feature of members that store `StoredSettings` and `Table.region`."""
+"""The feature of members that store `StoredSettings`, `Table.region` and `Catalog.policies`."""
 PAUSED = "Paused"
 """The code with which the catalog rejects a change during a backup."""
 
@@ -50,6 +50,8 @@ class Catalog(Struct):
     """The expiry time in milliseconds of each backup's pause."""
     serial: int = 0
     """The highest serial number in the ID of any table or global index so far."""
+    policies: dict[str, str] = {}
+    """The resource policies, which have no effect, by table name. They are too large to accompany every write."""
 
     def summary(self) -> CatalogSummary:
         return CatalogSummary(
@@ -100,6 +102,8 @@ class AddTable(Command[Catalog, Table], tag="AddTable"):
     time_ms: int
     earlier_splits: dict[int, int] | None = None
     """The field of the new `Stream`. It requires the feature STREAM_ORIGINS."""
+    policy: str = ""
+    """The resource policy. It requires the feature STORED_SETTINGS."""
 
     def apply(self, state: Catalog) -> Table:
         state.require_unpaused(self.time_ms)
@@ -107,7 +111,30 @@ class AddTable(Command[Catalog, Table], tag="AddTable"):
             raise CommandRefused("ResourceInUseException", f"Table already exists: {self.table.name}")
         if len(state.tables) >= TABLES_MAX:
             raise CommandRefused("LimitExceededException", f"A cluster can have at most {TABLES_MAX} tables")
-        return state.save(self.table, self.time_ms, self.earlier_splits)
+        table = state.save(self.table, self.time_ms, self.earlier_splits)
+        if self.policy:
+            state.policies[table.name] = self.policy
+        return table
+
+
+class SetPolicy(Command[Catalog, str], tag="SetPolicy"):
+    """Replaces or removes a table's resource policy, and returns the old one. It requires STORED_SETTINGS."""
+
+    name: str
+    table_id: bytes
+    policy: str
+    expected_revision: str | None
+
+    def apply(self, state: Catalog) -> str:
+        state.find(self.name, self.table_id)
+        old = state.policies.get(self.name, "")
+        if self.expected_revision not in (None, policy_revision(old)):
+            raise CommandRefused("PolicyNotFoundException", f"The policy of table {self.name} has another revision")
+        if self.policy:
+            state.policies[self.name] = self.policy
+        else:
+            state.policies.pop(self.name, None)
+        return old
 
 
 class AlterTable(Command[Catalog, Table], tag="AlterTable"):
@@ -160,6 +187,7 @@ class CompleteChange(Command[Catalog, None], tag="CompleteTableChange"):
             return
         if done.status == "DELETING":
             del state.tables[table.name]
+            state.policies.pop(table.name, None)
             state.pending.remove(table.name)
             return
         if table.version == done.version:

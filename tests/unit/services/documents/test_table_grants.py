@@ -46,6 +46,9 @@ REQUESTS = REQUESTS_BY_ARN | {
         "TableName": ARN,
         "PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True},
     },
+    "PutResourcePolicy": {"ResourceArn": ARN, "Policy": '{"Statement": []}'},
+    "GetResourcePolicy": {"ResourceArn": ARN},
+    "DeleteResourcePolicy": {"ResourceArn": ARN},
     "TagResource": {"ResourceArn": ARN, "Tags": [{"Key": "a", "Value": "b"}]},
     "UntagResource": {"ResourceArn": ARN, "TagKeys": ["a"]},
     "ListStreams": {"TableName": "things"},
@@ -80,6 +83,13 @@ def test_every_operation_applies_a_denial() -> None:
             continue
         with pytest.raises(RequestError, match="not authorized"):
             store.send(target, json.dumps(REQUESTS[action]).encode())
+
+
+@pytest.mark.parametrize("action", ["UpdateContinuousBackups", "PutResourcePolicy", "DeleteResourcePolicy"])
+def test_changing_a_stored_setting_needs_admin(action: str) -> None:
+    assert isinstance(store_with(Grant("documents", ("admin",))).call(action, **REQUESTS[action]), dict)
+    with pytest.raises(RequestError, match="not authorized"):
+        store_with(Grant("documents", ("read", "write"))).call(action, **REQUESTS[action])
 
 
 def test_a_write_returns_no_item_without_a_read_grant() -> None:

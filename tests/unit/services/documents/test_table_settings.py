@@ -13,6 +13,8 @@ INDEX = {"IndexName": "by_id", "Projection": {"ProjectionType": "ALL"}, **KEYS}
 TABLE = {"AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}], **NAME, **KEYS}
 ON_DEMAND = TABLE | {"BillingMode": "PAY_PER_REQUEST"}
 RECOVERY = {"PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True}}
+POLICY = '{"Statement": [{"Effect": "Allow"}]}'
+RESOURCE = {"ResourceArn": "arn:aws:dynamodb:us-east-1:000000000000:table/things"}
 
 
 def describe(store):
@@ -89,15 +91,40 @@ def test_point_in_time_recovery_is_reported_and_a_restore_is_rejected():
         store.call("RestoreTableToPointInTime", SourceTableName="things", TargetTableName="copy")
 
 
+def test_a_resource_policy_is_returned_as_it_was_set_and_deleted_with_its_table():
+    store, other = LocalStore(), POLICY.replace(" ", "")
+    store.call("CreateTable", **ON_DEMAND, ResourcePolicy=POLICY)
+    first = store.call("GetResourcePolicy", **RESOURCE)
+    assert first["Policy"] == POLICY
+    condition = {"ExpectedRevisionId": first["RevisionId"]}
+    second = store.call("PutResourcePolicy", **RESOURCE, **condition, Policy=other)
+    with pytest.raises(RequestError, match="another revision"):
+        store.call("DeleteResourcePolicy", **RESOURCE, **condition)
+    with pytest.raises(RequestError, match="Use a grant"):
+        store.call("PutResourcePolicy", **RESOURCE, Policy=POLICY.replace("Allow", "Deny"))
+    assert [store.call("DeleteResourcePolicy", **RESOURCE) for _ in range(2)] == [second, {}]
+    store.call("PutResourcePolicy", **RESOURCE, Policy=POLICY, ExpectedRevisionId="NO_POLICY")
+    store.call("DeleteTable", **NAME)
+    store.call("CreateTable", **ON_DEMAND)
+    with pytest.raises(RequestError, match="no resource policy"):
+        store.call("GetResourcePolicy", **RESOURCE)
+
+
 def test_nothing_is_stored_that_an_older_member_would_drop():
     store, warm = LocalStore(), {"WarmThroughput": {"ReadUnitsPerSecond": 20000}}
     store.is_upgraded, store.region = False, "eu-west-1"
     units = {"ProvisionedThroughput": {"ReadCapacityUnits": 1, "WriteCapacityUnits": 1}}
-    store.call("CreateTable", **TABLE, **units, **warm, GlobalSecondaryIndexes=[INDEX | units | warm])
+    store.call(
+        "CreateTable", **TABLE, **units, **warm, GlobalSecondaryIndexes=[INDEX | units | warm], ResourcePolicy=POLICY
+    )
     store.call("UpdateTable", **NAME, BillingMode="PAY_PER_REQUEST")
     for action, request in ("UpdateTable", warm), ("UpdateContinuousBackups", RECOVERY):
         with pytest.raises(RequestError, match="have been upgraded"):
             store.call(action, **NAME, **request)
+    with pytest.raises(RequestError, match="have been upgraded"):
+        store.call("PutResourcePolicy", **RESOURCE, Policy=POLICY)
+    with pytest.raises(RequestError, match="no resource policy"):
+        store.call("GetResourcePolicy", **RESOURCE)
     stored = msgspec.msgpack.encode(store.tables["things"])
     assert b"settings" not in stored
     assert b"region" not in stored
