@@ -31,20 +31,25 @@ def write_usage(table: Table, old: bytes | None, new: bytes | None) -> Usage:
     return usage
 
 
-def consumed_capacity(mode: str, usages: Iterable[tuple[Table, Usage]], factor: int = 1) -> list[dict[str, Any]]:
-    """Returns one `ConsumedCapacity` object per table. The factor is 2 for a transaction."""
+def consumed_capacity(mode: str, usages: Iterable[tuple[Table, Usage]], transaction: str = "") -> list[dict[str, Any]]:
+    """Returns one `ConsumedCapacity` object per table.
+
+    `transaction` is `Read` or `Write` for a transaction, which consumes twice the units and also reports their kind.
+    """
+    factor, members = (2, ("CapacityUnits", f"{transaction}CapacityUnits")) if transaction else (1, ("CapacityUnits",))
     reports: dict[str, dict[str, Any]] = {}
     for table, usage in usages:
-        report = reports.setdefault(table.name, {"TableName": table.name, "CapacityUnits": 0.0})
+        report = reports.setdefault(table.name, {"TableName": table.name})
         for name, units in usage.items():
-            report["CapacityUnits"] += units * factor
+            consumed = dict.fromkeys(members, units * factor)
+            _add_units(report, consumed)
             if mode != "INDEXES":
                 continue
-            part = report.setdefault("Table", {"CapacityUnits": 0.0})
+            part = report.setdefault("Table", dict.fromkeys(members, 0.0))
             if name is not None and (index := table.index(name)) is not None:
                 group = report.setdefault("LocalSecondaryIndexes" if index.is_local else "GlobalSecondaryIndexes", {})
-                part = group.setdefault(name, {"CapacityUnits": 0.0})
-            part["CapacityUnits"] += units * factor
+                part = group.setdefault(name, {})
+            _add_units(part, consumed)
     return list(reports.values())
 
 

@@ -136,7 +136,8 @@ class TransactGet(Struct, frozen=True):
         pairs = list(zip(self.gets, items, strict=True))
         response: Response = {"Responses": [{} if each is None else {"Item": raw_item(each)} for each in items]}
         if self.capacity != "NONE":
-            response["ConsumedCapacity"] = consumed_capacity(self.capacity, [get.usage(item) for get, item in pairs], 2)
+            usages = [get.usage(item) for get, item in pairs]
+            response["ConsumedCapacity"] = consumed_capacity(self.capacity, usages, "Read")
         return response
 
 
@@ -157,7 +158,7 @@ class WriteItems(Struct, frozen=True):
         if self.capacity != "NONE":
             pairs = zip(self.writes, images or [(None, None)] * len(self.writes), strict=True)
             usages = [(each.table, write_usage(each.table, *pair)) for each, pair in pairs]
-            response["ConsumedCapacity"] = consumed_capacity(self.capacity, usages, 2 if self.atomic else 1)
+            response["ConsumedCapacity"] = consumed_capacity(self.capacity, usages, "Write" if self.atomic else "")
         for each in self.writes if self.collection_metrics else ():
             if metrics := each.metrics():
                 response.setdefault("ItemCollectionMetrics", {}).setdefault(each.table.name, []).append(metrics)

@@ -40,6 +40,7 @@ class Statement(Struct, frozen=True):
         if "ConsumedCapacity" in inner:
             response["ConsumedCapacity"] = inner["ConsumedCapacity"]
         if "LastEvaluatedKey" in inner:
+            response["LastEvaluatedKey"] = inner["LastEvaluatedKey"]
             response["NextToken"] = b64encode(msgspec.json.encode(inner["LastEvaluatedKey"])).decode()
         return response
 
