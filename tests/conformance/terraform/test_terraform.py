@@ -18,6 +18,8 @@ from tests.conformance.s3.conftest import env_variables
 
 FOLDER = Path(__file__).parent
 COMMAND_S_MAX = 400
+SLOW_MODULES = {"sqs"}
+"""The modules that run only on request. The provider polls for two minutes after it deletes a queue."""
 PROVIDER = "plugins/*/hashicorp/aws/*/*/terraform-provider-aws*"
 """The provider's path in a conda environment."""
 
@@ -87,7 +89,9 @@ def cluster(data_dir: Path) -> Iterator[OrreryCluster]:
 @pytest.mark.timeout(900)
 def test_modules_apply_without_drift(cluster: OrreryCluster, tmp_path: Path) -> None:
     selected = os.environ.get("TERRAFORM_MODULES")
-    names = selected.split(",") if selected else sorted({file.parent.name for file in FOLDER.glob("*/*.tf")})
+    names = (
+        selected.split(",") if selected else sorted({each.parent.name for each in FOLDER.glob("*/*.tf")} - SLOW_MODULES)
+    )
     tofu = OpenTofu(tmp_path / "configuration", {name: FOLDER / name for name in names}, env_variables(cluster))
     for changed in (False, True):
         output = tofu.run("apply", "-auto-approve", changed=changed)
