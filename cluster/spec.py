@@ -56,6 +56,8 @@ class EnvironmentVariable:
     """
     has_credentials: bool = False
     """Whether the variable is a URL that includes root's name and token in a cluster with users."""
+    login_setting: str = ""
+    """The setting whose value, if it has one, the URL includes as the password of the user `default`."""
     is_token: bool = False
     """Whether the variable holds root's token. Set only in a cluster with users."""
 

@@ -8,6 +8,7 @@ from typing import cast
 from cluster.deployment.catalog import SERVICES
 from cluster.deployment.topology import PORTS_PER_NODE, Node, build_node_config
 from orrery.dev_mode import dev_mode_settings
+from orrery.shared_settings import SECRET_SUFFIXES, shared_settings
 from orrery.stable_addresses import shared_port_settings
 from plugin.errors import OperatorError
 from plugin.local.nodes import (
@@ -67,13 +68,13 @@ def render_config(directory: ClusterDirectory, state: ClusterState, node: Node) 
     document["cut_links_file"] = str(directory.partition_rules_path(node.name))
     document["room_file"] = str(directory.space_limit_path(node.name))
     extra_settings: dict[str, Value] = {node.service.console: console_url(state)} if node.service.console else {}
-    extra_settings |= dev_mode_settings(state, node)
+    extra_settings |= dev_mode_settings(directory, state)
     if state.profile == "small":
         # Without it, the first registration waits until gossip has found the registry.
         extra_settings["registration.endpoints"] = [
             str(each.address("client")) for each in cluster_nodes(state) if each.service.name == "registry"
         ]
-    for path, value in (extra_settings | state.settings.get(node.service.name, {})).items():
+    for path, value in (extra_settings | _overrides(state, node.service.name)).items():
         *sections, key = path.split(".")
         at = document
         for name in sections:
@@ -83,13 +84,21 @@ def render_config(directory: ClusterDirectory, state: ClusterState, node: Node) 
 
 
 def pending_settings(directory: ClusterDirectory, state: ClusterState, name: str) -> dict[str, Value]:
-    """Returns the `--set` overrides that are not yet in the node's configuration file."""
-    wanted = state.settings.get(state.nodes[name].service, {})
+    """Returns the `--set` overrides that are not yet in the node's configuration file. Secret values are hidden."""
+    wanted = _overrides(state, state.nodes[name].service)
     try:
         document = tomllib.loads(directory.config_path(name).read_text(encoding="utf-8")) if wanted else {}
     except (OSError, ValueError):
-        return dict(wanted)
-    return {path: value for path, value in wanted.items() if get_by_dotted_path(document, path) != value}
+        document = {}
+    return {
+        path: "(hidden)" if path.endswith(SECRET_SUFFIXES) else value
+        for path, value in wanted.items()
+        if get_by_dotted_path(document, path) != value
+    }
+
+
+def _overrides(state: ClusterState, service: str) -> dict[str, Value]:
+    return shared_settings(state, SERVICES[service]) | state.settings.get(service, {})
 
 
 def get_by_dotted_path(document: object, path: str) -> object:

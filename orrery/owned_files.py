@@ -39,7 +39,7 @@ def _patterns() -> dict[str, list[str]]:
     logs = [f"{process}.{suffix}" for process in (*_NODES, "console") for suffix in ("log", "log.1")]
     secrets = sorted({name for spec in SERVICES.values() for name in (*spec.secrets, *spec.secret_files)})
     return {
-        "config": [*configs, "console.json", "orrery-project.json", "shared-ports"],
+        "config": [*configs, "console.json", "orrery-init-pending", "orrery-project.json", "shared-ports"],
         "logs": [*logs, "console.history", "console.history.1"],
         "data": [*_NODES, *_BACKUP_DIRECTORIES],
         "secrets": [*secrets, "certificates", "console", "membership.keys"],

@@ -9,26 +9,45 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import cast
 
+import msgspec
+
+from cluster.aws.config import AwsSection
 from cluster.deployment.catalog import config_class, find_spec
-from cluster.spec import ServiceSpec
+from cluster.service.dev_config import DevSection
+from cluster.spec import AWS_ROOT_SECRET, ServiceSpec
 from orrery.layout import get_by_dotted_path
+from orrery.shared_settings import AWS, DEV, ROOT_KEY_SETTINGS, SECRET_KEY, SECRET_SUFFIXES, validate_root_key
 from plugin.errors import OperatorError
 from runtime.config import ConfigError, load, parse
 from runtime.config import describe_settings as all_settings
 from runtime.toml_writer import Document, Value
 
 Settings = dict[str, dict[str, Value]]
-"""Values by service, and then by the key's path in the service's configuration, such as `kv.engine`."""
+"""Values by service, and then by the key's path in the service's configuration, such as `kv.engine`.
+
+`aws` and `dev` take the place of a service for the settings that several services share.
+"""
 
 _PATH_SUFFIXES = ("_file", ".access_log")
 """Name suffixes of settings that hold paths, which must not depend on the operator's working directory."""
+_DERIVED = {
+    "dev.enabled": "use --dev",
+    "dev.init_marker": "`orrery up` sets it automatically",
+    "aws.root_secret_key_file": f"set {SECRET_KEY}, or replace the cluster's file secrets/{AWS_ROOT_SECRET}",
+}
+"""The keys of shared sections that cannot be set, each with the alternative."""
+
+
+class _SharedSections(msgspec.Struct):
+    aws: AwsSection
+    dev: DevSection
 
 
 def parse_settings(texts: Sequence[str]) -> Settings:
     """Parses `--set` values such as `kv.engine=lsm` or `kv.log.level=debug`. The last value of a key wins.
 
-    The first component is the service; the rest is a key of its own section, or `section.key`. Raises OperatorError for
-    an unknown service or key, or an invalid value.
+    The first component is the service; the rest is a key of its own section, or `section.key`. The sections `aws` and
+    `dev` need no service. Raises OperatorError for an unknown service or key, or an invalid value.
     """
     settings: Settings = {}
     for text in texts:
@@ -36,12 +55,19 @@ def parse_settings(texts: Sequence[str]) -> Settings:
         service, dot, key = name.strip().partition(".")
         if not equals or not dot or not key:
             raise OperatorError(f"--set {text}: expected SERVICE.KEY=VALUE, as in --set kv.engine=lsm", code=2)
-        path = key if "." in key else f"{service}.{key}"
+        path = key if "." in key and service not in (AWS, DEV) else f"{service}.{key}"
         try:
-            found = parse(config_class(find_spec(service)), path, value.strip(), "--set")
+            config = _SharedSections if service in (AWS, DEV) else config_class(find_spec(service))
+            found = parse(config, path, value.strip(), "--set")
+            if path in _DERIVED:
+                raise ValueError(_DERIVED[path])
+            if path in ROOT_KEY_SETTINGS:
+                service, path = AWS, ROOT_KEY_SETTINGS[path]
+                validate_root_key(path, str(found))
         except ValueError as error:
             reason = error.reason if isinstance(error, ConfigError) else error
-            raise OperatorError(f"--set {text}: {reason}", code=2) from error
+            shown = name if path.endswith(SECRET_SUFFIXES) else text
+            raise OperatorError(f"--set {shown}: {reason}", code=2) from error
         if found and path.endswith(_PATH_SUFFIXES):
             found = str(Path(os.path.expanduser(str(found))).absolute())  # noqa: PTH111 - it never raises
         settings.setdefault(service, {})[path] = cast("Value", found)

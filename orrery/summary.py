@@ -1,6 +1,7 @@
 """The output of `orrery up`: live progress on a terminal, and a summary that fits on one screen."""
 
 import os
+import re
 import shlex
 import shutil
 import sys
@@ -24,6 +25,7 @@ ADDRESSES_MAX = 2
 """Maximum number of addresses in a service's row."""
 LOG_INTERVAL_S = 20.0
 """Interval in seconds at which a slow start logs its progress to stderr when there is no terminal."""
+_CACHE_PASSWORDS = ("cache.password", "cache.password_file")
 _KAFKA_LOGIN = (
     '-X security.protocol=sasl_plaintext -X sasl.mechanism=PLAIN -X sasl.username=root -X "sasl.password=$ORRERY_TOKEN"'
 )
@@ -145,6 +147,10 @@ def _example_commands(state: ClusterState, stable: Sequence[Node], count: int) -
     metrics = f"curl {stable[0].endpoints['admin']}/metrics"
     chosen = [*ranked, metrics][: max(0, count)]
     commands = [command for group in (*groups, [metrics]) for command in group if command in chosen]
+    if not state.users_keys_file and any(map(state.settings.get("cache", {}).get, _CACHE_PASSWORDS)):
+        commands = [
+            re.sub(r"^redis-cli -u \S+", 'redis-cli --no-auth-warning -u "$REDIS_URL"', each) for each in commands
+        ]
     if state.users_keys_file:
         # etcdctl and aws read their credentials from the environment, and Kafka accepts root's certificate.
         logins = {

@@ -26,6 +26,7 @@ from orrery.logs import format_log_line, last_lines, node_of_line
 from orrery.owned_files import reject_foreign_data
 from orrery.ports import port_unavailable_reason
 from orrery.preload import preload_services
+from orrery.shared_settings import AWS, DEV, merge_shared_settings
 from orrery.stable_addresses import find_shared_port_conflicts
 from orrery.standard_ports import PortChoice, choose_ports, find_standard_port_conflicts, reject_duplicate_ports
 from plugin.admin_client import Unreachable, admin_get
@@ -175,12 +176,15 @@ class Supervisor:
         cluster_nodes(state)  # Validates the port range.
         reject_duplicate_ports(state)
         self._merge_settings(state, settings or {}, there)
+        merge_shared_settings(self.directory, state, settings or {}, is_running=is_running)
         return state
 
     def _merge_settings(
         self, state: ClusterState, settings: Mapping[str, Mapping[str, Value]], existing: Mapping[str, NodeState]
     ) -> None:
         for service, values in settings.items():
+            if service in (AWS, DEV):
+                continue
             # Imported lazily: it loads a service's configuration class, and few commands change settings.
             from orrery.settings import reject_derived_setting, reject_immutable_changes, validate_node_config
 

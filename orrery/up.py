@@ -9,6 +9,7 @@ from types import FrameType
 from typing import Literal
 
 from orrery import layout, processes
+from orrery.dev_mode import require_insecure_for_dev_mode
 from orrery.owned_files import find_conflicts, hide_from_git
 from orrery.port_ranges import reserve_ports
 from orrery.project.binding import project_for_start, record_new_cluster
@@ -17,6 +18,7 @@ from orrery.project.options import combine_options, parse_ports_option, require_
 from orrery.project.seed import apply_create
 from orrery.rolling import rolling_restart
 from orrery.settings import Settings
+from orrery.shared_settings import DEV
 from orrery.standard_ports import chosen_numbers
 from orrery.status import StatusReport, collect_status
 from orrery.summary import StartProgress, format_summary
@@ -96,6 +98,8 @@ def up(
                     dev=options.dev,
                     ports=options.ports,
                 )
+                if known is not None and not known.dev:
+                    require_insecure_for_dev_mode(state, insecure=insecure)
                 if options.profile not in (None, state.profile):
                     print_error(f"warning: the cluster keeps the profile {state.profile} until `orrery reset`")
                 if is_new:
@@ -161,7 +165,7 @@ def _apply_settings(
     If a node fails with the new settings, this restores the `previous` ones and raises OperatorError.
     """
     directory = supervisor.directory
-    affected = [name for name, node in state.nodes.items() if node.service in changes]
+    affected = [name for name, node in state.nodes.items() if node.service in changes or DEV in changes]
     pending = [name for name in affected if layout.pending_settings(directory, state, name)]
     if not pending:
         return []

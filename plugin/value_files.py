@@ -37,11 +37,12 @@ def resolve_value_files(config: ConfigT, prefix: str = "") -> ConfigT:
                 continue  # The service reads this file itself.
             if before:
                 raise ValueFileError(f"{prefix}{target} and {prefix}{field.name} are both given")
-            changes[target] = _read_value_file(f"{prefix}{field.name}", value, as_list=isinstance(before, tuple))
+            changes[target] = read_value_file(f"{prefix}{field.name}", value, as_list=isinstance(before, tuple))
     return msgspec.structs.replace(config, **changes) if changes else config
 
 
-def _read_value_file(key: str, name: str, *, as_list: bool) -> object:
+def read_value_file(key: str, name: str, *, as_list: bool) -> object:
+    """Returns the value, or the tuple of values, in the file that the setting `key` names. Raises ValueFileError."""
     try:
         with Path(name).open("rb") as file:
             data = file.read(BYTES_MAX + 1)

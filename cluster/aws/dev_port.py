@@ -5,6 +5,7 @@ import os.path
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
+from cluster.aws.apis import OWNERS, STS
 from cluster.aws.handler import AwsHandler, AwsRequest
 from cluster.aws.protocols import AwsError
 from cluster.pipeline.core import HEALTH
@@ -15,13 +16,6 @@ from net.http import Handler, HttpError, Request, Response
 if TYPE_CHECKING:
     from cluster.service import Process
 
-_AWS_APIS = {
-    ("objects", "s3"): ("s3", "iam", "sts"),
-    ("broker", "sqs"): ("sqs", "sts"),
-    ("documents", "dynamodb"): ("dynamodb", "dynamodbstreams", "sts"),
-    ("scheduler", "eventbridge"): ("scheduler", "sts"),
-}
-"""LocalStack's names of the APIs at each endpoint of a service."""
 _MINIO_CHECKS = ("live", "ready", "cluster", "cluster/read")
 
 
@@ -83,15 +77,14 @@ class DevAwsPort:
         return Response(200 if self._process.is_ready() else 503)
 
     def _localstack_health(self) -> Response:
-        services = {}
         membership = self._process.presence.membership
         members = [] if membership is None else membership.members()
         running = [each.metadata for each in members if each.status.name in ("ALIVE", "SUSPECT")]
         endpoints = {(each.service, name) for each in running for name in each.endpoints}
-        for endpoint, apis in _AWS_APIS.items():
-            if endpoint in endpoints or endpoint in self._process.own_endpoints:
-                services |= dict.fromkeys(apis, "running")
-        document = {"services": dict(sorted(services.items())), "edition": "orrery"}
+        apis = {STS, *(api for api, owner in OWNERS.items() if owner in endpoints | self._process.own_endpoints)}
+        if "dynamodb" in apis:
+            apis.add("dynamodbstreams")
+        document = {"services": dict.fromkeys(sorted(apis), "running"), "edition": "orrery"}
         return _json_response(document, 200 if self._process.is_ready() else 503)
 
     def _completed_stages(self) -> dict[str, bool]:

@@ -16,6 +16,7 @@ from orrery.backup.settings import secret_file_settings
 from orrery.backup.staging import conflicting_file_names, staged_directory
 from orrery.layout import services_with_dependencies
 from orrery.owned_files import hide_from_git
+from orrery.shared_settings import AWS
 from orrery.supervisor import Supervisor
 from plugin.backup.files import DamagedBackup
 from plugin.backup.service import RestoredMember
@@ -55,6 +56,7 @@ async def restore(
             for service in services_with_dependencies(wanted)
             if (values := _restored_settings(manifest, service))
         }
+        settings[AWS] = old.settings.get(AWS, {})
         state = Supervisor(directory).prepare_state(
             wanted, HOST, port_base, old.profile, old.is_secure, settings, users=old.has_users
         )

@@ -32,7 +32,7 @@ from orrery.port_ranges import reserve_ports
 from orrery.supervisor import Supervisor
 from plugin.chaos.traffic import ClusterAccess, client_addresses
 from plugin.errors import OperatorError
-from plugin.local.environment import secret_env_variables
+from plugin.local.environment import client_variables_with_secrets
 from plugin.local.nodes import cluster_nodes
 from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.real import real_runtime
@@ -186,7 +186,7 @@ def local_cluster_access(directory: ClusterDirectory, state: ClusterState, name:
     return ClusterAccess(
         runtime,
         client_addresses(cluster_nodes(state)),
-        secret_env_variables(directory, state),
+        client_variables_with_secrets(directory, state),
         name,
         http_net and with_token(http_net, token),
     )

@@ -46,6 +46,10 @@ def record_new_cluster(directory: ClusterDirectory, project: Project | None) -> 
     """Records the project of a cluster that has no data yet, and that all its seed steps are left to run."""
     has_steps = project is not None and bool(project.init or project.commands)
     save_record(directory, ProjectRecord(str(project.path) if project else "", [] if has_steps else None))
+    if has_steps or (project is not None and project.resources):
+        directory.init_marker.touch()
+    else:
+        directory.init_marker.unlink(missing_ok=True)
 
 
 def project_of_cluster(directory: ClusterDirectory) -> Project | None:

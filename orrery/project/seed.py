@@ -44,6 +44,7 @@ def apply_create(
     if load_record(directory).seeded is not None:
         with _seed_lock(directory), tempfile.TemporaryDirectory(prefix="orrery-seed-") as scratch:
             _Seeder(directory, project, on_wait).run(state, Path(scratch))
+    directory.init_marker.unlink(missing_ok=True)
 
 
 async def _create_resources(directory: ClusterDirectory, state: ClusterState, project: Project) -> None:

@@ -15,8 +15,10 @@ from typing import Any, ClassVar
 import grpc.aio
 
 from cluster.deployment.topology import Node
+from cluster.spec import AWS_ROOT_ACCESS_KEY
 from lab.checkers.history import HistoryRecorder, Invocation, Json
 from net.rpc.factories import create_channel
+from net.s3.signature import Credentials
 from runtime import Net, Runtime
 
 WRITES = frozenset({"put", "delete", "cas", "send", "acquire", "fenced-write", "write", "txn"})
@@ -33,7 +35,7 @@ class ClusterAccess:
     lists change when processes are added or removed.
     """
     secrets: Mapping[str, str]
-    """The secret variables that `orrery env` exports."""
+    """The variables that `orrery env` exports, including the secret ones."""
     run: str
     """A unique name for the run. It prefixes all keys, locks, topics and buckets."""
     http_net: Net | None = None
@@ -43,6 +45,12 @@ class ClusterAccess:
     def http_runtime(self) -> Runtime:
         """The runtime for clients that send HTTP/1.1 to a port that also serves gRPC."""
         return self.runtime if self.http_net is None else replace(self.runtime, net=self.http_net)
+
+    @property
+    def root_key(self) -> Credentials:
+        """The root credentials of the AWS APIs."""
+        key_id = self.secrets.get("AWS_ACCESS_KEY_ID", AWS_ROOT_ACCESS_KEY)
+        return Credentials(key_id, self.secrets.get("AWS_SECRET_ACCESS_KEY", ""))
 
     def channel(self, address: str) -> grpc.aio.Channel:
         """Returns a gRPC channel to `host:port`. The caller closes it."""

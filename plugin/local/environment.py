@@ -1,6 +1,8 @@
 """The environment variables for the clients of a local cluster, which `orrery env` prints."""
 
+from contextlib import suppress
 from pathlib import Path
+from urllib.parse import quote
 
 from cluster.deployment.catalog import SERVICES, import_service_module, services_with_module
 from cluster.deployment.topology import client_certificate
@@ -13,8 +15,19 @@ from plugin.local.nodes import (
     standard_endpoints,
 )
 from plugin.local.state import ClusterDirectory, ClusterState
+from plugin.value_files import ValueFileError, read_value_file
 
 CONSOLE_VARIABLE = "ORRERY_CONSOLE_URL"
+ROOT_ACCESS_KEY_SETTINGS = ("aws.root_access_key", "objects.root_access_key")
+
+
+def chosen_root_access_key(state: ClusterState) -> str:
+    """Returns the root access key ID that `--set` has chosen, or an empty string.
+
+    Earlier releases, and backups of clusters that are not local, have it among the settings of a service.
+    """
+    groups = [state.settings.get(name, {}) for name in ("aws", "objects", *state.settings)]
+    return next((str(group[path]) for group in groups for path in ROOT_ACCESS_KEY_SETTINGS if path in group), "")
 
 
 def client_environment(directory: ClusterDirectory, state: ClusterState) -> dict[str, str]:
@@ -35,6 +48,8 @@ def client_environment(directory: ClusterDirectory, state: ClusterState) -> dict
             named = nodes if variable.takes_all else [one]
             value = variable.value or standard.get(variable.endpoint)
             variables[variable.name] = str(value or ",".join(node.endpoints[variable.endpoint] for node in named))
+    if "AWS_ACCESS_KEY_ID" in variables and (key := chosen_root_access_key(state)):
+        variables["AWS_ACCESS_KEY_ID"] = key
     if url := aws_endpoint(directory, state):
         variables["AWS_ENDPOINT_URL"] = str(url)
     return variables
@@ -45,6 +60,10 @@ def secret_env_variables(directory: ClusterDirectory, state: ClusterState) -> di
     variables = [variable for service in state.services for variable in SERVICES[service].environment]
     files = {variable.name: directory.secrets / variable.secret for variable in variables if variable.secret}
     found = {name: file.read_text(encoding="utf-8").strip() for name, file in files.items() if file.exists()}
+    for variable in variables:
+        if variable.login_setting and (password := _chosen_password(state, variable.login_setting)):
+            url = client_environment(directory, state)[variable.name]
+            found[variable.name] = url.replace("://", f"://default:{quote(password, safe='')}@")
     if token := cluster_nodes(state)[0].token if state.users_keys_file else "":
         found[TOKEN_VARIABLE] = token
         found["ETCDCTL_USER"] = f"root:{token}"
@@ -58,6 +77,15 @@ def secret_env_variables(directory: ClusterDirectory, state: ClusterState) -> di
     return found | (
         {CONSOLE_VARIABLE: console_url_with_key(directory, state)} if directory.console_key.exists() else {}
     )
+
+
+def _chosen_password(state: ClusterState, setting: str) -> str:
+    """Returns the value that `--set` has given a setting directly or in a file, or an empty string."""
+    settings = state.settings.get(setting.partition(".")[0], {})
+    if file := settings.get(f"{setting}_file"):
+        with suppress(ValueFileError):  # The service reports the error when it starts.
+            return str(read_value_file(f"{setting}_file", str(file), as_list=False))
+    return str(settings.get(setting, ""))
 
 
 def client_variables_with_secrets(directory: ClusterDirectory, state: ClusterState) -> dict[str, str]:

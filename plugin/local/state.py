@@ -108,6 +108,8 @@ class ClusterDirectory:
         self.lock_file = self.root / "lock"
         self.secrets = self.root / "secrets"
         """The directory of secrets, which are generated at the first start and readable only by the operator."""
+        self.init_marker = self.root / "config" / "orrery-init-pending"
+        """A file that exists until the project's `[create]` has been applied to a new cluster."""
         self.certificates = self.secrets / "certificates"
         self.membership_keys = self.secrets / "membership.keys"
         self.console_key = self.secrets / "console"

@@ -20,7 +20,9 @@ SPEC = ServiceSpec(
     command="import an RDB file or a running Redis into the cache",
     standard_ports=(StandardPort("redis", "redis", 6379),),
     environment=(
-        EnvironmentVariable("REDIS_URL", "redis", takes_all=False, has_credentials=True),
+        EnvironmentVariable(
+            "REDIS_URL", "redis", takes_all=False, has_credentials=True, login_setting="cache.password"
+        ),
         EnvironmentVariable("REDIS_SENTINELS", "sentinel"),
         EnvironmentVariable("REDIS_CLUSTER_NODES", "cluster"),
         EnvironmentVariable("REDIS_CA_FILE", file="ca"),

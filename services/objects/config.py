@@ -36,6 +36,8 @@ class ObjectsSection(ReplicationSection, frozen=True, forbid_unknown_fields=True
     """
     root_secret_key_file: str = ""
     """File that contains the root secret key, as an alternative to `root_secret_key`."""
+    revoked_access_keys: tuple[str, ...] = ()
+    """Previous values of `root_access_key`, which are deleted at the next start. Otherwise they remain valid."""
     region: Annotated[str, Meta(min_length=1)] = REGION
     """The region reported to clients. Signatures for any region are accepted."""
     domains: tuple[str, ...] = ("s3.localhost", "localhost", "s3.localhost.localstack.cloud")

@@ -3,6 +3,7 @@
 `open` opens the metadata first, then the drives and the APIs that use it. `start_tasks` starts the background tasks.
 """
 
+import asyncio
 import logging
 from collections.abc import Sequence
 from dataclasses import replace
@@ -78,6 +79,7 @@ class ObjectsService(ShardedService[ObjectsConfig]):
     _metadata: Metadata | None = None
     _replicas: ReplicatedMetadata | None = None
     """The local metadata replicas, if this process has any."""
+    _root_user_task: "asyncio.Task[None] | None" = None
 
     def __init__(self, process: Process, config: ObjectsConfig) -> None:
         super().__init__(process, config, ENGINE_OPTIONS)
@@ -146,9 +148,13 @@ class ObjectsService(ShardedService[ObjectsConfig]):
         self._start_repair_tasks(scrubbers, scope)
         if section.root_secret_key:
             root = ensure_root_user(
-                self._metadata, self.process.runtime.clock, section.root_access_key, section.root_secret_key
+                self._metadata,
+                self.process.runtime.clock,
+                section.root_access_key,
+                section.root_secret_key,
+                section.revoked_access_keys,
             )
-            scope.spawn(root, name="root user")
+            self._root_user_task = scope.spawn(root, name="root user")
         if self._replicas is not None:
             self._start_maintenance(self._replicas, scope)
 
@@ -271,8 +277,10 @@ class ObjectsService(ShardedService[ObjectsConfig]):
 
     def checks(self) -> list[Check]:
         takes_data = bool(self.drives.choose_drives(0, self._redundancy)[1])
+        is_storing_root = self._root_user_task is not None and not self._root_user_task.done()
         return [
             *super().checks(),
+            *([Check("root key stored", False, "waiting for the root key to be stored")] if is_storing_root else []),
             Check(
                 "takes data",
                 takes_data,

@@ -10,7 +10,7 @@ from typing import Any
 from msgspec import DecodeError, json
 
 from cluster.aws.protocols import JSON_1_0
-from cluster.spec import AWS_REGION, AWS_ROOT_ACCESS_KEY
+from cluster.spec import AWS_REGION
 from lab.sim.scenario_config import GuaranteeViolation
 from net.http import HttpClient, parse_url
 from net.http.body import IncompleteBody
@@ -44,7 +44,7 @@ class SqsWorkload:
         self.stopping = False
         self._site, self._random = site, site.runtime.random
         self._http = HttpClient(site.http_runtime.net)
-        self._credentials = Credentials(AWS_ROOT_ACCESS_KEY, site.secrets.get("AWS_SECRET_ACCESS_KEY", ""))
+        self._credentials = site.root_key
         self._checkers = {site.run: SqsChecker(is_fifo=False), f"{site.run}.fifo": SqsChecker(is_fifo=True)}
 
     async def create_queues(self) -> None:

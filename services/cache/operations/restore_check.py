@@ -3,6 +3,7 @@
 from contextlib import closing
 
 from plugin.chaos.restore_check import CALL_S_MAX, RestoreCheck, describe_missing
+from services.cache.operations.login import with_password
 from services.cache.protocol.client import Client, NoReply, Reply
 
 KEYS = 16
@@ -33,7 +34,7 @@ class CacheRestoreCheck(RestoreCheck):
         return [f"{self.name}-{number}" for number in range(KEYS)]
 
     async def _execute(self, *command: str | int) -> Reply:
-        with closing(await Client.connect(self.site.runtime, self.address("cache"))) as client:
+        with closing(await Client.connect(with_password(self.site).runtime, self.address("cache"))) as client:
             return await client.execute(command, within_s=CALL_S_MAX)
 
 

@@ -11,6 +11,7 @@ from typing import Any
 
 from lab.sim.scenario_config import poll_until
 from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
+from services.cache.operations.login import with_password
 from services.cache.protocol.client import Client, NoReply, Reply
 from services.cache.simulation.cluster_client import ClusterClient
 from services.cache.simulation.workload import CacheWorkload, run_client
@@ -26,7 +27,7 @@ class CacheTraffic(Traffic):
     model = "list-append"
 
     def __init__(self, site: ClusterAccess, history: OperationHistoryFile) -> None:
-        super().__init__(site, history)
+        super().__init__(with_password(site), history)
         self._nodes, self._cluster_nodes = site.addresses["cache"], site.addresses["cache.cluster"]
         source = random.Random(site.runtime.random.integer(0, 1 << 32))
         self._workloads = [CacheWorkload(history, source, f"{site.run}-{mode}-") for mode in ("plain", "cluster")]

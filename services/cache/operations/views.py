@@ -5,9 +5,11 @@ from typing import cast
 
 from net.http import HttpError
 from plugin.connection import create_client_net
+from plugin.local.environment import secret_env_variables
 from plugin.service_api import ServiceApiClient
 from plugin.views import PAGE, Row, RowDetails, RowPage, View, ViewQuery
 from runtime.terminal import format_size
+from services.cache.operations.login import password_of
 from services.cache.protocol.client import Client, NoReply, Reply
 
 SCAN_COUNT = 1000
@@ -52,12 +54,13 @@ class KeysView(View):
 
 
 async def _connect_to_any_node(api: ServiceApiClient) -> Client:
+    password = password_of(secret_env_variables(api.directory, api.directory.require_state()))
     for node in api.live_nodes():
         try:
             _, client = await create_client_net(node.client_certificate or ()).connect(
                 Client, node.host, node.ports["client"]
             )
-            await cast("Client", client).log_in(node.token, is_internal=True)
+            await cast("Client", client).log_in(node.token or password, is_internal=True)
         except OSError:
             continue
         return cast("Client", client)

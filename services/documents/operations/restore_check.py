@@ -2,8 +2,6 @@
 
 from contextlib import closing
 
-from cluster.spec import AWS_ROOT_ACCESS_KEY
-from net.s3.signature import Credentials
 from plugin.chaos.restore_check import CALL_S_MAX, RestoreCheck
 from plugin.chaos.traffic import ClusterAccess
 from services.documents.simulation.audit import audit_table
@@ -46,7 +44,7 @@ class DocumentsRestoreCheck(RestoreCheck):
 
     def _new_client(self) -> TableClient:
         site = self.site
-        credentials = Credentials(AWS_ROOT_ACCESS_KEY, site.secrets.get("AWS_SECRET_ACCESS_KEY", ""))
+        credentials = site.root_key
         addresses = site.addresses["documents.dynamodb"]
         return TableClient(site.http_runtime, lambda: addresses, self.name, CALL_S_MAX, credentials)
 

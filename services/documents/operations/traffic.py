@@ -4,8 +4,6 @@ from collections.abc import Coroutine, Sequence
 from contextlib import closing, suppress
 from typing import Any
 
-from cluster.spec import AWS_ROOT_ACCESS_KEY
-from net.s3.signature import Credentials
 from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
 from services.documents.simulation.audit import audit_table
 from services.documents.simulation.client import RequestFailed, TableClient
@@ -23,7 +21,7 @@ class DocumentsTraffic(Traffic):
 
     def __init__(self, site: ClusterAccess, history: OperationHistoryFile) -> None:
         super().__init__(site, history)
-        credentials = Credentials(AWS_ROOT_ACCESS_KEY, site.secrets.get("AWS_SECRET_ACCESS_KEY", ""))
+        credentials = site.root_key
         self._workload = AccountsWorkload(history, PAUSE_S_MAX)
         self._client = TableClient(
             site.http_runtime, lambda: site.addresses["documents.dynamodb"], site.run, REQUEST_TIMEOUT_S, credentials

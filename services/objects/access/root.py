@@ -2,10 +2,11 @@
 
 import asyncio
 import logging
+from collections.abc import Sequence
 
 from runtime import Clock
 from services.objects.errors import S3Error
-from services.objects.metadata.cluster import GetAccessKey, PutAccessKey, PutUser
+from services.objects.metadata.cluster import DeleteAccessKey, GetAccessKey, PutAccessKey, PutUser
 from services.objects.metadata.interface import Metadata
 from services.objects.records import AccessKey, User
 
@@ -15,13 +16,19 @@ RETRY_S = 0.5
 _log = logging.getLogger(__name__)
 
 
-async def ensure_root_user(metadata: Metadata, clock: Clock, access_key: str, secret_key: str) -> None:
-    """Stores the configured access key of the root user. Every process does this; the operation is idempotent.
+async def ensure_root_user(
+    metadata: Metadata, clock: Clock, access_key: str, secret_key: str, revoked: Sequence[str] = ()
+) -> None:
+    """Stores the configured access key of the root user, and deletes its `revoked` keys.
 
-    Retries until the metadata is available.
+    Every process does this; the operation is idempotent. Retries until the metadata is available.
     """
     while True:
         try:
+            for key_id in revoked:
+                old = await metadata.query(GetAccessKey(id=key_id))
+                if old is not None and old[1].is_root and key_id != access_key:
+                    await metadata.propose(DeleteAccessKey(id=key_id))
             known = await metadata.query(GetAccessKey(id=access_key))
             if known is None or known[0].secret != secret_key or not known[1].is_root:
                 await metadata.propose(PutUser(user=ROOT))

@@ -3,10 +3,9 @@
 import json
 
 from lab.sim.scenario_config import GuaranteeViolation
-from net.s3.signature import Credentials
 from plugin.chaos.restore_check import ALL_NETWORKS, BROKERS, CALL_S_MAX, RestoreCheck, describe_missing
 from services.objects.simulation.client import IndefiniteError, S3Client, S3RejectedError
-from services.objects.spec import REGION, ROOT_ACCESS_KEY
+from services.objects.spec import REGION
 
 LARGE_EVERY, LARGE_REPEATS = 10, 50_000
 """Every tenth object is too large to be stored with its metadata."""
@@ -61,7 +60,7 @@ class ObjectsRestoreCheck(RestoreCheck):
 
     @property
     def _s3(self) -> S3Client:
-        return S3Client(self.site.runtime, Credentials(ROOT_ACCESS_KEY, self.site.secrets["AWS_SECRET_ACCESS_KEY"]))
+        return S3Client(self.site.runtime, self.site.root_key)
 
     async def _configure(self, rules: str) -> None:
         document = f"<NotificationConfiguration>{rules}</NotificationConfiguration>"

@@ -6,14 +6,12 @@ from collections.abc import Coroutine, Sequence
 from dataclasses import replace
 from typing import Any
 
-from net.s3.signature import Credentials
 from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
 from runtime.real import EventLoopNet
 from services.objects.simulation.audit import delete_everything
 from services.objects.simulation.client import S3RejectedError
 from services.objects.simulation.events import EventWorkload
 from services.objects.simulation.workload import ObjectsWorkload
-from services.objects.spec import ROOT_ACCESS_KEY
 
 _log = logging.getLogger(__name__)
 
@@ -36,7 +34,7 @@ class ObjectsTraffic(Traffic):
         super().__init__(site, history)
         self._work = work = ObjectsWorkload(lambda: list(site.addresses["objects"]), history)
         work.buckets = (site.run,)
-        work.credentials = Credentials(ROOT_ACCESS_KEY, site.secrets["AWS_SECRET_ACCESS_KEY"])
+        work.credentials = site.root_key
         work.pause_s_max = PAUSE_S_MAX
         work.within_s = WITHIN_S
         self._events_bucket = f"{site.run}-events"

@@ -3,8 +3,6 @@
 from collections.abc import Coroutine, Sequence
 from typing import Any
 
-from cluster.spec import AWS_ROOT_ACCESS_KEY
-from net.s3.signature import Credentials
 from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
 from services.tables.simulation.workload import TablesWorkload
 
@@ -34,7 +32,7 @@ class TablesTraffic(Traffic):
         self.workload.stopping = True
 
     async def audit(self) -> None:
-        credentials = Credentials(AWS_ROOT_ACCESS_KEY, self.site.secrets["AWS_SECRET_ACCESS_KEY"])
+        credentials = self.site.root_key
         await self.workload.audit(self.site.http_runtime, self.site.addresses["objects"], credentials)
 
     async def clean_up(self) -> None:

@@ -1,0 +1,74 @@
+"""`--set aws.*` and `--set dev.*`: settings that apply to several services of a local cluster.
+
+The cluster's state stores them under `aws` and `dev`, like the settings of a service. The root secret key is the
+exception: it replaces the generated key in the cluster's secrets.
+"""
+
+import re
+from collections.abc import Mapping
+from typing import cast
+
+from cluster.spec import AWS_ROOT_ACCESS_KEY, AWS_ROOT_SECRET, ServiceSpec
+from plugin.errors import OperatorError
+from plugin.local.environment import ROOT_ACCESS_KEY_SETTINGS, chosen_root_access_key
+from plugin.local.state import ClusterDirectory, ClusterState, write_atomically
+from runtime.toml_writer import Value
+
+AWS, DEV = "aws", "dev"
+ACCESS_KEY, SECRET_KEY = "aws.root_access_key", "aws.root_secret_key"
+REVOKED_KEYS = "objects.revoked_access_keys"
+ROOT_KEY_SETTINGS = dict.fromkeys(ROOT_ACCESS_KEY_SETTINGS, ACCESS_KEY) | {
+    SECRET_KEY: SECRET_KEY,
+    AWS_ROOT_SECRET: SECRET_KEY,
+}
+"""The shared setting that each of a service's own settings stands for."""
+SECRET_SUFFIXES = (".password", "_secret_key", "membership.keys")
+"""Name suffixes of settings whose values must not be printed."""
+_is_access_key = re.compile(r"[A-Za-z0-9_.@+-]{1,128}").fullmatch
+_is_secret_key = re.compile(r"(?!#)[ -~]{1,256}").fullmatch
+
+
+def validate_root_key(path: str, value: str) -> None:
+    """Raises ValueError for a value that clients cannot sign with, or that the secret's file cannot hold."""
+    if path == ACCESS_KEY and not _is_access_key(value):
+        raise ValueError("an access key ID consists of 1 to 128 letters, digits and _.@+-")
+    if path == SECRET_KEY and not _is_secret_key(value):
+        raise ValueError("a secret key consists of 1 to 256 printable ASCII characters, and cannot start with #")
+
+
+def shared_settings(state: ClusterState, spec: ServiceSpec) -> dict[str, Value]:
+    """Returns the shared settings that apply to the nodes of a service, by dotted path."""
+    settings = dict(state.settings.get(DEV, {})) if state.dev else {}
+    if AWS_ROOT_SECRET in spec.secrets and (key := chosen_root_access_key(state)):
+        section = spec.secret_file_setting(AWS_ROOT_SECRET).partition(".")[0]
+        settings[f"{section}.root_access_key"] = key
+    return settings
+
+
+def merge_shared_settings(
+    directory: ClusterDirectory, state: ClusterState, changes: Mapping[str, Mapping[str, Value]], *, is_running: bool
+) -> None:
+    """Adds the shared settings in `changes` to the state, and stores a root secret key. Raises OperatorError."""
+    if DEV in changes:
+        state.settings[DEV] = {**state.settings.get(DEV, {}), **changes[DEV]}
+    keys, secret_file = changes.get(AWS, {}), directory.secrets / AWS_ROOT_SECRET
+    current_id = chosen_root_access_key(state) or AWS_ROOT_ACCESS_KEY
+    current_secret = secret_file.read_text(encoding="utf-8").strip() if keys and secret_file.exists() else ""
+    new_id, new_secret = str(keys.get(ACCESS_KEY, current_id)), str(keys.get(SECRET_KEY, current_secret))
+    if (new_id, new_secret) == (current_id, current_secret):
+        return
+    if is_running and current_secret:
+        # During a rolling restart, the nodes would disagree about the keys.
+        raise OperatorError("--set: the root keys cannot change while the cluster runs; run `orrery down` first")
+    if new_id != current_id:
+        for settings in state.settings.values():
+            for path in ROOT_ACCESS_KEY_SETTINGS:
+                settings.pop(path, None)
+        state.settings[AWS] = {ACCESS_KEY: new_id}
+        if any(directory.root.glob("data/objects-*/*")):  # The object store has stored the previous key.
+            objects = state.settings.setdefault("objects", {})
+            revoked = {*cast("list[str]", objects.get(REVOKED_KEYS, [])), current_id}
+            objects[REVOKED_KEYS] = sorted(revoked - {new_id})
+    if new_secret != current_secret:
+        directory.secrets.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write_atomically(secret_file, f"{new_secret}\n")
