@@ -229,6 +229,16 @@ def _set_well_known_type(message: Message, value: object, depth_max: int) -> Non
     # Imported lazily, as in `encoding`: most services never need it.
     from google.protobuf import json_format
 
+    # Before version 7.35, protobuf does not apply its depth limit to the arrays and objects of a Value.
+    level = [value]
+    for _ in range(depth_max + 1):
+        containers = (
+            each.values() if isinstance(each, dict) else each for each in level if isinstance(each, dict | list)
+        )
+        if not (level := [child for container in containers for child in container]):
+            break
+    else:
+        raise ValueError("it is nested too deeply")
     try:
         json_format.ParseDict(cast(dict[str, object], value), message, max_recursion_depth=depth_max)
     except json_format.ParseError as error:

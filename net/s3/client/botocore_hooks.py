@@ -28,7 +28,7 @@ class OperationContext:
     redirects: int = 0
 
 
-def register_hooks(events: Any, endpoint: Url) -> None:
+def register_hooks(events: Any, endpoint: Url, attempts_max: int) -> None:
     """Registers all handlers with a client's event emitter."""
     events.register_first("before-parameter-build.s3", _attach_operation_context)
     events.register_last("before-call.s3", _set_headers)
@@ -36,6 +36,7 @@ def register_hooks(events: Any, endpoint: Url) -> None:
     events.register("request-created.s3", _stop_if_cancelled)
     events.register_first("needs-retry.s3", _skip_region_lookup)
     events.register_last("needs-retry.s3", partial(_follow_redirect, endpoint))
+    events.register_last("needs-retry.s3", partial(_retry_too_many_requests, attempts_max))
 
 
 def content_md5(data: bytes) -> str:
@@ -84,6 +85,12 @@ def _skip_region_lookup(response: Any, request_dict: dict[str, Any], **_: object
         return
     if "x-amz-bucket-region" not in response[0].headers and "Region" not in response[1].get("Error", {}):
         request_dict["context"]["s3_redirect"]["redirected"] = True
+
+
+def _retry_too_many_requests(attempts_max: int, response: Any, attempts: int, **_: object) -> float | None:
+    """Returns the seconds until a retry after the status 429, which older versions of botocore do not retry."""
+    is_throttled = response is not None and response[0].status_code == 429
+    return 2.0 ** (attempts - 2) if is_throttled and attempts < attempts_max else None
 
 
 def _follow_redirect(store: Url, response: Any, request_dict: dict[str, Any], **_: object) -> int | None:

@@ -126,7 +126,7 @@ def botocore_client(config: StoreConfig, connections: int) -> Iterator[Any]:
                 response_checksum_validation="when_required",
             )
             client = session.create_client("s3", config.region, endpoint_url=config.url, verify=ca_file, config=options)
-        register_hooks(client.meta.events, config.endpoint)
+        register_hooks(client.meta.events, config.endpoint, ATTEMPTS_MAX)
         with closing(client):
             yield client
 

@@ -16,7 +16,10 @@ class PayloadTooLarge(InvalidPayload):
 
 
 def is_invalid_utf8(error: DecodeError) -> bool:
-    """Returns whether decoding failed on invalid UTF-8, which the OpenTelemetry Collector forwards unchecked."""
+    """Returns whether decoding failed on invalid UTF-8, which the OpenTelemetry Collector forwards unchecked.
+
+    protobuf reports the cause since version 7.35. With older versions, such text fails the whole request.
+    """
     return "UTF-8" in str(error)
 
 
