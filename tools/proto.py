@@ -3,6 +3,9 @@
 A `.proto` file imports others by their path under `proto/`, as the compilers for other languages expect. protoc turns
 that path into a Python import, so `orrery/kv/v1` would resolve to the package `orrery`, which is the CLI. The generated
 imports are therefore rewritten to `cluster.pb`.
+
+The stubs also refuse to load with a protobuf or grpcio that is older than their generator. They use no newer feature
+than the lowest versions in pyproject.toml have, which `make installed` verifies, so these checks are removed.
 """
 
 import re
@@ -23,6 +26,12 @@ IMPORT = re.compile(r"^(from|import) (etcd|orrery)(\.[\w.]+)", re.MULTILINE)
 """Import statements of generated files that name a package under proto/."""
 REFERENCE = re.compile(r"(?<![\w.\"'/])(etcd|orrery)((?:\.\w+)+_pb2)")
 """Dotted uses of those packages inside typed stubs."""
+VERSION_CHECKS = (
+    ("from google.protobuf import runtime_version ", "\n"),
+    ("_runtime_version.ValidateProtobufRuntimeVersion(", "\n)\n"),
+    ("GRPC_GENERATED_VERSION = ", "\n    )\n"),
+)
+"""The start and the end of the generated statements that compare a library's version with that of the generator."""
 DESCRIPTORS = '''"""The files of `proto/` that give methods HTTP paths, with their comments and all that they import."""
 
 FILES = {!r}
@@ -47,7 +56,7 @@ def generate(target: Path, *, typed: bool = True) -> int:
     if code != 0:
         return int(code)
     for path in [*target.rglob("*.py"), *target.rglob("*.pyi")]:
-        text = IMPORT.sub(r"\1 cluster.pb.\2\3", path.read_text())
+        text = IMPORT.sub(r"\1 cluster.pb.\2\3", _remove_version_checks(path.read_text()))
         if path.suffix == ".pyi":
             text = REFERENCE.sub(r"cluster.pb.\1\2", text)
         path.write_text(text)
@@ -66,6 +75,15 @@ def generate(target: Path, *, typed: bool = True) -> int:
     for folder in [target, *(path for path in target.rglob("*") if path.is_dir())]:
         (folder / "__init__.py").touch()
     return 0
+
+
+def _remove_version_checks(source: str) -> str:
+    for start, end in VERSION_CHECKS:
+        before, _, rest = source.partition(start)
+        _, found, after = rest.partition(end)
+        if found:
+            source = before + after
+    return source
 
 
 def _strip_source_positions(file: FileDescriptorProto) -> None:

@@ -7,7 +7,6 @@ import re
 import runpy
 import shutil
 from collections.abc import Sequence
-from importlib.metadata import requires
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -41,9 +40,6 @@ class Hook(BuildHookInterface[Any]):
         with (package / "__init__.py").open("a", encoding="utf-8") as file:
             file.write("\nfrom orrery import _layers\n")
         build_data["force_include"][str(package)] = "orrery"
-        # Stubs require at least the library versions that generated them.
-        needs = requires("grpcio-tools") or ()
-        build_data["dependencies"] += [each for each in needs if each.startswith(("grpcio", "protobuf"))]
 
 
 def rewrite_imports(source: str, layers: Sequence[str], prefix: str) -> str:
