@@ -73,7 +73,7 @@ def require_installed(spec: ServiceSpec) -> None:
         raise ValueError(
             f"{spec.name} needs {', '.join(missing)}, which is not installed; "
             f"in the Orrery checkout, run `make setup-runtime SERVICES={spec.name}`, "
-            f'or `pip install ".[{spec.name}]"` if you installed Orrery with pip'
+            f'`uv tool install ".[{spec.name}]"` or `pip install ".[{spec.name}]"`, depending on how you installed it'
         )
 
 

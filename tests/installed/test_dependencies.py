@@ -1,5 +1,6 @@
 """The declared dependencies: their lowest versions work, and they have wheels for macOS and for Linux on ARM."""
 
+import json
 import os
 import subprocess
 import sys
@@ -8,6 +9,8 @@ from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
+
+from cluster.deployment.catalog import SERVICES
 
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
@@ -20,6 +23,18 @@ for path in sorted(root.glob("_layers/*/**/*.py")):
     if not str(path.relative_to(root / "_layers")).startswith(tuple(optional)):
         importlib.import_module(".".join(path.relative_to(root.parent).with_suffix("").parts).removesuffix(".__init__"))
 print(path)
+"""
+USE_THE_CLIENT = """
+from orrery_client import Orrery, held
+with Orrery() as orrery:
+    with orrery.locks.hold("locks/report") as grant:
+        orrery.kv.put("report", "done", when=held(grant))
+    print(orrery.kv.get("report").value)
+    jobs = orrery.queue("jobs")
+    jobs.create()
+    jobs.send(b"job")
+    with jobs.receive() as messages:
+        print(next(iter(messages)).body)
 """
 MACOS = {"sys_platform": "darwin", "platform_system": "Darwin"}
 PLATFORMS = {
@@ -34,10 +49,10 @@ PLATFORMS = {
 pytestmark = pytest.mark.timeout(900)
 
 
-def run(*command, cwd):
+def run(*command, cwd, **variables):
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST_", "PYTHON"))}
-    environment["ORRERY_PORT_RANGE"] = "12000-19999"  # test_installed.py runs concurrently on lower ports.
-    done = subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True)
+    environment["ORRERY_PORT_RANGE"] = "12000-19999"  # The other files run concurrently on other ports.
+    done = subprocess.run(command, cwd=cwd, env=environment | variables, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
@@ -55,25 +70,62 @@ def test_every_dependency_has_a_wheel(platform, tmp_path):
     assert len(list(tmp_path.glob("*.whl"))) >= len(wanted) - 1
 
 
-def test_the_lowest_declared_versions_work(tmp_path):
-    python, orrery = tmp_path / "venv/bin/python", tmp_path / "venv/bin/orrery"
-    run(*UV, "venv", "--python", sys.executable, "venv", cwd=tmp_path)
-    install = (*UV, "pip", "install", "--python", python)
-    lowest = [*PROJECT["project"]["dependencies"], *PROJECT["build-system"]["requires"]]
-    run(*install, "--resolution", "lowest-direct", "--only-binary", ":all:", *lowest, cwd=tmp_path)
-    run(*install, "--no-deps", "--no-build-isolation", ROOT, cwd=tmp_path)
+def create_environment(folder):
+    """Creates a virtual environment. Returns its Python, and a function that installs the lowest allowed versions."""
+    python = folder / "bin/python"
+    run(*UV, "venv", "--python", sys.executable, folder, cwd=folder.parent)
+    options = ("--python", python, "--resolution", "lowest-direct", "--only-binary", ":all:")
+    return python, lambda *requirements: run(*UV, "pip", "install", *options, *requirements, cwd=folder)
+
+
+def build_wheel(project, python, folder):
+    """Builds a wheel with the build tools that `python` has."""
+    run(*UV, "build", "--wheel", "--no-build-isolation", "--python", python, "--out-dir", folder, project, cwd=ROOT)
+    (wheel,) = folder.glob("*.whl")
+    return wheel
+
+
+def test_a_wheel_from_current_tools_runs_with_the_lowest_declared_versions(tmp_path):
+    python, install = create_environment(tmp_path / "venv")
+    orrery = python.with_name("orrery")
+    required = PROJECT["project"]["dependencies"]
     extras = {name: each for name, each in PROJECT["project"]["optional-dependencies"].items() if name != "all"}
+    install(*required, *PROJECT["build-system"]["requires"])
+    build_wheel(ROOT, python, tmp_path / "from-lowest-tools")
+    install(build_wheel(ROOT, sys.executable, tmp_path / "from-current-tools"))
     assert "structures" in run(python, "-c", IMPORT_EVERYTHING, *extras, cwd=tmp_path)
-    run(orrery, "up", "--detach", "--profile", "small", "--port-base", "auto", cwd=tmp_path)
+    services = ",".join(name for name in SERVICES if name not in extras)
+    run(orrery, "up", "--detach", "--profile", "small", "--port-base", "auto", "--services", services, cwd=tmp_path)
     try:
         # This runs and checks each service's workload.
         run(orrery, "chaos", "--faults", "pause", "--duration", "3", "--hold", "1", cwd=tmp_path)
         run(orrery, "backup", "repository", cwd=tmp_path)
         run(orrery, "backup", "verify", "repository", cwd=tmp_path)
+        check_the_client_package(tmp_path, json.loads(run(orrery, "env", "--json", cwd=tmp_path)))
         for service, requirements in extras.items():
-            run(*install, "--resolution", "lowest-direct", "--only-binary", ":all:", *requirements, cwd=tmp_path)
+            install(*requirements)
             run(orrery, "up", "--detach", "--services", service, cwd=tmp_path)
             run(orrery, "chaos", service, "--faults", "pause", "--duration", "3", "--hold", "1", cwd=tmp_path)
         assert "structures" in run(python, "-c", IMPORT_EVERYTHING, cwd=tmp_path)
     finally:
         run(orrery, "down", cwd=tmp_path)
+    assert_lowest(python, [*required, *PROJECT["project"]["optional-dependencies"]["all"]])
+
+
+def check_the_client_package(folder, variables):
+    project = ROOT / "clients/python"
+    required = tomllib.loads((project / "pyproject.toml").read_text())["project"]["dependencies"]
+    python, install = create_environment(folder / "client")
+    install(*required, build_wheel(project, sys.executable, folder / "client-wheel"))
+    assert_lowest(python, required)
+    assert run(python, "-c", USE_THE_CLIENT, cwd=folder, **variables).split() == ["b'done'", "b'job'"]
+
+
+def assert_lowest(python, requirements):
+    """Fails if a package was upgraded above its floor, which would then be untested."""
+    listed = json.loads(run(*UV, "pip", "list", "--format", "json", "--python", python, cwd=ROOT))
+    installed = {package["name"]: package["version"] for package in listed}
+    for each in map(Requirement, requirements):
+        if not each.marker or each.marker.evaluate():
+            (floor,) = each.specifier
+            assert f"{installed[each.name]}.".startswith(f"{floor.version}."), each

@@ -10,7 +10,7 @@ def missing_extra_message() -> str:
     if missing := [module for module in MODULES if find_spec(module) is None]:
         install = (
             "in the Orrery checkout, run `make setup-runtime SERVICES=tables`, "
-            'or `pip install ".[tables]"` if you installed Orrery with pip'
+            '`uv tool install ".[tables]"` or `pip install ".[tables]"`, depending on how you installed it'
         )
         return f"mirrors, queries and maintenance need {', '.join(missing)}, which is not installed; {install}"
     return ""
