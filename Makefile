@@ -131,8 +131,8 @@ PYTEST_WITH_PROCESSES = $(PYTEST) --timeout 400 --durations 10
 conformance: setup clients ## test real clients against a cluster and compare with etcd (needs etcd-server, etcd-client, prometheus, kcat; go, npm, mvn)
 	@$(PYTEST_WITH_PROCESSES) --numprocesses 3 tests/conformance
 
-installed: setup ## install the wheel on conda-forge's newest Python and run a sample project's tests (needs micromamba, gcc)
-	@$(PYTEST) -raP --numprocesses 2 --dist loadfile tests/installed/test_installed.py tests/installed/test_dependencies.py
+installed: setup ## test the packages with the lowest and newest dependencies, and in sample projects (needs git, micromamba, gcc)
+	@$(PYTEST) -raP --numprocesses 2 --dist loadfile tests/installed/test_*.py
 
 upgrade: setup ## test rolling upgrades from earlier releases under load (FROM=0.3; needs their commits in the git history)
 	@UPGRADE_FROM=$(FROM) $(BIN)/python -m pytest -q -raP --numprocesses 2 --dist loadfile tests/upgrade

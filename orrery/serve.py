@@ -22,9 +22,14 @@ from runtime.real.text_file import decode_text
 STOP_S_MAX = 10.0
 """The shutdown timeout of a service in seconds. It is shorter than `supervisor.STOP_S_MAX`."""
 EXIT_USAGE = 2
-RESERVED = {"ORRERY_CONFIG", "ORRERY_CONSOLE_URL", "ORRERY_DATA_DIR", "ORRERY_PEERS", "ORRERY_PORT_RANGE"}.union(
-    CERTIFICATE_VARIABLES, (variable.name for spec in SERVICES.values() for variable in spec.environment)
-)
+RESERVED = {
+    "ORRERY_COMMAND",
+    "ORRERY_CONFIG",
+    "ORRERY_CONSOLE_URL",
+    "ORRERY_DATA_DIR",
+    "ORRERY_PEERS",
+    "ORRERY_PORT_RANGE",
+}.union(CERTIFICATE_VARIABLES, (variable.name for spec in SERVICES.values() for variable in spec.environment))
 """Environment variables that are not settings: `orrery env` exports them, or the command itself reads them."""
 
 

@@ -6,7 +6,8 @@ pytest imports this package at every start to load the plugin, so `Cluster` is i
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from orrery.testing.cluster import Cluster, ClusterError
+    from orrery.testing.cluster import Cluster
+    from orrery.testing.command import ClusterError
 
 __all__ = ["Cluster", "ClusterError"]
 

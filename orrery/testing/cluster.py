@@ -2,36 +2,33 @@
 
 A controller process (`controller.py`) owns the cluster, and this module sends it requests. The test process therefore
 imports only the standard library, and never forks while its own threads or event loops are running.
+
+This module is also part of the package in clients/pytest, so it must run on Python 3.8.
 """
 
+from __future__ import annotations
+
 import json
+import os
 import shutil
 import subprocess
-import sys
 import threading
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import Any, Literal, Self
+from typing import TYPE_CHECKING, Any, Literal
 
-_ROOT = str(Path(__file__).resolve().parents[2])
-# In a checkout, Orrery's top-level packages must take precedence over the application's. Garbage collections
-# during the imports would find nothing.
-_CONTROLLER = """import gc, sys
-sys.path.insert(0, sys.argv[1])
-gc.disable()
-from orrery.testing.controller import main
-gc.freeze()
-gc.enable()
-main()"""
+from orrery.testing.command import ClusterError, find_command, run_data_dir
 
+if TYPE_CHECKING:
+    from typing_extensions import Self
 
-class ClusterError(Exception):
-    """The cluster could not start or could not carry out a request. The message gives the cause."""
+__all__ = ["Cluster", "ClusterError"]
 
 
 class Cluster:
-    """A temporary cluster on free loopback ports.
+    """A temporary cluster on loopback ports.
 
         with Cluster(services=["cache"], profile="standard") as cluster:
             client = redis.Redis.from_url(cluster.env["REDIS_URL"])
@@ -44,14 +41,24 @@ class Cluster:
         self,
         services: str | Sequence[str] | None = None,
         *,
-        profile: Literal["small", "standard"] = "small",
+        profile: Literal["small", "standard"] | None = None,
         settings: Mapping[str, object] | None = None,
         secure: bool = False,
         port_base: int | Literal["auto"] | None = None,
         parent_dir: str | Path | None = None,
         timeout_s: float = 60.0,
+        dev: bool | None = None,
+        ports: str | Mapping[str, int | Sequence[int] | bool] | None = None,
+        project_dir: str | Path | None = None,
+        command: str | Path | None = None,
+        attach: bool = False,
     ) -> None:
-        """Creates a test cluster with `orrery up`'s options and a data directory in `parent_dir` or $TMPDIR."""
+        """Creates a test cluster with `orrery up`'s options and a data directory in `parent_dir` or $TMPDIR.
+
+        An option that is None comes from the orrery.toml in `project_dir` or its parents, if `project_dir` is given.
+        `command` is the name or path of the `orrery` command. With `attach`, a process under `orrery run` uses that
+        cluster as it is, and leaves it running.
+        """
         self._options = {
             "services": services if services is None or isinstance(services, str) else ",".join(services),
             "profile": profile,
@@ -60,12 +67,19 @@ class Cluster:
             "port_base": None if port_base in (0, "auto") else port_base,
             "parent_dir": None if parent_dir is None else str(Path(parent_dir).absolute()),
             "timeout_s": timeout_s,
+            "dev": dev,
+            "ports": dict(ports) if isinstance(ports, Mapping) else ports,
+            "project_dir": None if project_dir is None else str(Path(project_dir).absolute()),
         }
+        self._command_name, self._timeout_s = command, timeout_s
+        self._attached_dir = run_data_dir() if attach else None
+        self._command: list[str] = []
+        self._unset: list[str] = []
         self._controller: subprocess.Popen[bytes] | None = None
         self._lock = threading.Lock()
         self._request_id = 0
         self.env: dict[str, str] = {}
-        """The variables that `orrery env` prints, such as REDIS_URL and AWS_ENDPOINT_URL."""
+        """The variables that `orrery env` prints, such as REDIS_URL and AWS_ENDPOINT_URL, and the project's."""
         self.endpoints: dict[str, dict[str, str]] = {}
         """The addresses of each node by protocol: `endpoints["kv-1"]["etcd"]`."""
         self.data_dir = ""
@@ -75,38 +89,49 @@ class Cluster:
         """Starts the cluster and waits until every node is ready."""
         if self._controller is not None:
             raise ClusterError("the cluster is already running")
+        self._command = find_command(self._command_name, self._timeout_s)
         # A session of its own lets the controller outlive a signal to the test's process group, and clean up.
         self._controller = subprocess.Popen(
-            [sys.executable, "-P", "-c", _CONTROLLER, _ROOT],
+            [*self._command, "_controller"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             start_new_session=True,
         )
         try:
-            self.data_dir = self._request("create", **self._options)
-            description = self._request("up")
+            if self._attached_dir:
+                self.data_dir = self._attached_dir
+                description = self._request("attach", data_dir=self.data_dir, timeout_s=self._timeout_s)
+                description["env"]["ORRERY_DATA_DIR"] = self.data_dir
+            else:
+                self.data_dir = self._request("create", **self._options)
+                description = self._request("up")
         except BaseException:
             self.close()
             raise
         self.env, self.endpoints = description["env"], description["endpoints"]
+        self._unset = description["unset"]
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
     def close(self) -> None:
-        """Kills all processes of the cluster and deletes its directory."""
+        """Kills all processes of the cluster and deletes its directory, unless it belongs to `orrery run`."""
         controller, self._controller = self._controller, None
         if controller is None:
             return
         controller.terminate()
         with suppress(BrokenPipeError):
             controller.communicate()
-        if self.data_dir and Path(self.data_dir).exists():
+        if self.data_dir and not self._attached_dir and Path(self.data_dir).exists():
             # The controller was killed before it could clean up.
-            command = [sys.executable, "-m", "orrery.main", "down", "--data-dir", self.data_dir]
-            subprocess.run(command, cwd=_ROOT, capture_output=True, check=False)
+            subprocess.run([*self._command, "down", "--data-dir", self.data_dir], capture_output=True, check=False)
             shutil.rmtree(self.data_dir, ignore_errors=True)
+
+    def client_environment(self) -> dict[str, str]:
+        """Returns os.environ with `env` added, and without the variables that would send a client elsewhere."""
+        kept = (name for name in os.environ if not any(fnmatchcase(name, pattern) for pattern in self._unset))
+        return {**{name: os.environ[name] for name in kept}, **self.env}
 
     def kill(self, *nodes: str) -> None:
         """Kills nodes with SIGKILL. With the small profile, all nodes share one process."""
@@ -136,7 +161,10 @@ class Cluster:
         self._request("heal")
 
     def reset(self) -> None:
-        """Deletes all data and ends all faults. Addresses and credentials stay the same; connections are closed."""
+        """Deletes all data, ends all faults, and applies the project's `[create]` again.
+
+        Addresses and credentials stay the same; connections are closed.
+        """
         self._request("reset")
 
     def leader(self, service: str) -> str:
@@ -171,6 +199,6 @@ class Cluster:
 
 
 def _setting_text(value: object) -> str:
-    if isinstance(value, list | tuple):
+    if isinstance(value, (list, tuple)):
         return ",".join(map(str, value))
     return str(value).lower() if isinstance(value, bool) else str(value)

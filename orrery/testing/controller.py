@@ -24,7 +24,7 @@ from orrery.chaos import faults
 from orrery.node_selection import find_leader
 from orrery.owned_files import hide_from_git
 from orrery.port_ranges import reserve_ports
-from orrery.project.binding import find_project, record_new_cluster
+from orrery.project.binding import find_project, project_of_cluster, record_new_cluster
 from orrery.project.environment import aws_isolation, command_environment, project_variables
 from orrery.project.file import Project
 from orrery.project.inherited import variables_to_unset
@@ -33,6 +33,7 @@ from orrery.project.options import combine_options, parse_ports_option, require_
 from orrery.project.seed import apply_create
 from orrery.standard_ports import chosen_numbers
 from orrery.supervisor import KILL_S_MAX, POLL_S, READY_S_MAX, Supervisor
+from orrery.testing.command import RUN_MARKER
 from orrery.up import REGISTERED_S_MAX, wait_until_registered
 from plugin.errors import OperatorError
 from plugin.local.environment import client_variables_with_secrets
@@ -143,9 +144,22 @@ class Controller:
         """Starts the cluster and applies `[create]`. Returns the variables for clients, each node's endpoints, and the
         inherited variables to remove before the others are set.
         """
-        state = self._initial
-        self._start_all(state)
+        self._start_all(self._initial)
         self._seed()
+        return self._describe()
+
+    def attach(self, data_dir: str, timeout_s: float) -> dict[str, object]:
+        """Replaces `create` and `up` for the cluster of `orrery run`, whose own controller still deletes it."""
+        if not Path(data_dir, RUN_MARKER).exists():
+            raise OperatorError(f"{data_dir} is not a temporary cluster of `orrery run`")
+        self._directory, self._timeout_s = ClusterDirectory(data_dir), timeout_s
+        self._supervisor = Supervisor(self._directory, timeout_s)
+        self._initial = self._directory.require_state()
+        self._project = project_of_cluster(self._directory)
+        return self._describe()
+
+    def _describe(self) -> dict[str, object]:
+        state = self._initial
         variables = client_variables_with_secrets(self._directory, state)
         if "AWS_ACCESS_KEY_ID" in variables:
             variables |= aws_isolation(self._directory.root)
@@ -159,6 +173,7 @@ class Controller:
         """Returns the whole environment for a command that the parent is about to start."""
         self._sessions.append(os.getsid(self._parent))
         self._command_start_wall_s = time.time()
+        (self._directory.root / RUN_MARKER).touch()
         return command_environment(self._directory, self._initial, self._project, self._directory.root)
 
     def watch_command(self, pid: int) -> None:

@@ -1,6 +1,12 @@
-"""The pytest plugin. pytest loads it in every run, so it imports nothing until a test uses one of its fixtures."""
+"""The pytest plugin. pytest loads it in every run, so it imports nothing until it starts a cluster.
 
-from collections.abc import Iterator
+This module is also part of the package in clients/pytest, so it must run on Python 3.8 and pytest 7.0.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -12,48 +18,70 @@ _IS_FRESH = pytest.StashKey[bool]()
 """The pytest stash key for whether the cluster is unused since its start, so that it needs no reset."""
 _STARTED = pytest.StashKey["tuple[Cluster, dict[str, Any]]"]()
 """The pytest stash key for the test session's cluster and its options."""
+_AUTOSTARTED = pytest.StashKey["Cluster"]()
+"""The pytest stash key for the cluster that `orrery_autostart` started."""
+_INHERITED = dict(os.environ)
+"""The variables of pytest's caller. Those that the tests set themselves may refer to the cluster, and are kept."""
+_ALWAYS_UNSET = ("AWS_ENDPOINT_URL_S3", "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "AWS_PROFILE", "AWS_SESSION_TOKEN")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Declares the plugin's settings."""
+    parser.addini("orrery_command", "the name or path of the `orrery` command; $ORRERY_COMMAND overrides it")
+    parser.addini(
+        "orrery_autostart",
+        "start the cluster of orrery.toml and set its variables before conftest.py is imported",
+        type="bool",
+        default=False,
+    )
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Starts the cluster before the application is imported, if `orrery_autostart` is set."""
+    arguments = early_config.known_args_namespace
+    if not early_config.getini("orrery_autostart") or arguments.help or arguments.version:
+        return
+    cluster = early_config.stash[_AUTOSTARTED] = _start_cluster(early_config, {}, pytest.UsageError)
+    early_config.add_cleanup(cluster.close)
+    monkeypatch = pytest.MonkeyPatch()
+    early_config.add_cleanup(monkeypatch.undo)
+    _set_variables(cluster, monkeypatch)
 
 
 @pytest.fixture(scope="session")
 def orrery_options() -> dict[str, Any]:
-    """The arguments of `orrery.testing.Cluster`. Override it in conftest.py to choose services, profile or settings."""
+    """The arguments of `Cluster`, which override orrery.toml. Override this fixture in conftest.py."""
     return {}
 
 
 @pytest.fixture(scope="session")
-def orrery_cluster(orrery_options: dict[str, Any], request: pytest.FixtureRequest) -> "Iterator[Cluster]":
+def orrery_cluster(orrery_options: dict[str, Any], request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """A temporary Orrery cluster for the session; each pytest-xdist worker has its own."""
-    from orrery.testing.cluster import Cluster, ClusterError
+    from orrery.testing.command import run_data_dir
 
-    cluster = Cluster(**orrery_options)
-    try:
-        cluster.__enter__()
-    except ClusterError as error:
-        raise pytest.fail.Exception(f"orrery: {error}", pytrace=False) from None
+    autostarted = request.config.stash.get(_AUTOSTARTED, None)
+    if autostarted and orrery_options:
+        raise _failure("orrery: orrery_autostart starts the cluster before orrery_options is read; use orrery.toml")
+    cluster = autostarted or _start_cluster(request.config, orrery_options, _failure)
     request.session.stash[_STARTED] = cluster, orrery_options
-    request.session.stash[_IS_FRESH] = True
+    # Imports and earlier tests may have used a cluster that was already running.
+    request.session.stash[_IS_FRESH] = not autostarted and cluster.data_dir != run_data_dir()
     yield cluster
-    cluster.close()
+    if not autostarted:
+        cluster.close()
 
 
 @pytest.fixture
-def clean_orrery(
-    orrery_cluster: "Cluster", request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
-) -> "Cluster":
-    """The session's cluster without data or faults, with the variables of `orrery env` set in os.environ."""
-    from orrery.aws_overrides import AWS_OVERRIDES
-
+def clean_orrery(orrery_cluster: Cluster, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    """The session's cluster after a reset, with the variables of `orrery env` set in os.environ."""
     if not request.session.stash.get(_IS_FRESH, False):
         orrery_cluster.reset()
-    if "AWS_ENDPOINT_URL" in orrery_cluster.env:
-        for name in (*AWS_OVERRIDES, "AWS_PROFILE", "AWS_SESSION_TOKEN"):
-            monkeypatch.delenv(name, raising=False)
-    for name, value in orrery_cluster.env.items():
-        monkeypatch.setenv(name, value)
+    _set_variables(orrery_cluster, monkeypatch)
     return orrery_cluster
 
 
-def pytest_fixture_setup(fixturedef: "pytest.FixtureDef[Any]", request: pytest.FixtureRequest) -> None:
+def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any], request: pytest.FixtureRequest) -> None:
     """Marks the cluster as no longer fresh when a fixture other than `clean_orrery` depends on it."""
     if "orrery_cluster" in fixturedef.argnames and fixturedef.argname != "clean_orrery":
         request.session.stash[_IS_FRESH] = False
@@ -68,7 +96,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     if cluster is not None and fixtures.get("orrery_cluster") is cluster and wanted != options:
         pytest.fail(
             f"orrery: this test has the orrery_options {wanted}, but the session's cluster was started with {options}. "
-            "For a second cluster, override orrery_cluster with a fixture that yields an orrery.testing.Cluster.",
+            "For a second cluster, override orrery_cluster with a fixture that yields a Cluster.",
             pytrace=False,
         )
 
@@ -76,3 +104,43 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 def pytest_runtest_teardown(item: pytest.Item) -> None:
     """Records that a test may have used the cluster, even if it did not request the `clean_orrery` fixture."""
     item.session.stash[_IS_FRESH] = False
+
+
+def _start_cluster(
+    config: pytest.Config, options: dict[str, Any], error_type: Callable[[str], BaseException]
+) -> Cluster:
+    from orrery.testing.cluster import Cluster
+    from orrery.testing.command import COMMAND_VARIABLE, ClusterError, run_data_dir
+
+    defaults: dict[str, Any] = {"project_dir": config.rootpath}
+    if (command := config.getini("orrery_command")) and not os.environ.get(COMMAND_VARIABLE):
+        is_relative_path = os.sep in command and not command.startswith("~")
+        defaults["command"] = config.rootpath / command if is_relative_path else command
+    is_parallel = _is_parallel(config)
+    # Only one cluster can have the project's fixed ports.
+    if is_parallel or run_data_dir():
+        defaults["ports"] = "auto"
+    defaults["attach"] = not is_parallel and not options
+    try:
+        return Cluster(**{**defaults, **options}).__enter__()
+    except ClusterError as error:
+        raise error_type(f"orrery: {error}") from None
+
+
+def _is_parallel(config: pytest.Config) -> bool:
+    """Returns whether this is the main process of pytest-xdist, or one of several workers."""
+    if workers := os.environ.get("PYTEST_XDIST_WORKER_COUNT"):
+        return workers != "1"
+    return bool(getattr(config.known_args_namespace, "numprocesses", None))
+
+
+def _set_variables(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in os.environ.keys() - cluster.client_environment().keys():
+        if name in _ALWAYS_UNSET or os.environ[name] == _INHERITED.get(name):
+            monkeypatch.delenv(name)
+    for name, value in cluster.env.items():
+        monkeypatch.setenv(name, value)
+
+
+def _failure(message: str) -> BaseException:
+    return pytest.fail.Exception(message, pytrace=False)

@@ -81,4 +81,4 @@ def test_the_sample_project_passes_with_two_workers(python, tmp_path, platform):
         # The servers are forks of the controllers and of `orrery up`.
         started = log.read_text().splitlines()
         assert all(line.startswith("False ") for line in started)
-        assert sum("orrery.testing.controller" in line for line in started) == 3
+        assert sum("_controller" in line for line in started) == 3

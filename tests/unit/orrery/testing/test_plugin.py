@@ -1,0 +1,133 @@
+"""The pytest plugin in a project with an orrery.toml, and the search for the `orrery` command."""
+
+import os
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from orrery.testing import Cluster, ClusterError
+from tests.unit.free_ports import AUTO_PORT_RANGE, free_block
+
+PYTEST = (sys.executable, "-m", "pytest", "-q", "-p", "orrery.testing.plugin")
+ORRERY = (sys.executable, "-m", "orrery.main")
+APPLICATION = """
+import os, socket, urllib.parse
+def command(url, text):
+    address = urllib.parse.urlsplit(url)
+    with socket.create_connection((address.hostname, address.port)) as connection:
+        connection.sendall(text.encode() + b"\\r\\n")
+        return connection.recv(100).decode().strip()
+if __name__ == "__main__":
+    command(os.environ["REDIS_URL"], "SET visits 10")
+"""
+IMPORT_TIME_TESTS = """
+import os, pytest
+from application import command
+URL = os.environ["SESSIONS_URL"]
+@pytest.mark.parametrize("attempt", range(2))
+def test_seeded(clean_orrery, attempt):
+    assert command(URL, "INCR visits") == ":11"
+    assert URL == clean_orrery.env["REDIS_URL"] + "/0"
+    assert (f":{os.environ['FIXED_PORT']}/" in URL) == ("PYTEST_XDIST_WORKER" not in os.environ)
+"""
+
+
+@pytest.fixture
+def run(tmp_path):
+    """Creates a project with a fixed Redis port and seed data, and returns a function that runs a command in it."""
+    port = free_block()
+    (tmp_path / "application.py").write_text(APPLICATION)
+    (tmp_path / "orrery.toml").write_text(f"""
+services = ["redis"]
+ports = {{ redis = {port}, etcd = false, consul = false }}
+[create]
+commands = ["'{sys.executable}' application.py"]
+[env]
+SESSIONS_URL = "${{REDIS_URL}}/0"
+""")
+    (tmp_path / "scratch").mkdir()
+
+    def run(tests, *command, **variables):
+        (tmp_path / "test_it.py").write_text(tests)
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+        environment |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "ORRERY_PORT_RANGE": AUTO_PORT_RANGE}
+        environment |= {"FIXED_PORT": str(port), "TMPDIR": str(tmp_path / "scratch"), **variables}
+        done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
+        assert list(tmp_path.glob("scratch/orrery-*")) == []
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection(("127.0.0.1", port))
+        return done.stdout + done.stderr
+
+    return run
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "command",
+    [
+        (*PYTEST, "-o", "orrery_autostart=true"),
+        (*PYTEST, "-o", "orrery_autostart=true", "-p", "xdist.plugin", "--numprocesses", "2"),
+        (*ORRERY, "run", "--", *PYTEST),
+    ],
+    ids=["autostart", "autostart with xdist", "orrery run"],
+)
+def test_settings_that_are_read_at_import_name_the_cluster_of_the_fixtures(run, command):
+    assert "2 passed" in run(IMPORT_TIME_TESTS, *command)
+
+
+@pytest.mark.slow
+def test_options_override_the_project_and_get_their_own_cluster_under_orrery_run(run):
+    tests = """
+import os, pytest
+from application import command
+OUTER = os.environ["REDIS_URL"]
+@pytest.fixture(scope="session")
+def orrery_options(): return {"services": ["redis", "gateway"]}
+def test_it(clean_orrery):
+    assert "ORRERY_GATEWAY_URL" in os.environ
+    assert command(OUTER, "INCR visits") == command(os.environ["SESSIONS_URL"], "INCR visits") == ":11"
+"""
+    assert "1 passed" in run(tests, *ORRERY, "run", "--", *PYTEST)
+    assert "before orrery_options is read; use orrery.toml" in run(tests, *PYTEST, "-o", "orrery_autostart=true")
+
+
+@pytest.mark.slow
+def test_only_inherited_variables_are_removed_and_an_existing_cluster_is_never_reset(run, tmp_path):
+    tests = """
+import os
+os.environ["REDIS_HOST"] = "127.0.0.1"
+def test_it(clean_orrery):
+    assert "REDIS_HOST" in os.environ and "REDIS_PASSWORD" not in os.environ and "ORRERY_DATA_DIR" not in os.environ
+    clean_orrery.reset()
+"""
+    with Cluster("kv", parent_dir=tmp_path, port_base=free_block()) as existing:
+        before = [row["pid"] for row in existing.status()]
+        assert "1 passed" in run(tests, *PYTEST, REDIS_PASSWORD="production", ORRERY_DATA_DIR=existing.data_dir)
+        assert [row["pid"] for row in existing.status()] == before
+
+
+@pytest.mark.slow
+def test_the_setting_names_the_command_relative_to_the_root_directory(run, tmp_path):
+    tests, options = "def test_it(clean_orrery): pass", ("-o", "orrery_command=bin/orrery")
+    assert f"orrery: the command '{tmp_path}/bin/orrery' was not found" in run(tests, *PYTEST, *options)
+    output = run(tests, *PYTEST, *options, "-o", "orrery_autostart=true", ORRERY_COMMAND="no-orrery")
+    assert output.startswith("ERROR: orrery: the command 'no-orrery' was not found")
+
+
+@pytest.mark.parametrize(
+    ("script", "message"),
+    [
+        ("#!/bin/sh\necho 'orrery 0.1.0 (Python 3.11.2)'", "is too old: Orrery 0.5 or later is needed"),
+        ("#!/bin/sh\necho 'unknown planet' >&2; exit 2", "did not print a version of Orrery, but 'unknown planet'"),
+        ("#!/no/such/python", "cannot run"),
+    ],
+)
+def test_an_unusable_command_is_reported_with_the_install_command(tmp_path: Path, script, message):
+    command = tmp_path / "orrery"
+    command.write_text(script)
+    command.chmod(0o755)
+    with pytest.raises(ClusterError, match=f"{message}.*uv tool install PATH/TO/orrery"), Cluster(command=command):
+        pass
