@@ -11,12 +11,15 @@ from collections.abc import Mapping
 from pathlib import Path
 
 _MISSING = "the AWS CLI is not installed; install it so that `aws` is on PATH, for example with `pipx install awscli`"
+_ALWAYS_SIGN = 'for word do shift; [ "$word" = --no-sign-request ] || set -- "$@" "$word"; done\n'
+"""Shell code that removes an option. LocalStack treats an unsigned request as root's, and Orrery as anonymous."""
 
 
 def write_wrappers(folder: Path, endpoint: str, environment: Mapping[str, str], *, overrides: bool) -> str:
     """Writes the programs into `folder`, and returns a PATH that starts with it.
 
-    `awslocal` always uses `endpoint`. `aws` uses it in place of its own --endpoint-url only with `overrides`.
+    `awslocal` always uses `endpoint`. With `overrides`, `aws` also uses it in place of its own --endpoint-url, and
+    both sign every request.
     """
     path = environment.get("PATH", os.defpath)
     folder.mkdir(exist_ok=True)
@@ -24,7 +27,7 @@ def write_wrappers(folder: Path, endpoint: str, environment: Mapping[str, str], 
         # Without the wrappers on its PATH, a version manager's shim cannot find them in place of the CLI.
         run = f"export PATH={shlex.quote(path)}\nexec {shlex.quote(str(Path(found).absolute()))}"
         option = f"--endpoint-url {shlex.quote(endpoint)}"
-        always = f'{run} "$@" {option}'
+        always = f'{_ALWAYS_SIGN if overrides else ""}{run} "$@" {option}'
         programs = {"awslocal": always, "aws": always if overrides else f'{run} {option} "$@"'}
     else:
         failure = f"echo {shlex.quote(f'orrery: {_MISSING}')} >&2\nexit 127"
