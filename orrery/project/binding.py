@@ -63,10 +63,15 @@ def project_of_cluster(directory: ClusterDirectory) -> Project | None:
 
 def find_project(start: Path | None = None) -> Project | None:
     """Returns the project of a directory, by default of the working directory. Raises OperatorError."""
+    file = _find_file(start)
+    return None if file is None else load_project(file)
+
+
+def _find_file(start: Path | None = None) -> Path | None:
     location = locate(start)
     for file in location.foreign_files:
         print_error(f"warning: ignoring {file}, because another user owns it")
-    return load_project(location.project_file) if location.project_file else None
+    return location.project_file
 
 
 def project_for_start(directory: ClusterDirectory, *, is_new: bool) -> Project | None:
@@ -77,9 +82,6 @@ def project_for_start(directory: ClusterDirectory, *, is_new: bool) -> Project |
         return project
     if is_new:
         return find_project()
-    location = locate()
-    for file in location.foreign_files:
-        print_error(f"warning: ignoring {file}, because another user owns it")
-    if location.project_file:
-        print_error(f"warning: ignoring {location.project_file}, because {directory.root} was created without it")
+    if file := _find_file():
+        print_error(f"warning: ignoring {file}, because {directory.root} was created without it")
     return None

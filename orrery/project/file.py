@@ -76,9 +76,10 @@ def load_project(path: Path) -> Project:
 def parse_project(text: str, path: Path = Path(PROJECT_FILE)) -> Project:
     """Parses the text of the project file at `path`, without accessing any file. Raises OperatorError."""
     try:
-        document = parse_toml(text)
+        document = parse_toml(text.removesuffix("\n") + "\n")  # An error in an unterminated line has no position.
     except ValueError as error:
-        raise OperatorError(f"{path}: {error}", code=2) from error
+        end = f"(after line {len(text.splitlines())}); a closing bracket or quote is missing"
+        raise OperatorError(f"{path}: {str(error).replace('(at end of document)', end)}", code=2) from error
     project = Project(path, text)
     _reject_unknown_keys(project, (), document, KEYS)
     if "services" in document:
@@ -182,12 +183,11 @@ def _parse_resource(project: Project, at: KeyPath, value: object, kind: type[Res
     _reject_unknown_keys(project, at, options, kind.__struct_fields__)
     noun = kind.__name__.lower()
     try:
-        resource = msgspec.convert(options, kind)
+        return msgspec.convert(options, kind)
     except msgspec.ValidationError as error:
         problem, _, key = str(error).partition(" - at `$.")
         key = key.removesuffix("`")
         raise project.error((*at, key), f"{f'{key} of a ' if key else ''}{noun}: {problem}") from error
-    return resource
 
 
 def validate_resources(project: Project) -> None:

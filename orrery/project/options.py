@@ -1,6 +1,7 @@
 """Combines a cluster's options from the command line with those of the project file."""
 
 from collections.abc import Sequence
+from contextlib import chdir
 from dataclasses import dataclass
 
 from cluster.deployment.catalog import SERVICES, default_services, service_name
@@ -48,8 +49,7 @@ def combine_options(
     *,
     authenticates: bool,
 ) -> ClusterOptions:
-    """Returns the given options, with the project's in place of those that are None. Raises OperatorError, also for
-    the errors in the project that parsing alone does not find.
+    """Returns the given options, with the project's in place of those that are None. Raises OperatorError.
 
     `authenticates` is true with --users or --secure, which override the project's `dev`.
     """
@@ -58,22 +58,31 @@ def combine_options(
     changes = [setting_with_service_name(text) for text in settings]
     if project is None:
         return ClusterOptions(wanted, profile, dev, ports, parse_settings(changes))
-    validate_resources(project)
-    find_init_scripts(project)
-    require_defined_variables(project)
+    check_project(project)
     wanted = wanted or project.services
     running = layout.services_with_dependencies([name for name in wanted or default_services() if name in SERVICES])
     omitted = SERVICES.keys() - running
+    with chdir(project.path.parent):  # The file's relative paths must not depend on the working directory.
+        merged = parse_settings([text for text in project.settings if text.partition(".")[0] not in omitted])
+    for service, values in parse_settings(changes).items():
+        merged[service] = merged.get(service, {}) | values
     return ClusterOptions(
         wanted,
         profile or project.profile,
         project.dev if dev is None and not authenticates else dev,
         project.ports if ports is None else ports,
-        parse_settings([*(text for text in project.settings if text.partition(".")[0] not in omitted), *changes]),
+        merged,
     )
 
 
-def parse_ports_option(value: "str | dict[str, object] | None") -> PortChoice | None:
+def check_project(project: Project) -> None:
+    """Raises OperatorError for the errors that parsing does not find: they depend on services, files or variables."""
+    validate_resources(project)
+    find_init_scripts(project)
+    require_defined_variables(project)
+
+
+def parse_ports_option(value: str | dict[str, object] | None) -> PortChoice | None:
     """Parses the value of --ports, if it is given. Raises OperatorError."""
     try:
         return None if value is None else parse_ports(value)

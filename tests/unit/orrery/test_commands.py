@@ -407,3 +407,20 @@ def test_doctor_checks_disk_of_each_node(cluster: Cluster, capsys: Capture, monk
     assert levels["disk space", "kv-1"] != "failure" or usage(cluster.directory.root).free < 256 << 20
     assert levels["data directory", "kv-3"] == "failure"
     assert {("disk inodes", "kv-2"), ("disk sync", "kv-1"), ("disk sync", "kv-2")} <= set(levels)
+
+
+def test_a_service_stands_for_its_leader_or_its_nodes(cluster: Cluster, capsys: Capture) -> None:
+    def active() -> list[str]:
+        return [name for name, node in cluster.directory.require_state().nodes.items() if node.is_active]
+
+    assert cluster.up("--services", "etcd,lock", "--dev") == cluster.run("status") == 0
+    assert capsys.readouterr().out.count("Development mode is on") == 2
+    assert cluster.run("pause", "etcd") == 0
+    assert active() == ["kv-2", "kv-3", "lock-1", "lock-2"]
+    assert cluster.run("resume", "kv") == cluster.run("partition", "lock") == cluster.run("kill", "kv", "lock") == 0
+    assert "kv-1 is the leader of kv.\nlock has no leader; lock-1 is its first" in capsys.readouterr().out
+    assert cluster.run("start", "lock") == cluster.run("pause", "kv-2") == 0
+    assert active() == ["kv-3", "lock-1", "lock-2"]
+    assert cluster.run("stop", "lock") == cluster.run("heal", "--all") == 0
+    assert "Resumed kv-2.\nStarted kv-1, lock-1, lock-2." in capsys.readouterr().out
+    assert (len(active()), cluster.directory.require_state().cuts) == (5, [])

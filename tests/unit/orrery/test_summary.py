@@ -4,6 +4,7 @@ import sys
 from orrery.status import collect_status
 from orrery.summary import format_summary
 from orrery.supervisor import Supervisor
+from plugin.local.environment import client_environment
 from plugin.local.state import ClusterDirectory
 
 
@@ -19,3 +20,15 @@ def test_suggested_commands_quote_their_paths(tmp_path, monkeypatch):
     words = {word for command in commands for word in shlex.split(command)}
     ca = str(directory.certificates / "ca.crt")
     assert {program, str(directory.root), ca, f"ssl.ca.location={ca}"} <= words
+
+
+def test_the_addresses_are_those_that_clients_use(tmp_path):
+    directory = ClusterDirectory(str(tmp_path))
+    directory.create()
+    state = Supervisor(directory).prepare_state(["documents", "scheduler"], "127.0.0.1", None, None)
+    summary = format_summary(directory, state, collect_status(directory, state), "", "The cluster is ready.")
+    variables = client_environment(directory, state)
+    rows = {line.split()[0]: line.split()[3:] for line in summary.splitlines()[3:6]}
+    assert rows["documents"] == [variables["AWS_ENDPOINT_URL_DYNAMODB"]]
+    assert rows["scheduler"] == [variables["AWS_ENDPOINT_URL_SCHEDULER"]]
+    assert variables["AWS_ENDPOINT_URL_SQS"] in rows["broker"]

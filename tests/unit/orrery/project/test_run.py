@@ -1,0 +1,135 @@
+"""`orrery run` and `[create]`, with real services."""
+
+import json
+import os
+import pty
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from plugin.local.liveness import is_alive, process_start_time
+from tests.unit.free_ports import AUTO_PORT_RANGE
+
+pytestmark = pytest.mark.slow
+
+ORRERY = [sys.executable, "-m", "orrery.main"]
+RUN = [*ORRERY, "run", "--services", "etcd", "--"]
+RESOURCES = """\
+services = ["s3", "sqs"]
+profile = "small"
+[create]
+buckets = [{ name = "assets", public = true, versioning = true }]
+queues = ["dead.fifo", { name = "jobs", attributes = { VisibilityTimeout = 5 } }]
+topics = [{ name = "orders", partitions = 2, config = { "retention.ms" = 60000 } }]
+"""
+INSPECT = """
+import os, subprocess, sys, botocore.session
+def orrery(*words): return subprocess.check_output([sys.executable, "-m", "orrery.main", *words], text=True)
+s3, sqs = map(botocore.session.Session().create_client, ("s3", "sqs"))
+assert s3.get_bucket_versioning(Bucket="assets")["Status"] == "Enabled"
+assert s3.get_bucket_policy_status(Bucket="assets")["PolicyStatus"]["IsPublic"]
+def attribute(queue, name): return sqs.get_queue_attributes(QueueUrl=queue, AttributeNames=[name])["Attributes"][name]
+assert (attribute("dead.fifo", "FifoQueue"), attribute("jobs", "VisibilityTimeout")) == ("true", "5")
+with open("orrery.toml", "r+") as file:
+    text = file.read().replace("= 5", "= 7").replace("= 2", "= 3").replace("60000", "70000")
+    file.seek(0), file.write(text)
+orrery("up", "-d")
+assert attribute("jobs", "VisibilityTimeout") == "7"
+print(orrery("broker", "topic", "describe", "orders", "--json"))
+"""
+
+
+@pytest.fixture(autouse=True)
+def temporary(tmp_path, monkeypatch):
+    """Returns the directory of the temporary clusters, which must be empty after each test."""
+    (tmp_path / "tmp").mkdir()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("TMPDIR", str(tmp_path / "tmp"))
+    monkeypatch.setenv("ORRERY_PORT_RANGE", AUTO_PORT_RANGE)
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).resolve().parents[4]), prepend=os.pathsep)
+    yield tmp_path / "tmp"
+    assert list((tmp_path / "tmp").iterdir()) == []
+
+
+def run(*command, **options):
+    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False, **options)
+
+
+def test_streams_exit_code_and_environment(monkeypatch, temporary):
+    removed = ("AWS_ENDPOINT_URL_S3", "AWS_PROFILE", "AWS_SESSION_TOKEN", "REDIS_URL", "ETCDCTL_USER")
+    for name in (*removed, "ORRERY_DATA_DIR", "AWS_STORAGE_BUCKET_NAME", "https_proxy"):
+        monkeypatch.setenv(name, "inherited")
+    Path("orrery.toml").write_text('dev = true\n[create]\ncommands = ["echo seed"]\n[env]\nKV = "${ETCDCTL_ENDPOINTS}"')
+    script = """import json, os, urllib.request
+print(json.dumps({**os.environ, "input": input()}))
+try: urllib.request.urlopen(os.environ["KV"] + "/v3/kv/put", b"{}")
+except OSError: exit(3)"""
+    done = run(*RUN, sys.executable, "-c", script, input="typed\n")
+    seen = json.loads(done.stdout)
+    assert (done.returncode, seen["input"], seen["AWS_STORAGE_BUCKET_NAME"]) == (3, "typed", "inherited")
+    assert not seen.keys() & removed
+    assert Path(seen["ORRERY_DATA_DIR"]).parent == Path(seen["AWS_CONFIG_FILE"]).parents[1] == temporary
+    assert "127.0.0.1" in seen["NO_PROXY"]
+    assert "seed\n" in done.stderr
+    assert "etcd:Put" in done.stderr
+
+
+@pytest.mark.parametrize(("command", "code"), [("./absent", 127), ("/", 126)])
+def test_a_command_that_cannot_start(command, code):
+    assert run(*RUN, command).returncode == code
+
+
+def test_a_failed_seed_does_not_run_the_command():
+    Path("orrery.toml").write_text('[create]\ncommands = ["exit 4"]')
+    done = run(*RUN, "echo", "ran")
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "line 2: `exit 4` exited with code 4" in done.stderr
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux exposes the environment of background processes")
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGTERM, 143), (signal.SIGKILL, -9)])
+def test_nothing_is_left_after_a_signal(number, code, temporary):
+    script = "sleep 600 & echo $$ $! $ORRERY_DATA_DIR; wait"
+    with subprocess.Popen([*RUN, "sh", "-c", script], stdout=subprocess.PIPE, text=True) as process:
+        *pids, data_dir = process.stdout.readline().split()
+        pids.append(json.loads(Path(data_dir, "state.json").read_text())["nodes"]["kv-1"]["pid"])
+        started = {int(pid): process_start_time(int(pid)) for pid in pids}
+        process.send_signal(number)
+        assert process.wait() == code
+    while number == signal.SIGKILL and any(temporary.iterdir()):
+        time.sleep(0.02)
+    assert not any(is_alive(*each) for each in started.items())
+
+
+def test_the_command_has_the_terminal_and_gets_one_interrupt():
+    script = """import os, signal
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGTERM])
+assert open("/dev/tty").readline() == "typed\\n"
+print("waiting", flush=True)
+signal.sigwait([signal.SIGINT])
+os.kill(os.getppid(), signal.SIGTERM)  # It is forwarded after any second interrupt.
+signal.sigwait([signal.SIGTERM])
+exit(6 if signal.SIGINT in signal.sigpending() else 5)"""
+    terminal, device = pty.openpty()
+    login = "import os, sys; os.login_tty(0); os.execv(sys.argv[1], sys.argv[1:])"
+    with subprocess.Popen([sys.executable, "-c", login, *RUN, sys.executable, "-c", script], stdin=device) as process:
+        os.close(device)
+        os.write(terminal, b"typed\n")
+        screen = b""
+        while b"waiting" not in screen:
+            screen += os.read(terminal, 1000)
+        os.write(terminal, b"\x03")
+        assert process.wait() == 5
+    os.close(terminal)
+
+
+def test_resources_are_created_and_updated_with_users_and_tls():
+    Path("orrery.toml").write_text(RESOURCES)
+    done = run(*ORRERY, "run", "--users", "--secure", "--", sys.executable, "-c", INSPECT)
+    assert done.returncode == 0, done.stderr
+    topic = json.loads(done.stdout)
+    assert (len(topic["partitions"]), topic["configs"]) == (3, {"retention.ms": "70000"})

@@ -1,0 +1,94 @@
+"""`orrery up` with a project file, on fake nodes."""
+
+from pathlib import Path
+
+import pytest
+
+from orrery.main import main
+from orrery.supervisor import Supervisor
+from plugin.local.state import ClusterDirectory
+
+
+@pytest.fixture
+def shop(tmp_path, monkeypatch):
+    (tmp_path / "shop/src").mkdir(parents=True)
+    monkeypatch.chdir(tmp_path / "shop/src")
+    return tmp_path / "shop"
+
+
+def write(path, text):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_bytes(text.encode())
+
+
+def test_steps_run_once_and_only_failed_ones_are_retried(cluster, shop, capsys):
+    write(shop / "init/a.sh", "test -e fixed && echo a >> log")
+    write(shop / "init/b.sh", "echo b >> log")
+    steps = '[create]\ninit = ["init"]\ncommands = ["echo $X >> log"]\n'
+    write(shop / "orrery.toml", f'profile = "small"\n{steps}[env]\nX = "x"\n[settings]\n"etcd.log.level" = "debug"')
+    assert cluster.up() == 1
+    assert "orrery.toml, line 3: `init/a.sh` exited with code 1" in capsys.readouterr().err
+    pid = cluster.pid("kv-1")
+    (shop / "fixed").touch()
+    assert cluster.up() == cluster.up() == 0
+    assert (shop / "log").read_text().split() == ["b", "a", "x"]
+    assert cluster.pid("kv-1") == pid
+    assert cluster.run("env") == 0
+    assert "export X=x\n" in capsys.readouterr().out
+    assert cluster.run("reset", "--yes") == 0
+    assert not cluster.directory.root.exists()
+    assert cluster.up() == 0
+    assert (shop / "log").read_text().split() == ["b", "a", "x", "a", "b", "x"]
+
+
+def test_another_project_does_not_reconfigure_a_cluster(cluster, shop, capsys):
+    assert cluster.up("--profile", "small") == 0
+    write(shop / "orrery.toml", 'dev = true\n[create]\ncommands = ["touch seeded"]')
+    assert cluster.up() == 0
+    assert "was created without it" in capsys.readouterr().err
+    assert not cluster.directory.require_state().dev
+    assert not (shop / "seeded").exists()
+
+
+def test_init_scripts_follow_localstack(cluster, shop, monkeypatch):
+    write(shop / "bin/aws", '#!/bin/sh\necho "aws $*" >> log\n')
+    (shop / "bin/aws").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{shop / 'bin'}:/usr/bin:/bin")
+    folder = shop / "my init/ready.d"
+    write(folder / "0/last.py", "open('log', 'a').write('python\\n')")
+    write(
+        folder / "1.sh", '\ufeff#!/bin/sh -e\r\ncat "$(dirname "$0")/data" /etc/localstack/init/ready.d/data >> log\r\n'
+    )
+    write(folder / "2.sh", "awslocal s3 ls\naws --endpoint-url=http://elsewhere.invalid --no-sign-request sqs")
+    write(folder / "3.sh", "echo http://localstack:4566/x http://$LOCALSTACK_HOST >> log")
+    write(folder / "data", "data\n")
+    write(shop / "my init/boot.d/install.sh", "echo boot >> log")
+    write(shop / "orrery.toml", 'profile = "small"\n[create]\ninit = ["my init"]')
+    assert cluster.up("--services", "s3") == 0
+    url = f"http://127.0.0.1:{cluster.base + 150}"
+    *copied, local, plain, urls, python = (shop / "log").read_text().splitlines()
+    assert copied == ["data", "data"]
+    assert local.endswith(f"s3 ls --endpoint-url {url}")
+    assert plain.endswith(f"--endpoint-url=http://elsewhere.invalid sqs --endpoint-url {url}")
+    assert (urls, python) == (f"{url}/x {url}", "python")
+
+
+def test_a_missing_aws_cli_is_named(cluster, shop, monkeypatch, capfd):
+    monkeypatch.setenv("PATH", str(shop))
+    write(shop / "a.sh", "awslocal s3 ls")
+    write(shop / "orrery.toml", 'profile = "small"\n[create]\ninit = ["a.sh"]')
+    assert cluster.up("--services", "s3") == 1
+    assert "the AWS CLI is not installed" in capfd.readouterr().err
+
+
+def test_a_restored_cluster_is_not_seeded_and_can_choose_its_ports(cluster, shop, monkeypatch):
+    monkeypatch.delenv("ORRERY_DATA_DIR", raising=False)
+    cluster.directory = ClusterDirectory(str(shop / ".orrery"))
+    cluster.directory.create()
+    cluster.directory.save(Supervisor(cluster.directory).prepare_state(["kv"], "127.0.0.1", 1000, "small"))
+    write(cluster.directory.data_path("kv-1") / "identity.json", "{}")
+    write(shop / "orrery.toml", '[create]\ncommands = ["touch seeded"]')
+    assert main(["up", "-d", "--port-base", str(cluster.base)]) == 0
+    assert cluster.directory.require_state().port_base == cluster.base
+    assert not (shop / "seeded").exists()
+    assert not Path(".orrery").exists()
