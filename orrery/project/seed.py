@@ -103,7 +103,7 @@ class _Seeder:
         """Runs all scripts even if one fails, as LocalStack does."""
         problems = []
         for script in find_init_scripts(self._project):
-            name = os.path.relpath(script.path, self._project.path.parent)
+            name = str(script.path).removeprefix(f"{self._project.path.parent}{os.sep}")
             if problem := self._run_step(name, script_command(script, environment, scratch), environment):
                 problems.append(self._project.describe(script.key, problem))
         if problems:
