@@ -5,9 +5,9 @@ import os
 from collections.abc import Mapping
 
 from runtime.config import ConfigError
+from runtime.yaml_nodes import FILE_BYTES_MAX
 from services.telemetry.rules.config import RulesSection
 from services.telemetry.rules.files import RuleFileError, RuleGroup, parse_rule_file
-from services.telemetry.rules.yaml_nodes import FILE_BYTES_MAX
 
 DEFAULT_RULES_PATH = os.path.join(os.path.dirname(__file__), "alerts.yml")  # noqa: PTH118, PTH120
 """The path of the default alert rules: a symlink to deploy/prometheus/alerts.yml, or a copy if installed."""

@@ -9,10 +9,10 @@ from dataclasses import dataclass, field, replace
 
 import msgspec
 
+from runtime.yaml_nodes import LineError, Node, read_document
 from services.telemetry.promql import Expression, QueryError, parse, parse_duration
 from services.telemetry.promql.literals import quote
 from services.telemetry.rules.templates import Template
-from services.telemetry.rules.yaml_nodes import LineError, Node, read_document
 from services.telemetry.series import NAME_LABEL
 
 GROUPS_MAX = 100
