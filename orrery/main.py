@@ -17,6 +17,7 @@ from plugin.arguments import add_data_dir
 from plugin.local.discovery import DATA_DIR, ParentCluster
 
 COMMANDS = {
+    "init": ("orrery.init.command", "write orrery.toml, optionally from a compose file"),
     "run": ("orrery.project.run", "run a command against a temporary cluster"),
     "users": ("orrery.users.command", "manage users, roles and credentials, and read the audit log"),
     "requests": ("orrery.requests.command", "print the requests that clients send, and why they fail"),
@@ -37,7 +38,7 @@ OPERATOR_COMMANDS = ("users", "requests", "backup", "restore", "recover", "chaos
 """The commands that read or change a cluster's data with its key, regardless of ORRERY_TOKEN."""
 SERVICE_GROUP = "Use the services"
 GROUPS = {
-    "Run a local cluster": ("up", "run", "env", "status", "logs", "requests", "down", "reset"),
+    "Run a local cluster": ("init", "up", "run", "env", "status", "logs", "requests", "down", "reset"),
     SERVICE_GROUP: (),
     "Inject faults": ("kill", "stop", "start", "pause", "resume", "partition", "heal", "chaos"),
     "Operate a cluster": ("restart", "add", "remove", "users", "backup", "restore", "recover", "doctor", "console"),

@@ -31,3 +31,17 @@ def _format_value(value: Value) -> str:
     # A JSON string is a valid TOML basic string, except that TOML requires DEL to be escaped and rejects escaped
     # surrogate pairs. JSON numbers, lists and booleans are also valid TOML.
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
+
+
+def to_toml_line(key: str, value: object) -> str:
+    """Serializes one entry on one line, with inline tables for mappings."""
+    return f"{_format_key(key)} = {_format_inline(value)}"
+
+
+def _format_inline(value: object) -> str:
+    if isinstance(value, Mapping):
+        return "{ " + ", ".join(to_toml_line(key, each) for key, each in value.items()) + " }"
+    if isinstance(value, list):
+        return f"[{', '.join(map(_format_inline, value))}]"
+    assert isinstance(value, str | int | float)
+    return _format_value(value)

@@ -1,0 +1,1 @@
+"""`orrery init`: writes a project file, optionally from a compose file."""

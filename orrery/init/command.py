@@ -1,0 +1,131 @@
+"""`orrery init`: writes a project file, and reports what it replaces."""
+
+import argparse
+import os
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+from orrery.init.compose import ComposeProject, read_compose
+from orrery.init.draft import Replacement
+from orrery.init.plan import Plan, make_plan
+from orrery.project.file import parse_project, validate_resources
+from plugin.errors import OperatorError
+from plugin.local.discovery import PROJECT_FILE
+from runtime.terminal import escape_unprintable
+from runtime.toml_writer import to_toml_line
+
+COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
+HEADER = "# `orrery run -- COMMAND` and `orrery up` start the cluster that this file describes.\n"
+TEMPLATE = f"""{HEADER}services = ["redis", "s3", "sqs", "kafka"]  # also dynamodb, opensearch, etcd, consul, otlp, iceberg
+profile = "small"   # "standard" runs replicated services, for failover
+dev = true          # accept any AWS credentials, as emulators do
+ports = "standard"  # "auto" uses free ports; {{ redis = 6380 }} moves one
+
+[create]
+# buckets = ["uploads"]
+# queues = ["jobs"]
+# topics = ["orders"]
+# commands = ["./scripts/seed.sh"]
+
+[env]
+# CELERY_BROKER_URL = "${{REDIS_URL}}/1"
+"""
+
+
+def add_arguments(command: argparse.ArgumentParser) -> None:
+    """Declares the arguments of `orrery init`."""
+    command.add_argument(
+        "--from",
+        dest="compose_files",
+        metavar="FILE",
+        action="append",
+        default=[],
+        help="a compose file whose containers to replace; repeat it for override files",
+    )
+    command.add_argument("--print", dest="prints", action="store_true", help="print the file instead of writing it")
+
+
+def run(compose_files: list[str], prints: bool) -> int:
+    """Runs `orrery init`. Raises OperatorError."""
+    if not prints and os.path.lexists(PROJECT_FILE):
+        raise OperatorError(f"{PROJECT_FILE} already exists; `orrery init --print` shows what would be written")
+    if compose_files:
+        project = read_compose([Path(each) for each in compose_files], os.environ)
+        plan = make_plan(project)
+        report = "\n".join(map(escape_unprintable, _report_lines(project, plan)))
+        if not plan.total.services:
+            raise OperatorError(f"Orrery replaces none of the containers, so no file was written.\n{report}")
+        text = format_project(plan.total)
+        try:
+            validate_resources(parse_project(text))
+        except OperatorError as error:
+            raise OperatorError(f"the compose file gives an invalid project file, which was not written: {error}") from error
+    else:
+        text = TEMPLATE
+        found = next(filter(os.path.isfile, COMPOSE_FILES), "")
+        report = found and f"To derive it from {found} instead, delete it and run `orrery init --from {found}`."
+    if prints:
+        print(text, end="")
+        if compose_files:
+            print("", *(f"# {line}".rstrip() for line in report.splitlines()), sep="\n")
+        return 0
+    try:
+        with Path(PROJECT_FILE).open("x", encoding="utf-8") as file:
+            file.write(text)
+    except FileExistsError as error:
+        raise OperatorError(f"{PROJECT_FILE} already exists") from error
+    print(f"Wrote {PROJECT_FILE}. Run your tests with `orrery run -- COMMAND`, or start the cluster with `orrery up`.")
+    if report:
+        print(f"\n{report}")
+    return 0
+
+
+def format_project(total: Replacement) -> str:
+    """Returns the text of the project file, with paths relative to the working directory."""
+    ports = {name: numbers[0] if len(numbers) == 1 else numbers or False for name, numbers in total.ports.items()}
+    options = {"services": total.services, "profile": "small", "dev": True, "ports": ports or "standard"}
+    resources: Mapping[str, Mapping[str, Mapping[str, object]]] = {
+        "buckets": total.buckets,
+        "queues": total.queues,
+        "topics": total.topics,
+    }
+    create: dict[str, object] = {
+        kind: [{"name": name, **each} if each else name for name, each in named.items()]
+        for kind, named in resources.items()
+    }
+    create["init"] = [os.path.relpath(path) for path in total.init]
+    tables: Mapping[str, Mapping[str, object]] = {
+        "create": {key: value for key, value in create.items() if value},
+        "env": {name: value.replace("$", "$$") for name, value in total.environment.items()},
+        "settings": total.settings,
+    }
+    lines = [to_toml_line(key, value) for key, value in options.items()]
+    for name, table in tables.items():
+        if table:
+            lines += ["", f"[{name}]", *(to_toml_line(key, value) for key, value in table.items())]
+    return HEADER + "\n".join(lines) + "\n"
+
+
+def _report_lines(project: ComposeProject, plan: Plan) -> Iterator[str]:
+    width = max(map(len, project.containers), default=0)
+    if plan.replaced:
+        yield "Replaced:"
+    for name, part in plan.replaced.items():
+        yield f"  {name:<{width}}  {_describe(part)}"
+        yield from (f"  {'':<{width}}  note: {note}" for note in part.notes)
+    if plan.kept:
+        yield "Still needs compose:"
+    for name, reason in plan.kept.items():
+        container = project.containers[name]
+        what = "built from source" if container.is_built else container.image.partition("@")[0]
+        yield f"  {name:<{width}}  {': '.join(filter(None, (what, reason)))}"
+    yield from (f"Note: {note}" for note in plan.total.notes)
+
+
+def _describe(part: Replacement) -> str:
+    ports = ", ".join(str(number) for numbers in part.ports.values() for number in numbers)
+    phrases = [f"{', '.join(part.services)}{f' on {ports}' if ports else ''}"] if part.services else []
+    for noun, names in (("buckets", part.buckets), ("queues", part.queues), ("topics", part.topics)):
+        phrases += [f"{noun} {', '.join(names)}"] if names else []
+    phrases += ["init scripts"] if part.init else []
+    return "; ".join(phrases) or "not needed"

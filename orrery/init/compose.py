@@ -1,0 +1,257 @@
+"""Reads the parts of a compose file that describe what each container serves."""
+
+import os
+import re
+import shlex
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from orrery.init.variables import interpolate, parse_env_file
+from plugin.errors import OperatorError
+from runtime.real.text_file import decode_text, read_bytes_blocking
+from runtime.yaml_nodes import FILE_BYTES_MAX, LineError, Node, read_document
+
+FILES_MAX = 64
+EXTENDS_MAX = 16
+"""The maximum length of a chain of `extends`."""
+PORT_MAX = 65_535
+RANGE_PORTS_MAX = 100
+"""The number of ports that are read from the start of a range."""
+
+_PORT_RANGE = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
+
+
+@dataclass(slots=True)
+class Container:
+    """A service of a compose file, after interpolation and merging."""
+
+    name: str
+    image: str = ""
+    is_built: bool = False
+    uses_host_network: bool = False
+    ports: list[tuple[int, int]] = field(default_factory=list)
+    """The published TCP ports, as (host port, container port)."""
+    environment: dict[str, str] = field(default_factory=dict)
+    entrypoint: list[str] = field(default_factory=list)
+    command: list[str] = field(default_factory=list)
+    mounts: dict[str, Path] = field(default_factory=dict)
+    """The sources of the bind mounts, by their path in the container."""
+    host_names: list[str] = field(default_factory=list)
+    """The names by which other containers reach it."""
+    depends_on: list[str] = field(default_factory=list)
+    profiles: list[str] = field(default_factory=list)
+    missing: list[str] = field(default_factory=list)
+    """The variables that are not set, and the environment files that do not exist."""
+
+    def published(self, port: int) -> list[int]:
+        """Returns the host's ports that lead to a port of the container."""
+        return [port] if self.uses_host_network else [host for host, inner in self.ports if inner == port]
+
+
+@dataclass(slots=True)
+class ComposeProject:
+    """The merged contents of one or more compose files."""
+
+    variables: Mapping[str, str]
+    containers: dict[str, Container] = field(default_factory=dict)
+    texts: list[str] = field(default_factory=list)
+    """The text of each compose file that was read."""
+
+
+def read_compose(paths: Sequence[Path], environment: Mapping[str, str]) -> ComposeProject:
+    """Reads files as `docker compose -f A -f B` does, with the `.env` next to the first. Raises OperatorError."""
+    directory = paths[0].parent
+    env_file = directory / ".env"
+    defaults = parse_env_file(read_file(env_file), environment) if os.path.isfile(env_file) else {}  # noqa: PTH113
+    project = ComposeProject({**defaults, **environment})
+    for path in paths:
+        _ComposeFile(project, path, directory).merge_services()
+    return project
+
+
+def read_file(path: Path) -> str:
+    """Returns the text of a file. Raises OperatorError."""
+    try:
+        return decode_text(read_bytes_blocking(str(path), FILE_BYTES_MAX), str(path))
+    except OSError as error:
+        raise OperatorError(f"cannot read {path}: {error.strerror}", code=2) from error
+    except ValueError as error:
+        raise OperatorError(str(error), code=2) from error
+
+
+class _ComposeFile:
+    """One file of a project. Its methods raise OperatorError with the file's name and the line."""
+
+    def __init__(self, project: ComposeProject, path: Path, directory: Path) -> None:
+        self._project = project
+        self._path = path
+        self._directory = directory
+        self._unset: list[str] = []
+        project.texts.append(read_file(path))
+        try:
+            root = read_document(project.texts[-1])
+        except LineError as error:
+            raise self._error(Node(error.line, None), str(error)) from error
+        self._sections = self._mapping(root, "a compose file")
+        if "services" in self._sections:
+            self._services = self._mapping(self._sections["services"], "`services`")
+        elif self._sections and all(
+            isinstance(each.value, dict) and each.value.keys() & {"image", "build"} for each in self._sections.values()
+        ):
+            self._services = self._sections  # Version 1 of the format.
+        elif "include" in self._sections:
+            self._services = {}
+        else:
+            raise self._error(root, "this is not a compose file: it has no `services`")
+
+    def merge_services(self) -> None:
+        for entry in self._list(self._sections.get("include"), "`include`"):
+            paths = entry.value.get("path") if isinstance(entry.value, dict) else entry
+            for path in self._list(paths, "`path`"):
+                self._open(path).merge_services()
+        for name, node in self._services.items():
+            self._merge(self._project.containers.setdefault(name, Container(name, host_names=[name])), node, 0)
+
+    def _open(self, name: Node) -> "_ComposeFile":
+        if len(self._project.texts) >= FILES_MAX:
+            raise self._error(name, f"more than {FILES_MAX} files are included; a file may include itself")
+        path = self._path.parent / self._text(name, "a path")
+        if not os.path.isfile(path):  # noqa: PTH113 - it never raises
+            raise self._error(name, f"the file {path} does not exist")
+        return _ComposeFile(self._project, path, path.parent)
+
+    def _merge(self, container: Container, node: Node, depth: int) -> None:
+        fields = self._mapping(node, f"the service {container.name}")
+        if "extends" in fields:
+            self._extend(container, fields["extends"], depth)
+        self._unset = container.missing
+        container.is_built |= "build" in fields
+        if "image" in fields:
+            container.image = self._text(fields["image"], "`image`")
+        if "network_mode" in fields:
+            container.uses_host_network = self._text(fields["network_mode"], "`network_mode`") == "host"
+        if "entrypoint" in fields:
+            container.entrypoint = self._words(fields["entrypoint"])
+        if "command" in fields:
+            container.command = self._words(fields["command"])
+        for port in self._list(fields.get("ports"), "`ports`"):
+            container.ports += [pair for pair in self._ports(port) if pair not in container.ports]
+        for env_file in self._list(fields.get("env_file"), "`env_file`"):
+            container.environment = self._env_file(env_file) | container.environment
+        container.environment |= self._environment(fields.get("environment"))
+        for volume in self._list(fields.get("volumes"), "`volumes`"):
+            container.mounts |= self._bind_mount(volume)
+        for key in ("container_name", "hostname"):
+            container.host_names += self._names(fields.get(key), f"`{key}`")
+        for key in ("depends_on", "links"):
+            container.depends_on += [name.partition(":")[0] for name in self._names(fields.get(key), f"`{key}`")]
+        container.profiles += self._names(fields.get("profiles"), "`profiles`")
+
+    def _extend(self, container: Container, node: Node, depth: int) -> None:
+        if depth >= EXTENDS_MAX:
+            raise self._error(node, f"`extends` is nested more than {EXTENDS_MAX} levels; a service may extend itself")
+        fields = node.value if isinstance(node.value, dict) else {"service": node}
+        file = self._open(fields["file"]) if "file" in fields else self
+        name = self._text(fields.get("service", Node(node.line, None)), "`service`")
+        if name not in file._services:
+            raise self._error(node, f"{file._path} has no service {name!r}")
+        file._merge(container, file._services[name], depth + 1)
+
+    def _ports(self, node: Node) -> list[tuple[int, int]]:
+        unset_before = len(self._unset)
+        if isinstance(node.value, dict):
+            host, inner, protocol = (self._field(node, key) for key in ("published", "target", "protocol"))
+        else:
+            numbers, _, protocol = self._text(node, "a port").strip().partition("/")
+            host, inner = ["", *numbers.split(":")][-2:]
+        if len(self._unset) > unset_before and not inner:
+            return []
+        inner_ports = self._port_range(node, inner)
+        if not host or protocol not in ("", "tcp"):
+            return []
+        return [pair for pair in zip(self._port_range(node, host), inner_ports, strict=False) if pair[0]]
+
+    def _port_range(self, node: Node, text: str) -> range:
+        found = _PORT_RANGE.fullmatch(text)
+        if not found or not int(found[1]) <= int(found[2] or found[1]) <= PORT_MAX:
+            raise self._error(node, f'{text[:64]!r} is not a port or a range of ports; write "HOST:CONTAINER"')
+        return range(int(found[1]), int(found[2] or found[1]) + 1)[:RANGE_PORTS_MAX]
+
+    def _environment(self, node: Node | None) -> dict[str, str]:
+        values: dict[str, str | None] = {}
+        if node is not None and isinstance(node.value, dict):
+            for name, value in node.value.items():
+                values[name] = None if value.value is None else self._text(value, f"the variable {name}")
+        else:
+            for entry in self._list(node, "`environment`"):
+                name, equals, text = self._text(entry, "an entry of `environment`").partition("=")
+                values[name] = text if equals else None
+        inherited = self._project.variables
+        return {
+            name: inherited[name] if value is None else value
+            for name, value in values.items()
+            if value is not None or name in inherited
+        }
+
+    def _env_file(self, node: Node) -> dict[str, str]:
+        name = self._field(node, "path") if isinstance(node.value, dict) else self._text(node, "`env_file`")
+        if os.path.isfile(self._directory / name):  # noqa: PTH113 - it never raises
+            return parse_env_file(read_file(self._directory / name), self._project.variables)
+        if self._field(node, "required") != "false":
+            self._unset.append(name)
+        return {}
+
+    def _bind_mount(self, node: Node) -> dict[str, Path]:
+        if isinstance(node.value, dict):
+            source = self._field(node, "source")
+            target = self._field(node, "target")
+            is_bind = self._field(node, "type") == "bind"
+        else:
+            source, target = [*self._text(node, "a volume").split(":"), ""][:2]
+            is_bind = source.startswith((".", "/", "~"))
+        if not is_bind or not target:
+            return {}
+        return {target.rstrip("/"): self._directory / os.path.expanduser(source)}  # noqa: PTH111 - it never raises
+
+    def _words(self, node: Node) -> list[str]:
+        if not isinstance(node.value, str):
+            return [self._text(each, "an argument") for each in self._list(node, "a command")]
+        try:
+            return shlex.split(self._text(node, "a command"))
+        except ValueError as error:
+            raise self._error(node, f"invalid command: {str(error).lower()}") from error
+
+    def _names(self, node: Node | None, what: str) -> list[str]:
+        if node is not None and isinstance(node.value, dict):
+            return list(node.value)
+        return [self._text(each, f"an entry of {what}") for each in self._list(node, what)]
+
+    def _field(self, node: Node, key: str) -> str:
+        return self._text(node.value[key], f"`{key}`") if isinstance(node.value, dict) and key in node.value else ""
+
+    def _text(self, node: Node, what: str) -> str:
+        if isinstance(node.value, list | dict):
+            raise self._error(node, f"{what} must be a string")
+        try:
+            text = interpolate(node.value or "", self._project.variables, self._unset)
+        except ValueError as error:
+            raise self._error(node, str(error)) from error
+        if "\0" in text:
+            raise self._error(node, f"{what} contains a NUL character")
+        return text
+
+    def _list(self, node: Node | None, what: str) -> list[Node]:
+        if node is None or node.value is None:
+            return []
+        if isinstance(node.value, dict):
+            raise self._error(node, f"{what} must be a list")
+        return node.value if isinstance(node.value, list) else [node]
+
+    def _mapping(self, node: Node, what: str) -> dict[str, Node]:
+        if isinstance(node.value, str | list):
+            raise self._error(node, f"{what} must be a mapping")
+        return node.value or {}
+
+    def _error(self, node: Node, message: str) -> OperatorError:
+        return OperatorError(f"{self._path}, line {node.line}: {message}", code=2)

@@ -1,0 +1,81 @@
+"""Replaces LocalStack and the emulators that follow its conventions."""
+
+import os
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from orrery.init.compose import Container, read_file
+from orrery.init.draft import NotReplaceable, Replacement
+from plugin.errors import OperatorError
+
+DEFAULT_APIS = ("s3", "sqs", "dynamodb")
+_SERVICES = {"s3": "s3", "sqs": "sqs", "dynamodb": "dynamodb", "dynamodbstreams": "dynamodb", "scheduler": "scheduler"}
+"""The service that provides each AWS API."""
+_OTHER_COMMANDS = ("sts", "s3api", "configure")
+_LEGACY_PORTS = (4569, 4572, 4576)
+"""The ports of DynamoDB, S3 and SQS before LocalStack 0.11."""
+_INIT_ROOTS = ("/etc/localstack/init", "/etc/floci/init")
+_INIT_FOLDERS = ("/docker-entrypoint-initaws.d", "/etc/floci/init/start.d", *(f"{at}/ready.d" for at in _INIT_ROOTS))
+_AWS_COMMAND = re.compile(
+    r"^[^#\n]{0,200}?\baws(?:local)?(?: {1,9}--[a-z-]{1,30}[ =]\S{1,200}){0,5} {1,9}([a-z][a-z0-9-]{1,30}) [a-z]",
+    re.MULTILINE,
+)
+
+
+def replace_aws_emulator(container: Container, port: int = 4566) -> Replacement:
+    """Returns the replacement of an emulator that serves all AWS APIs on one port. Raises NotReplaceable."""
+    variables = container.environment
+    listed = (variables.get("SERVICES") or variables.get("LOCALSTACK_SERVICES", "")).lower().replace(",", " ").split()
+    apis = [each.partition(":")[0] for each in listed] or (["s3"] if ":s3-" in container.image else [*DEFAULT_APIS])
+    init = list(_init_paths(container))
+    scripts = "\n".join(_script_texts(init))
+    called = dict.fromkeys(_AWS_COMMAND.findall(scripts))
+    apis = list(dict.fromkeys([*apis, *called]))
+    services = list(dict.fromkeys(_SERVICES[api] for api in apis if api in _SERVICES))
+    absent = [api for api in apis if api not in _SERVICES and api not in _OTHER_COMMANDS]
+    if not services:
+        raise NotReplaceable(f"Orrery does not have {', '.join(apis)}")
+    if (edge := variables.get("EDGE_PORT") or variables.get("GATEWAY_LISTEN", "").rpartition(":")[2]).isdecimal():
+        port = int(edge[:5])
+    published = container.published(port) or [host for each in _LEGACY_PORTS for host in container.published(each)]
+    result = Replacement(services, {"aws": published}, {"aws": port})
+    if absent:
+        failing = "; the init scripts' calls to them fail" if called.keys() & absent else ""
+        result.notes.append(f"Orrery does not have these AWS APIs: {', '.join(absent)}{failing}")
+    elif not listed:
+        result.notes.append(f"it does not list its SERVICES; the project gets {', '.join(services)}")
+    result.init = [path for path in init if os.path.exists(path)]  # noqa: PTH110 - it never raises
+    result.notes += [f"the init path {path} does not exist" for path in init if path not in result.init]
+    result.notes += [
+        f"an init script refers to {target}, a path in the container"
+        for target in container.mounts
+        if target and target in scripts
+    ]
+    words = set(re.findall(r"\w+", scripts))
+    result.environment = {
+        name: value for name, value in variables.items() if name in words and not name.startswith("AWS_")
+    }
+    names = ("AWS_DEFAULT_REGION", "AWS_REGION", "DEFAULT_REGION", "FLOCI_DEFAULT_REGION")
+    if region := next(filter(None, map(variables.get, names)), ""):
+        result.environment |= {"AWS_REGION": region, "AWS_DEFAULT_REGION": region}
+    return result
+
+
+def _init_paths(container: Container) -> Iterator[Path]:
+    """Yields the init folders and scripts in the order of their paths in the container."""
+    for target, source in sorted(container.mounts.items()):
+        if target in _INIT_ROOTS:
+            yield source / "ready.d"
+        elif any(f"{target}/".startswith(f"{folder}/") for folder in _INIT_FOLDERS):
+            if os.path.isdir(source) or target in _INIT_FOLDERS or target.endswith((".sh", ".py")):  # noqa: PTH112
+                yield source
+
+
+def _script_texts(paths: list[Path]) -> Iterator[str]:
+    for path in paths:
+        with suppress(OSError):
+            for script in sorted(path.rglob("*.sh")) if path.is_dir() else [path]:
+                with suppress(OperatorError):
+                    yield read_file(script) if script.is_file() else ""

@@ -1,0 +1,188 @@
+"""The container images that Orrery replaces, and how their configuration translates."""
+
+import re
+import shlex
+from collections.abc import Callable
+from functools import partial
+from pathlib import PurePosixPath
+
+from orrery.init.compose import Container, read_file
+from orrery.init.draft import NotReplaceable, Replacement
+from orrery.init.emulators import replace_aws_emulator
+from orrery.init.kafka import replace_kafka
+from orrery.init.setup_commands import add_bucket, convert_command, option, simple_commands
+from plugin.errors import OperatorError
+
+
+def image_name(container: Container) -> str:
+    """Returns the last component of the image's name, without its tag or digest."""
+    return container.image.partition("@")[0].rpartition("/")[2].partition(":")[0].lower()
+
+
+def replace_container(container: Container) -> Replacement | None:
+    """Returns a container's replacement, or None if it has nothing to do with Orrery. Raises NotReplaceable."""
+    name = image_name(container)
+    replace = next((each for pattern, each in _IMAGES.items() if re.fullmatch(pattern, name)), None)
+    if name in _TOOLS or (replace is not None and _runs_only_tools(container)):
+        return _replace_setup_job(container, _TOOLS.get(name, ""))
+    return None if replace is None else replace(container)
+
+
+def _runs_only_tools(container: Container) -> bool:
+    """Returns whether a container runs the command-line tools of a server's image instead of the server."""
+    commands = simple_commands(container)
+    programs = {words[0].removesuffix(".sh") for words in commands}
+    starts_server = container.ports or programs & _SERVERS or any("start" in words for words in commands)
+    return not starts_server and bool(programs & {"mc", "kafka-topics", "rpk", "redis-cli", "aws", "awslocal"})
+
+
+def _replace_setup_job(container: Container, program: str) -> Replacement:
+    result = Replacement()
+    for words in simple_commands(container, program):
+        if not convert_command(words, result):
+            raise NotReplaceable(f"`{' '.join(words[:3])}` cannot be converted; add it to `commands` in [create]")
+    return result
+
+
+def _serve(service: str, name: str, port: int, container: Container, note: str = "") -> Replacement:
+    return Replacement([service], {name: container.published(port)}, {name: port}, notes=[note] if note else [])
+
+
+def _port_number(text: str, default: int) -> int:
+    return int(text) if re.fullmatch(r"[0-9]{1,5}", text) else default
+
+
+def _replace_redis(container: Container) -> Replacement:
+    variables = {re.sub("^VALKEY_", "REDIS_", name): value for name, value in container.environment.items()}
+    words = [word for command in simple_commands(container) for word in command]
+    for name in ("REDIS_ARGS", "REDIS_EXTRA_FLAGS"):
+        words += variables.get(name, "").split()
+    words += _redis_conf_as_arguments(container, words)
+    if (
+        "--sentinel" in words
+        or option(words, "--cluster-enabled") == "yes"
+        or re.search("cluster|sentinel", " ".join([image_name(container), *words[:1]]))
+    ):
+        raise NotReplaceable("the cache serves Cluster and Sentinel clients, but only on the ports in `orrery env`")
+    if option(words, "--tls-port"):
+        raise NotReplaceable("its clients use TLS, which needs `orrery up --secure`")
+    port = _port_number(option(words, "--port") or variables.get("REDIS_PORT_NUMBER", ""), 6379)
+    has_modules = image_name(container).startswith(("redis-stack", "redismod")) or "--loadmodule" in words
+    result = _serve("redis", "redis", port, container, "Orrery has no Redis modules" if has_modules else "")
+    # Only Bitnami's images read REDIS_PASSWORD. A shell command can also refer to it.
+    password = option(words, "--requirepass") or (variables.get("REDIS_PASSWORD") if "bitnami" in container.image else "")
+    if reference := re.fullmatch(r"\$\{?(\w+)\}?", password or ""):
+        password = container.environment.get(reference[1], "")
+    if password:
+        result.settings["cache.password"] = password
+    if databases := _port_number(option(words, "--databases"), 0):
+        result.settings["cache.databases"] = databases
+    return result
+
+
+def _redis_conf_as_arguments(container: Container, words: list[str]) -> list[str]:
+    """Returns the directives of the mounted configuration file that the command names."""
+    target = PurePosixPath(next((word for word in words if word.endswith(".conf")), ""))
+    for mount, source in container.mounts.items():
+        if target.is_relative_to(mount):
+            try:
+                lines = read_file(source / target.relative_to(mount)).splitlines()
+                directives = [shlex.split(line) for line in lines if line.strip()[:1].isalpha()]
+            except (OperatorError, ValueError) as error:
+                raise NotReplaceable(f"its configuration file is unreadable: {error}") from error
+            return [word for name, *values in directives for word in (f"--{name.lower()}", *values)]
+    return []
+
+
+def _replace_minio(container: Container) -> Replacement:
+    variables = {re.sub("^RUSTFS_", "MINIO_", name): value for name, value in container.environment.items()}
+    commands = simple_commands(container)
+    words = [word for command in commands for word in command]
+    address = option(words, "--address") or variables.get("MINIO_ADDRESS") or variables.get("MINIO_API_PORT_NUMBER", "")
+    result = _serve("s3", "s3", _port_number(address.rpartition(":")[2], 9000), container)
+    access_key = variables.get("MINIO_ROOT_USER") or variables.get("MINIO_ACCESS_KEY")
+    secret_key = variables.get("MINIO_ROOT_PASSWORD") or variables.get("MINIO_SECRET_KEY")
+    if access_key and secret_key:
+        result.settings = {"aws.root_access_key": access_key, "aws.root_secret_key": secret_key}
+    for bucket in variables.get("MINIO_DEFAULT_BUCKETS", "").replace(";", " ").replace(",", " ").split():
+        name, _, policy = bucket.partition(":")
+        add_bucket(result, name, **({"public": True} if policy in ("download", "public") else {}))
+    for command in commands:
+        if command[0] == "mkdir":  # MinIO serves each folder of its data directory as a bucket.
+            for path in map(PurePosixPath, command[1:]):
+                if str(path.parent) in words and not path.name.startswith("."):
+                    add_bucket(result, path.name)
+        elif command[0] == "mc" and not convert_command(command, result):
+            result.notes.append(f"`{' '.join(command[:3])}` is not converted")
+    return result
+
+
+def _replace_s3mock(container: Container) -> Replacement:
+    result = _serve("s3", "s3", 9090, container)
+    for name, value in container.environment.items():
+        if name.replace("_", "").upper().endswith("INITIALBUCKETS"):
+            for bucket in value.replace(",", " ").split():
+                add_bucket(result, bucket)
+    return result
+
+
+def _replace_elasticmq(container: Container) -> Replacement:
+    has_config = any(target.endswith(".conf") for target in container.mounts)
+    note = "its configuration file is not read; list its queues in [create]" if has_config else ""
+    return _serve("sqs", "sqs", 9324, container, note)
+
+
+def _replace_dynamodb(container: Container) -> Replacement:
+    words = " ".join([*container.entrypoint, *container.command]).split()
+    return _serve("dynamodb", "dynamodb", _port_number(option(words, "-port"), 8000), container)
+
+
+def _replace_opensearch(container: Container) -> Replacement:
+    variables = container.environment
+    is_plain = "true" in (variables.get("DISABLE_SECURITY_PLUGIN"), variables.get("plugins.security.disabled"))
+    note = "" if is_plain else "its security plugin uses HTTPS by default, and Orrery serves HTTP"
+    return _serve("opensearch", "opensearch", 9200, container, note)
+
+
+def _replace_elasticsearch(container: Container) -> Replacement:
+    if not re.search(r":7\.(?:[0-9]|1[0-3])\b", container.image):
+        raise NotReplaceable("Orrery implements OpenSearch's API, which only clients of Elasticsearch 7.0 to 7.13 use")
+    return _serve("opensearch", "opensearch", 9200, container)
+
+
+def _replace_jaeger(container: Container) -> Replacement:
+    ports = {"otlp-grpc": 4317, "otlp-http": 4318}
+    published = {name: container.published(port) for name, port in ports.items()}
+    if container.ports and not any(published.values()):
+        raise NotReplaceable("it does not publish an OTLP port, and Orrery receives no other trace format")
+    return Replacement(["otlp"], published, ports, notes=["Orrery's console replaces Jaeger's user interface"])
+
+
+def _replace_iceberg(container: Container) -> Replacement:
+    result = _serve("iceberg", "iceberg", 8181, container)
+    warehouse = re.match(r"s3a?://([^/]+)", container.environment.get("CATALOG_WAREHOUSE", ""))
+    if warehouse and warehouse[1] != "warehouse":
+        result.settings["tables.warehouse_buckets"] = [warehouse[1]]
+    return result
+
+
+_SERVERS = frozenset({"minio", "redis-server", "valkey-server", "kafka-server-start", "run"})
+_TOOLS = {"mc": "mc", "minio-client": "mc", "aws-cli": "aws"}
+"""The entry point of each image that has only a command-line tool."""
+_IMAGES: dict[str, Callable[[Container], Replacement]] = {
+    "(redis|valkey)(-cluster|-sentinel|-stack|-stack-server)?|redismod|keydb|dragonfly": _replace_redis,
+    "minio|rustfs": _replace_minio,
+    "s3mock": _replace_s3mock,
+    "localstack(-pro|-full|-light)?|floci|ministack": replace_aws_emulator,
+    "moto": partial(replace_aws_emulator, port=5000),
+    "elasticmq(-native)?": _replace_elasticmq,
+    "dynamodb-local": _replace_dynamodb,
+    "(cp-)?kafka(-native)?|cp-server|confluent-local|redpanda": replace_kafka,
+    "opensearch": _replace_opensearch,
+    "elasticsearch(-oss)?": _replace_elasticsearch,
+    "etcd": partial(_serve, "etcd", "etcd", 2379),
+    "consul": partial(_serve, "consul", "consul", 8500, note="Orrery does not have Consul's KV store and sessions"),
+    "all-in-one|jaeger": _replace_jaeger,
+    "iceberg-rest(-fixture)?": _replace_iceberg,
+}
+"""The function that replaces each image, by a pattern for its name."""

@@ -1,0 +1,53 @@
+"""Replaces the containers of Kafka and Redpanda."""
+
+from collections.abc import Mapping
+
+from orrery.init.compose import Container
+from orrery.init.draft import NotReplaceable, Replacement
+from orrery.init.setup_commands import add_topic, option
+
+_NUMERIC_SETTINGS = {
+    "NUM_PARTITIONS": "broker.default_partitions",
+    "GROUP_INITIAL_REBALANCE_DELAY_MS": "broker.group_delay_ms",
+}
+
+
+def replace_kafka(container: Container) -> Replacement:
+    """Returns a broker's replacement, which serves the published plaintext listeners. Raises NotReplaceable."""
+    config = {name.removeprefix("KAFKA_").removeprefix("CFG_"): value for name, value in container.environment.items()}
+    advertised = config.get("ADVERTISED_LISTENERS") or option(
+        " ".join(container.command).split(), "--advertise-kafka-addr"
+    )
+    listeners = _listener_protocols(advertised, config.get("LISTENER_SECURITY_PROTOCOL_MAP", ""))
+    host_ports = {host for host, _ in container.ports}
+    published = {port: each for port, each in listeners.items() if container.uses_host_network or port in host_ports}
+    plain = [port for port, protocol in published.items() if protocol == "PLAINTEXT"]
+    secured = ", ".join(f"{protocol} on port {port}" for port, protocol in published.items() if port not in plain)
+    if secured and not plain:
+        raise NotReplaceable(f"its clients use {secured}, which needs `orrery up --users` or --secure")
+    inner = next((port for port in listeners if port not in published), next(iter(listeners), 9092))
+    result = Replacement(["kafka"], {"kafka": plain or container.published(9092)}, {"kafka": inner})
+    if secured:
+        result.notes.append(f"these listeners are not served: {secured}")
+    for name, setting in _NUMERIC_SETTINGS.items():
+        if config.get(name, "").isdecimal():
+            result.settings[setting] = int(config[name][:9])
+    if config.get("AUTO_CREATE_TOPICS_ENABLE", "").lower() == "false":
+        result.settings["broker.auto_create_topics"] = False
+    for topic in config.get("CREATE_TOPICS", "").replace(",", " ").split():
+        name, partitions, _, policy, *_ = [*topic.split(":"), "", "", ""]
+        if not add_topic(result, name, partitions, *([f"cleanup.policy={policy}"] if policy else [])):
+            result.notes.append(f"the topic {topic!r} is not created")
+    return result
+
+
+def _listener_protocols(advertised: str, protocol_map: str) -> Mapping[int, str]:
+    """Returns the security protocol of each advertised listener, by its port."""
+    protocols = {name.strip(): each.strip() for name, _, each in (x.partition(":") for x in protocol_map.split(","))}
+    listeners = {}
+    for listener in advertised.split(","):
+        name = listener.strip().rpartition("://")[0]
+        if (port := listener.strip().rpartition(":")[2]).isdecimal():
+            default = name if name in ("SSL", "SASL_SSL", "SASL_PLAINTEXT") else "PLAINTEXT"
+            listeners[int(port[:5])] = protocols.get(name, default)
+    return listeners

@@ -1,0 +1,148 @@
+"""Decides which containers Orrery replaces, and combines their replacements."""
+
+from dataclasses import dataclass, field
+
+from cluster.deployment.catalog import SERVICES, service_name
+from orrery.init.applications import mentions, rewrite_addresses
+from orrery.init.compose import ComposeProject, Container
+from orrery.init.draft import NotReplaceable, Replacement
+from orrery.init.images import image_name, replace_container
+from orrery.layout import services_with_dependencies
+from orrery.standard_ports import DEFAULT_PORTS
+from plugin.local.nodes import AWS_PORT_NAME
+
+_SHAREABLE = frozenset({"s3", "sqs", "kafka", "dynamodb", "scheduler", "otlp"})
+"""The services that can replace several containers, which are parts of one cluster or emulators of one account."""
+_AWS_KEYS = ("aws.root_access_key", "aws.root_secret_key")
+
+
+@dataclass(slots=True)
+class Plan:
+    """The outcome for each container, and the contents of the project file."""
+
+    total: Replacement = field(default_factory=Replacement)
+    replaced: dict[str, Replacement] = field(default_factory=dict)
+    kept: dict[str, str] = field(default_factory=dict)
+    """The containers that still need compose, each with the reason or an empty string."""
+
+
+def make_plan(project: ComposeProject) -> Plan:
+    """Returns the plan for a compose project."""
+    plan = Plan()
+    jobs = {}
+    for container in project.containers.values():
+        try:
+            replacement = replace_container(container)
+            if replacement is None:
+                plan.kept[container.name] = ""
+                continue
+            _require_active_profile(project, container)
+            if replacement.services:
+                _add(plan, project, container, replacement)
+            else:
+                jobs[container.name] = replacement
+        except NotReplaceable as reason:
+            plan.kept[container.name] = str(reason)
+    for name, job in jobs.items():
+        needs = {"s3": job.buckets, "sqs": job.queues, "kafka": job.topics}
+        if any(needs.values()) and all(each in plan.total.services for each in needs if needs[each]):
+            _add(plan, project, project.containers[name], job)
+        else:
+            plan.kept[name] = ""
+    _drop_zookeeper(plan, project)
+    for name in plan.kept:
+        _connect_application(plan, project, project.containers[name])
+    _choose_ports(plan, project)
+    return plan
+
+
+def _require_active_profile(project: ComposeProject, container: Container) -> None:
+    active = project.variables.get("COMPOSE_PROFILES", "").split(",")
+    if container.profiles and not {"*", *container.profiles}.intersection(active):
+        raise NotReplaceable(f"its profile is not active; COMPOSE_PROFILES={container.profiles[0]} includes it")
+
+
+def _add(plan: Plan, project: ComposeProject, container: Container, part: Replacement) -> None:
+    """Adds a container's replacement to the plan. Raises NotReplaceable if it conflicts with an earlier one."""
+    for name, earlier in plan.replaced.items():
+        if set(earlier.services).intersection(part.services) - _SHAREABLE:
+            raise NotReplaceable(f"it would share its data with {name}")
+        if shared := _host_ports(earlier) & _host_ports(part):
+            raise NotReplaceable(f"{name} also publishes port {min(shared)}")
+    # Keys from outside the compose file may be real ones, and development mode accepts any.
+    if not all(_is_public(project, str(part.settings.get(key, ""))) for key in _AWS_KEYS):
+        part.settings = {key: value for key, value in part.settings.items() if key not in _AWS_KEYS}
+    if not _is_public(project, str(part.settings.get("cache.password", ""))):
+        part.notes.append("its password is not in the compose file, but is now in the project file")
+    for name in [name for name, value in part.environment.items() if not _is_public(project, value)]:
+        part.notes.append(f"the value of {name} is not in the compose file, but is now in the project file")
+    if container.missing:
+        part.notes.append(f"not set or not found: {', '.join(dict.fromkeys(container.missing))}")
+    plan.replaced[container.name] = part
+    total = plan.total
+    total.services += [each for each in part.services if each not in total.services]
+    total.init += part.init
+    for name, options in part.buckets.items():
+        total.buckets.setdefault(name, {}).update(options)
+    total.queues |= part.queues
+    total.topics |= part.topics
+    total.environment |= {name: value for name, value in part.environment.items() if name not in total.environment}
+    total.settings |= {name: value for name, value in part.settings.items() if name not in total.settings}
+
+
+def _host_ports(part: Replacement) -> set[int]:
+    return {number for numbers in part.ports.values() for number in numbers}
+
+
+def _is_public(project: ComposeProject, value: str) -> bool:
+    """Returns whether a value is written in a compose file, which is normally committed, unlike `.env`."""
+    return any(value in text or value.replace("$", "$$") in text for text in project.texts)
+
+
+def _drop_zookeeper(plan: Plan, project: ComposeProject) -> None:
+    servers = [project.containers[name] for name in plan.kept if image_name(project.containers[name]).endswith("zookeeper")]
+    others = [each for name in plan.kept if (each := project.containers[name]) not in servers]
+    is_used = any(mentions(other, server) for other in others for server in servers if other.is_built or plan.kept[other.name])
+    if "kafka" in plan.total.services and not is_used:
+        for server in servers:
+            del plan.kept[server.name]
+            plan.replaced[server.name] = Replacement()
+
+
+def _connect_application(plan: Plan, project: ComposeProject, client: Container) -> None:
+    """Records which replaced containers a container uses, and gives an application their local addresses."""
+    servers = [(project.containers[name], part) for name, part in plan.replaced.items() if part.services]
+    used = [server.name for server, _ in servers if mentions(client, server)]
+    if used and not plan.kept[client.name]:
+        plan.kept[client.name] = f"it uses {', '.join(used)}, which it cannot reach from its container"
+    if not client.is_built:
+        return
+    for name, value in client.environment.items():
+        if name not in plan.total.environment and (local := rewrite_addresses(name, value, servers)) != value:
+            plan.total.environment[name] = local
+            if "@" in value and not _is_public(project, value.rpartition("@")[0].rpartition(":")[2]):
+                plan.total.notes.append(f"the password in {name} is not in the compose file, but is now in the project file")
+
+
+def _choose_ports(plan: Plan, project: ComposeProject) -> None:
+    """Lists the ports that differ from the standard ones, and turns off those that the project uses otherwise."""
+    wanted: dict[str, list[int]] = {}
+    taken = {host for name in plan.kept for host, _ in project.containers[name].ports}
+    taken |= {number for part in plan.replaced.values() for number in _host_ports(part)}
+    for part in plan.replaced.values():
+        for name, numbers in part.ports.items():
+            unpublished = [] if numbers or part.container_ports[name] in taken else [part.container_ports[name]]
+            wanted[name] = list(dict.fromkeys([*wanted.get(name, []), *numbers, *unpublished]))
+            taken.update(unpublished)
+    served = _served_port_names(plan.total.services)
+    for name, default in DEFAULT_PORTS.items():
+        numbers = wanted.get(name, [] if default in taken else [default])
+        if name in served and numbers != [default]:
+            plan.total.ports[name] = numbers
+
+
+def _served_port_names(services: list[str]) -> set[str]:
+    """Returns the names of the standard ports of the services and their dependencies."""
+    specs = [SERVICES[each] for each in services_with_dependencies([service_name(each) for each in services])]
+    names = {port.name for spec in specs for port in spec.standard_ports}
+    return names | ({AWS_PORT_NAME} if any(spec.aws_endpoint for spec in specs) else set())

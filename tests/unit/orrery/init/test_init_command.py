@@ -1,0 +1,278 @@
+"""`orrery init`, from compose files to project files."""
+
+import os
+import tomllib
+from contextlib import suppress
+from pathlib import Path
+from textwrap import dedent
+
+import pytest
+from hypothesis import HealthCheck, given, settings
+
+from orrery.init.command import format_project
+from orrery.init.compose import read_compose
+from orrery.init.plan import make_plan
+from orrery.main import main
+from orrery.project.file import load_project
+from plugin.errors import OperatorError
+from tests.unit.mutations import mutations_of
+
+PLAIN = """\
+services:
+  cache:
+    image: redis:7
+    command: redis-server --requirepass hunter2
+    ports:
+      - "6380:6379"
+  store:
+    image: minio/minio
+    command: server /data
+    environment:
+      MINIO_ROOT_USER: admin
+      MINIO_ROOT_PASSWORD: password
+    ports:
+      - "9153:9000"
+"""
+PLAIN_PROJECT = {
+    "services": ["redis", "s3"],
+    "profile": "small",
+    "dev": True,
+    "ports": {"redis": 6380, "s3": 9153},
+    "settings": {"cache.password": "hunter2", "aws.root_access_key": "admin", "aws.root_secret_key": "password"},
+}
+WITH_ANCHORS = """\
+x-keys: &keys
+  MINIO_ROOT_USER: admin
+  MINIO_ROOT_PASSWORD: overridden
+x-cache: &cache
+  image: docker.io/library/redis:${TAG:-7}@sha256:00
+  ports:
+    - {target: 6379, published: "${CACHE_PORT-6380}", protocol: tcp}
+services:
+  cache:
+    <<: *cache
+    command: [--requirepass, "${A:-${B:-hunter2}}"]
+  store:
+    image: quay.io/minio/minio
+    environment:
+      <<: *keys
+      MINIO_ROOT_PASSWORD: password
+    ports: ["[::1]:9153-9154:9000-9001/tcp", "9000:9000/udp", 9000]
+"""
+
+
+@pytest.fixture(autouse=True)
+def working_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(os, "environ", {})
+
+
+def write(name, text):
+    Path(name).parent.mkdir(parents=True, exist_ok=True)
+    Path(name).write_bytes(text if isinstance(text, bytes) else dedent(text).encode())
+
+
+def convert(text, *more_files):
+    write("compose.yml", text)
+    assert main(["init", *(f"--from={name}" for name in ("compose.yml", *more_files))]) == 0
+    load_project(Path("orrery.toml"))
+    return tomllib.loads(Path("orrery.toml").read_text())
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        PLAIN,
+        b"\xef\xbb\xbf" + PLAIN.replace("\n", "\r\n").encode(),
+        PLAIN.encode("utf-16"),
+        PLAIN.replace("MINIO_ROOT_USER: ", "- MINIO_ROOT_USER=").replace("MINIO_ROOT_PASSWORD: ", "- MINIO_SECRET_KEY="),
+        PLAIN.replace('"', ""),
+        PLAIN.removeprefix("services:\n"),
+        WITH_ANCHORS,
+    ],
+    ids=["plain", "bom and crlf", "utf-16", "environment list", "unquoted ports", "version 1", "anchors"],
+)
+def test_every_form_of_a_file_gives_the_same_project(text):
+    assert convert(text) == PLAIN_PROJECT
+
+
+def test_the_template_is_valid_and_is_never_overwritten(capsys):
+    assert main(["init"]) == 0
+    assert load_project(Path("orrery.toml")).services == ["cache", "objects", "broker"]
+    write("orrery.toml", "# mine")
+    assert main(["init"]) == 1
+    assert "already exists" in capsys.readouterr().err
+    assert main(["init", "--print"]) == 0
+    assert Path("orrery.toml").read_text() == "# mine"
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("services:\n  a:\n\timage: redis", "line 3: invalid YAML"),
+        ("services:\n  a: redis", "line 2: the service a must be a mapping"),
+        ("services:\n  a:\n    ports:\n      - 70000:1", "line 4: '70000' is not a port"),
+        ("services:\n  a:\n    image: ${TAG:-7", "line 3: `${` has no closing brace"),
+        ("services:\n  a:\n    command: sh -c 'x", "line 3: invalid command: no closing quotation"),
+        ("services:\n  a:\n    extends: a", "line 3: `extends` is nested"),
+        ("include: [compose.yml]", "line 1: more than 64 files"),
+        ("include: [other.yml]", "line 1: the file other.yml does not exist"),
+        ("kind: Pod", "line 1: this is not a compose file"),
+        ("services:\n  a:\n    image: postgres", "replaces none of the containers"),
+    ],
+)
+def test_a_bad_file_gives_the_line_and_the_cause(text, message, capsys):
+    write("compose.yml", text)
+    assert main(["init", "--from", "compose.yml"]) != 0
+    assert message in capsys.readouterr().err
+    assert not Path("orrery.toml").exists()
+
+
+def test_includes_extensions_and_overrides_are_merged():
+    write("base/cache.yml", "services: {template: {image: valkey/valkey, command: --databases 4}}")
+    write("queue.yml", "services: {queue: {image: softwaremill/elasticmq-native, ports: [9325:9324]}}")
+    write("override.yml", "services: {cache: {ports: [7000:6379]}}")
+    text = "include: [queue.yml]\nservices: {cache: {extends: {file: base/cache.yml, service: template}}}"
+    project = convert(text, "override.yml")
+    assert project["ports"] == {"sqs": 9325, "redis": 7000}
+    assert project["settings"] == {"cache.databases": 4}
+
+
+def test_aws_keys_from_the_env_file_are_not_written(capsys):
+    write(".env", 'export KEY=real-key\r\nSECRET="real-${KEY}" # comment\r\nPASSWORD=\'a$b\'\r\n')
+    text = PLAIN.replace("admin", "$KEY").replace(": password", ": $SECRET").replace("hunter2", "${PASSWORD}")
+    assert convert(text)["settings"] == {"cache.password": "a$b"}
+    assert "its password is not in the compose file" in capsys.readouterr().out
+
+
+def test_setup_jobs_become_resources(capsys):
+    project = convert("""
+        services:
+          minio: {image: minio/minio, command: "-c 'mkdir -p /data/logs && minio server /data'", entrypoint: sh}
+          buckets:
+            image: minio/mc
+            entrypoint: >
+              /bin/sh -c "
+              until (/usr/bin/mc alias set local http://minio:9000 a b) do echo waiting && sleep 1; done;
+              mc mb --ignore-existing local/media local/old >/dev/null 2>&1; \\
+              mc anonymous set download local/media; mc version enable local/old; exit 0"
+          files: {image: minio/mc, command: cp /seed local/media}
+          kafka:
+            image: wurstmeister/kafka
+            environment: {KAFKA_CREATE_TOPICS: "a:3:1,b:1:1:compact"}
+          topics:
+            image: confluentinc/cp-kafka
+            command:
+              - bash
+              - -c
+              - |
+                # The broker's topics
+                kafka-topics --bootstrap-server kafka:9092 --create \\
+                  --topic c --partitions=2
+          loop: {image: minio/mc, entrypoint: [sh, -c, "mc mb local/$$NAME"]}
+    """)
+    assert project["create"] == {
+        "buckets": ["logs", {"name": "media", "public": True}, {"name": "old", "versioning": True}],
+        "topics": [
+            {"name": "a", "partitions": 3},
+            {"name": "b", "partitions": 1, "config": {"cleanup.policy": "compact"}},
+            {"name": "c", "partitions": 2},
+        ],
+    }
+    kept = capsys.readouterr().out.partition("Still needs compose:")[2]
+    assert "`mc cp /seed` cannot be converted" in kept
+    assert "`mc mb local/$NAME` cannot be converted" in kept
+
+
+def test_localstack_keeps_its_init_scripts_and_their_variables(capsys):
+    write("aws/1.sh", 'awslocal sqs create-queue --queue-name "$QUEUE"\naws --region=x sns list-topics\n# aws ses x')
+    project = convert("""
+        services:
+          aws:
+            image: localstack/localstack:3
+            environment: [SERVICES=s3, QUEUE=a$$b, DEBUG=1, AWS_DEFAULT_REGION=eu-west-1]
+            ports: ["127.0.0.1:4567:4566", "4510-4559:4510-4559"]
+            volumes:
+              - {type: bind, source: ./aws, target: /etc/localstack/init/ready.d/}
+              - data:/var/lib/localstack
+          php: {image: php, ports: ["9000:9000"]}
+    """)
+    assert project["services"] == ["s3", "sqs"]
+    assert project["ports"] == {"aws": 4567, "s3": False}
+    assert project["create"] == {"init": ["aws"]}
+    assert project["env"] == {"QUEUE": "a$$b", "AWS_REGION": "eu-west-1", "AWS_DEFAULT_REGION": "eu-west-1"}
+    assert "does not have these AWS APIs: sns;" in capsys.readouterr().out
+
+
+def test_kafka_serves_the_plaintext_listeners_of_all_brokers(capsys):
+    project = convert("""
+        services:
+          zookeeper: {image: zookeeper}
+          one:
+            image: bitnami/kafka
+            depends_on: [zookeeper]
+            ports: [29092:29092, 9093:9093]
+            environment:
+              KAFKA_CFG_ADVERTISED_LISTENERS: IN://one:9092,OUT://localhost:29092,SAFE://localhost:9093
+              KAFKA_CFG_LISTENER_SECURITY_PROTOCOL_MAP: IN:PLAINTEXT,OUT:PLAINTEXT,SAFE:SSL
+              KAFKA_CFG_AUTO_CREATE_TOPICS_ENABLE: false
+          two:
+            image: redpandadata/redpanda
+            command: [redpanda, start, "--advertise-kafka-addr in://two:9092,out://localhost:19092"]
+            ports: [19092:19092]
+    """)
+    assert project["ports"] == {"kafka": [29092, 19092]}
+    assert project["settings"] == {"broker.auto_create_topics": False}
+    output = capsys.readouterr().out
+    assert "not served: SSL on port 9093" in output
+    assert "Still needs compose" not in output
+
+
+def test_an_application_gets_local_addresses(capsys):
+    project = convert("""
+        services:
+          redis: {image: redis, ports: [6380:6379]}
+          db: {image: postgres}
+          web:
+            build: .
+            environment:
+              BROKER: redis://:redis@redis:6379/1
+              REDIS_HOST: redis
+              CACHE_DRIVER: redis
+              DATABASE_URL: postgres://redis:1234@db/redis
+    """)
+    assert project["env"] == {"BROKER": "redis://:redis@localhost:6380/1", "REDIS_HOST": "localhost"}
+    assert project["ports"] == {"redis": [6380, 6379]}
+    assert "it uses redis, which it cannot reach" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("container", "reason"),
+    [
+        ("{image: valkey/valkey}", "it would share its data with first"),
+        ("{image: redis, command: 'sh -c \"redis-server --cluster-enabled yes & redis-cli ping\"'}", "Cluster"),
+        ("{image: elasticsearch:8.1.0}", "OpenSearch's API"),
+        ("{image: localstack/localstack, environment: [SERVICES=lambda]}", "does not have lambda"),
+        ("{image: minio/minio, profiles: [s3]}", "COMPOSE_PROFILES=s3"),
+        ("{image: minio/minio, ports: [6379:9000]}", "first also publishes port 6379"),
+    ],
+)
+def test_a_container_that_cannot_be_replaced_is_listed_with_the_reason(container, reason, capsys):
+    project = convert(f"services:\n  first: {{image: redis, ports: [6379:6379]}}\n  second: {container}")
+    assert (project["services"], project["ports"]) == (["redis"], "standard")
+    assert reason in capsys.readouterr().out.partition("Still needs compose:")[2]
+
+
+def test_a_password_in_a_mounted_configuration_file_is_found():
+    write("conf/redis.conf", '# the port\r\nport 7000\r\nrequirepass "two words"\r\n')
+    project = convert("services: {a: {image: redis, command: /etc/r/redis.conf, volumes: ['./conf:/etc/r:ro']}}")
+    assert (project["ports"], project["settings"]) == ({"redis": 7000}, {"cache.password": "two words"})
+
+
+@settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
+@given(mutations_of(PLAIN.encode(), WITH_ANCHORS.encode()), mutations_of(b'TAG="7"\nA=${TAG}\n'))
+def test_a_mutated_file_gives_valid_toml_or_an_error(compose, variables):
+    write("compose.yml", compose)
+    write(".env", variables)
+    with suppress(OperatorError):
+        assert tomllib.loads(format_project(make_plan(read_compose([Path("compose.yml")], {})).total))["dev"]
