@@ -31,8 +31,12 @@ def rewrite_addresses(name: str, value: str, servers: Sequence[tuple[Container, 
 def _address_pattern(variable: str, server: Container) -> re.Pattern[str]:
     """Matches `HOST:PORT`, the host of a URL, and a whole value if the variable's name says that it is a host."""
     host = f"(?:{'|'.join(re.escape(each) for each in server.host_names if each)})"
-    whole = rf"|^{host}$" if _HOST_VARIABLE.search(variable) else ""
-    return re.compile(rf"(?:^|(?<=//)|(?<=[@, ]))(?:{host}):([0-9]{{2,5}})(?![\w.@-])|(?:(?<=//)|(?<=@)){host}(?=$|[/?,]){whole}")
+    forms = [
+        rf"(?:^|(?<=//)|(?<=[@, ])){host}:([0-9]{{2,5}})(?![\w.@-])",
+        rf"(?:(?<=//)|(?<=@)){host}(?=$|[/?,])",
+        *([f"^{host}$"] if _HOST_VARIABLE.search(variable) else []),
+    ]
+    return re.compile("|".join(forms))
 
 
 def _local_address(part: Replacement, address: re.Match[str]) -> str:

@@ -16,7 +16,8 @@ from runtime.toml_writer import to_toml_line
 
 COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 HEADER = "# `orrery run -- COMMAND` and `orrery up` start the cluster that this file describes.\n"
-TEMPLATE = f"""{HEADER}services = ["redis", "s3", "sqs", "kafka"]  # also dynamodb, opensearch, etcd, consul, otlp, iceberg
+TEMPLATE = f"""{HEADER}\
+services = ["redis", "s3", "sqs", "kafka"]  # also dynamodb, opensearch, etcd, consul, otlp, iceberg
 profile = "small"   # "standard" runs replicated services, for failover
 dev = true          # accept any AWS credentials, as emulators do
 ports = "standard"  # "auto" uses free ports; {{ redis = 6380 }} moves one
@@ -59,7 +60,9 @@ def run(compose_files: list[str], prints: bool) -> int:
         try:
             validate_resources(parse_project(text))
         except OperatorError as error:
-            raise OperatorError(f"the compose file gives an invalid project file, which was not written: {error}") from error
+            raise OperatorError(
+                f"the compose file gives an invalid project file, which was not written: {error}"
+            ) from error
     else:
         text = TEMPLATE
         found = next(filter(os.path.isfile, COMPOSE_FILES), "")

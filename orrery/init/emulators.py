@@ -66,11 +66,12 @@ def replace_aws_emulator(container: Container, port: int = 4566) -> Replacement:
 def _init_paths(container: Container) -> Iterator[Path]:
     """Yields the init folders and scripts in the order of their paths in the container."""
     for target, source in sorted(container.mounts.items()):
+        is_inside = target.startswith(tuple(f"{folder}/" for folder in _INIT_FOLDERS))
+        is_runnable = target.endswith((".sh", ".py")) or os.path.isdir(source)  # noqa: PTH112 - it never raises
         if target in _INIT_ROOTS:
             yield source / "ready.d"
-        elif any(f"{target}/".startswith(f"{folder}/") for folder in _INIT_FOLDERS):
-            if os.path.isdir(source) or target in _INIT_FOLDERS or target.endswith((".sh", ".py")):  # noqa: PTH112
-                yield source
+        elif target in _INIT_FOLDERS or (is_inside and is_runnable):
+            yield source
 
 
 def _script_texts(paths: list[Path]) -> Iterator[str]:

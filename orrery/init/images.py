@@ -54,7 +54,9 @@ def _port_number(text: str, default: int) -> int:
 
 def _replace_redis(container: Container) -> Replacement:
     variables = {re.sub("^VALKEY_", "REDIS_", name): value for name, value in container.environment.items()}
-    words = [word for command in simple_commands(container) for word in command]
+    first = next(iter(container.command), "")
+    program = "redis-server" if first.startswith("-") or first.endswith(".conf") else ""
+    words = [word for command in simple_commands(container, program) for word in command]
     for name in ("REDIS_ARGS", "REDIS_EXTRA_FLAGS"):
         words += variables.get(name, "").split()
     words += _redis_conf_as_arguments(container, words)
@@ -70,7 +72,9 @@ def _replace_redis(container: Container) -> Replacement:
     has_modules = image_name(container).startswith(("redis-stack", "redismod")) or "--loadmodule" in words
     result = _serve("redis", "redis", port, container, "Orrery has no Redis modules" if has_modules else "")
     # Only Bitnami's images read REDIS_PASSWORD. A shell command can also refer to it.
-    password = option(words, "--requirepass") or (variables.get("REDIS_PASSWORD") if "bitnami" in container.image else "")
+    password = option(words, "--requirepass") or (
+        variables.get("REDIS_PASSWORD") if "bitnami" in container.image else ""
+    )
     if reference := re.fullmatch(r"\$\{?(\w+)\}?", password or ""):
         password = container.environment.get(reference[1], "")
     if password:

@@ -100,9 +100,13 @@ def _is_public(project: ComposeProject, value: str) -> bool:
 
 
 def _drop_zookeeper(plan: Plan, project: ComposeProject) -> None:
-    servers = [project.containers[name] for name in plan.kept if image_name(project.containers[name]).endswith("zookeeper")]
+    servers = [
+        project.containers[name] for name in plan.kept if image_name(project.containers[name]).endswith("zookeeper")
+    ]
     others = [each for name in plan.kept if (each := project.containers[name]) not in servers]
-    is_used = any(mentions(other, server) for other in others for server in servers if other.is_built or plan.kept[other.name])
+    is_used = any(
+        mentions(other, server) for other in others for server in servers if other.is_built or plan.kept[other.name]
+    )
     if "kafka" in plan.total.services and not is_used:
         for server in servers:
             del plan.kept[server.name]
@@ -121,7 +125,9 @@ def _connect_application(plan: Plan, project: ComposeProject, client: Container)
         if name not in plan.total.environment and (local := rewrite_addresses(name, value, servers)) != value:
             plan.total.environment[name] = local
             if "@" in value and not _is_public(project, value.rpartition("@")[0].rpartition(":")[2]):
-                plan.total.notes.append(f"the password in {name} is not in the compose file, but is now in the project file")
+                plan.total.notes.append(
+                    f"the password in {name} is not in the compose file, but is now in the project file"
+                )
 
 
 def _choose_ports(plan: Plan, project: ComposeProject) -> None:

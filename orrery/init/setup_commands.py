@@ -107,7 +107,7 @@ def _convert_mc(words: Sequence[str], into: Replacement) -> bool:
             return is_converted and "--with-lock" not in words
         case ["version", "enable", _] if buckets:
             return add_bucket(into, buckets[0], versioning=True)
-        case (["anonymous" | "policy", "set", access, _] | ["policy", access, _]) if buckets:
+        case ["anonymous" | "policy", "set", access, _] | ["policy", access, _] if buckets:
             if access == "public":
                 into.notes.append(f"the bucket {buckets[0]} allows anonymous reads, but not anonymous writes")
             return access in ("none", "private") or (

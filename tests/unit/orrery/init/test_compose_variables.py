@@ -28,6 +28,6 @@ def test_invalid_or_excessive_interpolation_is_rejected(text):
 
 
 def test_env_file():
-    text = "# A=0\nexport A = 1 # one\nB='$A\n#'\nC=\"\\\"$A\\n\\$A\"\nD=x#y\n\nnot an assignment\nE=$SHELL\nF="
+    text = '# A=0\nexport A = 1 # one\nB=\'$A\n#\'\nC="\\"$A\\n\\$A"\nD=x#y\n\nnot an assignment\nE=$SHELL\nF='
     expected = {"A": "1", "B": "$A\n#", "C": '"1\n$A', "D": "x#y", "E": "sh", "F": ""}
     assert parse_env_file(text, {"SHELL": "sh"}) == expected

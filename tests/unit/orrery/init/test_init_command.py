@@ -85,7 +85,9 @@ def convert(text, *more_files):
         PLAIN,
         b"\xef\xbb\xbf" + PLAIN.replace("\n", "\r\n").encode(),
         PLAIN.encode("utf-16"),
-        PLAIN.replace("MINIO_ROOT_USER: ", "- MINIO_ROOT_USER=").replace("MINIO_ROOT_PASSWORD: ", "- MINIO_SECRET_KEY="),
+        PLAIN.replace("MINIO_ROOT_USER: ", "- MINIO_ROOT_USER=").replace(
+            "MINIO_ROOT_PASSWORD: ", "- MINIO_SECRET_KEY="
+        ),
         PLAIN.replace('"', ""),
         PLAIN.removeprefix("services:\n"),
         WITH_ANCHORS,
@@ -139,7 +141,7 @@ def test_includes_extensions_and_overrides_are_merged():
 
 
 def test_aws_keys_from_the_env_file_are_not_written(capsys):
-    write(".env", 'export KEY=real-key\r\nSECRET="real-${KEY}" # comment\r\nPASSWORD=\'a$b\'\r\n')
+    write(".env", "export KEY=real-key\r\nSECRET=\"real-${KEY}\" # comment\r\nPASSWORD='a$b'\r\n")
     text = PLAIN.replace("admin", "$KEY").replace(": password", ": $SECRET").replace("hunter2", "${PASSWORD}")
     assert convert(text)["settings"] == {"cache.password": "a$b"}
     assert "its password is not in the compose file" in capsys.readouterr().out
