@@ -25,6 +25,7 @@ COMMANDS = {
     "recover": ("orrery.recover", "rebuild a service from one member after most of its disks are lost"),
     "restore": ("orrery.backup.restore_command", "create a new cluster from a backup"),
     "console": ("orrery.console.command", "serve the web console for a cluster that `orrery up` did not start"),
+    "container": ("orrery.container.command", "run a development cluster as the main process of a container"),
     "forward": ("orrery.forward", "serve one address for several nodes in containers"),
     "btree": ("orrery.btree.command", "inspect the files of a B+tree engine that is not in use"),
     "check": ("lab.checkers.command", "check a history; exits 0 if valid, 1 if not, 2 if unknown"),
@@ -42,7 +43,7 @@ GROUPS = {
     SERVICE_GROUP: (),
     "Inject faults": ("kill", "stop", "start", "pause", "resume", "partition", "heal", "chaos"),
     "Operate a cluster": ("restart", "add", "remove", "users", "backup", "restore", "recover", "doctor", "console"),
-    "Deploy on your own machines": ("serve", "config", "health", "make-key", "forward"),
+    "Deploy on your own machines": ("serve", "config", "health", "make-key", "forward", "container"),
     "Study and debug": ("sim", "check", "lsm", "btree"),
     "Other": ("completion", "version"),
 }

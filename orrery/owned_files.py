@@ -20,6 +20,8 @@ _ROOT_FILES = ("state.json", "lock")
 _IDENTITY_FILE = "identity.json"  # Importing `cluster.service` for this name would slow every command.
 _MOUNTS = {"drives", "lost+found"}
 """The entries of a new node's directory on which, or in which, the user has mounted disks."""
+KAFKA_ADDRESS_FILE = "orrery-kafka-address"
+"""The file in `config` with the published address of a container's Kafka port."""
 _HISTORIES = "chaos"
 _NODES = [f"{service}-{'[0-9]' * digits}" for service in SERVICES for digits in (1, 2)]
 _BACKUP_DIRECTORIES = (BACKUP_SCRATCH, "backup")
@@ -39,7 +41,14 @@ def _patterns() -> dict[str, list[str]]:
     logs = [f"{process}.{suffix}" for process in (*_NODES, "console") for suffix in ("log", "log.1")]
     secrets = sorted({name for spec in SERVICES.values() for name in (*spec.secrets, *spec.secret_files)})
     return {
-        "config": [*configs, "console.json", "orrery-init-pending", "orrery-project.json", "shared-ports"],
+        "config": [
+            *configs,
+            "console.json",
+            "orrery-init-pending",
+            "orrery-project.json",
+            KAFKA_ADDRESS_FILE,
+            "shared-ports",
+        ],
         "logs": [*logs, "console.history", "console.history.1"],
         "data": [*_NODES, *_BACKUP_DIRECTORIES],
         "secrets": [*secrets, "certificates", "console", "membership.keys"],

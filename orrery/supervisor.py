@@ -162,6 +162,7 @@ class Supervisor:
             state.users_keys_file = str(self.directory.membership_keys)
         choose_dev_mode(state, dev, is_running=is_running)
         choose_ports(state, ports, is_running=is_running)
+        state.ports_are_public &= is_running  # A container's volume may be started on the host.
         wanted, state.nodes = [*(["kv"] if state.users_keys_file else []), *state.services, *services], {}
         for service in layout.services_with_dependencies(wanted):
             try:

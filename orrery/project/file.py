@@ -52,6 +52,8 @@ class Project:
 
     def describe(self, key: KeyPath, problem: str) -> str:
         """Returns a message about a value, prefixed with the file and the value's line."""
+        if not self.text:  # A container's project may have no file.
+            return problem
         lines = key_lines(self.text)
         while key and key not in lines:
             key = key[:-1]

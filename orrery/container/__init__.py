@@ -1,0 +1,1 @@
+"""`orrery container`: a whole cluster in one container. See docs/container.md."""

@@ -1,0 +1,168 @@
+"""Runs the small profile as a container's main process.
+
+The nodes listen on loopback, so their data does not depend on the container's IP address. Only the standard ports
+listen on all interfaces.
+"""
+
+import argparse
+import os
+import signal
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+from pathlib import Path
+
+from cluster.deployment.topology import join_address
+from net.http.address import check_address
+from orrery import layout
+from orrery.container.configuration import container_project
+from orrery.logs import LogFollower, format_log_line
+from orrery.owned_files import KAFKA_ADDRESS_FILE, find_conflicts
+from orrery.port_ranges import reserve_ports
+from orrery.project.binding import record_new_cluster
+from orrery.project.file import Project
+from orrery.project.options import combine_options
+from orrery.project.seed import apply_create
+from orrery.standard_ports import chosen_numbers
+from orrery.supervisor import Supervisor
+from plugin.arguments import add_data_dir
+from plugin.errors import OperatorError
+from plugin.local.nodes import cluster_nodes, standard_ports
+from plugin.local.state import ClusterDirectory, ClusterState, write_atomically
+from runtime.terminal import print_error
+
+HOST = "127.0.0.1"
+KAFKA_VARIABLE = "ORRERY_KAFKA_ADDRESS"
+SCRIPT_TOOLS = "/opt/orrery/aws-cli/bin"
+"""The image's directory with the AWS CLI, and with a Python that has boto3."""
+READY_LINE = "Ready."
+"""LocalStack's log line, for which Testcontainers and scripts wait."""
+WATCH_S = 0.25
+
+
+def add_arguments(command: argparse.ArgumentParser) -> None:
+    """Declares the arguments of `orrery container`."""
+    command.add_argument(
+        "--advertise-kafka",
+        metavar="HOST:PORT",
+        help="in a running container, set the address at which its Kafka port is published, and exit",
+    )
+    command.add_argument(
+        "--insecure", action="store_true", help="accept that the standard ports are open to the container's networks"
+    )
+    add_data_dir(command, "the cluster's directory")
+
+
+def run(advertise_kafka: str | None, insecure: bool, data_dir: str) -> int:
+    """Runs the cluster until SIGTERM, and returns the exit code. Raises OperatorError."""
+    directory = ClusterDirectory(data_dir)
+    if advertise_kafka is not None:
+        if "broker" not in directory.require_state().services:
+            raise OperatorError("this container does not run Kafka; add kafka to ORRERY_SERVICES")
+        _advertise_kafka(directory, advertise_kafka, "--advertise-kafka")
+        return 0
+    if not insecure:
+        raise OperatorError(
+            "this command listens on all interfaces, and clients are not authenticated. "
+            "Add --insecure to accept that, or use `orrery up --dev --ports standard` outside a container.",
+            code=2,
+        )
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    health_file = Path(os.environ.get("TMPDIR") or "/dev/shm", "orrery-admin-ports")  # noqa: S108 - see deploy/healthy
+    health_file.unlink(missing_ok=True)
+    os.environ["PATH"] = f"{SCRIPT_TOOLS}{os.pathsep}{os.environ.get('PATH', os.defpath)}"
+    supervisor = Supervisor(directory)
+    with suppress(KeyboardInterrupt), ExitStack() as cleanup:
+        project = container_project(os.environ)
+        state, log = _start(supervisor, project, cleanup)
+        print_log = partial(_print_new_lines, log)
+        print_log()
+        apply_create(directory, state, project, print_log)
+        write_atomically(health_file, "".join(f"{node.ports['admin']}\n" for node in cluster_nodes(state)))
+        ports = (f"{each.name} {each.number}" for name in state.services for each in standard_ports(state, name))
+        print(f"Ports: {', '.join(ports) or 'none'}\n{READY_LINE}", flush=True)
+        _watch(supervisor, print_log)
+    return 0
+
+
+def _advertise_kafka(directory: ClusterDirectory, address: str, source: str) -> None:
+    try:
+        write_atomically(directory.root / "config" / KAFKA_ADDRESS_FILE, check_address(address))
+    except ValueError as error:
+        raise OperatorError(f"{source}: {error}", code=2) from error
+
+
+def _start(supervisor: Supervisor, project: Project, cleanup: ExitStack) -> tuple[ClusterState, LogFollower]:
+    """Starts the nodes and returns their log. `cleanup` stops them."""
+    directory = supervisor.directory
+    options = combine_options(project, None, None, None, None, (), authenticates=False)
+    directory.create()
+    if conflicts := find_conflicts(directory.root):
+        raise OperatorError(f"{conflicts[0]} has the name of one of Orrery's files; use an empty volume")
+    with directory.locked(), ExitStack() as reservation:
+        known, base = directory.load(), None
+        if known is not None and supervisor.running_nodes(known):
+            raise OperatorError(f"the cluster in {directory.root} is already running")
+        is_new = not supervisor.is_running_or_has_data(known)
+        if supervisor.can_move_ports(known):
+            base = reservation.enter_context(reserve_ports(HOST, layout.PORT_SPAN, chosen_numbers(options.ports)))
+        state = supervisor.prepare_state(
+            options.services, HOST, base, "small", settings=options.settings, dev=options.dev, ports=options.ports
+        )
+        state.ports_are_public = True
+        if "broker" in state.services:
+            _configure_kafka(directory, state)
+        if is_new:
+            record_new_cluster(directory, project)
+        log = cleanup.enter_context(closing(LogFollower(directory.log_path(next(iter(state.nodes))))))
+        cleanup.callback(_stop, supervisor, log)
+        supervisor.start_all(state, lambda *_: None)
+    return state, log
+
+
+def _configure_kafka(directory: ClusterDirectory, state: ClusterState) -> None:
+    """Advertises the Kafka port as published under the same number, unless the environment names another address."""
+    if port := next((each.number for each in standard_ports(state, "broker") if each.name == "kafka"), None):
+        _advertise_kafka(directory, os.environ.get(KAFKA_VARIABLE) or join_address(HOST, port), KAFKA_VARIABLE)
+        file = directory.root / "config" / KAFKA_ADDRESS_FILE
+        state.settings.setdefault("broker", {})["broker.published_address_file"] = str(file)
+
+
+def _print_new_lines(log: LogFollower) -> None:
+    for line in log.read():
+        print(format_log_line(line), flush=True)
+
+
+def _watch(supervisor: Supervisor, print_log: Callable[[], None]) -> None:
+    """Returns when another command has stopped the cluster. Raises OperatorError if the nodes' process crashes.
+
+    After `orrery kill`, the container keeps running, so that a test can start the nodes again.
+    """
+    directory = supervisor.directory
+    while True:
+        time.sleep(WATCH_S)
+        print_log()
+        with suppress(ChildProcessError):  # As PID 1, this process inherits all orphans.
+            while os.waitpid(-1, os.WNOHANG)[0]:
+                pass
+        if (state := directory.load()) is not None and supervisor.running_nodes(state):
+            continue
+        with directory.locked():  # `orrery restart` holds the lock while the process is down.
+            state = directory.load()
+        desired = {node.desired for node in state.nodes.values()} if state is not None else {"stopped"}
+        if desired == {"stopped"}:
+            return
+        if state is not None and "running" in desired and not supervisor.running_nodes(state):
+            raise OperatorError("the cluster's process exited unexpectedly")
+
+
+def _stop(supervisor: Supervisor, log: LogFollower) -> None:
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.SIG_IGN)  # The stop has a timeout.
+    with supervisor.directory.locked():
+        if (state := supervisor.directory.load()) is not None:
+            if supervisor.stop(state, list(state.nodes)):
+                print_error("the cluster did not stop in time and was killed")
+            supervisor.stop_console(state)
+    _print_new_lines(log)

@@ -1,0 +1,55 @@
+"""Builds the container's project from a mounted project file, LocalStack's init folders and the environment."""
+
+import tempfile
+from collections.abc import Mapping
+from pathlib import Path
+
+from cluster.deployment.catalog import SERVICES, service_name
+from orrery import layout
+from orrery.project.file import Project, load_project
+from plugin.errors import OperatorError
+from plugin.local.discovery import PROJECT_FILE
+from runtime.terminal import print_error
+
+MOUNTED_PROJECT = Path("/etc/orrery", PROJECT_FILE)
+INIT_FOLDERS = (Path("/docker-entrypoint-initaws.d"), Path("/etc/localstack/init/ready.d"))
+DEFAULT_SERVICES = ("cache", "broker", "objects", "documents", "scheduler")
+"""Redis, Kafka and all AWS APIs."""
+_LOCALSTACK_NAMES = {"dynamodbstreams": "documents", "iam": "objects", "sts": "objects"}
+"""The names in LocalStack's SERVICES that are not also aliases of Orrery's services."""
+
+
+def container_project(environment: Mapping[str, str]) -> Project:
+    """Returns the project that the container runs. Variables override the file. Raises OperatorError."""
+    # Seed steps run in the project's directory, and scripts expect to be able to write there.
+    without_file = Project(Path(tempfile.gettempdir(), PROJECT_FILE), "")
+    project = load_project(MOUNTED_PROJECT) if MOUNTED_PROJECT.exists() else without_file
+    project.services = _chosen_services(environment) or project.services or list(DEFAULT_SERVICES)
+    project.dev = project.dev is not False
+    if not isinstance(project.ports, dict):
+        project.ports = {}
+    listed = {(project.path.parent / entry).resolve() for entry in project.init}
+    project.init += [str(path) for path in INIT_FOLDERS if path.is_dir() and not {path, path.parent} & listed]
+    if region := environment.get("AWS_DEFAULT_REGION") or environment.get("DEFAULT_REGION"):
+        project.env = dict.fromkeys(("AWS_REGION", "AWS_DEFAULT_REGION"), region.replace("$", "$$")) | project.env
+    return project
+
+
+def _chosen_services(environment: Mapping[str, str]) -> list[str]:
+    """Returns the services in ORRERY_SERVICES or else in SERVICES, or an empty list if neither is set."""
+    if text := environment.get("ORRERY_SERVICES"):
+        names = [service_name(name) for name in layout.parse_services(text) or ()]
+        if unknown := [name for name in names if name not in SERVICES]:
+            raise OperatorError(
+                f"ORRERY_SERVICES: there is no service {unknown[0]!r}; there are: {', '.join(SERVICES)}", 2
+            )
+        return names
+    # Old versions of LocalStack accept NAME:PORT.
+    apis = [each.partition(":")[0] for each in environment.get("SERVICES", "").lower().replace(",", " ").split()]
+    services = {api: _LOCALSTACK_NAMES.get(api) or service_name(api) for api in apis}
+    absent = [api for api, service in services.items() if service not in SERVICES]
+    if absent and len(absent) == len(services):
+        raise OperatorError(f"SERVICES: Orrery has none of {', '.join(absent)}", code=2)
+    if absent:
+        print_error(f"warning: SERVICES: Orrery does not have {', '.join(absent)}")
+    return [service for service in services.values() if service in SERVICES]

@@ -1,0 +1,52 @@
+"""The configuration of `orrery container`. tests/compose/test_container.py runs it."""
+
+import pytest
+
+from orrery.container import configuration
+from orrery.container.configuration import DEFAULT_SERVICES, container_project
+from orrery.main import main
+from plugin.errors import OperatorError
+
+
+@pytest.fixture(autouse=True)
+def mounts(tmp_path, monkeypatch):
+    monkeypatch.setattr(configuration, "MOUNTED_PROJECT", tmp_path / "orrery.toml")
+    monkeypatch.setattr(configuration, "INIT_FOLDERS", (tmp_path / "old.d", tmp_path / "init" / "ready.d"))
+
+
+@pytest.mark.parametrize(
+    ("variables", "services"),
+    [
+        ({"SERVICES": ""}, list(DEFAULT_SERVICES)),
+        ({"SERVICES": "S3:4572, sqs dynamodbstreams,sns"}, ["objects", "broker", "documents"]),
+        ({"SERVICES": "s3", "ORRERY_SERVICES": "redis,kv"}, ["cache", "kv"]),
+    ],
+)
+def test_variables_choose_the_services(variables, services, capsys):
+    project = container_project(variables)
+    assert (project.services, project.dev, project.ports, project.init) == (services, True, {}, [])
+    assert ("does not have sns" in capsys.readouterr().err) == ("sns" in variables["SERVICES"])
+
+
+@pytest.mark.parametrize("name", ["SERVICES", "ORRERY_SERVICES"])
+def test_a_list_without_known_services_is_an_error(name):
+    with pytest.raises(OperatorError, match=f"^{name}: .*lambda"):
+        container_project({name: "lambda"})
+
+
+def test_a_mounted_file_is_combined_with_the_init_folders(tmp_path):
+    (tmp_path / "old.d").mkdir()
+    (tmp_path / "init" / "ready.d").mkdir(parents=True)
+    (tmp_path / "orrery.toml").write_text(
+        'services = ["s3"]\ndev = false\nports = { s3 = 9001 }\n[create]\ninit = ["init"]\n[env]\nAWS_REGION = "a"'
+    )
+    project = container_project({"DEFAULT_REGION": "b"})
+    assert (project.services, project.dev, project.ports) == (["objects"], False, {"s3": [9001]})
+    assert project.init == ["init", str(tmp_path / "old.d")]
+    assert project.env == {"AWS_REGION": "a", "AWS_DEFAULT_REGION": "b"}
+
+
+def test_nothing_starts_without_insecure(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr("orrery.container.command._start", pytest.fail)
+    assert main(["container", "--data-dir", str(tmp_path)]) == 2
+    assert "Add --insecure" in capsys.readouterr().err
