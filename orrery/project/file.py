@@ -226,7 +226,7 @@ def _parse_settings(project: Project, table: Mapping[str, Any]) -> None:
         try:
             parse_settings([text])
         except OperatorError as error:
-            problem = str(error).removeprefix(f"--set {text}: ").replace("--set ", "")
+            problem = str(error).removeprefix(f"--set {text}: ").removeprefix(f"--set {text.partition('=')[0]}: ")
             raise project.error(at, f"{name}: {_with_nearest_key(name, problem)}") from error
         if (service := text.partition(".")[0]) in SERVICES:
             _require_service(project, at, service, name)
