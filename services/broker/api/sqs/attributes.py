@@ -38,6 +38,7 @@ _FIFO_DEFAULTS = {
     "DeduplicationScope": "queue",
     "FifoThroughputLimit": "perQueue",
 }
+_KMS_DEFAULTS = {"KmsDataKeyReusePeriodSeconds": "300", "SqsManagedSseEnabled": "false"}
 _OPTIONAL = ("KmsMasterKeyId", "Policy", "RedriveAllowPolicy", "RedrivePolicy")
 """The attributes that an empty value removes."""
 _SETTABLE = frozenset((*_RANGES, *_BOOLEANS, *_CHOICES, *_OPTIONAL))
@@ -169,7 +170,8 @@ def with_attributes(definition: QueueDefinition, normalized: Mapping[str, str]) 
 def settable_attributes(definition: QueueDefinition) -> dict[str, str]:
     """Returns the attributes that correspond to a definition."""
     settings, target = definition.settings, definition.policy.dead_letter_queue
-    attributes = _DEFAULTS | definition.attributes | {"VisibilityTimeout": str(settings.lease_ms // 1000)}
+    defaults = _DEFAULTS | _KMS_DEFAULTS if "KmsMasterKeyId" in definition.attributes else _DEFAULTS
+    attributes = defaults | definition.attributes | {"VisibilityTimeout": str(settings.lease_ms // 1000)}
     if settings.ttl_ms:
         attributes["MessageRetentionPeriod"] = str(settings.ttl_ms // 1000)
     stored_arn = attributes.pop(_TARGET_ARN, "")

@@ -1,4 +1,4 @@
-"""The regions in ARNs, and the message counts, that SQS reports."""
+"""The regions, defaults and message counts that SQS reports."""
 
 import asyncio
 import json
@@ -78,6 +78,17 @@ def test_a_redrive_policy_keeps_its_arn_until_the_target_changes():
             assert arn("us-east-1", "b") in (await attributes(client, "q"))["RedrivePolicy"]
             await client.call("SetQueueAttributes", QueueUrl="q", Attributes={"RedrivePolicy": ""})
             assert (await client.queues.get_queue("q")).record.attributes == {}
+
+    run_simulated(main)
+
+
+def test_a_kms_key_replaces_the_default_encryption():
+    async def main():
+        async with connected() as client:
+            for key, expected in ("alias/aws/sqs", ("false", "300")), ("", ("true", None)):
+                await client.call("SetQueueAttributes", QueueUrl="jobs", Attributes={"KmsMasterKeyId": key})
+                found = await attributes(client, "jobs")
+                assert (found["SqsManagedSseEnabled"], found.get("KmsDataKeyReusePeriodSeconds")) == expected
 
     run_simulated(main)
 
