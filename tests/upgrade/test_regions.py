@@ -1,4 +1,4 @@
-"""Queues, tables and schedules keep their ARNs and settings through an upgrade from release 0.4, and a restore."""
+"""Queues, tables and schedules keep their ARNs and settings through an upgrade from release 0.4, a crash and a restore."""
 
 import json
 from contextlib import closing
@@ -13,6 +13,8 @@ from tests.upgrade.release import make_release, release_skip_reason
 RELEASE = "0.4"
 SERVICES = "broker,documents,scheduler"
 DEAD_ARN = "arn:aws:sqs:eu-west-1:000000000000:dead"
+TABLE_ARN = "arn:aws:dynamodb:eu-west-1:000000000000:table/"
+RECOVERY = {"PointInTimeRecoveryEnabled": True}
 POLICY = '{"Statement": [{"Effect": "Allow"}]}'
 
 pytestmark = pytest.mark.timeout(400)
@@ -63,7 +65,7 @@ def regions(env, name):
     return [arn.split(":")[3] for arn in arns]
 
 
-def test_arns_and_settings_survive_an_upgrade_and_a_restore(tmp_path):
+def test_arns_and_settings_survive_an_upgrade_a_crash_and_a_restore(tmp_path):
     if reason := release_skip_reason(RELEASE):
         pytest.skip(reason)
     old, folder, restored = make_release(RELEASE).orrery, tmp_path / "cluster", tmp_path / "restored"
@@ -75,6 +77,11 @@ def test_arns_and_settings_survive_an_upgrade_and_a_restore(tmp_path):
         cluster.orrery = ORRERY
         cluster.command("up", "--detach")
         create(env, "new")
+        _, dynamodb, _ = connect(env, "eu-west-1")
+        dynamodb.put_resource_policy(ResourceArn=f"{TABLE_ARN}old", Policy=POLICY)
+        dynamodb.update_continuous_backups(TableName="old", PointInTimeRecoverySpecification=RECOVERY)
+        cluster.kill_processes(next(iter(cluster.pids())))  # One process runs all nodes.
+        cluster.command("up", "--detach")
         cluster.command("backup", str(tmp_path / "repository"))
 
     orrery("restore", tmp_path / "repository", "--data-dir", restored, "--port-base", free_block())
@@ -85,6 +92,9 @@ def test_arns_and_settings_survive_an_upgrade_and_a_restore(tmp_path):
         _, dynamodb, _ = connect(env, "us-west-2")
         table = dynamodb.describe_table(TableName="new")["Table"]
         assert table["SSEDescription"]["Status"] == "ENABLED"
-        assert dynamodb.get_resource_policy(ResourceArn=table["TableArn"])["Policy"] == POLICY
+        for name in ("old", "new"):
+            assert dynamodb.get_resource_policy(ResourceArn=TABLE_ARN + name)["Policy"] == POLICY
+        backups = dynamodb.describe_continuous_backups(TableName="old")["ContinuousBackupsDescription"]
+        assert backups["PointInTimeRecoveryDescription"]["PointInTimeRecoveryStatus"] == "ENABLED"
     finally:
         orrery("down", "--data-dir", restored)

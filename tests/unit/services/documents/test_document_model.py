@@ -298,6 +298,18 @@ REQUESTS = {
     "UpdateTable": {
         **CREATE,
         "GlobalSecondaryIndexUpdates": [{"Create": {**CREATE["LocalSecondaryIndexes"][0], "IndexName": "added"}}],
+        "SSESpecification": {"Enabled": True, "SSEType": "KMS", "KMSMasterKeyId": "key"},
+        "OnDemandThroughput": {"MaxReadRequestUnits": 1},
+        "WarmThroughput": {"WriteUnitsPerSecond": 1},
+    },
+    "UpdateContinuousBackups": {
+        "TableName": "things",
+        "PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True, "RecoveryPeriodInDays": 1},
+    },
+    "PutResourcePolicy": {
+        "ResourceArn": "arn:aws:dynamodb:us-east-1:000000000000:table/things",
+        "Policy": '{"Statement": []}',
+        "ExpectedRevisionId": "NO_POLICY",
     },
     "UpdateItem": {
         "TableName": "things",
