@@ -5,6 +5,8 @@ from typing import NamedTuple
 from cluster.deployment.catalog import SERVICES
 
 S3, STS = "s3", "sts"
+CONNECTIONS_MAX = 16_384
+"""The connection limit of every AWS port. Each long poll holds a connection."""
 
 
 class Owner(NamedTuple):

@@ -9,6 +9,7 @@ from typing import TypeAlias
 
 from cluster.aws.apis import OWNERS, S3, STS
 from cluster.aws.protocols import AwsProtocol
+from cluster.service.web_guard import LOCALSTACK_DOMAIN
 
 HeaderLookup: TypeAlias = Callable[[str], str | None]
 """Returns the value of the header with a lower-case name."""
@@ -100,6 +101,11 @@ def is_query_request(method: str, target: str, header: HeaderLookup) -> bool:
     is_form = method == "POST" and (header("content-type") or "").startswith("application/x-www-form-urlencoded")
     # curl sends that content type by default, also with S3's `POST /?delete` and `POST /BUCKET/KEY?uploads`.
     return bool((_find_action(f"&{query}&") if query else is_form) and _is_query_path(path))
+
+
+def is_localstack_host(host: str) -> bool:
+    """Returns whether a lower-case host is in LocalStack's domain, all of whose names resolve to 127.0.0.1."""
+    return f".{host}".endswith(f".{LOCALSTACK_DOMAIN}")
 
 
 def localstack_bucket(host: str) -> str:

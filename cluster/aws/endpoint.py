@@ -11,7 +11,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from cluster.aws.apis import OWNERS, S3, STS
+from cluster.aws.apis import CONNECTIONS_MAX, OWNERS, S3, STS
 from cluster.aws.classifier import UNKNOWN_QUERY_API, find_api, find_protocol, is_query_request
 from cluster.aws.forwarded_header import FORWARDED_HEADER, NO_BUCKET_HEADER, ForwardedHeader, Hop
 from cluster.aws.forwarder import Forwarder
@@ -29,8 +29,6 @@ from runtime.tasks import wait_for_event
 
 BODY_BYTES_MAX = 16 << 20
 """The maximum size of a request to an API other than S3. It is DynamoDB's limit."""
-CONNECTIONS_MAX = 16_384
-"""The connection limit of every AWS port. Each long poll holds a connection."""
 
 
 class AwsEndpoint:

@@ -29,6 +29,7 @@ from services.gateway.path_rewriting import PathRewriteFilter
 from services.gateway.proxy.exchange import Exchange, Filter, Handler, ObservingHandler
 from services.gateway.proxy.upstream import AttemptTimeoutHandler, Upstream
 from services.gateway.routing.route import Route, RouteFile
+from services.gateway.upstreams.aws_ports import AwsContext, AwsPortHandler, find_port_api
 from services.gateway.upstreams.body_buffering import BodyBufferingHandler
 from services.gateway.upstreams.deadlines import DeadlineFilter
 from services.gateway.upstreams.faults import FaultFilter
@@ -84,6 +85,7 @@ class ChainContext:
     replies: ResponseStore = field(default_factory=lambda: ResponseStore(0))
     verifies_certificates: bool = False
     """Whether clients present certificates."""
+    aws: AwsContext = field(default_factory=AwsContext)
 
 
 def build_route_chains(
@@ -183,6 +185,9 @@ def _make_chain(
     for name in [name for key, name in route.upstreams() if key != "mirror"]:
         upstream = upstreams[name]
         before = list(stripping[name])
+        if find_port_api(upstream.spec):
+            # Before all stages that generate errors, which it renders for SDKs.
+            before.append(partial(AwsPortHandler, route, upstream, context.aws))
         if upstream.spec.held_bytes_max:
             # Before all stages that wait for a server or measure its latency.
             before.append(partial(BodyBufferingHandler, upstream.spec.held_bytes_max))

@@ -3,6 +3,7 @@
 from functools import partial
 from ipaddress import ip_network
 
+from cluster.aws.forwarded_header import ForwardedHeader
 from cluster.clients.kv import KvClient
 from cluster.discovery import DnsCachingNet, Endpoint, HostNameSource, StaticSource, service_source
 from cluster.discovery.kv_peers import KvPeerSource
@@ -35,6 +36,7 @@ from services.gateway.routing.defaults import default_routes
 from services.gateway.routing.document import BYTES_MAX
 from services.gateway.routing.route import UpstreamSpec
 from services.gateway.routing.tags import RouteTags
+from services.gateway.upstreams.aws_ports import AwsContext
 
 TAG_NOTICES_MAX = 5
 """Maximum number of rejected route tags in `orrery status`. The admin page `/routes` lists more."""
@@ -86,8 +88,9 @@ class GatewayService(Service[GatewayConfig]):
             process.runtime.net, clock, section.api_keys_file, membership_keys(config.membership), process.users
         )
         replies = ResponseStore(section.cache_bytes, counts_use=section.cache_eviction == "lfu")
+        aws = AwsContext(ForwardedHeader(membership_keys(config.membership)), self._may_have_service)
         context = ChainContext(
-            clock, process.runtime.random, self._auth_providers, limiters, replies, certificates_required
+            clock, process.runtime.random, self._auth_providers, limiters, replies, certificates_required, aws
         )
         advertised_host = split_address(section.advertise or section.listen)[0].lower()
         self._reloader = RouteReloader(
@@ -157,6 +160,10 @@ class GatewayService(Service[GatewayConfig]):
 
     def _registry_addresses(self) -> list[str]:
         return [*self.config.discovery.registry, *self.process.presence.registry_addresses()]
+
+    def _may_have_service(self, service: str) -> bool:
+        membership = self.process.presence.membership
+        return membership is not None and (not membership.has_joined or membership.knows_service(service))
 
     def _create_quota_exchange(self, limiters: LimiterRegistry) -> QuotaExchange:
         process, runtime = self.process, self.process.runtime

@@ -130,7 +130,9 @@ class RouteReloader:
         for name, upstream in upstreams.items():
             if upstream is not before.get(name):
                 upstream.start()
-        self.proxy.routing = CompiledRoutes(table, chains, upstreams, token_parameter_pattern(found))
+        self.proxy.routing = CompiledRoutes(
+            table, chains, upstreams, token_parameter_pattern(found), loaded.has_defaults
+        )
         self._files = files
         self.in_use, self.fault, self.faults = text, "", loaded.upstream_errors
         for each in sorted({*loaded.rejected_tags} - {*self.rejected_tags}):

@@ -44,6 +44,7 @@ class LoadedRoutes:
     """The tier of each route. A request reaches a route only if no route of a lower tier matches."""
     files: Mapping[str, UpstreamFiles]
     rejected_tags: Sequence[RejectedTag]
+    has_defaults: bool
 
     @property
     def upstream_errors(self) -> list[str]:
@@ -80,7 +81,7 @@ def load_routes(
         reason = "the routes file needs `defaults = true`"
         rejected = [RejectedTag(name, tag, reason) for name, each in sorted(tags.by_service.items()) for tag in each]
     files = {name: _load_upstream_files(spec, known.get(name)) for name, spec in found.upstreams.items()}
-    return LoadedRoutes(found, tiers, files, rejected[:REJECTIONS_MAX])
+    return LoadedRoutes(found, tiers, files, rejected[:REJECTIONS_MAX], appends_defaults or not file)
 
 
 def file_change_stamps(files: Iterable[str]) -> Stamps:

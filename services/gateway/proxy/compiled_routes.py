@@ -23,6 +23,8 @@ class CompiledRoutes:
     upstreams: Mapping[str, Upstream]
     secrets: re.Pattern[bytes] | None = None
     """Matches secrets in a request target, which are never logged or cached. Group 1 is the text before one."""
+    serves_aws: bool = False
+    """Whether the default routes are in use, so that the AWS APIs get the requests that no other route takes."""
     decisions: dict[tuple[bytes, bytes, bytes], RoutingDecision] = field(default_factory=dict)
     """The cache of routing decisions by method, host and target. A full cache is cleared by the next timeout check, not
     at once, so that targets that never repeat cause few insertions.

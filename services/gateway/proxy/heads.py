@@ -24,7 +24,6 @@ from net.http.fields import (
 from net.http.message import HttpError
 from net.http.writer import REASONS, has_no_body, http_date
 from net.rpc.transcoding.errors import rejection_body
-from services.gateway.routing.aws import HEADER_MARK
 
 Fields = Sequence[tuple[bytes, bytes]]
 _HOP_BY_HOP = frozenset(
@@ -42,6 +41,8 @@ _HOP_BY_HOP = frozenset(
 DESTINATION = b"destination"
 """The name of the header that gives the destination URL of a WebDAV COPY or MOVE request."""
 REQUEST_ID = b"x-request-id"
+HEADER_MARK = b"AWS"
+"""A string that occurs in the header lines of every request with an AWS signature in its Authorization header."""
 CREDENTIAL_HEADERS = frozenset(
     {b"authorization", b"x-consul-token", b"token", b"grpc-metadata-authorization", b"grpc-metadata-token"}
 )

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache, partial
 from ipaddress import IPv4Network, IPv6Network
 
+from cluster.aws.classifier import is_localstack_host, signed_api
 from cluster.pipeline import Pipeline
 from net.draining import STREAM_IDLE_S_MAX
 from net.http.address import join_address, parse_ip, split_address
@@ -27,11 +28,12 @@ from services.gateway.docs.apis import is_builtin_service
 from services.gateway.http2.downstream import Http2DownstreamConnection
 from services.gateway.limits.in_flight import RETRY_AFTER_HEADERS
 from services.gateway.proxy import max_forwards
+from services.gateway.proxy.aws_routing import route_to_aws
 from services.gateway.proxy.client_address import PREFIX, client_from_peer_address, parse_host_header
 from services.gateway.proxy.client_requests import GatewayRequests
 from services.gateway.proxy.compiled_routes import CompiledRoutes, RoutingDecision
 from services.gateway.proxy.downstream import DownstreamConnection
-from services.gateway.proxy.error_codes import NO_ROUTE, OVERLOADED
+from services.gateway.proxy.error_codes import NO_ROUTE, NO_ROUTE_TEXT, OVERLOADED
 from services.gateway.proxy.exchange import Exchange, GatewayResponse
 from services.gateway.proxy.fast_path import FastHeadParser
 from services.gateway.proxy.heads import DESTINATION, ResponseHead, request_head_cache, split_url
@@ -39,7 +41,6 @@ from services.gateway.proxy.long_lived_responses import WebSocketSink, end_long_
 from services.gateway.proxy.request_ids import RequestIds
 from services.gateway.proxy.request_spans import RequestSampler
 from services.gateway.proxy.write_batch import WriteBatch
-from services.gateway.routing.aws import TARGET_MARK, signed_service
 from services.gateway.routing.defaults import CLUSTER_SERVICES
 from services.gateway.routing.paths import (
     has_dot_segments,
@@ -56,6 +57,8 @@ SWEEP_S = 0.25
 TCP_MEMORY_SHARE_MAX = 1 / 32
 """The fraction of physical memory in TCP buffers above which the gateway shortens its write timeout."""
 WRITE_S_MIN = 1.0
+TARGET_MARK = ord("A")
+"""A byte that occurs in every presigned URL."""
 _is_unambiguous_path = re.compile(r"[a-z0-9/._~-]*[a-z0-9_~-]|/").fullmatch
 """Matches the paths that all servers interpret alike, provided that no segment ends with a dot."""
 
@@ -387,10 +390,12 @@ class Proxy:
                 self.resolve_route(exchange) if reads_headers else self.resolve_route_by_shape(exchange, may_be_signed)
             )
             if not isinstance(found, tuple):
-                return found
-            decision = found
+                if found.code == NO_ROUTE:
+                    found = route_to_aws(routing, exchange, self.resolve_route, found)
+                if not isinstance(found, tuple):
+                    return found
             # Do not cache decisions that depend on other headers or on an absolute-form target.
-            if (
+            elif (
                 len(routing.decisions) < DECISIONS_MAX
                 and not reads_headers
                 and not may_be_signed
@@ -398,7 +403,13 @@ class Proxy:
                 and (routing.secrets is None or routing.secrets.search(key[2]) is None)
                 and len(key[1]) + len(key[2]) <= DECISION_BYTES_MAX
             ):
-                routing.decisions[key] = decision
+                routing.decisions[key] = found
+            decision = found
+        if may_be_signed or decision[0].route.docs:
+            found = route_to_aws(routing, exchange, self.resolve_route, decision)
+            if not isinstance(found, tuple):
+                return found
+            decision = found
         chain, onward, prefix, is_for_proxies, is_refused = decision
         if is_for_proxies and not exchange.client.is_trusted:
             host = exchange.host.decode("latin-1")
@@ -491,7 +502,8 @@ class Proxy:
             target, prefix = _rewrite_target(chain.route, target.decode("latin-1"))
         return chain, target, prefix, is_for_proxies, is_refused
 
-    def resolve_route(self, exchange: Exchange) -> RoutingDecision | GatewayResponse:
+    def resolve_route(self, exchange: Exchange, aws_service: str = "") -> RoutingDecision | GatewayResponse:
+        """Returns the routing decision. With `aws_service`, the request is routed as if it were signed for that API."""
         target = exchange.target.decode("latin-1")
         if not target.startswith("/"):
             found = split_url(target)
@@ -504,20 +516,22 @@ class Proxy:
         host, is_public = _parse_host(exchange.host)
         if is_public and self.is_foreign_host is not None:
             is_public = self.is_foreign_host(host)
-        chain = self._find_chain(host, path, exchange)
+        chain = self._find_chain(host, path, exchange, aws_service)
         if chain is None:
-            return GatewayResponse(404, "no route matches this request", code=NO_ROUTE)
+            return GatewayResponse(404, NO_ROUTE_TEXT, code=NO_ROUTE)
         route = chain.route
         if not route.dot_segments and has_dot_segments(raw):
             return GatewayResponse(400, "the path contains a . or .. segment", in_json=chain.speaks_json)
         if _is_unambiguous_path(raw) is None or "./" in raw:
-            other = self._find_chain(host, normalize_path_leniently(raw), exchange, is_loose=True)
+            other = self._find_chain(host, normalize_path_leniently(raw), exchange, aws_service, is_loose=True)
             if other is not None and route.could_bypass_rules_of(other.route):
-                if other is not self._find_chain(host, path.rstrip("/"), exchange):
+                if other is not self._find_chain(host, path.rstrip("/"), exchange, aws_service):
                     reason = "the path is ambiguous: a server could read it as a restricted or rate-limited path"
                     return GatewayResponse(400, reason, in_json=chain.speaks_json or other.speaks_json)
                 chain, route = other, other.route  # Many frameworks append a slash to every path.
         onward, prefix = _rewrite_target(route, target) if route.rewrite else (target.encode("latin-1"), b"")
+        if is_public and route.aws_service and is_localstack_host(host):
+            is_public = False
         is_for_proxies = is_public and self._is_for_this_machine and not route.hosts
         is_refused = (
             is_public
@@ -527,7 +541,9 @@ class Proxy:
         )
         return chain, onward, prefix, is_for_proxies, is_refused
 
-    def _find_chain(self, host: str, path: str, exchange: Exchange, *, is_loose: bool = False) -> RouteChain | None:
+    def _find_chain(
+        self, host: str, path: str, exchange: Exchange, aws_service: str, *, is_loose: bool = False
+    ) -> RouteChain | None:
         table = self.routing.table
         find = table.leniently_normalized_table.find if is_loose else table.find
         fields = dict(reversed(exchange.head.fields)) if table.reads_headers else {}
@@ -537,7 +553,7 @@ class Proxy:
             chain = find(host, path, method, fields) if method is not None else None
             if chain is not None and chain.route.cors is not None:
                 return chain
-        service = _signed_service(exchange) if table.reads_signatures else ""
+        service = aws_service or (_signed_service(exchange) if table.reads_signatures else "")
         return find(host, path, exchange.method, fields, service)
 
     def _accept(self) -> asyncio.Protocol:
@@ -578,7 +594,7 @@ class Proxy:
 
 def _signed_service(exchange: Exchange) -> str:
     authorization = exchange.header(b"authorization") if exchange.head.may_be_signed else None
-    return signed_service(authorization or b"", exchange.target)
+    return signed_api((authorization or b"").decode("latin-1"), exchange.target.decode("latin-1"))
 
 
 def _rewrite_target(route: Route, target: str) -> tuple[bytes, bytes]:

@@ -102,6 +102,10 @@ class Upstream(UpstreamAttempts):
         return list(self._servers)
 
     @property
+    def has_servers(self) -> bool:
+        return bool(self._source.current.endpoints)
+
+    @property
     def ejections(self) -> int:
         return self._servers.ejections
 

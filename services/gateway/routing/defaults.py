@@ -4,38 +4,60 @@ import json
 
 import msgspec
 
+from cluster.aws.apis import CONNECTIONS_MAX, OWNERS, S3, Owner
 from cluster.deployment.catalog import SERVICES
+from cluster.service.web_guard import LOCALSTACK_DOMAIN
 from services.gateway.docs.apis import ETCD, builtin_apis
 from services.gateway.routing.route import RouteFile, UpstreamSpec
 
 CLUSTER_SERVICES = frozenset(SERVICES)
 """The registry names of Orrery's own services."""
-AWS_VARIABLE = "AWS_ENDPOINT_URL"
-_SERVED_WITH_S3 = ("s3", "sts", "iam")
+_S3_DOMAINS = ("s3.localhost", f"s3.{LOCALSTACK_DOMAIN}")
+S3_HOSTS = frozenset(prefix + domain for domain in _S3_DOMAINS for prefix in ("", "*."))
+"""The host patterns of the default routes to S3."""
 
 
 def _aws_routes() -> str:
-    """Returns a route for each AWS API that a service's spec announces with an `AWS_ENDPOINT_URL_NAME` variable."""
-    upstreams: dict[str, str] = {}
-    routes: dict[str, str] = {}
-    for spec in SERVICES.values():
-        for variable in (each for each in spec.environment if each.name.startswith(AWS_VARIABLE)):
-            # DYNAMODB_STREAMS is signed as `dynamodb`.
-            names = variable.name.lower().split("_")[3:4] or _SERVED_WITH_S3
-            upstream = f"aws-{names[0]}"
-            upstreams[upstream] = (
-                f'\n[upstreams.{upstream}]\nservice = "{spec.name}"\nendpoint = "{variable.endpoint}"\n'
+    """Returns the routes of S3's host names, and one for each AWS API in the services' specs."""
+    parts = [
+        f"""
+[[routes]]
+hosts = ["{domain}", "*.{domain}"]
+path = "/*"
+dot_segments = true
+upstream = "objects"
+"""
+        for domain in _S3_DOMAINS
+    ]
+    upstreams: dict[Owner, str] = {}
+    for api, owner in OWNERS.items():
+        if owner not in upstreams:
+            upstreams[owner] = f"aws-{api}"
+            parts.append(
+                f"""
+[upstreams.aws-{api}]
+service = "{owner.service}"
+endpoint = "{owner.endpoint}"
+connections_max = {CONNECTIONS_MAX}     # Each long poll holds a connection.
+"""
             )
-            for name in names:
-                routes[name] = (
-                    f'\n[[routes]]\naws_service = "{name}"\npath = "/*"\ndot_segments = true\nupstream = "{upstream}"\n'
-                )
-    return "".join([*upstreams.values(), *routes.values()])
+        parts.append(
+            f"""
+[[routes]]
+aws_service = "{api}"
+path = "/*"
+dot_segments = true
+upstream = "{upstreams[owner]}"
+"""
+        )
+        if api != S3:
+            parts.append("retries = {methods = []}     # The Query protocol also writes with GET.\n")
+    return "".join(parts)
 
 
 DEFAULTS = (
     """\
-# Other APIs are prefixed with their service's name. S3 clients sign the path, so S3 is routed by host name.
+# Other APIs are prefixed with their service's name. AWS clients sign the path, so it stays unchanged.
 
 [upstreams.kv]
 service = "kv"
@@ -74,12 +96,6 @@ path = "/registry/*"
 rewrite = "/*"
 upstream = "registry"
 retries = {statuses = [500, 502, 503, 504]}     # It returns 500 until it has loaded its data from kv.
-
-[[routes]]
-hosts = ["s3.localhost", "*.s3.localhost"]
-path = "/*"
-dot_segments = true
-upstream = "objects"
 """
     + "".join(
         f"""
@@ -137,7 +153,7 @@ def accepts_cluster_tokens(upstream: UpstreamSpec) -> bool:
     if spec is None:
         return False
     is_grpc_port = upstream.endpoint == "grpc" or (upstream.protocol == "h2" and not upstream.endpoint)
-    return is_grpc_port or not any(each.name.startswith(AWS_VARIABLE) for each in spec.environment)
+    return is_grpc_port or not spec.aws_apis
 
 
 def append_default_routes(file: RouteFile, defaults: RouteFile) -> RouteFile:

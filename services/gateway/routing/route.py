@@ -63,7 +63,8 @@ class Route(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     """The headers that a request must have to match this route, mapped to their required values."""
     aws_service: str = ""
     """The service name, such as `sqs`, for which a request must have an AWS signature. Such a route precedes the other
-    routes of its file. The gateway does not verify the signature.
+    routes of its file. The gateway does not verify the signature. With the default routes, it also matches the API's
+    unsigned requests that no other route takes.
     """
     rewrite: str = ""
     """The path sent upstream. `/*` strips the part of `path` before `*`, and `/v1/*` replaces it with `/v1`. Empty: the

@@ -193,6 +193,12 @@ class RouteTable(Generic[T]):
         segments = path.split(b"/")
         return tuple(map(self.literal_segments.get, segments)) if len(segments) <= SHAPE_SEGMENTS_MAX else None
 
+    def find_aws_route(self, aws_service: str) -> T | None:
+        """Returns the first route for an AWS API that has no further conditions."""
+        signed = self._by_aws_service.get(aws_service)
+        found = None if signed is None else signed.find("", "/", b"", {})
+        return self._fallback.find_aws_route(aws_service) if found is None and self._fallback is not None else found
+
     def find(self, host: str, path: str, method: bytes, fields: Fields, aws_service: str = "") -> T | None:
         """Returns the best match. `host` is lower case without a port, and `path` comes from `normalize_path`."""
         signed = self._by_aws_service.get(aws_service)

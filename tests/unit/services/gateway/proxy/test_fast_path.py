@@ -12,8 +12,13 @@ from net.http.fields import CACHE_ENTRIES_MAX
 from net.http.reader import IncomingRequest, IncomingResponse, RequestReader, ResponseReader
 from services.gateway.proxy import fast_path
 from services.gateway.proxy.fast_path import USES_BEFORE_COMPILING, FastHeadParser
-from services.gateway.proxy.heads import RequestHead, parse_header_lines, request_head_cache, response_head_cache
-from services.gateway.routing.aws import HEADER_MARK
+from services.gateway.proxy.heads import (
+    HEADER_MARK,
+    RequestHead,
+    parse_header_lines,
+    request_head_cache,
+    response_head_cache,
+)
 from tests.unit.net.http.header_blocks import FIELDS, header_blocks
 from tests.unit.services.gateway.proxy.local_proxy import read_head, respond_with, running_proxy
 

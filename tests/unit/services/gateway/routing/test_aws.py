@@ -1,10 +1,7 @@
 """Tests routing by the service name in an AWS signature."""
 
-import random
-
 import pytest
 
-from services.gateway.routing.aws import signed_service
 from services.gateway.routing.defaults import DEFAULTS
 from services.gateway.routing.document import parse_routes
 from services.gateway.routing.route import Route
@@ -13,30 +10,6 @@ from tests.unit.services.gateway.proxy.local_proxy import running_proxy
 from tests.unit.services.gateway.proxy.test_requests import OK, respond_with
 
 HEADER = b"AWS4-HMAC-SHA256 Credential=key/20300101/us-east-1/sqs/aws4_request, SignedHeaders=host, Signature=0"
-PRESIGNED = b"/b/k?X-Amz-Credential=key%2F20300101%2Fus-east-1%2Fs3%2Faws4_request&X-Amz-Signature=0"
-
-
-@pytest.mark.parametrize(
-    ("authorization", "target", "service"),
-    [
-        (HEADER, b"/", "sqs"),
-        (b"", PRESIGNED, "s3"),
-        (b"AWS key:signature", b"/b", "s3"),
-        (b"", b"/b/k?AWSAccessKeyId=key&Signature=0", "s3"),
-        (b"Bearer AWS", b"/?X-Amz-Credential=key", ""),
-    ],
-)
-def test_signed_service(authorization, target, service):
-    assert signed_service(authorization, target) == service
-
-
-def test_damaged_signatures_raise_no_error():
-    source = random.Random(1)
-    for _ in range(2000):
-        header, target = bytearray(HEADER), bytearray(PRESIGNED)
-        for data in (header, target):
-            data[source.randrange(len(data))] = source.randrange(256)
-        assert len(signed_service(bytes(header), bytes(target))) <= len(target)
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,65 @@
+"""Routes a request to an AWS API if no application's route takes it. The gateway verifies no signature."""
+
+import re
+from collections.abc import Callable
+from functools import partial
+
+from cluster.aws.apis import OWNERS, S3, STS
+from cluster.aws.classifier import UNKNOWN_QUERY_API
+from cluster.aws.routing_errors import unsupported_api
+from services.gateway.proxy.client_address import parse_host_header
+from services.gateway.proxy.compiled_routes import CompiledRoutes, RoutingDecision
+from services.gateway.proxy.exchange import Exchange, GatewayResponse
+from services.gateway.routing.defaults import S3_HOSTS
+from services.gateway.routing.route import Route
+from services.gateway.upstreams.aws_ports import aws_error_response, find_exchange_api
+
+_BUCKET = r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]"
+_match_bucket_path = re.compile(rf"/{_BUCKET}(?:[/?]|\Z)").match
+_match_bucket_host = re.compile(rf"{_BUCKET}\.localhost").fullmatch
+
+
+def route_to_aws(
+    routing: CompiledRoutes,
+    exchange: Exchange,
+    resolve: Callable[[Exchange, str], RoutingDecision | GatewayResponse],
+    otherwise: RoutingDecision | GatewayResponse,
+) -> RoutingDecision | GatewayResponse:
+    """Returns the decision for a request to an AWS API, or `otherwise`, which is the result of ordinary routing."""
+    route = otherwise[0].route if isinstance(otherwise, tuple) else None
+    if not routing.serves_aws or not (route is None or _yields_to_aws(routing, route)):
+        return otherwise
+    api = find_exchange_api(exchange)
+    if not api:
+        is_unrouted = route is None or (route.docs and exchange.method not in (b"GET", b"HEAD"))
+        service = S3 if is_unrouted and _may_name_bucket(exchange) and _has_servers(routing, S3) else ""
+    elif api in (STS, UNKNOWN_QUERY_API):
+        # Every AWS port serves STS, and reads the bodies of Query requests.
+        service = next(filter(partial(_has_servers, routing), (STS, *OWNERS)), STS if api == STS else "")
+    elif api in OWNERS:
+        service = api
+    else:
+        return aws_error_response(exchange, api, unsupported_api(api))
+    found = resolve(exchange, service) if service else None
+    if not isinstance(found, tuple):
+        return otherwise
+    chain, _, _, is_for_proxies, _ = found
+    is_rejected_guess = not api and is_for_proxies and not exchange.client.is_trusted
+    return found if chain.route.aws_service and not is_rejected_guess else otherwise
+
+
+def _yields_to_aws(routing: CompiledRoutes, route: Route) -> bool:
+    """Returns whether another route may be better for an AWS request that has matched `route`."""
+    if route.aws_service and route.upstream:
+        return not routing.upstreams[route.upstream].has_servers
+    return route.docs or not S3_HOSTS.isdisjoint(route.hosts)
+
+
+def _may_name_bucket(exchange: Exchange) -> bool:
+    target, host = exchange.target.decode("latin-1"), exchange.host.decode("latin-1")
+    return bool(_match_bucket_path(target) or _match_bucket_host(parse_host_header(host)))
+
+
+def _has_servers(routing: CompiledRoutes, api: str) -> bool:
+    chain = routing.table.find_aws_route(api)
+    return chain is not None and any(routing.upstreams[name].has_servers for name in chain.upstream_names)
