@@ -38,7 +38,7 @@ DISCOVERY_S, STARTUP_DISCOVERY_S, STARTUP_S = 0.5, 3.0, 20.0
 """Seconds for which gossip may still announce an unknown service: normally, and in a process's first STARTUP_S."""
 DISCOVERY_POLL_S = 0.05
 
-_LIMITS = ClientLimits(connections_max=sys.maxsize, idle_max=256, connect_s_max=2.0)
+_LIMITS = ClientLimits(connections_max=sys.maxsize, idle_max=256, connect_s_max=SILENT_S_MAX)
 """Each long poll needs its own connection. The listener's connection limit bounds their number."""
 _RESPONSE_FRAMING = frozenset({"connection", "content-length", "date", "transfer-encoding"})
 
