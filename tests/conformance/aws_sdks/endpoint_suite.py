@@ -39,7 +39,7 @@ def first_error(client):
         generate = ArgumentGenerator(use_member_names=True).generate_skeleton
         parameters = {key: generate(shape.members[key]) for key in shape.required_members} if shape else {}
         try:
-            with suppress(BotoCoreError):
+            with suppress(BotoCoreError, TypeError):  # The generator has no values for blobs.
                 getattr(client, xform_name(operation.name))(**parameters)
         except ClientError as error:
             return error.response
