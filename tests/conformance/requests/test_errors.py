@@ -58,8 +58,9 @@ def etcdctl(cluster: ObservedCluster, user: str, *arguments: str, password: str 
         ("broker.grpc", "POST /v1/broker/topics/a/records", DORA + RECORD, "denied grpc:Topics/Produce a"),
         ("kv.client", "POST /v3/other", EMPTY, "rejected etcd:unknown POST /v3/other"),
         ("kv.client", "POST /v2/keys/a", OVERSIZED, "rejected etcd:unknown POST /v2/keys/a"),
-        ("broker.sqs", "POST /", PUT_ITEM + EMPTY, "denied sqs:unknown DynamoDB_20120810.PutItem"),
-        ("objects.client", "POST /", SEND_MESSAGE + EMPTY, "denied s3:unknown AmazonSQS.SendMessage"),
+        ("broker.sqs", "POST /", PUT_ITEM + EMPTY, "denied dynamodb:PutItem"),
+        ("objects.client", "POST /", SEND_MESSAGE + EMPTY, "denied sqs:SendMessage"),
+        ("objects.client", "POST /", "X-Amz-Target: Other.List\r\n" + EMPTY, "rejected aws:unknown Other Other.List"),
     ],
     ids=lambda value: "" if "\n" in value else value,
 )
