@@ -74,7 +74,7 @@ class Forwarder:
         self._started_s = self._loop.time()
         self._nodes: dict[Owner, tuple[int, list[_Node]]] = {}
         """The live nodes of each owner, with the digest of the member list that they are from."""
-        self._probers: set[asyncio.Task[None]] = set()
+        self._probers: dict[asyncio.Task[None], None] = {}
         self._probe_ended = asyncio.Event()
 
     async def close(self) -> None:
@@ -159,8 +159,8 @@ class Forwarder:
             node.wanted_s = now_s
             if node.prober is None:
                 node.prober = self._loop.create_task(self._probe_while_in_use(node), name="AWS readiness probes")
-                self._probers.add(node.prober)
-                node.prober.add_done_callback(self._probers.discard)
+                self._probers[node.prober] = None
+                node.prober.add_done_callback(self._probers.pop)
         while True:
             responsive = [node for node in nodes if now_s - node.probed_s < PROBE_VALID_S]
             for node in responsive:
