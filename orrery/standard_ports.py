@@ -15,8 +15,10 @@ from plugin.local.nodes import (
     AWS_PORT,
     AWS_PORT_NAME,
     PORT_MAX,
+    aws_service,
     cluster_nodes,
     console_address,
+    holds_port,
     is_port_held_by_cluster,
     shared_ports,
     standard_ports,
@@ -146,3 +148,18 @@ def find_standard_port_conflicts(
             reasons = (port_unavailable_reason(host, port.number, datagrams=datagrams) for host in _listen_hosts(state))
             if reason := next(filter(None, reasons), None):
                 yield f"the {port.name} {reason}; free it, {_remedy(port.name)}"
+
+
+def former_aws_port_holders(directory: ClusterDirectory, state: ClusterState) -> list[str]:
+    """Returns the nodes that still accept connections on the AWS port, although an added service now owns it.
+
+    They must restart, because only the object store's ports serve S3.
+    """
+    if (owner := aws_service(state)) is None:
+        return []
+    ports = [each.number for each in standard_ports(state, owner) if each.name == AWS_PORT_NAME]
+    return [
+        name
+        for name, node in state.nodes.items()
+        if state.profile != "small" and node.service != owner and any(holds_port(directory, node, n) for n in ports)
+    ]

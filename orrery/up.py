@@ -19,7 +19,7 @@ from orrery.project.seed import apply_create
 from orrery.rolling import rolling_restart
 from orrery.settings import Settings
 from orrery.shared_settings import DEV
-from orrery.standard_ports import chosen_numbers
+from orrery.standard_ports import chosen_numbers, former_aws_port_holders
 from orrery.status import StatusReport, collect_status
 from orrery.summary import StartProgress, format_summary
 from orrery.supervisor import POLL_S, NodeFailed, Supervisor
@@ -167,6 +167,7 @@ def _apply_settings(
     directory = supervisor.directory
     affected = [name for name, node in state.nodes.items() if node.service in changes or DEV in changes]
     pending = [name for name in affected if layout.pending_settings(directory, state, name)]
+    pending += [name for name in former_aws_port_holders(directory, state) if name not in pending]
     if not pending:
         return []
     try:

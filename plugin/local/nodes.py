@@ -8,7 +8,7 @@ from cluster.deployment.topology import PORTS_PER_NODE, Address, Node, join_addr
 from cluster.spec import StandardPort
 from plugin.errors import OperatorError
 from plugin.local.liveness import is_alive
-from plugin.local.state import ClusterDirectory, ClusterState
+from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 
 CONSOLE_PORT = 190
 """The console's port, as an offset from the cluster's port base."""
@@ -87,10 +87,12 @@ def standard_ports(state: ClusterState, service: str) -> list[StandardPort]:
 
 def is_port_held_by_cluster(directory: ClusterDirectory, state: ClusterState, port: int) -> bool:
     """Returns whether a running node of this cluster holds the shared port."""
-    return any(
-        (directory.shared_sockets_dir / f"{port}.tcp.{node.pid}").exists() and is_alive(node.pid, node.start)
-        for node in state.nodes.values()
-    )
+    return any(holds_port(directory, node, port) for node in state.nodes.values())
+
+
+def holds_port(directory: ClusterDirectory, node: NodeState, port: int) -> bool:
+    """Returns whether a node's process is running and holds the shared port."""
+    return (directory.shared_sockets_dir / f"{port}.tcp.{node.pid}").exists() and is_alive(node.pid, node.start)
 
 
 def _running_nodes(state: ClusterState, nodes: Sequence[Node]) -> list[Node]:

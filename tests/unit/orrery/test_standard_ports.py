@@ -1,5 +1,6 @@
 """`--ports`: parsing, the exported addresses, and conflicts. No test here binds a real standard port."""
 
+import os
 import random
 import socket
 import tomllib
@@ -15,11 +16,13 @@ from orrery.standard_ports import (
     DEFAULT_PORTS,
     chosen_numbers,
     find_standard_port_conflicts,
+    former_aws_port_holders,
     parse_ports,
     reject_duplicate_ports,
 )
 from plugin.errors import OperatorError
 from plugin.local.environment import client_environment
+from plugin.local.liveness import process_start_time
 from plugin.local.nodes import AWS_SERVICES, cluster_nodes, resolve_node
 from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 from tests.unit.free_ports import OWN_CLUSTER_PORTS, free_port
@@ -144,3 +147,14 @@ def test_an_automatic_range_avoids_the_chosen_ports(monkeypatch):
         reserve_ports("127.0.0.1", 100, chosen_numbers({"kafka": [first + 92]})),
     ):
         pass
+
+
+def test_brokers_give_up_the_aws_port_when_the_object_store_is_added(tmp_path):
+    directory, state = ClusterDirectory(str(tmp_path)), cluster({}, "broker")
+    holder = state.nodes["broker-2"]
+    holder.pid, holder.start = os.getpid(), process_start_time(os.getpid())
+    directory.shared_sockets_dir.mkdir(parents=True)
+    (directory.shared_sockets_dir / f"4566.tcp.{holder.pid}").touch()
+    assert former_aws_port_holders(directory, state) == []
+    state.nodes["objects-1"] = NodeState("objects")
+    assert former_aws_port_holders(directory, state) == ["broker-2"]
