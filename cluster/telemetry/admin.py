@@ -61,8 +61,8 @@ class AdminServer:
             ("/info", self._serve_info),
         ):
             self.add_page(path, handler, PUBLIC)  # Probes and scrapers have no credentials.
-        handler = with_local_host_check(pages, listen) if guard is None else guard(pages)
-        self._server = HttpServer(net, clock, listen, handler, LIMITS)
+        guarded = with_local_host_check(pages, listen) if guard is None else guard(pages)
+        self._server = HttpServer(net, clock, listen, guarded, LIMITS)
 
     def add_page(self, path: str, handler: Handler, permission: Permission = ADMIN) -> None:
         """Adds a page that responds to GET."""

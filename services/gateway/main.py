@@ -75,7 +75,7 @@ class GatewayService(Service[GatewayConfig]):
             self._proxy.request_ids = RequestIds(process.runtime.clock, process.runtime.random)
         self._proxy.sampler = RequestSampler(process.tracer, section.trace_sample_ratio)
         if (guard := process.dev.web_guard()) is not None:
-            self._proxy.is_foreign_host = guard.is_foreign_host
+            self._proxy.reject_foreign_hosts(guard.is_foreign_host)
         self._proxy.starts_traces = section.trace_sample_ratio > 0
         self._proxy.tcp_memory_share = tcp_memory_fraction
         if section.late_ms_max:

@@ -146,7 +146,7 @@ class ObjectsService(ShardedService[ObjectsConfig]):
         if self._roster.open_errors:
             scope.spawn(self._roster.retry_failed_opens(start_drive_tasks), name="drive open retries")
         self._start_repair_tasks(scrubbers, scope)
-        if section.root_secret_key:
+        if section.root_secret_key or self.process.dev.any_credentials:
             root = ensure_root_user(
                 self._metadata,
                 self.process.runtime.clock,

@@ -565,6 +565,11 @@ class Proxy:
             old.abort()
         return DownstreamConnection(self)
 
+    def reject_foreign_hosts(self, is_foreign_host: Callable[[str], bool]) -> None:
+        """Rejects the foreign hosts that no route names, as a gateway on a loopback address rejects public ones."""
+        self.is_foreign_host = is_foreign_host
+        self._is_for_this_machine = True
+
     def _check_timeouts(self) -> None:
         waited_s, self._sweep_delay_s = self._sweep_delay_s, aligned_delay_s(SWEEP_S)
         self._sweeping = asyncio.get_running_loop().call_later(self._sweep_delay_s, self._check_timeouts)

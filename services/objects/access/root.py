@@ -29,6 +29,9 @@ async def ensure_root_user(
                 old = await metadata.query(GetAccessKey(id=key_id))
                 if old is not None and old[1].is_root and key_id != access_key:
                     await metadata.propose(DeleteAccessKey(id=key_id))
+            if not secret_key:  # In development mode, root needs no key, but ACLs must be able to name it.
+                await metadata.propose(PutUser(user=ROOT))
+                return
             known = await metadata.query(GetAccessKey(id=access_key))
             if known is None or known[0].secret != secret_key or not known[1].is_root:
                 await metadata.propose(PutUser(user=ROOT))
