@@ -49,11 +49,11 @@ def sts_result(
         raise AwsError("AccessDenied", "Session credentials require a user of `orrery users`, or root.", 403)
     _reject_session_policy(parameters)
     if action == "GetSessionToken":
-        return [_user_credentials(access, principal, _duration_s(parameters))]
+        return _user_credentials(access, principal, _duration_s(parameters))
     role = role_name(parameters)
     if (assumed := access.assume_role(principal, role)) is None:
         raise AwsError("AccessDenied", f"User {user} is not authorized to assume this role.", 403)
-    return [_user_credentials(access, assumed, _duration_s(parameters)), _assumed_role_user(role, user)]
+    return [*_user_credentials(access, assumed, _duration_s(parameters)), _assumed_role_user(role, user)]
 
 
 def root_sts_result(parameters: Mapping[str, str], root: RootAccess, session: RootSession | None) -> Content:
@@ -72,13 +72,13 @@ def root_sts_result(parameters: Mapping[str, str], root: RootAccess, session: Ro
         if session is not None:  # A session must not be able to extend itself.
             expires_s = min(expires_s, session.claims.expires_s)
     if action == "GetSessionToken":
-        return [_credentials(root.issue_session(ROOT, "", expires_s), expires_s)]
+        return _credentials(root.issue_session(ROOT, "", expires_s), expires_s)
     role, name = role_name(parameters).rpartition("/")[2], parameters.get("RoleSessionName", "")
     if not _is_name(role):
         raise AwsError("ValidationError", f"RoleArn must be the ARN of a role: arn:aws:iam::{ACCOUNT_ID}:role/NAME.")
     if not _is_name(name):
         raise AwsError("ValidationError", "RoleSessionName must consist of up to 64 letters, digits and _+=,.@-.")
-    return [_credentials(root.issue_session(name, role, expires_s), expires_s), _assumed_role_user(role, name)]
+    return [*_credentials(root.issue_session(name, role, expires_s), expires_s), _assumed_role_user(role, name)]
 
 
 def role_name(parameters: Mapping[str, str]) -> str:
@@ -120,16 +120,17 @@ def _duration_s(parameters: Mapping[str, str]) -> int:
     return int(text)
 
 
-def _user_credentials(access: "AccessControl", principal: "Principal", duration_s: int) -> tuple[str, Content]:
+def _user_credentials(access: "AccessControl", principal: "Principal", duration_s: int) -> list[tuple[str, Content]]:
     expires_s = int(access.clock.wall_s()) + duration_s
     expires_s = min(expires_s, principal.expires_s or expires_s)
     return _credentials(access.session_credentials(principal, duration_s), expires_s)
 
 
-def _credentials(session: Credentials, expires_s: int) -> tuple[str, Content]:
-    return "Credentials", [
+def _credentials(session: Credentials, expires_s: int) -> list[tuple[str, Content]]:
+    credentials = [
         ("AccessKeyId", session.id),
         ("SecretAccessKey", session.secret),
         ("SessionToken", session.token),
         ("Expiration", datetime.fromtimestamp(expires_s, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")),
     ]
+    return [("Credentials", credentials), ("SessionTokenSize", len(session.token))]

@@ -1,7 +1,7 @@
 """AWS Signature Version 4 for S3: canonical requests, signing keys and signatures. No clock and no I/O."""
 
 import hmac
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
 from hashlib import sha256
@@ -77,11 +77,13 @@ def signing_key(secret: str, scope: CredentialScope) -> bytes:
     return key
 
 
-def canonical_query(query: Mapping[str, str]) -> str:
-    """Returns the canonical query string: the sorted parameters, without the signature."""
+def canonical_query(query: Mapping[str, str], repeated: Sequence[tuple[str, str]] = ()) -> str:
+    """Returns the canonical query string: the sorted parameters of both arguments, without the signature."""
     if not query:
         return ""
     pairs = [(_uri_encode(name), _uri_encode(value)) for name, value in query.items() if name != "X-Amz-Signature"]
+    if repeated:
+        pairs += [(_uri_encode(name), _uri_encode(value)) for name, value in repeated]
     return "&".join(map("=".join, sorted(pairs)))
 
 

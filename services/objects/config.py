@@ -39,7 +39,7 @@ class ObjectsSection(ReplicationSection, frozen=True, forbid_unknown_fields=True
     revoked_access_keys: tuple[str, ...] = ()
     """Previous values of `root_access_key`, which are deleted at the next start. Otherwise they remain valid."""
     region: Annotated[str, Meta(min_length=1)] = REGION
-    """The region reported to clients. Signatures for any region are accepted."""
+    """The region of buckets whose creator chose none. Signatures for any region are accepted."""
     domains: tuple[str, ...] = ("s3.localhost", "localhost", "s3.localhost.localstack.cloud")
     """Domains whose subdomains address buckets, as in http://photos.localhost:9000/2030.jpg. List a subdomain before
     its parent domain.

@@ -54,6 +54,7 @@ class ErrorCode(StrEnum):
     INVALID_DIGEST = "InvalidDigest", 400, "The Content-MD5 you specified was invalid."
     INVALID_ENCRYPTION_ALGORITHM_ERROR = ("InvalidEncryptionAlgorithmError", 400,
         "The encryption request you specified is not valid. The valid value is AES256.")
+    INVALID_LOCATION_CONSTRAINT = "InvalidLocationConstraint", 400, "The specified location-constraint is not valid"
     INVALID_PART = ("InvalidPart", 400,
         "One or more of the specified parts could not be found.  The part may not have been uploaded, or the "
         "specified entity tag may not match the part's entity tag.")
@@ -85,6 +86,7 @@ class ErrorCode(StrEnum):
         "A header or query you provided implies functionality that is not implemented.")
     NO_SUCH_BUCKET = "NoSuchBucket", 404, "The specified bucket does not exist"
     NO_SUCH_BUCKET_POLICY = "NoSuchBucketPolicy", 404, "The bucket policy does not exist"
+    NO_SUCH_CONFIGURATION = "NoSuchConfiguration", 404, "The specified configuration does not exist."
     NO_SUCH_CORS_CONFIGURATION = "NoSuchCORSConfiguration", 404, "The CORS configuration does not exist"
     NO_SUCH_KEY = "NoSuchKey", 404, "The specified key does not exist."
     NO_SUCH_LIFECYCLE_CONFIGURATION = "NoSuchLifecycleConfiguration", 404, "The lifecycle configuration does not exist"
@@ -117,6 +119,7 @@ class ErrorCode(StrEnum):
         "The request signature we calculated does not match the signature you provided. Check your key and signing "
         "method.")
     SLOW_DOWN = "SlowDown", 503, "Please reduce your request rate."
+    TOO_MANY_CONFIGURATIONS = "TooManyConfigurations", 400, "The bucket has the maximum number of configurations."
     UNEXPECTED_CONTENT = "UnexpectedContent", 400, "This request does not support content."
     UNRESOLVABLE_GRANT_BY_EMAIL_ADDRESS = ("UnresolvableGrantByEmailAddress", 400,
         "The e-mail address you provided does not match any account on record.")

@@ -16,7 +16,13 @@ MULTI_SERVICE_POLICIES = "multi-service-user-policies"
 """The name of the feature that lets a user policy name other services. An older node would reject the user."""
 NULL_IN_ANY_CASE = "null-condition-in-any-case"
 """The name of the feature that allows a value such as `True` in a `Null` condition. An older node cannot parse it."""
+CONDITIONAL_SETTINGS = "conditional-bucket-settings"
+"""The name of the feature that adds `CompareAndSetBucketSetting`. An older replica would not apply it."""
+LIFECYCLE_TRANSITIONS = "lifecycle-transitions"
+"""The name of the feature that stores lifecycle rules with transitions. An older node cannot parse them."""
 SUPPORTED = (
+    CONDITIONAL_SETTINGS,
+    LIFECYCLE_TRANSITIONS,
     MULTIPART_CHECKSUMS,
     MULTI_SERVICE_POLICIES,
     NOTIFICATIONS,

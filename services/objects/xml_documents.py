@@ -15,6 +15,7 @@ __all__ = [
     "Content",
     "Element",
     "cache_by_document",
+    "content_of",
     "escape_text",
     "malformed_xml_error",
     "parse",
@@ -42,6 +43,11 @@ def cache_by_document(parser: Callable[[bytes], _T]) -> Callable[[bytes], _T]:
         return result
 
     return parse_cached
+
+
+def content_of(element: Element) -> Content:
+    """Returns the content of a parsed element, for `render`."""
+    return [(child.name, content_of(child)) for child in element.children] or element.text
 
 
 def malformed_xml_error(message: str = "") -> S3Error:

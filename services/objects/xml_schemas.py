@@ -1,4 +1,4 @@
-"""The elements of the request documents in which ignoring one would delete more, or protect less, than was asked.
+"""The elements of the request documents that are only stored, or in which ignoring one would be dangerous.
 
 Only requests are rejected. A document that an earlier release stored can have other elements.
 """
@@ -33,7 +33,65 @@ LIFECYCLE_RULE: Schema = {
     "Transition": Repeated(_texts("Days", "Date", "StorageClass")),
     "NoncurrentVersionTransition": Repeated(_texts("NoncurrentDays", "NewerNoncurrentVersions", "StorageClass")),
 }
+_SELECTORS: Schema = {**_texts("Prefix", "AccessPointArn"), "Tag": _TAGS}
+_ID_AND_FILTER: Schema = {"Id": {}, "Filter": {**_SELECTORS, "And": _SELECTORS}}
+_STORED_ONLY: dict[str, Schema] = {
+    "AccelerateConfiguration": _texts("Status"),
+    "AnalyticsConfiguration": {
+        **_ID_AND_FILTER,
+        "StorageClassAnalysis": {
+            "DataExport": {
+                "OutputSchemaVersion": {},
+                "Destination": {"S3BucketDestination": _texts("Format", "BucketAccountId", "Bucket", "Prefix")},
+            }
+        },
+    },
+    "BucketLoggingStatus": {
+        "LoggingEnabled": {
+            **_texts("TargetBucket", "TargetPrefix"),
+            "TargetGrants": {
+                "Grant": Repeated({"Grantee": _texts("ID", "DisplayName", "EmailAddress", "URI"), "Permission": {}})
+            },
+            "TargetObjectKeyFormat": {"SimplePrefix": {}, "PartitionedPrefix": _texts("PartitionDateSource")},
+        }
+    },
+    "IntelligentTieringConfiguration": {
+        **_ID_AND_FILTER,
+        "Status": {},
+        "Tiering": Repeated(_texts("Days", "AccessTier")),
+    },
+    "InventoryConfiguration": {
+        **_texts("Id", "IsEnabled", "IncludedObjectVersions"),
+        "Destination": {
+            "S3BucketDestination": {
+                **_texts("AccountId", "Bucket", "Format", "Prefix"),
+                "Encryption": {"SSE-S3": {}, "SSE-KMS": _texts("KeyId")},
+            }
+        },
+        "Filter": _texts("Prefix"),
+        "OptionalFields": {"Field": Repeated({})},
+        "Schedule": _texts("Frequency"),
+    },
+    "MetricsConfiguration": _ID_AND_FILTER,
+    "RequestPaymentConfiguration": _texts("Payer"),
+    "WebsiteConfiguration": {
+        "ErrorDocument": _texts("Key"),
+        "IndexDocument": _texts("Suffix"),
+        "RedirectAllRequestsTo": _texts("HostName", "Protocol"),
+        "RoutingRules": {
+            "RoutingRule": Repeated(
+                {
+                    "Condition": _texts("HttpErrorCodeReturnedEquals", "KeyPrefixEquals"),
+                    "Redirect": _texts(
+                        "HostName", "HttpRedirectCode", "Protocol", "ReplaceKeyPrefixWith", "ReplaceKeyWith"
+                    ),
+                }
+            )
+        },
+    },
+}
 _DOCUMENTS: dict[str, Schema] = {
+    **_STORED_ONLY,
     "Delete": {"Quiet": {}, "Object": Repeated(_texts("Key", "VersionId", "ETag", "Size", "LastModifiedTime"))},
     "LifecycleConfiguration": {"Rule": Repeated(LIFECYCLE_RULE)},
     "ObjectLockConfiguration": {"ObjectLockEnabled": {}, "Rule": {"DefaultRetention": _texts("Mode", "Days", "Years")}},
@@ -41,6 +99,7 @@ _DOCUMENTS: dict[str, Schema] = {
         "BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets"
     ),
     "Retention": _texts("Mode", "RetainUntilDate"),
+    "TagResourceRequest": {"Tags": {"Tag": _TAGS}},
     "Tagging": {"TagSet": {"Tag": _TAGS}},
 }
 
@@ -52,7 +111,7 @@ def find_violation(element: Element, schema: Schema) -> str:
     """
     if schema and element.text.strip():
         return f"{element.name} cannot contain text."
-    if element.has_attributes and element.name not in _DOCUMENTS:
+    if element.has_attributes and element.name not in _DOCUMENTS and element.name != "Grantee":
         return f"{element.name} cannot have attributes."
     seen = set()
     for child in element.children:

@@ -3,7 +3,7 @@
 import msgspec
 
 from services.objects.records import Bucket
-from services.objects.xml_documents import malformed_xml_error, parse
+from services.objects.xml_documents import malformed_xml_error, parse, render
 from structures.memoize import memoize
 
 SETTING = "publicAccessBlock"
@@ -33,6 +33,13 @@ def parse_public_access_block(document: bytes) -> PublicAccessBlock:
         return msgspec.convert(locks, PublicAccessBlock, strict=False)
     except msgspec.ValidationError as error:
         raise malformed_xml_error() from error
+
+
+def describe_public_access_block(document: bytes) -> bytes:
+    """Returns a stored configuration with all four settings, as S3 reports it."""
+    return render(
+        "PublicAccessBlockConfiguration", list(msgspec.to_builtins(parse_public_access_block(document)).items())
+    )
 
 
 def public_access_block_of(bucket: Bucket) -> PublicAccessBlock:

@@ -102,6 +102,22 @@ class SetBucketSetting(Command[None], kw_only=True, tag="SetBucketSetting"):
         state.put(keys.bucket(self.bucket), encode(replace(bucket, settings=settings)))
 
 
+class CompareAndSetBucketSetting(Command[bool], kw_only=True, tag="CompareAndSetBucketSetting"):
+    """Performs SetBucketSetting if the bucket has `number` and the `expected` document. Returns whether it has."""
+
+    name: str
+    document: bytes | None
+    number: int
+    expected: bytes | None
+
+    def apply(self, state: ShardState) -> bool:
+        bucket = state.get_bucket(self.bucket)
+        if (bucket.number, bucket.settings.get(self.name)) != (self.number, self.expected):
+            return False
+        SetBucketSetting(bucket=self.bucket, name=self.name, document=self.document).apply(state)
+        return True
+
+
 class GetBucket(Query[Bucket], tag="GetBucket"):
     """Reads a bucket's record. Raises S3Error: NoSuchBucket."""
 

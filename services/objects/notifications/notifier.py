@@ -24,6 +24,7 @@ from services.objects.metadata.events import Backlog, Event, ListBacklogs, ReadE
 from services.objects.metadata.interface import Metadata, ShardState
 from services.objects.notifications.configuration import SETTING, decode_rules
 from services.objects.notifications.messages import event_message, sequencer
+from services.objects.rules.regions import region_of
 
 _log = logging.getLogger(__name__)
 
@@ -76,7 +77,7 @@ class Notifier(Collector):
 
         A pass continues after failed events, so that events which the target always rejects do not block the others.
         """
-        failures, start, is_target_missing = 0, 0, False
+        failures, start, is_target_missing, region = 0, 0, False, self._region
         while True:
             try:
                 if is_target_missing and await self._discard_if_bucket_deleted(backlog):
@@ -85,7 +86,8 @@ class Notifier(Collector):
                 events = await self._read(backlog, BATCH_EVENTS, start)
                 if not (events or start):
                     return
-                errors = await self._deliver_batch(backlog, events, is_oldest=not start)
+                region = await self._find_region(backlog.bucket, region)
+                errors = await self._deliver_batch(backlog, events, region, is_oldest=not start)
                 is_target_missing = any(each.is_target_missing for each in errors)
                 has_skipped = bool(start or errors)
                 start = events[-1].sequence + 1 if has_skipped and len(events) == BATCH_EVENTS else 0
@@ -104,6 +106,15 @@ class Notifier(Collector):
             await asyncio.sleep(BACKOFF.delay_s(min(failures, 16), self._runtime.random))
             failures += 1
 
+    async def _find_region(self, bucket: str, last_known: str) -> str:
+        """Returns the bucket's region, or `last_known` if the bucket has been deleted."""
+        try:
+            return region_of(await self._metadata.query(GetBucket(bucket=bucket), fresh=False), self._region)
+        except S3Error as error:
+            if error.code is not ErrorCode.NO_SUCH_BUCKET:
+                raise
+            return last_known
+
     async def _read(self, backlog: Backlog, limit: int, start: int = 0) -> list[Event]:
         query = ReadEvents(bucket=backlog.bucket, backlog_id=backlog.id, limit=limit, start=start)
         current, events = await self._metadata.query(query, fresh=False)
@@ -112,16 +123,16 @@ class Notifier(Collector):
         return events
 
     async def _deliver_batch(
-        self, backlog: Backlog, events: Sequence[Event], *, is_oldest: bool
+        self, backlog: Backlog, events: Sequence[Event], region: str, *, is_oldest: bool
     ) -> list[DeliveryFailed]:
         """Sends events and removes those that the target accepted. Returns the errors of the others."""
-        errors = await asyncio.gather(*(self._send(backlog, event) for event in events))
+        errors = await asyncio.gather(*(self._send(backlog, event, region) for event in events))
         kept = [event for event, error in zip(events, errors, strict=True) if error]
         await self._remove(backlog, events, kept, is_oldest=is_oldest)
         return [error for error in errors if error]
 
-    async def _send(self, backlog: Backlog, event: Event) -> DeliveryFailed | None:
-        target, body = backlog.target, event_message(backlog.bucket, event, self._region)
+    async def _send(self, backlog: Backlog, event: Event, region: str) -> DeliveryFailed | None:
+        target, body = backlog.target, event_message(backlog.bucket, event, region)
         if isinstance(target, TopicTarget):
             target = replace(target, key=f"{backlog.bucket}/{event.key}")
         # The time distinguishes events that have the same sequencer after a restore.

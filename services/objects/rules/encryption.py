@@ -19,8 +19,8 @@ from cryptography.hazmat.primitives.ciphers.algorithms import AES
 from cryptography.hazmat.primitives.ciphers.modes import CTR
 
 from services.objects.errors import ErrorCode, S3Error
-from services.objects.records import Bucket, EncryptionParameters
-from services.objects.xml_documents import malformed_xml_error, parse
+from services.objects.records import Bucket, EncryptionParameters, Version
+from services.objects.xml_documents import content_of, malformed_xml_error, parse, render
 
 SETTING = "encryption"
 SECRET = "encryption"  # noqa: S105 (its name)
@@ -33,8 +33,11 @@ TARGET, SOURCE = "x-amz-", "x-amz-copy-source-"
 """Header name prefixes for a request's target object and for its copy source."""
 _HEADER = f"{TARGET}server-side-encryption"
 _KMS_KEY = f"{_HEADER}-aws-kms-key-id"
+BUCKET_KEY = f"{_HEADER}-bucket-key-enabled"
+"""The header of an option that saves requests to AWS KMS. It is only stored with the object."""
 _CUSTOMER = f"{_HEADER}-customer-"
 _AES_BLOCK_BYTES = 16
+_ROOT = "ServerSideEncryptionConfiguration"
 
 
 class CustomerKey(NamedTuple):
@@ -107,6 +110,25 @@ def encryption_of_new_version(bucket: Bucket, headers: Mapping[str, str], nonce:
     return EncryptionParameters(_MANAGED[managed], (kms_key or _DEFAULT_KMS_KEY) if managed == "aws:kms" else "", nonce)
 
 
+def uses_bucket_key(bucket: Bucket, headers: Mapping[str, str], encryption: EncryptionParameters | None) -> bool:
+    """Returns whether a new version has the bucket key option, from the request or the bucket's default."""
+    if encryption is None or encryption.algorithm != SSE_KMS:
+        return False
+    if BUCKET_KEY in headers or SETTING not in bucket.settings:
+        return headers.get(BUCKET_KEY, "").lower() == "true"
+    rules = parse(bucket.settings[SETTING], _ROOT).find_all("Rule")
+    return any(rule.child_text("BucketKeyEnabled") == "true" for rule in rules)
+
+
+def describe_encryption(document: bytes) -> bytes:
+    """Returns a stored configuration with `BucketKeyEnabled`, which S3 always reports."""
+    rule = parse(document, _ROOT).find("Rule")
+    if rule is None or rule.find("BucketKeyEnabled") is not None:
+        return document
+    fields = [(each.name, content_of(each)) for each in rule.children]
+    return render(_ROOT, [("Rule", [*fields, ("BucketKeyEnabled", False)])])
+
+
 def check_new_encryption(document: bytes) -> None:
     """Validates the configuration of a request. Raises S3Error (InvalidArgument, MalformedXML)."""
     parse_encryption(document)
@@ -117,7 +139,7 @@ def check_new_encryption(document: bytes) -> None:
 def _blocked_types(document: bytes) -> set[str]:
     return {
         kind.text.strip()
-        for rule in parse(document, "ServerSideEncryptionConfiguration").find_all("Rule")
+        for rule in parse(document, _ROOT).find_all("Rule")
         for blocked in rule.find_all("BlockedEncryptionTypes")
         for kind in blocked.find_all("EncryptionType")
     }
@@ -125,7 +147,7 @@ def _blocked_types(document: bytes) -> set[str]:
 
 def parse_encryption(document: bytes) -> tuple[str, str | None]:
     """Parses a bucket's default encryption into the method and the KMS key ID. Raises S3Error (MalformedXML)."""
-    rules = list(parse(document, "ServerSideEncryptionConfiguration").find_all("Rule"))
+    rules = list(parse(document, _ROOT).find_all("Rule"))
     default = rules[0].find("ApplyServerSideEncryptionByDefault") if len(rules) == 1 else None
     method = None if default is None else default.child_text("SSEAlgorithm")
     if default is None or method not in _MANAGED:
@@ -138,15 +160,16 @@ def parse_encryption(document: bytes) -> tuple[str, str | None]:
     return method, kms_key
 
 
-def encryption_headers(encryption: EncryptionParameters | None) -> dict[str, str]:
+def encryption_headers(version: Version) -> dict[str, str]:
     """Returns the response headers that describe a version's encryption."""
-    if encryption is None:
+    if (encryption := version.encryption) is None:
         return {}
     if encryption.algorithm == SSE_C:
         return {f"{_CUSTOMER}algorithm": "AES256", f"{_CUSTOMER}key-md5": encryption.key_digest}
     if encryption.algorithm == SSE_S3:
         return {_HEADER: "AES256"}
-    return {_HEADER: "aws:kms", _KMS_KEY: encryption.key_digest}
+    headers = {_HEADER: "aws:kms", _KMS_KEY: encryption.key_digest}
+    return headers | {BUCKET_KEY: "true"} if BUCKET_KEY in version.headers else headers
 
 
 def reject_encryption_on_read(headers: Mapping[str, str]) -> None:

@@ -12,16 +12,29 @@ from urllib.parse import quote
 import msgspec
 
 from services.objects.errors import ErrorCode, S3Error
-from services.objects.records import Bucket, Version
+from services.objects.records import Bucket, Upload, Version
 from services.objects.rules.tagging import read_tags
 from services.objects.times import TIMESTAMP_MS_MAX, parse_iso_time
-from services.objects.xml_documents import Content, Element, cache_by_document, malformed_xml_error, parse, render
+from services.objects.xml_documents import (
+    Content,
+    Element,
+    cache_by_document,
+    content_of,
+    malformed_xml_error,
+    parse,
+    render,
+)
 from services.objects.xml_schemas import LIFECYCLE_RULE, check_elements, find_violation
 
 SETTING = "lifecycle"
 RULES_MAX = 1000
 ID_CHARACTERS_MAX = 255
 NEWER_VERSIONS_MAX = 100
+MINIMUM_SIZE_HEADER = "x-amz-transition-default-minimum-object-size"
+MINIMUM_SIZE_SETTING = "lifecycle-minimum-size"
+MINIMUM_SIZES = ("all_storage_classes_128K", "varies_by_storage_class")
+"""The values of the header, with the default first. Like transitions, the value is only stored."""
+_TRANSITION_CLASSES = ("STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER_IR", "GLACIER", "DEEP_ARCHIVE")
 DAY_MS = 24 * 60 * 60 * 1000
 
 _log = logging.getLogger(__name__)
@@ -47,6 +60,8 @@ class LifecycleRule(msgspec.Struct, frozen=True, kw_only=True):
     newer_noncurrent: int = 0
     """Number of newest noncurrent versions that are kept regardless of age."""
     abort_days: int = 0
+    has_transitions: bool = False
+    """Whether the rule has transitions between storage classes, which are not performed."""
 
     def matches(self, key: str, version: Version) -> bool:
         if not key.startswith(self.prefix):
@@ -83,8 +98,26 @@ def expiration_header(bucket: Bucket, key: str, version: Version) -> dict[str, s
     if not due:
         return {}
     expires_ms, rule_id = min(due)
-    date = datetime.fromtimestamp(expires_ms / 1000, UTC).strftime("%a, %d %b %Y %H:%M:%S GMT")
-    return {"x-amz-expiration": f'expiry-date="{date}", rule-id="{quote(rule_id)}"'}
+    return {"x-amz-expiration": f'expiry-date="{_http_date(expires_ms)}", rule-id="{quote(rule_id)}"'}
+
+
+def abort_headers(bucket: Bucket, upload: Upload) -> dict[str, str]:
+    """Returns the headers with the time at which an incomplete upload is aborted, and the rule that causes it."""
+    document = bucket.settings.get(SETTING)
+    due = [
+        (abort_ms, rule.id)
+        for rule in (() if document is None else parse_lifecycle(document))
+        if rule.is_enabled and rule.abort_days and upload.key.startswith(rule.prefix)
+        if (abort_ms := expiry_time_ms(upload.started_ms, rule.abort_days, DAY_MS)) <= TIMESTAMP_MS_MAX
+    ]
+    if not due:
+        return {}
+    abort_ms, rule_id = min(due)
+    return {"x-amz-abort-date": _http_date(abort_ms), "x-amz-abort-rule-id": quote(rule_id)}
+
+
+def _http_date(at_ms: int) -> str:
+    return datetime.fromtimestamp(at_ms / 1000, UTC).strftime("%a, %d %b %Y %H:%M:%S GMT")
 
 
 def add_missing_rule_ids(document: bytes) -> bytes:
@@ -95,7 +128,7 @@ def add_missing_rule_ids(document: bytes) -> bytes:
     parse_lifecycle(document)
     rules: list[tuple[str, Content]] = []
     for position, element in enumerate(configuration.find_all("Rule")):
-        inner = [(each.name, _content(each)) for each in element.children if each.name != "ID" or each.text.strip()]
+        inner = [(each.name, content_of(each)) for each in element.children if each.name != "ID" or each.text.strip()]
         if not element.child_text("ID"):
             inner.insert(0, ("ID", sha256(b"%d%b" % (position, document)).hexdigest()[:32]))
         rules.append(("Rule", inner))
@@ -113,13 +146,9 @@ def with_effective_statuses(document: bytes) -> bytes:
     for rule, element in zip(parse_lifecycle(document), parse(document, _ROOT).find_all("Rule"), strict=True):
         status = "Enabled" if rule.is_enabled else "Disabled"
         rules.append(
-            ("Rule", [(each.name, status if each.name == "Status" else _content(each)) for each in element.children])
+            ("Rule", [(each.name, status if each.name == "Status" else content_of(each)) for each in element.children])
         )
     return render(_ROOT, rules)
-
-
-def _content(element: Element) -> Content:
-    return [(child.name, _content(child)) for child in element.children] or element.text
 
 
 _ROOT = "LifecycleConfiguration"
@@ -127,10 +156,7 @@ _ROOT = "LifecycleConfiguration"
 
 @cache_by_document
 def parse_lifecycle(document: bytes) -> tuple[LifecycleRule, ...]:
-    """Parses a LifecycleConfiguration document into its rules.
-
-    Raises S3Error: MalformedXML, InvalidArgument; NotImplemented for storage class transitions.
-    """
+    """Parses a LifecycleConfiguration document into its rules. Raises S3Error: MalformedXML, InvalidArgument."""
     rules = tuple(_parse_rule(element) for element in parse(document, _ROOT).find_all("Rule"))
     if not 1 <= len(rules) <= RULES_MAX:
         raise malformed_xml_error()
@@ -146,8 +172,6 @@ def _parse_rule(element: Element) -> LifecycleRule:
         raise _invalid_argument_error(f"ID length should not exceed allowed limit of {ID_CHARACTERS_MAX}")
     if status not in ("Enabled", "Disabled"):
         raise malformed_xml_error()
-    if any(element.find_all("Transition")) or any(element.find_all("NoncurrentVersionTransition")):
-        _reject_transitions(element)
     prefix = element.find("Prefix")
     condition = element.find("Filter")
     if (prefix is None) == (condition is None):
@@ -221,14 +245,22 @@ def _parse_actions(rule: Element) -> Iterator[tuple[str, object]]:
         if days is None:
             raise malformed_xml_error()
         yield "abort_days", _parse_int(days)
+    for transition in (*rule.find_all("Transition"), *rule.find_all("NoncurrentVersionTransition")):
+        _check_transition(transition)
+        yield "has_transitions", True
 
 
-def _reject_transitions(rule: Element) -> None:
-    for transition in rule.find_all("Transition"):
-        date = transition.find("Date")
-        if date is not None:
-            _parse_midnight_date(date)
-    raise S3Error(ErrorCode.NOT_IMPLEMENTED, "Storage class transitions are not supported.")
+def _check_transition(transition: Element) -> None:
+    times = [each for each in transition.children if each.name in ("Date", "Days", "NoncurrentDays")]
+    for each in times:
+        if each.name == "Date":
+            _parse_midnight_date(each)
+        else:
+            _parse_int(each, least=0, most=(1 << 31) - 1)
+    if (newer := transition.find("NewerNoncurrentVersions")) is not None:
+        _parse_int(newer, most=NEWER_VERSIONS_MAX)
+    if len(times) != 1 or transition.child_text("StorageClass") not in _TRANSITION_CLASSES:
+        raise malformed_xml_error("A transition needs either a number of days or a date, and a valid StorageClass.")
 
 
 def _parse_int(element: Element, *, least: int = 1, most: int = (1 << 63) - 1) -> int:

@@ -31,13 +31,13 @@ def read_tags(elements: Iterable[Element], tags_max: int = OBJECT_TAGS_MAX) -> d
         if key is None or value is None:
             raise malformed_xml_error()
         pairs.append((key.text, value.text))
-    return _validate_tags(pairs, tags_max)
+    return validate_tags(pairs, tags_max)
 
 
 def parse_tagging_header(header: str) -> dict[str, str]:
     """Parses the URL-encoded `x-amz-tagging` header. Raises S3Error (InvalidTag)."""
     pairs = (pair.partition("=") for pair in header.split("&") if pair)
-    return _validate_tags([(unquote_plus(key), unquote_plus(value)) for key, _, value in pairs], OBJECT_TAGS_MAX)
+    return validate_tags([(unquote_plus(key), unquote_plus(value)) for key, _, value in pairs], OBJECT_TAGS_MAX)
 
 
 def render_tagging(tags: dict[str, str]) -> bytes:
@@ -45,7 +45,13 @@ def render_tagging(tags: dict[str, str]) -> bytes:
     return render("Tagging", [("TagSet", [("Tag", [("Key", key), ("Value", tags[key])]) for key in sorted(tags)])])
 
 
-def _validate_tags(pairs: Iterable[tuple[str, str]], tags_max: int) -> dict[str, str]:
+def tag_condition_keys(tags: dict[str, str]) -> dict[str, list[str] | None]:
+    """Returns the policy condition keys of a request that sets tags on a bucket."""
+    return {"aws:tagkeys": list(tags) or None, **{f"aws:requesttag/{name}": [value] for name, value in tags.items()}}
+
+
+def validate_tags(pairs: Iterable[tuple[str, str]], tags_max: int) -> dict[str, str]:
+    """Returns the tags by key. Raises S3Error (InvalidTag)."""
     tags: dict[str, str] = {}
     for key, value in pairs:
         if not 1 <= len(key) <= KEY_CHARACTERS_MAX or not _ALLOWED.fullmatch(key) or key.lower().startswith("aws:"):

@@ -78,10 +78,10 @@ async def _skip_drain(*_: object) -> str:
 
 
 async def _remove_before_delivery(
-    notifier: Notifier, backlog: Backlog, events: Sequence[Event], *, is_oldest: bool
+    notifier: Notifier, backlog: Backlog, events: Sequence[Event], region: str, *, is_oldest: bool
 ) -> list[str]:
     await notifier._remove(backlog, events, (), is_oldest=is_oldest)
-    await asyncio.gather(*(notifier._send(backlog, event) for event in events))
+    await asyncio.gather(*(notifier._send(backlog, event, region) for event in events))
     return []
 
 

@@ -44,6 +44,8 @@ BODIES = {
     "CompleteMultipartUpload": "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>x</ETag></Part>"
     "</CompleteMultipartUpload>",
     "DeleteObjects": "<Delete><Object><Key>k</Key></Object></Delete>",
+    "PutBucketLifecycleConfiguration": "<LifecycleConfiguration><Rule><Prefix>x</Prefix><Status>Enabled</Status>"
+    "<Expiration><Days>1</Days></Expiration></Rule></LifecycleConfiguration>",
     "PutObjectRetention": "<Retention/>",
     "PutObjectTagging": "<Tagging><TagSet/></Tagging>",
 }
@@ -57,10 +59,10 @@ IGNORABLE_PARAMETERS = {
     "x-amz-object-annotation-directive",
     "x-amz-optional-object-attributes",
     "x-amz-request-payer",
-    "x-amz-server-side-encryption-bucket-key-enabled",
     "x-amz-server-side-encryption-context",
     "x-amz-skip-destination-validation",
-    "x-amz-transition-default-minimum-object-size",
+    # This is read only for objects that are encrypted with `aws:kms`.
+    "x-amz-server-side-encryption-bucket-key-enabled",
     # These are read only for multipart objects.
     "x-amz-max-parts",
     "x-amz-part-number-marker",

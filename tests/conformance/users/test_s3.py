@@ -93,16 +93,21 @@ def test_every_operation_denies_clients_without_grants(
         "UploadPart": b"",
         "UploadPartCopy": b"",
         "CompleteMultipartUpload": b"",
+        "ListTagsForResource": b"",
+        "TagResource": b"<TagResourceRequest><Tags/></TagResourceRequest>",
+        "UntagResource": b"",
     }
     for operation in OPERATIONS:
         if operation.method == "OPTIONS":
             continue  # CORS preflights have no credentials.
         assert operation.action in REQUIRED_GRANTS or operation.name in bodies, f"{operation.name} has no permission"
         path = {ResourceLevel.SERVICE: "/", ResourceLevel.BUCKET: "/closed", ResourceLevel.OBJECT: "/closed/k"}
+        path[ResourceLevel.CONTROL] = "/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Aclosed"
         query = f"?{operation.subresource}" if operation.subresource else ""
         url, body = users_env["AWS_ENDPOINT_URL"] + path[operation.level] + query, bodies.get(operation.name, b"")
         for is_signed in (False, True):
             headers = {"content-md5": b64encode(md5(body, usedforsecurity=False).digest()).decode()}
+            headers |= {"x-amz-account-id": "000000000000"} if operation.level is ResourceLevel.CONTROL else {}
             headers |= {"x-amz-copy-source": "closed/k"} if operation.has_source else {}
             headers |= {"content-type": "multipart/form-data; boundary=b"} if operation.name == "PostObject" else {}
             request = AWSRequest(operation.method, url, headers, body)

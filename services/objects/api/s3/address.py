@@ -4,6 +4,7 @@ The target is not normalized: `..`, `//` and `%2F` have no special meaning in ke
 """
 
 import re
+from collections import Counter
 from functools import lru_cache
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
@@ -13,6 +14,8 @@ from services.objects.errors import ErrorCode, S3Error
 
 KEY_BYTES_MAX = 1024
 _PLAIN = re.compile(r"[A-Za-z0-9/_.~-]*")
+_CONTROL_PREFIX = "/v20180820/"
+_match_control_path = re.compile(rf"{_CONTROL_PREFIX}tags/arn:[a-z-]{{1,20}}:s3:::([a-z0-9.-]{{1,63}})").fullmatch
 
 
 class S3Address(NamedTuple):
@@ -25,12 +28,16 @@ class S3Address(NamedTuple):
     canonical_path: str
     resource: str
     """The canonical path, prefixed with the bucket for virtual-hosted-style requests."""
+    is_control: bool = False
+    """Whether the target is one of S3 Control."""
+    repeated: tuple[tuple[str, str], ...] = ()
+    """For S3 Control, the parameters that a later one with the same name has replaced in `query`."""
 
 
 def parse_target(target: str, host: str, domains: tuple[str, ...]) -> S3Address:
     """Reads a request's target and its Host header. Raises S3Error (InvalidURI, KeyTooLongError)."""
     raw, _, query = target.partition("?")
-    if not raw.startswith("/"):
+    if not raw.startswith("/") and not (raw := origin_form(raw, host)).startswith("/"):
         raise S3Error(ErrorCode.INVALID_URI)
     if _PLAIN.fullmatch(raw):
         path = canonical = raw
@@ -46,6 +53,29 @@ def parse_target(target: str, host: str, domains: tuple[str, ...]) -> S3Address:
     if len(key) > KEY_BYTES_MAX // 4:
         check_key_size(len(key.encode()))
     return S3Address(bucket, key, parse_query(query) if query else {}, canonical, resource)
+
+
+def parse_control_target(target: str, host: str) -> S3Address:
+    """Reads the target of an S3 Control request, whose host names an account. Raises S3Error."""
+    raw, _, query = origin_form(target, host).partition("?")
+    path = percent_decode(raw)
+    if (found := _match_control_path(path)) is None:
+        raise S3Error(
+            ErrorCode.NOT_IMPLEMENTED, "Of S3 Control, only the operations for a bucket's tags are supported."
+        )
+    canonical, parameters = quote(path, safe="/~"), parse_query(query)
+    repeated = Counter(_parse_parameter(pair) for pair in query.split("&") if pair) - Counter(parameters.items())
+    return S3Address(found[1], "", parameters, canonical, canonical, True, tuple(repeated.elements()))
+
+
+def is_control_target(target: str, host: str) -> bool:
+    """Returns whether the path begins with the version of S3 Control."""
+    return origin_form(target, host).startswith(_CONTROL_PREFIX)
+
+
+def origin_form(target: str, host: str) -> str:
+    """Removes the scheme and the Host header's authority from a target in absolute form (RFC 9112, 3.2.2)."""
+    return target[len(prefix) - 1 :] if target.startswith(prefix := f"http://{host}/") else target
 
 
 def check_key_size(size_bytes: int) -> None:

@@ -75,6 +75,8 @@ class SignedRequest(NamedTuple):
     """The canonical path, prefixed with the bucket for virtual-hosted-style requests."""
     query: Mapping[str, str]
     headers: Mapping[str, str]
+    repeated: tuple[tuple[str, str], ...] = ()
+    """The further values of parameters that occur more than once."""
 
 
 async def authenticate(
@@ -138,7 +140,8 @@ async def _authenticate(find_key: _KeyFinder, now_s: float, sent: SignedRequest)
         return None
     check_signed_headers(signed.signed_names, headers)
     access_key, user = await find_key(signed.access_key)
-    request = canonical_request(sent.method, sent.path, canonical_query(query), headers, signed.signed_names, payload)
+    parameters = canonical_query(query, sent.repeated)
+    request = canonical_request(sent.method, sent.path, parameters, headers, signed.signed_names, payload)
     key = verify_signature(access_key.secret, signed, time, request)
     if authorization is None:
         return AuthenticatedUser(user, None)

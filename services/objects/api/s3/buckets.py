@@ -3,6 +3,8 @@
 import re
 from ipaddress import AddressValueError, IPv4Address
 
+from cluster.aws.regions import signing_region
+from cluster.aws.sts import ACCOUNT_ID
 from services.objects.access.acl import decode, has_grant_headers
 from services.objects.access.authorization import ACL, is_denied_by_policy
 from services.objects.access.ownership import SETTING as OWNERSHIP
@@ -13,16 +15,27 @@ from services.objects.access.shared_users import SharedUser, owns_new_resources
 from services.objects.api.s3.acls import acl_from_request, authorize_initial_acl
 from services.objects.api.s3.operation import ResourceLevel, S3Operation, S3Request, S3Response, xml_response
 from services.objects.errors import ErrorCode, S3Error
-from services.objects.metadata.buckets import CreateBucket, DeleteBucket, GetBucket, ListBuckets, SetVersioning
+from services.objects.metadata.buckets import (
+    CreateBucket,
+    DeleteBucket,
+    GetBucket,
+    ListBuckets,
+    SetBucketSetting,
+    SetVersioning,
+)
 from services.objects.metadata.objects import ListVersions
 from services.objects.metadata.uploads import AbortUpload, ListUploads
 from services.objects.records import Bucket, Versioning
-from services.objects.rules.tagging import BUCKET_TAGS_MAX, read_tags, render_tagging
+from services.objects.rules.regions import SETTING as REGION
+from services.objects.rules.regions import UNCONSTRAINED, chosen_region, region_of
+from services.objects.rules.tagging import BUCKET_TAGS_MAX, read_tags, render_tagging, tag_condition_keys
 from services.objects.rules.tagging import SETTING as TAGGING
 from services.objects.times import format_iso_time
 from services.objects.xml_documents import Content, malformed_xml_error, parse
 
 BUCKETS_MAX = 10_000
+_MFA_DELETE = "mfa-delete"
+"""The setting that exists once a request has disabled MFA delete. S3 reports that state only then."""
 _NAME = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 _PREFIXES = ("xn--", "sthree-", "amzn-s3-demo-")
 _SUFFIXES = ("-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3")
@@ -45,15 +58,15 @@ async def _list_buckets(call: S3Request) -> S3Response:
     limit = call.int_parameter("max-buckets", BUCKETS_MAX, BUCKETS_MAX)
     prefix, after = call.query.get("prefix", ""), call.query.get("continuation-token", "")
     wanted = ListBuckets(owner=call.requester.id, prefix=prefix, after=after, limit=limit + 1)
-    is_elsewhere = call.query.get("bucket-region", call.store.region) != call.store.region
-    found = [] if is_elsewhere else await _visible_buckets(call, wanted)
+    found = await _visible_buckets(call, wanted, call.query.get("bucket-region"))
     # S3 reports regions only if the request has at least one parameter.
     has_parameter = any(name in call.query for name in ("max-buckets", "prefix", "continuation-token", "bucket-region"))
-    region = [("BucketRegion", call.store.region)] if has_parameter else []
-    buckets: list[tuple[str, Content]] = [
-        ("Bucket", [("Name", bucket.name), ("CreationDate", format_iso_time(bucket.created_ms)), *region])
-        for bucket in found[:limit]
-    ]
+    buckets: list[tuple[str, Content]] = []
+    for bucket in found[:limit]:
+        fields = [("Name", bucket.name), ("CreationDate", format_iso_time(bucket.created_ms))]
+        if has_parameter:
+            fields.append(("BucketRegion", region_of(bucket, call.store.region)))
+        buckets.append(("Bucket", [*fields, ("BucketArn", _arn(bucket.name))]))
     owner: Content = [("ID", call.requester.id), ("DisplayName", call.requester.name)]
     content: list[tuple[str, Content]] = [("Owner", owner), ("Buckets", buckets)]
     if len(found) > limit > 0:
@@ -63,13 +76,21 @@ async def _list_buckets(call: S3Request) -> S3Response:
     return xml_response("ListAllMyBucketsResult", content)
 
 
-async def _visible_buckets(call: S3Request, wanted: ListBuckets) -> list[Bucket]:
+def _arn(bucket: str) -> str:
+    return f"arn:aws:s3:::{bucket}"
+
+
+async def _visible_buckets(call: S3Request, wanted: ListBuckets, region: str | None) -> list[Bucket]:
     """Returns the user's own buckets, and those that a shared user's grants or IAM policies let it see."""
     user, metadata = call.requester, call.store.metadata
-    if user is None or not (isinstance(user, SharedUser) or (user.is_root and call.store.users is not None)):
+    may_see_others = isinstance(user, SharedUser) or (user and user.is_root and call.store.users is not None)
+    if not may_see_others and region is None:
         return await metadata.query(wanted)
+    owner = "" if may_see_others else wanted.owner
 
     def is_visible(bucket: Bucket) -> bool:
+        if region not in (None, region_of(bucket, call.store.region)):
+            return False
         if not isinstance(user, SharedUser):
             return True
         verdict = user.evaluate(call.access_request("s3:ListAllMyBuckets", bucket))
@@ -78,7 +99,7 @@ async def _visible_buckets(call: S3Request, wanted: ListBuckets) -> list[Bucket]
     found: list[Bucket] = []
     after = wanted.after
     while len(found) < wanted.limit and (
-        page := await metadata.query(ListBuckets(owner="", prefix=wanted.prefix, after=after))
+        page := await metadata.query(ListBuckets(owner=owner, prefix=wanted.prefix, after=after))
     ):
         found += filter(is_visible, page)
         after = page[-1].name
@@ -89,11 +110,18 @@ async def _create_bucket(call: S3Request) -> S3Response:
     if call.requester is None:
         raise S3Error.access_denied("s3:CreateBucket", call.bucket)
     check_bucket_name(call.bucket)
-    region, tags = _parse_bucket_configuration(await call.read_document())
+    constraint, tags = _parse_bucket_configuration(await call.read_document())
+    region = chosen_region(constraint, signing_region(call.http))
+    _check_namespace(call, region or call.store.region)
     if (lock_header := call.headers.get("x-amz-bucket-object-lock-enabled", "").lower()) not in ("", "true", "false"):
         raise S3Error(ErrorCode.INVALID_ARGUMENT, "x-amz-bucket-object-lock-enabled must be true or false.")
     object_lock = lock_header == "true"
-    await _authorize_creation(call, region, tags, object_lock=object_lock)
+    call.context = {
+        "s3:locationconstraint": [constraint] if constraint else None,
+        "aws:requestedregion": [region or call.store.region],
+        **tag_condition_keys(tags or {}),
+    }
+    await _authorize_creation(call, tags, object_lock=object_lock)
     owner = (
         ROOT.id
         if isinstance(call.requester, SharedUser) and not owns_new_resources(call.requester)
@@ -107,19 +135,31 @@ async def _create_bucket(call: S3Request) -> S3Response:
         owner=owner,
         created_ms=call.store.now_ms(),
         object_lock=object_lock,
-        settings=settings,
+        settings={**settings, REGION: region.encode()} if region else settings,
     )
     try:
         await call.store.metadata.propose(create)
     except S3Error as error:
-        if error.code is not ErrorCode.BUCKET_ALREADY_OWNED_BY_YOU or (region or call.store.region) != "us-east-1":
+        if (
+            error.code is not ErrorCode.BUCKET_ALREADY_OWNED_BY_YOU
+            or (constraint or call.store.region) != UNCONSTRAINED
+        ):
             raise
         # In us-east-1, S3 lets an owner create a bucket again, but the request fails if its settings differ.
         bucket = await call.store.metadata.query(GetBucket(bucket=call.bucket))
         names = {ACL, OWNERSHIP, *settings}
         if any(bucket.settings.get(name) != settings.get(name) for name in names):
             raise S3Error(ErrorCode.BUCKET_ALREADY_EXISTS, BucketName=call.bucket) from error
-    return S3Response(200, {"location": f"/{call.bucket}"})
+    return S3Response(200, {"location": f"/{call.bucket}", "x-amz-bucket-arn": _arn(call.bucket)})
+
+
+def _check_namespace(call: S3Request, region: str) -> None:
+    """Raises S3Error unless the new bucket's name belongs to the requested namespace, which only reserves a suffix."""
+    namespace, suffix = call.headers.get("x-amz-bucket-namespace", "global"), f"-{ACCOUNT_ID}-{region}-an"
+    if namespace not in ("global", "account-regional"):
+        raise S3Error(ErrorCode.INVALID_ARGUMENT, "x-amz-bucket-namespace must be global or account-regional.")
+    if namespace != "global" and not call.bucket.endswith(suffix):
+        raise S3Error(ErrorCode.INVALID_BUCKET_NAME, f"The name must end with {suffix}.", BucketName=call.bucket)
 
 
 def _parse_bucket_configuration(document: bytes) -> tuple[str, dict[str, str] | None]:
@@ -134,13 +174,8 @@ def _parse_bucket_configuration(document: bytes) -> tuple[str, dict[str, str] | 
     return region, read_tags(tags.find_all("Tag"), BUCKET_TAGS_MAX) if tags and tags.children else None
 
 
-async def _authorize_creation(call: S3Request, region: str, tags: dict[str, str] | None, *, object_lock: bool) -> None:
+async def _authorize_creation(call: S3Request, tags: dict[str, str] | None, *, object_lock: bool) -> None:
     """Raises S3Error (AccessDenied) unless the client may create the bucket with the requested settings."""
-    call.context = {
-        "s3:locationconstraint": [region] if region else None,
-        "aws:tagkeys": list(tags) if tags else None,
-        **{f"aws:requesttag/{name}": [value] for name, value in (tags or {}).items()},
-    }
     await call.authorize("s3:CreateBucket", call.bucket)
     authorize_initial_acl(call, "s3:PutBucketAcl")
     implied = {
@@ -170,8 +205,8 @@ async def _initial_settings(call: S3Request, owner: str) -> dict[str, bytes]:
 
 
 async def _head_bucket(call: S3Request) -> S3Response:
-    await call.store.metadata.query(GetBucket(bucket=call.bucket))
-    return S3Response(200, {"x-amz-bucket-region": call.store.region})
+    headers = call.region_headers(await call.store.metadata.query(GetBucket(bucket=call.bucket)))
+    return S3Response(200, headers | {"x-amz-bucket-arn": _arn(call.bucket), "x-amz-access-point-alias": "false"})
 
 
 async def _delete_bucket(call: S3Request) -> S3Response:
@@ -193,26 +228,30 @@ async def _delete_bucket(call: S3Request) -> S3Response:
 
 
 async def _get_location(call: S3Request) -> S3Response:
-    await call.store.metadata.query(GetBucket(bucket=call.bucket))
-    # S3 reports us-east-1 as an empty location.
-    return xml_response("LocationConstraint", "" if call.store.region == "us-east-1" else call.store.region)
+    region = region_of(await call.store.metadata.query(GetBucket(bucket=call.bucket)), call.store.region)
+    return xml_response("LocationConstraint", "" if region == UNCONSTRAINED else region)
 
 
 async def _get_versioning(call: S3Request) -> S3Response:
     bucket = await call.store.metadata.query(GetBucket(bucket=call.bucket))
-    status: Content = [("Status", bucket.versioning.name.capitalize())] if bucket.versioning else []
+    status = [("Status", bucket.versioning.name.capitalize())] if bucket.versioning else []
+    if _MFA_DELETE in bucket.settings:
+        status.append(("MfaDelete", "Disabled"))
     return xml_response("VersioningConfiguration", status)
 
 
 async def _put_versioning(call: S3Request) -> S3Response:
     wanted = parse(await call.read_document(), "VersioningConfiguration")
-    if "Enabled" in (wanted.child_text("MfaDelete"), wanted.child_text("MFADelete")):
+    mfa_delete = (wanted.child_text("MfaDelete"), wanted.child_text("MFADelete"))
+    if "Enabled" in mfa_delete:
         raise S3Error(ErrorCode.NOT_IMPLEMENTED)
     status = wanted.child_text("Status")
     states = {"Enabled": Versioning.ENABLED, "Suspended": Versioning.SUSPENDED}
     if status not in states:
         raise malformed_xml_error()
     await call.store.metadata.propose(SetVersioning(bucket=call.bucket, state=states[status]))
+    if "Disabled" in mfa_delete:
+        await call.store.metadata.propose(SetBucketSetting(bucket=call.bucket, name=_MFA_DELETE, document=b"Disabled"))
     return S3Response()
 
 

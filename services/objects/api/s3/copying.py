@@ -19,14 +19,22 @@ from services.objects.api.s3.content import (
 from services.objects.api.s3.keepalive import with_keepalive
 from services.objects.api.s3.new_version import new_version, resolve_data_key
 from services.objects.api.s3.notifications import with_origin
-from services.objects.api.s3.object_headers import META, format_version_id, parse_version_id, version_headers
+from services.objects.api.s3.object_headers import (
+    META,
+    STORAGE_CLASS,
+    checksum_kind,
+    format_version_id,
+    parse_version_id,
+    version_headers,
+)
 from services.objects.api.s3.operation import ResourceLevel, S3Operation, S3Request, S3Response, xml_response
 from services.objects.api.s3.payload import Payload
 from services.objects.checksums import DIGESTS
 from services.objects.errors import ErrorCode, S3Error
 from services.objects.metadata.objects import PutObject
 from services.objects.records import NULL_VERSION, Checksum, Version
-from services.objects.rules.encryption import SOURCE, DataKey, encryption_headers
+from services.objects.rules.encryption import BUCKET_KEY, SOURCE, DataKey, encryption_headers
+from services.objects.rules.lifecycle import expiration_header
 from services.objects.times import format_iso_time
 from services.objects.xml_documents import Content
 
@@ -124,7 +132,9 @@ async def _perform_copy(call: S3Request, source: CopySource) -> S3Response:
     if not replaces:
         # `x-amz-` headers other than user metadata come from the request.
         own = {name: value for name, value in headers.items() if name.startswith("x-amz-") and META not in name}
-        headers = {name: value for name, value in version.headers.items() if name != "x-amz-storage-class"} | own
+        headers = {
+            name: value for name, value in version.headers.items() if name not in (STORAGE_CLASS, BUCKET_KEY)
+        } | own
     is_itself = (source.bucket, source.key) == (call.bucket, call.key) and "?" not in call.headers["x-amz-copy-source"]
     if is_itself and not replaces and headers == version.headers and copy.encryption is None:
         message = (
@@ -144,8 +154,12 @@ async def _perform_copy(call: S3Request, source: CopySource) -> S3Response:
     copy = replace(copy, modified_ms=call.store.now_ms(), headers=headers, tags=tags, **stored._asdict())
     put = PutObject(bucket=call.bucket, key=call.key, version=copy, condition=write_condition(call.headers))
     copy = await commit_content(call.store, stored, await with_origin(call, put, "Copy"))
-    response = xml_response("CopyObjectResult", copy_result_elements(copy.modified_ms, copy.etag, copy.checksum))
-    response.headers |= version_headers(copy) | encryption_headers(copy.encryption) | source_version_header(source)
+    kind = [("ChecksumType", checksum_kind(is_composite=False))] if copy.checksum else []
+    response = xml_response(
+        "CopyObjectResult", [*copy_result_elements(copy.modified_ms, copy.etag, copy.checksum), *kind]
+    )
+    response.headers |= version_headers(copy) | encryption_headers(copy) | source_version_header(source)
+    response.headers |= expiration_header(await call.find_bucket(), call.key, copy)
     return response
 
 

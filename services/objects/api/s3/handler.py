@@ -16,7 +16,7 @@ from cluster.pipeline.core import UNKNOWN
 from net.http import HttpError, HttpLimits, Request, Response
 from services.objects.access.shared_users import SharedUser
 from services.objects.api.s3 import users
-from services.objects.api.s3.address import parse_target
+from services.objects.api.s3.address import is_control_target, parse_control_target, parse_target
 from services.objects.api.s3.authentication import (
     SESSION_TOKEN,
     AuthenticatedUser,
@@ -26,6 +26,7 @@ from services.objects.api.s3.authentication import (
     headers_from_presigned_query,
 )
 from services.objects.api.s3.content import UPLOAD_BYTES_MAX
+from services.objects.api.s3.control import ACCOUNT_HEADER
 from services.objects.api.s3.copying import parse_source
 from services.objects.api.s3.foreign_origins import check_origin
 from services.objects.api.s3.operation import (
@@ -119,7 +120,12 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         return request.route.name
 
     def _parse(self, call: S3Request) -> None:
-        address = parse_target(call.http.target, call.http.headers.get("host") or "", self._store.domains)
+        target, host = call.http.target, call.http.headers.get("host") or ""
+        if "/v2018" in target and is_control_target(target, host) and call.http.headers.get(ACCOUNT_HEADER):
+            call.envelope = users.IAM_ENVELOPE  # S3 Control's errors have the format of the Query protocol.
+            address = parse_control_target(target, host)
+        else:
+            address = parse_target(target, host, self._store.domains)
         if self.protocol.pipeline.is_active:
             call.add_resource(resource_name(address.bucket, address.key))
         call.parse(address)
@@ -127,6 +133,8 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
     def _find_route(self, call: S3Request) -> S3Operation:
         assert call.address is not None
         level = ResourceLevel.OBJECT if call.key else ResourceLevel.BUCKET if call.bucket else ResourceLevel.SERVICE
+        if call.address.is_control:
+            level = ResourceLevel.CONTROL
         return self._router.find(call.method, level, call.address.query, has_source=_COPY_SOURCE in call.headers)
 
     async def authenticate(self, request: S3Request) -> None:
@@ -139,7 +147,9 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
             await users.add_body_digest(request)
             request.operation = self._form_operation(request, find_query_action(request.http))
         address = request.address
-        sent = SignedRequest(request.method, address.canonical_path, address.resource, request.query, request.headers)
+        sent = SignedRequest(
+            request.method, address.canonical_path, address.resource, request.query, request.headers, address.repeated
+        )
         try:
             sender = await self._verify(sent)
         except S3Error as error:
@@ -236,6 +246,9 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         # The message for a failed condition of a POST policy ends with the expected value, which may be a credential.
         before, field, _ = request.message.partition(f'"${SESSION_TOKEN}"')
         request.message = before + field
+        if response is not None and response.status == 403 and request.http.method == "HEAD" and request.bucket:
+            # SDKs find a bucket's region with an anonymous HeadBucket.
+            response = replace(response, headers=(*request.region_headers().items(), *response.headers))
         return response
 
     def render_internal_error(self, request: S3Request) -> Response:

@@ -95,7 +95,7 @@ async def _list_objects(call: S3Request) -> S3Response:
     if listing.next_key and "delimiter" in call.query:
         content.append(("NextMarker", text.encode_key(listing.next_key)))
     write_owner = await make_owner_renderer(call)
-    return _list_bucket_response(text, listing, content, lambda listed: write_owner(listed.version.owner))
+    return _list_bucket_response(call, text, listing, content, lambda listed: write_owner(listed.version.owner))
 
 
 async def _list_objects_v2(call: S3Request) -> S3Response:
@@ -124,9 +124,9 @@ async def _list_objects_v2(call: S3Request) -> S3Response:
     if listing.next_key:
         content.append(("NextContinuationToken", urlsafe_b64encode(listing.next_key.encode()).decode()))
     if call.query.get("fetch-owner") != "true":
-        return _list_bucket_response(text, listing, content, lambda _: "")
+        return _list_bucket_response(call, text, listing, content, lambda _: "")
     write_owner = await make_owner_renderer(call)
-    return _list_bucket_response(text, listing, content, lambda listed: write_owner(listed.version.owner))
+    return _list_bucket_response(call, text, listing, content, lambda listed: write_owner(listed.version.owner))
 
 
 async def _fetch_page(call: S3Request, after: str, limit: int) -> Listing:
@@ -143,10 +143,16 @@ async def _fetch_page(call: S3Request, after: str, limit: int) -> Listing:
 
 
 def _list_bucket_response(
-    text: ListingRenderer, listing: Listing, content: list[tuple[str, Content]], owner: Callable[[ListedVersion], str]
+    call: S3Request,
+    text: ListingRenderer,
+    listing: Listing,
+    content: list[tuple[str, Content]],
+    owner: Callable[[ListedVersion], str],
 ) -> S3Response:
     entries = "".join(f"<Contents>{text.render_entry(each, owner(each))}</Contents>" for each in listing.versions)
-    return xml_response("ListBucketResult", content, entries + text.render_common_prefixes(listing.prefixes))
+    response = xml_response("ListBucketResult", content, entries + text.render_common_prefixes(listing.prefixes))
+    response.headers |= call.region_headers(listing.bucket)
+    return response
 
 
 async def _list_versions(call: S3Request) -> S3Response:

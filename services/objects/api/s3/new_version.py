@@ -13,6 +13,7 @@ from services.objects.errors import S3Error
 from services.objects.metadata.cluster import GetSecret, PutSecretIfAbsent
 from services.objects.records import EncryptionParameters, Version
 from services.objects.rules.encryption import (
+    BUCKET_KEY,
     NONCE_BYTES,
     SECRET,
     TARGET,
@@ -20,6 +21,7 @@ from services.objects.rules.encryption import (
     derive_managed_key,
     encryption_of_new_version,
     require_customer_key,
+    uses_bucket_key,
 )
 from services.objects.rules.locking import LOCK_PREFIX, resolve_version_lock
 from services.objects.rules.tagging import parse_tagging_header
@@ -48,15 +50,20 @@ async def new_version(call: S3Request) -> Version:
     owner = owner_of_new_object(bucket, writer, headers)
     authorize_initial_acl(call, "s3:PutObjectAcl")
     retention, legal_hold = resolve_version_lock(bucket, headers, now_ms)
+    stored, tags = stored_headers(headers), parse_tagging_header(headers.get("x-amz-tagging", ""))
+    acl = await acl_from_request(call, bucket, owner) or b""
+    encryption = encryption_of_new_version(bucket, headers, call.store.random.bytes(NONCE_BYTES))
+    if uses_bucket_key(bucket, headers, encryption):
+        stored[BUCKET_KEY] = "true"
     return Version(
         modified_ms=now_ms,
         owner=owner,
-        headers=stored_headers(headers),
-        tags=parse_tagging_header(headers.get("x-amz-tagging", "")),
-        acl=await acl_from_request(call, bucket, owner) or b"",
+        headers=stored,
+        tags=tags,
+        acl=acl,
         retention=retention,
         legal_hold=legal_hold,
-        encryption=encryption_of_new_version(bucket, headers, call.store.random.bytes(NONCE_BYTES)),
+        encryption=encryption,
     )
 
 

@@ -70,7 +70,7 @@ def headers_for_read_response(version: Version) -> dict[str, str]:
     if version.tags:
         headers["x-amz-tagging-count"] = str(len(version.tags))
     if version.encryption is not None:
-        headers |= encryption_headers(version.encryption)
+        headers |= encryption_headers(version)
     if version.retention is not None or version.legal_hold:
         headers |= lock_headers(version.retention, legal_hold=version.legal_hold)
     return headers
@@ -81,7 +81,7 @@ def headers_for_write_response(version: Version) -> dict[str, str]:
     return {
         "etag": f'"{version.etag}"',
         **checksum_headers(version.checksum),
-        **encryption_headers(version.encryption),
+        **encryption_headers(version),
         **version_headers(version),
     }
 

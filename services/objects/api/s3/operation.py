@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 from cluster.aws.handler import AwsRequest
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope
 from cluster.aws.root_access import RootAccess
+from cluster.aws.sts import ACCOUNT_ID
 from cluster.delivery import Target, TargetSender
 from cluster.service.web_guard import WebGuard
 from net.s3.signature import ChunkSignatureVerifier
@@ -22,7 +23,7 @@ from services.objects.access.authorization import (
 from services.objects.access.policy import PolicyVerdict
 from services.objects.access.request import AccessRequest, ConditionContext
 from services.objects.access.shared_users import SharedUser, SharedUsers
-from services.objects.api.s3.address import S3Address
+from services.objects.api.s3.address import S3Address, origin_form
 from services.objects.api.s3.object_headers import format_version_id, parse_version_id
 from services.objects.api.s3.payload import Payload
 from services.objects.data.blobs import BlobStore
@@ -32,6 +33,7 @@ from services.objects.metadata.buckets import GetBucket
 from services.objects.metadata.interface import Metadata, WriteCondition, query_local_first
 from services.objects.metadata.objects import GetObject, VersionLookup
 from services.objects.records import Bucket, User, Version
+from services.objects.rules.regions import region_of
 from services.objects.xml_documents import Content, render
 
 if TYPE_CHECKING:
@@ -65,7 +67,7 @@ class ObjectStore(NamedTuple):
     domains: tuple[str, ...] = ("localhost",)
     """The domains for virtual-hosted-style requests: the host `name.domain` addresses the bucket `name`."""
     region: str = "us-east-1"
-    """The region reported to clients. Signatures for any region are accepted."""
+    """The region of buckets whose creator chose none. Signatures for any region are accepted."""
     scheme: str = "http"
     redundancy: Redundancy = Redundancy()
     inline_max: int = 16 * 1024
@@ -158,7 +160,7 @@ class S3Request(AwsRequest):
     @property
     def path(self) -> str:
         """The request's URL path, exactly as the client sent it."""
-        return self.http.target.partition("?")[0]
+        return origin_form(self.http.target, self.headers.get("host", "")).partition("?")[0]
 
     def int_parameter(self, name: str, default: int, largest: int) -> int:
         """Returns an integer query parameter, capped at `largest`. Raises S3Error (InvalidArgument)."""
@@ -308,8 +310,10 @@ class S3Request(AwsRequest):
         )
 
     def check_owner(self, bucket: Bucket, header: str) -> None:
-        """Raises S3Error (AccessDenied) if the request's `header` is set and differs from the bucket's owner."""
-        if self.headers.get(header, bucket.owner) != bucket.owner:
+        """Raises S3Error (AccessDenied) if the request's `header` is set and is neither the bucket's owner nor the
+        cluster's account.
+        """
+        if self.headers.get(header, ACCOUNT_ID) not in (ACCOUNT_ID, bucket.owner):
             raise S3Error(ErrorCode.ACCESS_DENIED)
 
     @property
@@ -332,6 +336,11 @@ class S3Request(AwsRequest):
         if self._cached_bucket is None:
             self._cached_bucket = await query_local_first(self.store.metadata, GetBucket(bucket=self.bucket))
         return self._cached_bucket
+
+    def region_headers(self, bucket: Bucket | None = None) -> dict[str, str]:
+        """Returns the header with the region of `bucket`, by default of the bucket that authorization has read."""
+        bucket = bucket or self._cached_bucket
+        return {} if bucket is None else {"x-amz-bucket-region": region_of(bucket, self.store.region)}
 
     async def find_version(self, bucket: str, key: str, version_id: int | None) -> tuple[Bucket, Version]:
         """Returns the bucket and the version, which may be a delete marker. Raises S3Error (NoSuchKey,
@@ -388,6 +397,8 @@ class ResourceLevel(IntEnum):
     SERVICE = 0
     BUCKET = 1
     OBJECT = 2
+    CONTROL = 3
+    """A bucket's ARN in a path of S3 Control."""
 
 
 OperationHandler: TypeAlias = Callable[[S3Request], Awaitable[S3Response]]

@@ -9,6 +9,7 @@ from cluster.aws.sigv4 import QUERY_PARAMETERS
 from services.objects.api.s3 import (
     acls,
     buckets,
+    control,
     copying,
     listing,
     notifications,
@@ -16,6 +17,7 @@ from services.objects.api.s3 import (
     post_object,
     reading,
     settings,
+    stored_only,
     uploads,
     users,
     writing,
@@ -27,7 +29,7 @@ OPERATIONS: tuple[S3Operation, ...] = tuple(
     operation
     for topic in (
         buckets, listing, reading, writing, copying, uploads, object_settings, post_object, settings, acls, users,
-        notifications,
+        notifications, control, stored_only,
     )
     for operation in topic.OPERATIONS
 )  # fmt: skip
@@ -82,6 +84,8 @@ class Router:
             subresource = name if name in self._subresources else f"{name}={value}"
             operation = self._lookup(method, level, subresource, has_source=has_source)
             if operation is not None:
+                if "id" in query:  # Selects one of the configurations that the subresource lists.
+                    operation = self._operations.get((method, level, f"{subresource}&id", False), operation)
                 found = found or operation
             elif name in _UNSUPPORTED_SUBRESOURCES and not value:
                 raise S3Error(ErrorCode.NOT_IMPLEMENTED, Parameter=name)

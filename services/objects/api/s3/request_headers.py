@@ -16,7 +16,7 @@ _SEMANTIC_PREFIXES = tuple(
 KNOWN = frozenset(
     f"x-amz-{name}"
     for name in (
-        "bucket-object-lock-enabled", "copy-source-if-match", "copy-source-if-modified-since",
+        "bucket-namespace", "bucket-object-lock-enabled", "copy-source-if-match", "copy-source-if-modified-since",
         "copy-source-if-none-match", "copy-source-if-unmodified-since", "copy-source-range",
         "copy-source-server-side-encryption-customer-algorithm", "copy-source-server-side-encryption-customer-key",
         "copy-source-server-side-encryption-customer-key-md5", "grant-full-control", "grant-read", "grant-read-acp",
@@ -24,9 +24,9 @@ KNOWN = frozenset(
         "object-attributes", "object-lock-legal-hold", "object-lock-mode", "object-lock-retain-until-date",
         "object-ownership", "server-side-encryption-aws-kms-key-id", "server-side-encryption-customer-algorithm",
         "server-side-encryption-customer-key", "server-side-encryption-customer-key-md5",
+        "server-side-encryption-bucket-key-enabled",
         # Safe to ignore: these features are absent or always in effect.
-        "bucket-object-lock-token", "bucket-region", "object-annotation-directive",
-        "server-side-encryption-bucket-key-enabled", "server-side-encryption-context",
+        "bucket-object-lock-token", "bucket-region", "object-annotation-directive", "server-side-encryption-context",
     )
 )  # fmt: skip
 

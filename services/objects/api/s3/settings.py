@@ -10,14 +10,18 @@ from services.objects.access.ownership import SETTING as OWNERSHIP
 from services.objects.access.ownership import Ownership, check_acls_can_be_disabled, parse_ownership
 from services.objects.access.policy import parse_policy
 from services.objects.access.public_access import SETTING as PUBLIC_ACCESS_BLOCK
-from services.objects.access.public_access import parse_public_access_block, public_access_block_of
+from services.objects.access.public_access import (
+    describe_public_access_block,
+    parse_public_access_block,
+    public_access_block_of,
+)
 from services.objects.api.s3.operation import ResourceLevel, S3Operation, S3Request, S3Response, xml_response
 from services.objects.errors import ErrorCode, S3Error
-from services.objects.features import require_policy_support
+from services.objects.features import LIFECYCLE_TRANSITIONS, require_policy_support
 from services.objects.metadata.buckets import EnableObjectLock, GetBucket, SetBucketSetting
 from services.objects.records import Bucket
 from services.objects.rules import cors, encryption, lifecycle, locking, tagging
-from services.objects.xml_documents import parse
+from services.objects.rules.stored_only import parse_stored_only
 from services.objects.xml_schemas import check_document
 
 
@@ -48,12 +52,17 @@ class BucketSetting(NamedTuple):
             document = bucket.settings.get(self.subresource)
             if document is None:
                 raise S3Error(self.missing, BucketName=call.bucket)
-            return S3Response(200, {"content-type": self.content_type}, self.describe(document))
+            headers = {"content-type": self.content_type}
+            if self.subresource == lifecycle.SETTING:
+                headers[lifecycle.MINIMUM_SIZE_HEADER] = _minimum_transition_size(bucket)
+            return S3Response(200, headers, self.describe(document))
 
         async def put(call: S3Request) -> S3Response:
             assert self.accept is not None
             bucket = await call.store.metadata.query(GetBucket(bucket=call.bucket))
             document = self.accept(bucket, await call.read_document())
+            if self.subresource == lifecycle.SETTING:
+                return await _store_lifecycle(call, bucket, document)
             if self.subresource == POLICY:
                 await require_policy_support(parse_policy(document, bucket.name), call.store.supports)
             await _store_setting(call, self.subresource, document)
@@ -77,6 +86,23 @@ class BucketSetting(NamedTuple):
 
 async def _store_setting(call: S3Request, name: str, document: bytes | None) -> None:
     await call.store.metadata.propose(SetBucketSetting(bucket=call.bucket, name=name, document=document))
+
+
+def _minimum_transition_size(bucket: Bucket) -> str:
+    return bucket.settings.get(lifecycle.MINIMUM_SIZE_SETTING, b"").decode() or lifecycle.MINIMUM_SIZES[0]
+
+
+async def _store_lifecycle(call: S3Request, bucket: Bucket, document: bytes) -> S3Response:
+    header = lifecycle.MINIMUM_SIZE_HEADER
+    if (size := call.headers.get(header, lifecycle.MINIMUM_SIZES[0])) not in lifecycle.MINIMUM_SIZES:
+        raise S3Error(ErrorCode.INVALID_REQUEST, f"{header} must be {' or '.join(lifecycle.MINIMUM_SIZES)}.")
+    has_transitions = any(rule.has_transitions for rule in lifecycle.parse_lifecycle(document))
+    if has_transitions and not await call.store.supports(LIFECYCLE_TRANSITIONS):
+        raise S3Error(ErrorCode.NOT_IMPLEMENTED, "Transitions are accepted once all members have been upgraded.")
+    await _store_setting(call, lifecycle.SETTING, document)
+    if size != _minimum_transition_size(bucket):
+        await _store_setting(call, lifecycle.MINIMUM_SIZE_SETTING, size.encode())
+    return S3Response(200, {header: size})
 
 
 def _make_document_validator(check: Callable[[bytes], object], root: str = "") -> Callable[[Bucket, bytes], bytes]:
@@ -115,6 +141,7 @@ SETTINGS = (
         "BucketPublicAccessBlock",
         ErrorCode.NO_SUCH_PUBLIC_ACCESS_BLOCK_CONFIGURATION,
         _make_document_validator(parse_public_access_block, "PublicAccessBlockConfiguration"),
+        describe=describe_public_access_block,
     ),
     BucketSetting(
         OWNERSHIP,
@@ -152,8 +179,15 @@ SETTINGS = (
         "EncryptionConfiguration",
         ErrorCode.SERVER_SIDE_ENCRYPTION_CONFIGURATION_NOT_FOUND_ERROR,
         _make_document_validator(encryption.check_new_encryption),
+        describe=encryption.describe_encryption,
     ),
-    BucketSetting("website", "BucketWebsite", "BucketWebsite", ErrorCode.NO_SUCH_WEBSITE_CONFIGURATION),
+    BucketSetting(
+        "website",
+        "BucketWebsite",
+        "BucketWebsite",
+        ErrorCode.NO_SUCH_WEBSITE_CONFIGURATION,
+        _make_document_validator(lambda document: parse_stored_only(document, "WebsiteConfiguration")),
+    ),
     BucketSetting(
         "replication",
         "BucketReplication",
@@ -187,28 +221,6 @@ async def _put_object_lock(call: S3Request) -> S3Response:
     return S3Response()
 
 
-def _unsupported_setting_operations(
-    title: str, subresource: str, permission: str, root: str, fixed: tuple[tuple[str, str], ...] = ()
-) -> Iterator[S3Operation]:
-    """Yields Get and Put operations for an unsupported setting. Get returns S3's default document, and Put accepts only
-    that document, which tools send to remove the setting.
-    """
-
-    async def get(call: S3Request) -> S3Response:
-        await call.store.metadata.query(GetBucket(bucket=call.bucket))
-        return xml_response(root, fixed)
-
-    async def put(call: S3Request) -> S3Response:
-        wanted = parse(await call.read_document(), root)
-        if tuple((child.name, child.text.strip()) for child in wanted.children) != fixed:
-            raise S3Error(ErrorCode.NOT_IMPLEMENTED)
-        await call.store.metadata.query(GetBucket(bucket=call.bucket))
-        return S3Response()
-
-    yield S3Operation(f"Get{title}", "GET", ResourceLevel.BUCKET, f"s3:Get{permission}", get, subresource)
-    yield S3Operation(f"Put{title}", "PUT", ResourceLevel.BUCKET, f"s3:Put{permission}", put, subresource)
-
-
 async def _handle_cors_preflight(call: S3Request) -> S3Response:
     """Handles a CORS preflight request, which browsers do not sign."""
     return S3Response(200, cors.preflight_response_headers(await call.find_bucket(), call.headers))
@@ -239,17 +251,6 @@ OPERATIONS = (
         "s3:PutBucketObjectLockConfiguration",
         _put_object_lock,
         "object-lock",
-    ),
-    *_unsupported_setting_operations("BucketLogging", "logging", "BucketLogging", "BucketLoggingStatus"),
-    *_unsupported_setting_operations(
-        "BucketAccelerateConfiguration", "accelerate", "AccelerateConfiguration", "AccelerateConfiguration"
-    ),
-    *_unsupported_setting_operations(
-        "BucketRequestPayment",
-        "requestPayment",
-        "BucketRequestPayment",
-        "RequestPaymentConfiguration",
-        (("Payer", "BucketOwner"),),
     ),
     S3Operation("PreflightBucket", "OPTIONS", ResourceLevel.BUCKET, "", _handle_cors_preflight),
     S3Operation("PreflightObject", "OPTIONS", ResourceLevel.OBJECT, "", _handle_cors_preflight),

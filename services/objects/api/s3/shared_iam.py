@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, TypeVar
 from urllib.parse import quote
 
 from cluster.aws.protocols import AwsError
-from cluster.aws.sts import ACCOUNT_ID
 from cluster.clients.kv import KvError
 from cluster.users.changes import Change, ChangeRejected
 from cluster.users.records import AccessKey, User
@@ -14,6 +13,7 @@ from services.objects import records
 from services.objects.access.denials import parse_new_policy
 from services.objects.access.shared_users import IMPORTED, POLICY_PREFIX
 from services.objects.api.s3.operation import S3Request
+from services.objects.api.s3.users import UNKNOWN_CREATE_DATE, user_elements
 from services.objects.errors import S3Error
 from services.objects.features import require_policy_support
 from services.objects.metadata.cluster import DeleteAccessKey, ListAccessKeys, ListUsers
@@ -47,7 +47,10 @@ async def run_shared_action(call: S3Request, users: "ProcessUsers", form: dict[s
         stored = {key: user for key, user in stored.items() if user.scope in ("", users.access.service)}
         if action == "ListUsers":
             ids = {"root": "root"} | {each.id: each.id for each in own} | {key: each.id for key, each in stored.items()}
-            return [("Users", [("member", _user(*each)) for each in sorted(ids.items())]), ("IsTruncated", False)]
+            return [
+                ("Users", [("member", user_elements(*each)) for each in sorted(ids.items())]),
+                ("IsTruncated", False),
+            ]
         user = stored.get(name)
         if any(each.id == name and (user is None or user.id != name) for each in own) or name == "root":
             if "UserPolic" in action:
@@ -56,7 +59,7 @@ async def run_shared_action(call: S3Request, users: "ProcessUsers", form: dict[s
                 )
             return None
         if action == "CreateUser":
-            return [("User", _user(name, (await _commit(users, lambda change: change.add_user(name))).id))]
+            return [("User", user_elements(name, (await _commit(users, lambda change: change.add_user(name))).id))]
         if user is None:
             return None
         if action == "PutUserPolicy":
@@ -75,12 +78,8 @@ async def _commit(users: "ProcessUsers", edit: Callable[[Change], T]) -> T:
     return (await users.change(edit, actor="root"))[0]
 
 
-def _user(name: str, user_id: str) -> Content:
-    return [("Path", "/"), ("UserName", name), ("UserId", user_id), ("Arn", f"arn:aws:iam::{ACCOUNT_ID}:user/{name}")]
-
-
 def _key(name: str, key: AccessKey) -> list[tuple[str, Content]]:
-    return [("UserName", name), ("AccessKeyId", key.id), ("Status", "Active")]
+    return [("UserName", name), ("AccessKeyId", key.id), ("Status", "Active"), UNKNOWN_CREATE_DATE]
 
 
 def _policy_names(user: User) -> list[str]:
@@ -96,7 +95,7 @@ def _find_policy(user: User, name: str) -> str:
 def _read(action: str, user: User, form: dict[str, str]) -> "Content | None":
     match action:
         case "GetUser":
-            return [("User", _user(user.name, user.id))]
+            return [("User", user_elements(user.name, user.id))]
         case "ListAccessKeys":
             keys = [("member", _key(user.name, key)) for key in user.access_keys]
             return [("AccessKeyMetadata", keys), ("IsTruncated", False)]

@@ -40,6 +40,7 @@ from services.objects.metadata.uploads import (
 )
 from services.objects.records import Checksum, Part, Upload, make_upload_id
 from services.objects.rules.encryption import NONCE_BYTES, DataKey, encryption_headers, require_customer_key
+from services.objects.rules.lifecycle import abort_headers, expiration_header
 from services.objects.times import format_iso_time
 from services.objects.xml_documents import Content, escape_text, malformed_xml_error, parse_large
 
@@ -68,7 +69,7 @@ async def _create_upload(call: S3Request) -> S3Response:
     await call.store.metadata.propose(BeginUpload(bucket=call.bucket, upload=upload))
     content = [("Bucket", call.bucket), ("Key", call.key), ("UploadId", _encode_upload_id(upload.id))]
     response = xml_response("InitiateMultipartUploadResult", content)
-    response.headers |= encryption_headers(template.encryption)
+    response.headers |= encryption_headers(template) | abort_headers(await call.find_bucket(), upload)
     if "x-amz-checksum-algorithm" in call.headers:
         response.headers["x-amz-checksum-algorithm"] = algorithm
         response.headers["x-amz-checksum-type"] = checksum_kind(is_composite=is_composite)
@@ -114,10 +115,10 @@ async def _authorize_continuation(call: S3Request) -> None:
         if denial.code is not ErrorCode.ACCESS_DENIED:
             raise
         try:
-            encryption = (await _find_upload(call)).template.encryption
+            template = (await _find_upload(call)).template
         except S3Error as error:
             raise denial if error.code is ErrorCode.NO_SUCH_UPLOAD else error from None
-        context = {f"s3:{name}": [value] for name, value in encryption_headers(encryption).items()}
+        context = {f"s3:{name}": [value] for name, value in encryption_headers(template).items()}
         await call.authorize("s3:PutObject", call.bucket, call.key, context=context)
 
 
@@ -128,7 +129,7 @@ async def _upload_part(call: S3Request) -> S3Response:
     sealed = await _part_data_key(call, upload)
     stored = await store_payload(call.store, call.payload(upload.checksum_algorithm), sealed)
     part = await _put_part(call, upload, number, stored, sealed)
-    sse_headers = encryption_headers(upload.template.encryption)
+    sse_headers = encryption_headers(upload.template)
     return S3Response(200, {"etag": f'"{part.etag}"', **checksum_headers(part.checksum), **sse_headers})
 
 
@@ -161,7 +162,7 @@ async def _copy_part(call: S3Request) -> S3Response:
         stored = await store_copy(call, source, start, end, upload.checksum_algorithm, sealed)
         part = await _put_part(call, upload, number, stored, sealed)
         response = xml_response("CopyPartResult", copy_result_elements(part.modified_ms, part.etag, part.checksum))
-        response.headers |= encryption_headers(upload.template.encryption) | source_version_header(source)
+        response.headers |= encryption_headers(upload.template) | source_version_header(source)
         return response
 
     return await with_keepalive(call, copy())
@@ -237,7 +238,8 @@ async def _complete_upload(call: S3Request) -> S3Response:
             content.append((f"Checksum{version.checksum.algorithm}", version.checksum.value))
             content.append(("ChecksumType", checksum_kind(is_composite=version.checksum.is_composite)))
         response = xml_response("CompleteMultipartUploadResult", content)
-        response.headers |= version_headers(version) | encryption_headers(version.encryption)
+        response.headers |= version_headers(version) | encryption_headers(version)
+        response.headers |= expiration_header(await call.find_bucket(), call.key, version)
         return response
 
     return await with_keepalive(call, commit_and_respond())
@@ -302,7 +304,9 @@ async def _list_parts(call: S3Request) -> S3Response:
     for part in parts:
         result = copy_result_elements(part.modified_ms, part.etag, part.checksum)
         content.append(("Part", [("PartNumber", part.number), ("Size", part.size), *result]))
-    return xml_response("ListPartsResult", content, write_owner(owner, "Initiator") + write_owner(owner))
+    response = xml_response("ListPartsResult", content, write_owner(owner, "Initiator") + write_owner(owner))
+    response.headers |= abort_headers(await call.find_bucket(), page.upload)
+    return response
 
 
 async def _list_uploads(call: S3Request) -> S3Response:
@@ -342,7 +346,8 @@ def _render_upload(text: ListingRenderer, upload: Upload, write_owner: Callable[
         f"{write_owner(owner, 'Initiator')}{write_owner(owner)}"
         f"<StorageClass>{upload.template.headers.get('x-amz-storage-class', 'STANDARD')}</StorageClass>"
         f"<Initiated>{format_iso_time(upload.started_ms)}</Initiated>"
-        f"<ChecksumAlgorithm>{upload.checksum_algorithm}</ChecksumAlgorithm></Upload>"
+        f"<ChecksumAlgorithm>{upload.checksum_algorithm}</ChecksumAlgorithm>"
+        f"<ChecksumType>{checksum_kind(is_composite=upload.checksum_is_composite)}</ChecksumType></Upload>"
     )
 
 

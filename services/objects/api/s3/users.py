@@ -15,6 +15,7 @@ from urllib.parse import parse_qsl
 from msgspec.structs import replace
 
 from cluster.aws.protocols import AwsError, AwsProtocol
+from cluster.aws.sts import ACCOUNT_ID
 from net.http import BodyStream
 from net.s3.xml_documents import NAMESPACE
 from services.objects.api.s3.operation import ENVELOPE, ResourceLevel, S3Operation, S3Request, S3Response
@@ -38,6 +39,8 @@ ACTIONS = (
 )  # fmt: skip
 """The supported actions. The last five need the user store."""
 IAM_ENVELOPE = dataclasses.replace(ENVELOPE, protocol=AwsProtocol.QUERY, namespace=NAMESPACE)
+UNKNOWN_CREATE_DATE = ("CreateDate", format_iso_time(0))
+"""IAM's model requires this element, but users and the keys of the user store have no creation time."""
 _DIGEST = "x-amz-content-sha256"
 
 
@@ -92,8 +95,10 @@ async def _find_user(call: S3Request, form: dict[str, str]) -> User:
     raise AwsError("NoSuchEntity", f"The user with name {name} cannot be found.", 404)
 
 
-def _user_elements(user: User) -> Content:
-    return [("Path", "/"), ("UserName", user.id), ("UserId", user.id), ("Arn", f"arn:aws:iam:::user/{user.id}")]
+def user_elements(name: str, user_id: str) -> Content:
+    """Returns the description of a user."""
+    arn = f"arn:aws:iam::{ACCOUNT_ID}:{'root' if name == 'root' else f'user/{name}'}"
+    return [("Path", "/"), ("UserName", name), ("UserId", user_id), ("Arn", arn), UNKNOWN_CREATE_DATE]
 
 
 async def _create_user(call: S3Request, form: dict[str, str]) -> Content:
@@ -107,11 +112,12 @@ async def _create_user(call: S3Request, form: dict[str, str]) -> Content:
     }
     user = User(id=name, name=name, email=tags.get("email", ""))
     await call.store.metadata.propose(PutUser(user=user))
-    return [("User", _user_elements(user))]
+    return [("User", user_elements(user.id, user.id))]
 
 
 async def _get_user(call: S3Request, form: dict[str, str]) -> Content:
-    return [("User", _user_elements(await _find_user(call, form)))]
+    user = await _find_user(call, {"UserName": call.owner, **form})
+    return [("User", user_elements(user.id, user.id))]
 
 
 async def _delete_user(call: S3Request, form: dict[str, str]) -> Content:
@@ -123,7 +129,7 @@ async def _delete_user(call: S3Request, form: dict[str, str]) -> Content:
 
 
 async def _list_users(call: S3Request, _form: dict[str, str]) -> Content:
-    users = [("member", _user_elements(user)) for user in await call.store.metadata.query(ListUsers())]
+    users = [("member", user_elements(user.id, user.id)) for user in await call.store.metadata.query(ListUsers())]
     return [("Users", users), ("IsTruncated", False)]
 
 

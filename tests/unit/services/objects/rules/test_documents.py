@@ -12,6 +12,7 @@ from services.objects.rules.cors import parse_cors
 from services.objects.rules.encryption import parse_encryption
 from services.objects.rules.lifecycle import add_missing_rule_ids
 from services.objects.rules.locking import parse_legal_hold, parse_lock_configuration, parse_retention
+from services.objects.rules.stored_only import parse_stored_only
 from services.objects.rules.tagging import parse_tagging
 
 # Each entry: the parser, its root element, and the elements that it recognizes.
@@ -31,7 +32,13 @@ DOCUMENTS: list[tuple[Callable[[bytes], object], str, str]] = [
         "LifecycleConfiguration",
         "Rule ID Prefix Filter And Tag Key Value Status Expiration Days Date ExpiredObjectDeleteMarker"
         " NoncurrentVersionExpiration NoncurrentDays NewerNoncurrentVersions AbortIncompleteMultipartUpload"
-        " DaysAfterInitiation ObjectSizeGreaterThan ObjectSizeLessThan Transition",
+        " DaysAfterInitiation ObjectSizeGreaterThan ObjectSizeLessThan Transition NoncurrentVersionTransition"
+        " StorageClass",
+    ),
+    (
+        lambda document: parse_stored_only(document, "WebsiteConfiguration"),
+        "WebsiteConfiguration",
+        "IndexDocument Suffix RedirectAllRequestsTo HostName Protocol RoutingRules RoutingRule Redirect",
     ),
 ]
 TEXTS = st.sampled_from(

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from services.objects.errors import ErrorCode, S3Error
-from services.objects.records import Bucket, EncryptionParameters
+from services.objects.records import Bucket, EncryptionParameters, Version
 from services.objects.rules.encryption import (
     SETTING,
     SOURCE,
@@ -107,7 +107,7 @@ def test_invalid_encryption_headers_are_rejected(broken: dict[str, str]) -> None
 def test_request_headers_select_encryption(asked: dict[str, str], expected: EncryptionParameters | None) -> None:
     encryption = encryption_of_new_version(PLAIN, asked, NONCE)
     assert encryption == expected
-    told = encryption_headers(encryption)
+    told = encryption_headers(Version(modified_ms=0, owner="o", encryption=encryption))
     assert told.items() <= asked.items()
     assert bool(told) == (encryption is not None)
 

@@ -57,7 +57,7 @@ def tag(key: str, value: str) -> str:
         (document(rule(name="r" * 256)), ErrorCode.INVALID_ARGUMENT),
         (document(rule(), rule()), ErrorCode.INVALID_ARGUMENT),
         (document(rule(noncurrent(1, newer=101))), ErrorCode.INVALID_ARGUMENT),
-        (document(rule("<Transition><Days>1</Days></Transition>")), ErrorCode.NOT_IMPLEMENTED),
+        (document(rule("<Transition><Days>1</Days></Transition>")), ErrorCode.MALFORMED_XML),
     ],
 )
 def test_invalid_rules_are_rejected(broken: bytes, code: ErrorCode) -> None:

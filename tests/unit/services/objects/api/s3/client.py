@@ -36,7 +36,8 @@ class Reply(NamedTuple):
 
 
 class S3Client:
-    def __init__(self, handler: S3Handler, key: AccessKey | None = KEY) -> None:
+    def __init__(self, handler: S3Handler, key: AccessKey | None = KEY, region: str = "us-east-1") -> None:
+        self._region = region
         self._handler = handler
         self._key = key
 
@@ -49,7 +50,9 @@ class S3Client:
             sent["content-md5"] = b64encode(md5(body).digest()).decode()
         sent |= {name.replace("_", "-"): value for name, value in headers.items()}
         if self._key is not None:
-            sent |= signature_headers(self._key, method, signed_target or target, sent, SystemClock().wall_s())
+            sent |= signature_headers(
+                self._key, method, signed_target or target, sent, SystemClock().wall_s(), self._region
+            )
         # Header values are sent as UTF-8 and decoded as Latin-1.
         fields = [(name, value.encode().decode("latin-1")) for name, value in sent.items()]
         request = Request(method, target, Headers(fields), b"", "1.1", "", BodyStream.from_bytes(body))
@@ -63,11 +66,9 @@ class S3Client:
 
 
 def signature_headers(
-    key: AccessKey, method: str, target: str, headers: Mapping[str, str], now_s: float
+    key: AccessKey, method: str, target: str, headers: Mapping[str, str], now_s: float, region: str = "us-east-1"
 ) -> dict[str, str]:
     """Returns the signature headers for a request with `headers`."""
     address = parse_target(target, "localhost", ())
     credentials = Credentials(key.id, key.secret)
-    return signature.signing_headers(
-        credentials, "us-east-1", method, address.canonical_path, address.query, headers, now_s
-    )
+    return signature.signing_headers(credentials, region, method, address.canonical_path, address.query, headers, now_s)

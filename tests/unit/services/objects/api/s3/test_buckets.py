@@ -1,3 +1,5 @@
+import json
+
 import pytest
 
 from services.objects.api.s3.buckets import check_bucket_name
@@ -74,3 +76,58 @@ async def test_a_listing_with_a_parameter_has_the_region_of_each_bucket(s3: S3Cl
     for query, region in (("", None), ("?max-buckets=5", "us-east-1"), ("?prefix=b", "us-east-1")):
         (bucket,) = (await s3("GET", f"/{query}")).xml("ListAllMyBucketsResult").find("Buckets").find_all("Bucket")
         assert bucket.child_text("BucketRegion") == region
+
+
+def located_in(region: str) -> bytes:
+    constraint = f"<LocationConstraint>{region}</LocationConstraint>"
+    return f"<CreateBucketConfiguration>{constraint}</CreateBucketConfiguration>".encode()
+
+
+@pytest.mark.parametrize(
+    ("signed", "body", "region"),
+    [
+        ("us-east-1", located_in("eu-west-2"), "eu-west-2"),
+        ("us-west-2", located_in("EU"), "eu-west-1"),
+        ("ap-south-1", b"", "ap-south-1"),
+        ("us-east-1", b"", "configured"),
+    ],
+)
+async def test_a_bucket_reports_the_region_of_its_creation(handler, s3, nobody, signed, body, region) -> None:
+    handler._store = handler._store._replace(region="configured")
+    assert (await S3Client(handler, region=signed)("PUT", "/new", body)).status == 200
+    assert (await s3("GET", "/new?location")).xml("LocationConstraint").text == region
+    for reply in (await s3("HEAD", "/new"), await s3("GET", "/new?list-type=2"), await nobody("HEAD", "/new")):
+        assert reply.headers["x-amz-bucket-region"] == region
+    listed = (await s3("GET", f"/?bucket-region={region}&max-buckets=1&continuation-token=bkt")).body
+    assert f"<BucketRegion>{region}</BucketRegion>".encode() in listed
+    assert b"<Bucket>" not in (await s3("GET", "/?bucket-region=other")).body
+    assert (await s3("GET", "/bkt?location")).xml("LocationConstraint").text == "configured"
+
+
+async def test_a_region_filter_lists_no_buckets_of_others(s3: S3Client, ann: S3Client) -> None:
+    assert b"<Bucket>" not in (await ann("GET", "/?bucket-region=us-east-1")).body
+
+
+async def test_an_invalid_region_is_rejected(s3: S3Client) -> None:
+    assert (await s3("PUT", "/new", located_in("a/b"))).code == "InvalidLocationConstraint"
+
+
+async def test_the_requested_region_in_a_policy_is_that_of_the_bucket(s3: S3Client, nobody: S3Client) -> None:
+    await s3("PUT", "/new", located_in("eu-west-1"))
+    for bucket, status in (("new", 200), ("bkt", 403)):
+        statement = {
+            "Effect": "Allow",
+            "Principal": "*",
+            "Action": "s3:ListBucket",
+            "Resource": f"arn:aws:s3:::{bucket}",
+        }
+        condition = {"Condition": {"StringEquals": {"aws:RequestedRegion": "eu-west-1"}}}
+        await s3("PUT", f"/{bucket}?policy", json.dumps({"Statement": statement | condition}).encode())
+        assert (await nobody("GET", f"/{bucket}")).status == status
+
+
+async def test_a_bucket_in_the_account_regional_namespace_has_its_suffix(s3: S3Client) -> None:
+    namespace = {"x_amz_bucket_namespace": "account-regional"}
+    assert (await s3("PUT", "/a-000000000000-us-east-1-an", **namespace)).status == 200
+    assert (await s3("PUT", "/a-000000000000-eu-west-1-an", **namespace)).code == "InvalidBucketName"
+    assert (await s3("PUT", "/abc", x_amz_bucket_namespace="other")).code == "InvalidArgument"

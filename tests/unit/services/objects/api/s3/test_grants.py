@@ -19,6 +19,7 @@ BODIES = {
     "PutObjectTagging": b"<Tagging><TagSet/></Tagging>",
     "PutObjectLegalHold": b"<LegalHold><Status>ON</Status></LegalHold>",
     "PutObjectRetention": b"<Retention/>",
+    "TagResource": b"<TagResourceRequest><Tags/></TagResourceRequest>",
 }
 
 
@@ -35,10 +36,12 @@ async def test_every_operation_applies_a_denial(handler: S3Handler, s3: S3Client
         query = f"uploadId={upload}" if operation.subresource == "uploadId" else operation.subresource
         query += "&partNumber=1" * ("partNumber" in operation.parameters)
         requests = [("/bkt/secret" if operation.level is ResourceLevel.OBJECT else "/bkt", "open/a")]
+        if operation.level is ResourceLevel.CONTROL:
+            requests = [("/v20180820/tags/arn:aws:s3:::bkt", "")]
         if operation.has_source:
             requests += [("/open/a", "bkt/secret"), ("/open/a", "/bkt%2F%73ecret")]
         for path, source in requests:
-            headers = {"content_type": "multipart/form-data; boundary=b"}
+            headers = {"content_type": "multipart/form-data; boundary=b", "x_amz_account_id": "000000000000"}
             headers |= {"x_amz_copy_source": source} if operation.has_source else {}
             reply = await eve(operation.method, f"{path}?{query}", BODIES.get(operation.name, b""), **headers)
             assert b"<Code>AccessDenied</Code>" in reply.body, (operation.name, source, reply)

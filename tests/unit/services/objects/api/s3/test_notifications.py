@@ -19,6 +19,7 @@ from services.objects.notifications import notifier
 from services.objects.notifications.configuration import decode_rules, encode_rules, parse_configuration
 from services.objects.notifications.messages import event_message
 from services.objects.records import InlineData, Version
+from tests.unit.services.objects.api.s3.client import S3Client
 from tests.waiting import until
 
 TARGET = "/bkt?notification"
@@ -259,6 +260,21 @@ async def test_rejected_events_block_no_others_and_are_retried(s3, sender, metad
         await until(lambda: sorted(received) == [*"cefg"])
         rejected.clear()
         await until(lambda: sorted(received) == [*"abcdefg"] and not ListBacklogs().answer(machine.state))
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
+
+
+async def test_an_event_has_the_region_of_its_bucket(handler, sender, metadata):
+    s3 = S3Client(handler, region="eu-west-1")
+    await s3("PUT", "/bkt")
+    await s3("PUT", TARGET, document(rule()), x_amz_skip_destination_validation="true")
+    await s3("PUT", "/bkt/a", b"x")
+    runtime = SimpleNamespace(clock=SystemClock(), random=SystemRandomness())
+    task = asyncio.create_task(notifier.Notifier(metadata, sender, runtime, "us-east-1").run(metadata.shards[0]))
+    try:
+        await until(lambda: sender.received)
+        assert sender.received[0][1]["Records"][0]["awsRegion"] == "eu-west-1"
     finally:
         task.cancel()
         await asyncio.wait([task])

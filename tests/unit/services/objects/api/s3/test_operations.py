@@ -14,10 +14,10 @@ def test_subresource_selects_operation() -> None:
 @pytest.mark.parametrize(
     ("method", "query", "code"),
     [
-        ("DELETE", {"inventory": ""}, ErrorCode.NOT_IMPLEMENTED),
+        ("DELETE", {"metadataTable": ""}, ErrorCode.NOT_IMPLEMENTED),
         ("DELETE", {"new-in-2040": ""}, ErrorCode.NOT_IMPLEMENTED),
         ("PUT", {"acl": "", "new-in-2040": "7"}, ErrorCode.NOT_IMPLEMENTED),
-        ("GET", {"metrics": ""}, ErrorCode.NOT_IMPLEMENTED),
+        ("GET", {"abac": ""}, ErrorCode.NOT_IMPLEMENTED),
         ("DELETE", {"location": ""}, ErrorCode.METHOD_NOT_ALLOWED),
         ("PATCH", {}, ErrorCode.METHOD_NOT_ALLOWED),
     ],

@@ -10,7 +10,8 @@ CORS = (
 TAGS = b"<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"
 ENCRYPTION = (
     b"<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault><SSEAlgorithm>AES256</SSEAlgorithm>"
-    b"</ApplyServerSideEncryptionByDefault></Rule></ServerSideEncryptionConfiguration>"
+    b"</ApplyServerSideEncryptionByDefault><BucketKeyEnabled>false</BucketKeyEnabled></Rule>"
+    b"</ServerSideEncryptionConfiguration>"
 )
 OWNERSHIP = b"<OwnershipControls><Rule><ObjectOwnership>ObjectWriter</ObjectOwnership></Rule></OwnershipControls>"
 
@@ -57,12 +58,10 @@ async def test_lifecycle_rules_get_ids_and_set_expiration_header(s3: S3Client) -
         ("requestPayment", "RequestPaymentConfiguration"),
     ],
 )
-async def test_unsupported_settings_are_reported_as_defaults(s3: S3Client, subresource: str, root: str) -> None:
+async def test_stored_only_settings_have_defaults(s3: S3Client, subresource: str, root: str) -> None:
     told = await s3("GET", f"/bkt?{subresource}")
     assert told.xml(root).name == root
     assert (await s3("PUT", f"/bkt?{subresource}", told.body)).status == 200
-    other = f"<{root}><Status>Enabled</Status></{root}>".encode()
-    assert (await s3("PUT", f"/bkt?{subresource}", other)).code == "NotImplemented"
 
 
 async def test_cors_rules_apply_to_requests_and_preflights(s3: S3Client, nobody: S3Client) -> None:
