@@ -88,6 +88,7 @@ def cluster(data_dir: Path) -> Iterator[OrreryCluster]:
 
 @pytest.mark.timeout(900)
 def test_modules_apply_without_drift(cluster: OrreryCluster, tmp_path: Path) -> None:
+    cluster.command("broker", "queue", "create", "s3-uploads")
     selected = os.environ.get("TERRAFORM_MODULES")
     names = (
         selected.split(",") if selected else sorted({each.parent.name for each in FOLDER.glob("*/*.tf")} - SLOW_MODULES)
