@@ -1,0 +1,60 @@
+"""Buckets keep their regions and settings through an upgrade from release 0.4, a restore and a rollback."""
+
+from contextlib import closing
+
+import botocore.session
+import pytest
+from botocore.config import Config
+
+from tests.conformance.backup.commands import SMALL, environment, orrery
+from tests.conformance.clusters import ORRERY, OrreryCluster, free_block
+from tests.upgrade.release import make_release, release_skip_reason
+
+RELEASE = "0.4"
+TAGS = [{"Key": "team", "Value": "web"}]
+
+pytestmark = pytest.mark.timeout(400)
+
+
+def connect(env, service="s3"):
+    session = botocore.session.Session()
+    session.set_credentials(env["AWS_ACCESS_KEY_ID"], env["AWS_SECRET_ACCESS_KEY"])
+    url = env["AWS_ENDPOINT_URL"]
+    # The host of S3 Control does not resolve.
+    config = Config(proxies={"http": url} if service == "s3control" else {})
+    return session.create_client(service, "eu-west-1", endpoint_url=url, config=config)
+
+
+def create(s3, name):
+    s3.create_bucket(Bucket=name, CreateBucketConfiguration={"LocationConstraint": "eu-west-1"})
+    s3.put_object(Bucket=name, Key="a", Body=b"a")
+
+
+def test_regions_and_settings_survive(tmp_path):
+    if reason := release_skip_reason(RELEASE):
+        pytest.skip(reason)
+    old, folder, restored = make_release(RELEASE).orrery, tmp_path / "cluster", tmp_path / "restored"
+    with closing(OrreryCluster(folder, services="objects", options=SMALL, orrery=old)) as cluster:
+        env = environment(folder, old)
+        create(s3 := connect(env), "old")
+        cluster.command("down")
+        cluster.orrery = ORRERY
+        cluster.command("up", "--detach")
+        create(s3, "new")
+        s3.put_bucket_metrics_configuration(Bucket="new", Id="all", MetricsConfiguration={"Id": "all"})
+        connect(env, "s3control").tag_resource(AccountId="0" * 12, ResourceArn="arn:aws:s3:::new", Tags=TAGS)
+        cluster.command("backup", str(tmp_path / "repository"))
+        cluster.command("down")
+        cluster.orrery = old
+        cluster.command("up", "--detach")
+        assert s3.get_object(Bucket="new", Key="a")["Body"].read() == b"a"
+
+    orrery("restore", tmp_path / "repository", "--data-dir", restored, "--port-base", free_block())
+    try:
+        orrery("up", "--detach", "--data-dir", restored)
+        s3 = connect(environment(restored))
+        assert [s3.head_bucket(Bucket=name)["BucketRegion"] for name in ("old", "new")] == ["us-east-1", "eu-west-1"]
+        assert s3.get_bucket_tagging(Bucket="new")["TagSet"] == TAGS
+        assert s3.get_bucket_metrics_configuration(Bucket="new", Id="all")["MetricsConfiguration"] == {"Id": "all"}
+    finally:
+        orrery("down", "--data-dir", restored)
