@@ -79,15 +79,15 @@ async def test_invalid_values_never_cause_500(s3: S3Client) -> None:
     headers = sorted({*KNOWN, *HEADERS})
     for _ in range(1500):
         operation = chance.choice(OPERATIONS)
-        path = {ResourceLevel.SERVICE: "/", ResourceLevel.BUCKET: "/bkt", ResourceLevel.OBJECT: "/bkt/k"}[
-            operation.level
-        ]
+        path = ("/", "/bkt", "/bkt/k", "/v20180820/tags/arn:aws:s3:::bkt")[operation.level]
         wanted = [operation.subresource, *operation.parameters, chance.choice(PARAMETERS)]
         query = "&".join(
             f"{name}={quote(chance.choice(VALUES))}" if name in PARAMETERS else name for name in wanted if name
         )
         sent = {chance.choice(headers): chance.choice(VALUES).replace("\n", "").replace("\0", "") for _ in range(2)}
         sent.pop("x-amz-date", None)
+        if operation.level is ResourceLevel.CONTROL:
+            sent["x-amz-account-id"] = "000000000000"
         response = await s3(operation.method, f"{path}?{query}", b"", **sent)
         assert response.status != 500, (operation.name, query, sent)
         "".join(response.headers.values()).encode("latin-1")
