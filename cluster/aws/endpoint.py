@@ -63,7 +63,7 @@ class AwsEndpoint:
         tls = process.tls.client_context("http/1.1") if process.tls is not None else None
         self._forwarder = Forwarder(process.presence, process.runtime.net, tls)
         self._unrouted = process.pipeline.protocol("aws", "AWS").operation(UNKNOWN, is_write=False)
-        self._colocated = {} if process.colocation is None else process.colocation.aws_endpoints
+        self._colocated = {} if process.colocation is None else process.colocation.aws_handlers
         self._log_identity = LOG_IDENTITY.get()
         self._colocated_calls = 0
         self._is_idle = asyncio.Event()
@@ -83,7 +83,7 @@ class AwsEndpoint:
         self._process.ports.append(self)
 
     async def start(self) -> None:
-        self._colocated[self._service] = self
+        self._colocated[self._service] = self._serve_colocated
 
     async def stop(self, within_s: float) -> None:
         self._colocated.pop(self._service, None)
@@ -140,12 +140,12 @@ class AwsEndpoint:
             # A sampled request takes the network, so that the owner records its own span.
             owner = self._colocated.get(OWNERS[api].service)
             if owner is not None and not (http.headers.may_be_sampled and self._process.tracer.is_enabled):
-                return await owner.serve_colocated(http)
+                return await owner(http)
             return await self._forwarder.forward(api, http, self._forwarded.encode(Hop.LAST, http.peer, http.target))
         except AwsError as error:
             return self._reject(api, http, error, started_s)
 
-    async def serve_colocated(self, http: Request) -> Response:
+    async def _serve_colocated(self, http: Request) -> Response:
         """Serves a buffered request that another service of the same operating system process has received."""
         token = LOG_IDENTITY.set(self._log_identity)
         self._colocated_calls += 1

@@ -8,13 +8,11 @@ bounded, and the retries remain.
 import asyncio
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from cluster.presence.presence import REGISTRY
+from net.http import Handler
 from runtime.process import StopSignal
-
-if TYPE_CHECKING:
-    from cluster.aws.endpoint import AwsEndpoint
 
 WAIT_S_MAX = 3.0
 POLL_S = 0.004
@@ -36,8 +34,8 @@ class StartupCoordinator:
         self._stop = stop
         self.progress: dict[str, StartupStatus] = {}
         """The startup status of each service, which the service adds when it begins to start."""
-        self.aws_endpoints: dict[str, AwsEndpoint] = {}
-        """The open AWS ports of the process, by service. They call each other directly."""
+        self.aws_handlers: dict[str, Handler] = {}
+        """The handler of each open AWS port, by service. The ports of one process call each other directly."""
 
     async def wait_for_dependencies(self, name: str) -> None:
         """Waits for a service's dependencies. A registry client also waits for non-client services to register."""

@@ -15,6 +15,8 @@ from tests.conformance.aws_endpoint.deployment import ENDPOINTS, Deployment, che
 from tests.conformance.clusters import wait_for
 
 ENDPOINT, GATEWAY = ENDPOINTS
+NOT_CALLABLE = ("sso", "cloudfront-keyvaluestore")
+"""The APIs without a signed operation that botocore sends to a custom endpoint."""
 
 
 @pytest.fixture(scope="module")
@@ -50,7 +52,8 @@ def test_botocore_parses_the_error_of_every_other_api(aws):
     wrong, checked = {}, 0
     for name in aws.session.get_available_services():
         model = aws.session.get_service_model(name)
-        if model.signing_name not in OWNERS and model.metadata.get("signatureVersion") != "bearer":
+        is_signed = name not in NOT_CALLABLE and model.metadata.get("signatureVersion") != "bearer"
+        if is_signed and model.signing_name not in OWNERS:
             for endpoint in ENDPOINTS:
                 options = {"attempts": 3, "parameter_validation": False, "inject_host_prefix": False}
                 response = first_error(aws.client(name, endpoint, **options)) or {"Error": {}}
