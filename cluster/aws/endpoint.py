@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from cluster.aws.apis import CONNECTIONS_MAX, OWNERS, S3, STS
 from cluster.aws.classifier import UNKNOWN_QUERY_API, find_api, find_protocol, is_query_request
+from cluster.aws.dev_port import DevAwsPort
 from cluster.aws.forwarded_header import FORWARDED_HEADER, NO_BUCKET_HEADER, ForwardedHeader, Hop
 from cluster.aws.forwarder import Forwarder
 from cluster.aws.handler import AwsHandler, AwsRequest
@@ -76,11 +77,12 @@ class AwsEndpoint:
             connections_max=CONNECTIONS_MAX,
             ends_at_half_close=self._may_be_foreign,
         )
-        net = self._process.signed_request_net
-        self._process.http_port(
-            net, address, self._api, limits, handler=self.handle, streams=self._streams, inline=inline
+        process, net, guard = self._process, self._process.signed_request_net, self._process.dev.web_guard()
+        handler: Handler = self.handle if guard is None else DevAwsPort(process, guard, self._api, self.handle)
+        process.http_port(
+            net, address, self._api, limits, handler=handler, streams=self._streams, inline=inline, has_web_guard=True
         )
-        self._process.ports.append(self)
+        process.ports.append(self)
 
     async def start(self) -> None:
         self._colocated[self._service] = self._serve_colocated

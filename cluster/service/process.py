@@ -178,13 +178,21 @@ class Process:
         handler: Handler | InlineHandler | None = None,
         streams: bool = False,
         inline: bool = False,
+        has_web_guard: bool = False,
     ) -> HttpServer:
-        """Adds a port for a REST or AWS API. `handler` is a wrapper of `api` that the server calls instead."""
+        """Adds a port for a REST or AWS API. `handler` is a wrapper of `api` that the server calls instead.
+
+        In development mode, the port rejects foreign web pages, unless `has_web_guard` says that `handler` does so.
+        """
+        handler = handler or api
+        if not has_web_guard and (guard := self.dev.web_guard()) is not None:
+            # The wrapper returns the result of an inline handler unchanged, or awaits it if it is not yet a response.
+            handler = guard.wrap(cast("Handler", handler))
         port = HttpServer(
             net,
             self.runtime.clock,
             address,
-            self._guard_http_port(api, handler or api),
+            handler,
             limits,
             budget=self.budget,
             streams=streams,
@@ -194,17 +202,6 @@ class Process:
         )
         self.ports.append(port)
         return port
-
-    def _guard_http_port(self, api: HttpApi[Any], handler: Handler | InlineHandler) -> Handler | InlineHandler:
-        if (guard := self.dev.web_guard()) is None:
-            return handler
-        # Imported lazily: most processes have no AWS API.
-        from cluster.aws.dev_port import DevAwsPort
-        from cluster.aws.handler import AwsHandler
-
-        # The wrappers return the result of an inline handler unchanged, or await it if it is not yet a response.
-        inner = cast("Handler", handler)
-        return DevAwsPort(self, guard, api, inner) if isinstance(api, AwsHandler) else guard.wrap(inner)
 
     def _wrap_tls(self, net: Net, *, certificates_required: bool) -> Net:
         return TlsNet(net, self.tls, certificates_required=certificates_required) if self.tls is not None else net
