@@ -7,6 +7,7 @@ from urllib.parse import quote
 from cluster.aws import sigv4
 from cluster.aws.config import AwsSection
 from cluster.aws.protocols import AwsError, parse_form
+from cluster.aws.request import AwsRequest
 from cluster.aws.root_access import RootAccess, RootSession
 from cluster.aws.signature_templates import PREFIX_CHARACTERS_MAX, SIGNATURE_CHARACTERS, find_template
 from cluster.pipeline import DenialReason
@@ -16,7 +17,6 @@ from net.http import Request
 from net.s3.signature import canonical_query, canonical_request
 
 if TYPE_CHECKING:
-    from cluster.aws.handler import AwsRequest
     from cluster.service import Process
     from cluster.users.access import Principal
 
@@ -44,7 +44,7 @@ class AwsAuthenticator:
         self._guard = process.dev.web_guard()
         self.root_access = root_access_of(process, section.root_secret_key, is_open=is_open)
 
-    def authenticate(self, request: "AwsRequest") -> None:
+    def authenticate(self, request: AwsRequest) -> None:
         """Sets the user of a request, and its principal unless it acts as root. Raises AwsError."""
         if self._guard is not None and (origin := self._guard.foreign_origin(request.http)) is not None:
             request.deny(message := describe_foreign_origin(origin))
@@ -91,7 +91,7 @@ class AwsAuthenticator:
             return None
         return found
 
-    def _verify(self, request: "AwsRequest") -> _Key:
+    def _verify(self, request: AwsRequest) -> _Key:
         http = request.http
         headers: dict[str, str] = {}
         for name, value in http.headers:
@@ -126,7 +126,7 @@ class AwsAuthenticator:
         sigv4.verify_signature(key[0], signed, time, canonical)
         return key
 
-    def _record_failure(self, request: "AwsRequest") -> None:
+    def _record_failure(self, request: AwsRequest) -> None:
         request.denial = DenialReason.INVALID_CREDENTIALS.value
         if self._access is not None:
             self._access.failure("", request.connection, "access key")
@@ -140,7 +140,7 @@ class AwsAuthenticator:
         session = None if self.root_access is None else self.root_access.find_session(key_id, session_token)
         return None if session is None else (session.secret, None, session)
 
-    def _find_key(self, key_id: str, session_token: str, request: "AwsRequest") -> _Key:
+    def _find_key(self, key_id: str, session_token: str, request: AwsRequest) -> _Key:
         if (found := self._lookup_key(key_id, session_token)) is not None:
             return found
         self._record_failure(request)

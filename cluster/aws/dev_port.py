@@ -6,8 +6,9 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 from cluster.aws.apis import OWNERS, STS
-from cluster.aws.handler import AwsHandler, AwsRequest
+from cluster.aws.handler import AwsHandler
 from cluster.aws.protocols import AwsError
+from cluster.aws.request import AwsRequest
 from cluster.pipeline.core import HEALTH
 from cluster.pipeline.http_api import HttpRequest
 from cluster.service.web_guard import WebGuard

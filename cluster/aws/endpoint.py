@@ -16,8 +16,9 @@ from cluster.aws.classifier import UNKNOWN_QUERY_API, find_api, find_protocol, i
 from cluster.aws.dev_port import DevAwsPort
 from cluster.aws.forwarded_header import FORWARDED_HEADER, NO_BUCKET_HEADER, ForwardedHeader, Hop
 from cluster.aws.forwarder import Forwarder
-from cluster.aws.handler import AwsHandler, AwsRequest
+from cluster.aws.handler import AwsHandler
 from cluster.aws.protocols import AwsError, Envelope
+from cluster.aws.request import AwsRequest
 from cluster.aws.routing_errors import unsupported_api, wrong_endpoint
 from cluster.membership.config import membership_keys
 from cluster.pipeline.core import UNKNOWN

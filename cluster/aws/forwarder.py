@@ -101,9 +101,10 @@ class Forwarder:
                 node.probed_s = -math.inf
                 nodes.remove(node)
                 continue
+            timeout = asyncio.timeout(RESPONSE_S_MAX)
+            node.waiting[timeout] = None
             try:
-                async with asyncio.timeout(RESPONSE_S_MAX) as timeout:
-                    node.waiting[timeout] = None
+                async with timeout:
                     reply = await connection.send_request(request.method, *_encode_request(request, forwarded))
                     response = await _to_response(reply, request.method)
             except OSError as error:

@@ -19,40 +19,17 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, cast
 from cluster.aws import sts
 from cluster.aws.authentication import AwsAuthenticator
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope, find_query_action, parse_query_request
-from cluster.aws.root_access import RootAccess, RootSession
-from cluster.pipeline import OK, REJECTED, AccessDenied, ClientProtocol, Operation
+from cluster.aws.request import AwsRequest
+from cluster.aws.root_access import RootAccess
+from cluster.pipeline import AccessDenied, ClientProtocol, Operation
 from cluster.pipeline.core import UNKNOWN
-from cluster.pipeline.http_api import HttpApi, HttpRequest
-from cluster.pipeline.outcomes import outcome_of_http_status
+from cluster.pipeline.http_api import HttpApi
 from cluster.users.tokens import ROOT
 from net.http import Request, Response
 from runtime import Randomness
 
 if TYPE_CHECKING:
     from cluster.users.access import Principal
-
-
-class AwsRequest(HttpRequest):
-    """A request to an AWS API. The root key has the user `root` and no principal."""
-
-    request_id: str
-    envelope: Envelope
-    """The format of the response."""
-    root_session: RootSession | None = None
-    """The session that signed the request, in a cluster without users."""
-
-    def describe_unknown(self) -> None:
-        """Records the target or the action that the request names, or else its method and path."""
-        if name := self.http.headers.get("x-amz-target") or find_query_action(self.http):
-            self.add_resource(name)
-        else:
-            super().describe_unknown()
-
-    def finish_with(self, response: Response) -> Response:
-        # AWS also uses status 403 for exceeded limits. A request with a denial is counted as denied with any status.
-        status = response.status
-        self.finish(OK if status < 400 else REJECTED if status == 403 else outcome_of_http_status(status), status)
-        return response
 
 
 RequestT = TypeVar("RequestT", bound=AwsRequest)

@@ -8,9 +8,10 @@ from typing import Any
 import msgspec
 
 from cluster.aws.authentication import AwsAuthenticator
-from cluster.aws.handler import AwsHandler, AwsRequest
+from cluster.aws.handler import AwsHandler
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope
 from cluster.aws.regions import signing_region
+from cluster.aws.request import AwsRequest
 from cluster.pipeline import OK, Caller, ClientRequest, Pipeline, Result
 from cluster.pipeline.core import HEALTH
 from cluster.pipeline.http_api import HttpRequest

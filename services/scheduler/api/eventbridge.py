@@ -8,9 +8,10 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster.aws.authentication import AwsAuthenticator
-from cluster.aws.handler import AwsHandler, AwsRequest
+from cluster.aws.handler import AwsHandler
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope, parse_form, parse_json_body
 from cluster.aws.regions import signing_region
+from cluster.aws.request import AwsRequest
 from cluster.delivery.permissions import TargetDenied, require_send
 from cluster.pipeline import Operation, Pipeline
 from cluster.replica import CommandRefused, ReplicaError

@@ -6,8 +6,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from cluster.aws.authentication import AwsAuthenticator
-from cluster.aws.handler import AwsHandler, AwsRequest
+from cluster.aws.handler import AwsHandler
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope, find_query_action, parse_query_request
+from cluster.aws.request import AwsRequest
 from cluster.pipeline import Operation, Pipeline
 from cluster.replica import ReplicaError
 from cluster.replica.commands import CommandRefused

@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
-from cluster.aws.handler import AwsRequest
 from cluster.aws.protocols import AwsError, AwsProtocol, Envelope
+from cluster.aws.request import AwsRequest
 from cluster.aws.root_access import RootAccess
 from cluster.aws.sts import ACCOUNT_ID
 from cluster.delivery import Target, TargetSender
