@@ -1,4 +1,4 @@
-"""Queues, tables and schedules keep their ARNs and settings through an upgrade from release 0.4, a crash and a restore."""
+"""Queues, tables and schedules keep their ARNs and settings through an upgrade from 0.4, a crash and a restore."""
 
 import json
 from contextlib import closing
