@@ -14,11 +14,12 @@ from runtime.terminal import print_error
 
 def env(directory: ClusterDirectory, *, as_json: bool = False) -> int:
     """Prints the cluster's and the project's variables as exports for `eval "$(orrery env)"`, or as JSON."""
-    found = client_variables_with_secrets(directory, directory.require_state())
+    state = directory.require_state()
+    found = client_variables_with_secrets(directory, state)
     for name in AWS_OVERRIDES if "AWS_ENDPOINT_URL" in found else ():
         if os.environ.get(name, "").lower() not in ("", "false", found["AWS_ENDPOINT_URL"]):
             print_error(f"{name} is set, so S3 clients will not use this cluster; run `unset {name}`")
-    added = project_variables(project_of_cluster(directory), found)
+    added = project_variables(directory, state, project_of_cluster(directory), found)
     found |= added
     if as_json:
         print(json.dumps(found, indent=2))

@@ -1,11 +1,14 @@
 """The variables of `[env]`, and the environment of the commands that Orrery runs against a cluster."""
 
 import os
+import re
 from collections import ChainMap
 from collections.abc import Mapping
+from copy import copy
 from pathlib import Path
 
 from cluster.deployment.catalog import SERVICES, default_services
+from cluster.deployment.topology import join_address
 from cluster.spec import CERTIFICATE_VARIABLES, TOKEN_VARIABLE
 from orrery.layout import services_with_dependencies
 from orrery.project.aws_cli import write_wrappers
@@ -13,10 +16,12 @@ from orrery.project.file import Project
 from orrery.project.inherited import without_redirections
 from orrery.project.templates import expand, find_references
 from plugin.local.environment import CONSOLE_VARIABLE, client_variables_with_secrets
+from plugin.local.nodes import cluster_nodes, node_with_stable_addresses, standard_ports
 from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.terminal import print_error
 
 _PROXY_VARIABLES = ("http_proxy", "https_proxy", "all_proxy", "grpc_proxy")
+_LOCAL_ADDRESS = re.compile(r"(?<![\w.-])(?:localhost|127\.0\.0\.1):([0-9]{1,5})\b")
 
 
 def require_defined_variables(project: Project) -> None:
@@ -34,19 +39,40 @@ def require_defined_variables(project: Project) -> None:
         known.add(name)
 
 
-def project_variables(project: Project | None, cluster: Mapping[str, str]) -> dict[str, str]:
+def project_variables(
+    directory: ClusterDirectory, state: ClusterState, project: Project | None, cluster: Mapping[str, str]
+) -> dict[str, str]:
     """Returns the expanded `[env]`. An entry that needs a variable that is not set is omitted with a warning."""
     if project is None:
         return {}
+    moved = _moved_ports(directory, state, project)
     expanded: dict[str, str] = {}
     variables = ChainMap(expanded, dict(cluster), without_redirections(os.environ))
     for name, template in project.env.items():
+        local = _LOCAL_ADDRESS.sub(lambda address: moved.get(int(address[1]), address[0]), template)
         try:
-            expanded[name] = expand(template, variables)
+            expanded[name] = expand(local, variables)
         except KeyError as error:
             problem = f"{name} is omitted, because {error.args[0]} is not set"
             print_error(f"warning: {project.describe(('env', name), problem)}")
     return expanded
+
+
+def _moved_ports(directory: ClusterDirectory, state: ClusterState, project: Project) -> dict[int, str]:
+    """Returns the cluster's address for each port of the project file that it does not serve, as with `--ports auto`.
+    Another cluster of the project may be listening on that port.
+    """
+    if not isinstance(project.ports, dict) or project.ports == state.ports:
+        return {}
+    as_in_file = copy(state)
+    as_in_file.ports = project.ports
+    moved = {}
+    for service in state.services:
+        nodes = [node for node in cluster_nodes(state) if node.service.name == service]
+        node = node_with_stable_addresses(directory, state, nodes)
+        for port in set(standard_ports(as_in_file, service)) - set(standard_ports(state, service)):
+            moved[port.number] = str(join_address(state.host, node.ports[node.service.port_of_endpoint(port.endpoint)]))
+    return moved
 
 
 def aws_isolation(scratch: Path) -> dict[str, str]:
@@ -69,7 +95,7 @@ def command_environment(
         listed = environment.get("no_proxy") or environment.get("NO_PROXY")
         hosts = ",".join(dict.fromkeys(filter(None, (listed, "localhost", "127.0.0.1", state.host))))
         environment |= dict.fromkeys(("no_proxy", "NO_PROXY"), "*" if listed == "*" else hosts)
-    environment |= own | project_variables(project, own) | {"ORRERY_DATA_DIR": str(directory.root)}
+    environment |= own | project_variables(directory, state, project, own) | {"ORRERY_DATA_DIR": str(directory.root)}
     if "AWS_ENDPOINT_URL" in own:
         environment["PATH"] = write_wrappers(scratch / "bin", own["AWS_ENDPOINT_URL"], environment, overrides=False)
     return environment

@@ -164,7 +164,7 @@ class Controller:
         if "AWS_ACCESS_KEY_ID" in variables:
             variables |= aws_isolation(self._directory.root)
         return {
-            "env": variables | project_variables(self._project, variables),
+            "env": variables | project_variables(self._directory, state, self._project, variables),
             "endpoints": {node.name: node.endpoints for node in cluster_nodes(state)},
             "unset": variables_to_unset(state.services),
         }

@@ -13,6 +13,7 @@ from orrery.project.environment import project_variables
 from orrery.project.file import load_project, parse_project
 from orrery.project.options import check_project, combine_options
 from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory, ClusterState
 from plugin.resources import Bucket, Queue, Topic
 
 FILE = """\
@@ -144,7 +145,8 @@ def test_expansion(monkeypatch, capsys):
     monkeypatch.setenv("INHERITED", "${x}")
     monkeypatch.setenv("REDIS_URL", "redis://production.invalid")
     project = parse_project('[env]\nA = "$$1 ${OWN}${INHERITED} $"\nB = "${A}${NONE:-!}"\nC = "${REDIS_URL}"')
-    assert project_variables(project, {"OWN": "o"}) == {"A": "$1 o${x} $", "B": "$1 o${x} $!"}
+    cluster = ClusterDirectory("unused"), ClusterState("127.0.0.1", 0, "small", "")
+    assert project_variables(*cluster, project, {"OWN": "o"}) == {"A": "$1 o${x} $", "B": "$1 o${x} $!"}
     assert "line 4: C is omitted, because REDIS_URL is not set" in capsys.readouterr().err
 
 

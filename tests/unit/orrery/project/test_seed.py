@@ -1,5 +1,6 @@
 """`orrery up` with a project file, on fake nodes."""
 
+import json
 from pathlib import Path
 
 import pytest
@@ -92,3 +93,14 @@ def test_a_restored_cluster_is_not_seeded_and_can_choose_its_ports(cluster, shop
     assert cluster.directory.require_state().port_base == cluster.base
     assert not (shop / "seeded").exists()
     assert not Path(".orrery").exists()
+
+
+def test_the_files_ports_in_variables_follow_the_cluster(cluster, shop, capsys):
+    variables = 'CACHE = "redis://localhost:6380/1"\nAWS = "http://127.0.0.1:4566"\nDB = "localhost:5432"'
+    write(shop / "orrery.toml", f'profile = "small"\nports = {{ redis = 6380 }}\n[env]\n{variables}')
+    assert cluster.up("--services", "redis,s3", "--ports", "auto") == 0
+    capsys.readouterr()
+    assert cluster.run("env", "--json") == 0
+    found = json.loads(capsys.readouterr().out)
+    assert (found["CACHE"], found["AWS"]) == (f"{found['REDIS_URL']}/1", found["AWS_ENDPOINT_URL"])
+    assert found["DB"] == "localhost:5432"
