@@ -57,17 +57,18 @@ def _walk(folder: Path) -> Iterator[Path]:
         )
 
 
-def localstack_environment(environment: Mapping[str, str], scratch: Path) -> dict[str, str]:
+def localstack_environment(environment: Mapping[str, str], endpoint: str, scratch: Path) -> dict[str, str]:
     """Returns the environment with the variables of LocalStack's container, and an `aws` that reaches only the
-    cluster: scripts name endpoints such as http://localstack:4566.
+    cluster's `endpoint`: scripts and their variables name endpoints such as http://localstack:4566.
     """
-    if not (endpoint := environment.get("AWS_ENDPOINT_URL")):
+    if not endpoint:
         return dict(environment)
+    environment = {name: os.fsdecode(_with_endpoint(os.fsencode(text), endpoint)) for name, text in environment.items()}
     url = urlsplit(endpoint)
     defaults = {"AWS_PAGER": "", "DEFAULT_REGION": environment["AWS_DEFAULT_REGION"]}
     own = {"LOCALSTACK_HOST": url.netloc, "LOCALSTACK_HOSTNAME": url.hostname or "", "EDGE_PORT": str(url.port or "")}
     path = write_wrappers(scratch / "init-bin", endpoint, environment, overrides=True)
-    return {**defaults, **environment, **own, "PATH": path}
+    return {**defaults, **environment, **own, "AWS_ENDPOINT_URL": endpoint, "PATH": path}
 
 
 def script_command(script: InitScript, environment: Mapping[str, str], scratch: Path) -> list[str]:
@@ -78,8 +79,8 @@ def script_command(script: InitScript, environment: Mapping[str, str], scratch: 
     """
     path, original = script.path, script.path.read_bytes()
     text = original.removeprefix(BOM_UTF8).replace(b"\r\n", b"\n")
-    if endpoint := environment.get("AWS_ENDPOINT_URL", "").encode():
-        text = _LOCALSTACK_URL.sub(lambda match: match[0] if _is_same_server(match[0], endpoint) else endpoint, text)
+    if endpoint := environment.get("AWS_ENDPOINT_URL"):
+        text = _with_endpoint(text, endpoint)
     for mount_point in _MOUNT_POINTS:
         if mount_point.encode() in text and script.folder != Path(mount_point):
             # The path of a link needs no quotes, unlike that of the folder.
@@ -98,8 +99,10 @@ def script_command(script: InitScript, environment: Mapping[str, str], scratch: 
     return [interpreter, *shebang[1:], str(path)]
 
 
-def _is_same_server(url: bytes, endpoint: bytes) -> bool:
-    return url.replace(b"localhost", b"127.0.0.1") == endpoint
+def _with_endpoint(text: bytes, endpoint: str) -> bytes:
+    """Replaces LocalStack's URLs, except those that already lead to `endpoint`."""
+    url = endpoint.encode()
+    return _LOCALSTACK_URL.sub(lambda old: old[0] if old[0].replace(b"localhost", b"127.0.0.1") == url else url, text)
 
 
 def _write_copy(path: Path, text: bytes, folder: Path) -> Path:

@@ -23,6 +23,7 @@ from orrery.project.init_scripts import find_init_scripts, localstack_environmen
 from orrery.project.templates import expand
 from plugin.errors import OperatorError
 from plugin.local.environment import client_variables_with_secrets
+from plugin.local.nodes import aws_endpoint
 from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.terminal import print_error
 
@@ -92,7 +93,8 @@ class _Seeder:
         if self._record.seeded is None:
             return
         environment = command_environment(self._directory, state, self._project, scratch)
-        self._run_init_scripts(localstack_environment(environment, scratch), scratch)
+        endpoint = str(aws_endpoint(self._directory, state) or "")
+        self._run_init_scripts(localstack_environment(environment, endpoint, scratch), scratch)
         for index, command in enumerate(self._project.commands):
             if problem := self._run_step(command, ["/bin/sh", "-c", command], environment):
                 raise OperatorError(self._project.describe(("create", "commands", index), problem))

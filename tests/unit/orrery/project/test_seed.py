@@ -61,17 +61,18 @@ def test_init_scripts_follow_localstack(cluster, shop, monkeypatch):
         folder / "1.sh", '\ufeff#!/bin/sh -e\r\ncat "$(dirname "$0")/data" /etc/localstack/init/ready.d/data >> log\r\n'
     )
     write(folder / "2.sh", "awslocal s3 ls\naws --endpoint-url=http://elsewhere.invalid --no-sign-request sqs")
-    write(folder / "3.sh", "echo http://localstack:4566/x http://$LOCALSTACK_HOST >> log")
+    write(folder / "3.sh", "echo http://localstack:4566/x http://$LOCALSTACK_HOST $QUEUE >> log")
     write(folder / "data", "data\n")
     write(shop / "my init/boot.d/install.sh", "echo boot >> log")
-    write(shop / "orrery.toml", 'profile = "small"\n[create]\ninit = ["my init"]')
+    variables = 'AWS_ENDPOINT_URL = "http://elsewhere.invalid"\nQUEUE = "http://localstack:4566/q"'
+    write(shop / "orrery.toml", f'profile = "small"\n[create]\ninit = ["my init"]\n[env]\n{variables}')
     assert cluster.up("--services", "s3") == 0
     url = f"http://127.0.0.1:{cluster.base + 150}"
     *copied, local, plain, urls, python = (shop / "log").read_text().splitlines()
     assert copied == ["data", "data"]
     assert local.endswith(f"s3 ls --endpoint-url {url}")
     assert plain.endswith(f"--endpoint-url=http://elsewhere.invalid sqs --endpoint-url {url}")
-    assert (urls, python) == (f"{url}/x {url}", "python")
+    assert (urls, python) == (f"{url}/x {url} {url}/q", "python")
 
 
 def test_a_missing_aws_cli_is_named(cluster, shop, monkeypatch, capfd):
