@@ -8,6 +8,7 @@ from pathlib import Path
 
 from orrery.init.compose import Container, read_file
 from orrery.init.draft import NotReplaceable, Replacement
+from orrery.project.init_scripts import MOUNT_POINTS
 from plugin.errors import OperatorError
 
 DEFAULT_APIS = ("s3", "sqs", "dynamodb")
@@ -51,7 +52,7 @@ def replace_aws_emulator(container: Container, port: int = 4566) -> Replacement:
     result.notes += [
         f"an init script refers to {target}, a path in the container"
         for target in container.mounts
-        if target and target in scripts
+        if target and target in scripts and target not in MOUNT_POINTS
     ]
     words = set(re.findall(r"\w+", scripts))
     result.environment = {

@@ -19,8 +19,9 @@ from runtime.toml_lines import KeyPath
 SUFFIXES = (".sh", ".py")
 READY = "ready.d"
 _STAGES = ("boot.d", "start.d", READY, "shutdown.d")
-_MOUNT_POINTS = (f"/etc/localstack/init/{READY}", "/docker-entrypoint-initaws.d")
+MOUNT_POINTS = (f"/etc/localstack/init/{READY}", "/docker-entrypoint-initaws.d")
 """The paths of the init folder in LocalStack's container, under which scripts refer to their data files."""
+_MOUNTED_PATH = re.compile(rb"(?<![\w.})])(?:%b)(?![\w.-])" % "|".join(map(re.escape, MOUNT_POINTS)).encode())
 _LOCALSTACK_URL = re.compile(rb"http://(?:localstack|localhost|127\.0\.0\.1):4566\b")
 
 
@@ -75,18 +76,17 @@ def script_command(script: InitScript, environment: Mapping[str, str], scratch: 
     """Returns the command that runs a script, which needs neither an execute bit nor a shebang line.
 
     A script with CRLF line endings, a byte order mark, the container's paths or LocalStack's URL runs from a corrected
-    copy in `scratch`.
+    copy in `scratch`, whose path must not need quotes.
     """
     path, original = script.path, script.path.read_bytes()
     text = original.removeprefix(BOM_UTF8).replace(b"\r\n", b"\n")
     if endpoint := environment.get("AWS_ENDPOINT_URL"):
         text = _with_endpoint(text, endpoint)
-    for mount_point in _MOUNT_POINTS:
-        if mount_point.encode() in text and script.folder != Path(mount_point):
-            # The path of a link needs no quotes, unlike that of the folder.
-            link = Path(tempfile.mkdtemp(dir=scratch), READY)
-            link.symlink_to(script.folder)
-            text = text.replace(mount_point.encode(), bytes(link))
+    if any(found != bytes(script.folder) for found in _MOUNTED_PATH.findall(text)):
+        # The path of a link needs no quotes, unlike that of the folder.
+        link = Path(tempfile.mkdtemp(dir=scratch), READY)
+        link.symlink_to(script.folder)
+        text = _MOUNTED_PATH.sub(lambda _: bytes(link), text)
     if text != original:
         path = _write_copy(path, text, Path(tempfile.mkdtemp(dir=scratch)))
     search_path = environment.get("PATH", os.defpath)

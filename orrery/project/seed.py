@@ -7,6 +7,7 @@ repeats only the others: scripts are rarely idempotent.
 import asyncio
 import fcntl
 import os
+import shlex
 import subprocess
 import sys
 import tempfile
@@ -43,7 +44,9 @@ def apply_create(
     if project.resources:
         asyncio.run(_create_resources(directory, state, project))
     if load_record(directory).seeded is not None:
-        with _seed_lock(directory), tempfile.TemporaryDirectory(prefix="orrery-seed-") as scratch:
+        # The path is inserted into scripts, where a space would split it into two arguments.
+        parent = None if shlex.quote(tempfile.gettempdir()) == tempfile.gettempdir() else "/tmp"  # noqa: S108
+        with _seed_lock(directory), tempfile.TemporaryDirectory(prefix="orrery-seed-", dir=parent) as scratch:
             _Seeder(directory, project, on_wait).run(state, Path(scratch))
     directory.init_marker.unlink(missing_ok=True)
 

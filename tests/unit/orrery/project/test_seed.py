@@ -1,6 +1,7 @@
 """`orrery up` with a project file, on fake nodes."""
 
 import json
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -105,3 +106,14 @@ def test_the_files_ports_in_variables_follow_the_cluster(cluster, shop, capsys):
     found = json.loads(capsys.readouterr().out)
     assert (found["CACHE"], found["AWS"]) == (f"{found['REDIS_URL']}/1", found["AWS_ENDPOINT_URL"])
     assert found["DB"] == "localhost:5432"
+
+
+def test_only_the_containers_paths_are_replaced_and_stay_one_word(cluster, shop, monkeypatch):
+    (shop / "my tmp").mkdir()
+    monkeypatch.setattr(tempfile, "tempdir", str(shop / "my tmp"))
+    folder = "docker-entrypoint-initaws.d"
+    write(shop / folder / "data", "data ")
+    write(shop / folder / "a.sh", f'cat /{folder}/data ./{folder}/data "${{PWD}}/{folder}/data" > log')
+    write(shop / "orrery.toml", f'profile = "small"\n[create]\ninit = ["{folder}"]')
+    assert cluster.up() == 0
+    assert (shop / "log").read_text() == "data data data "
