@@ -23,6 +23,8 @@ MOUNT_POINTS = (f"/etc/localstack/init/{READY}", "/docker-entrypoint-initaws.d")
 """The paths of the init folder in LocalStack's container, under which scripts refer to their data files."""
 _MOUNTED_PATH = re.compile(rb"(?<![\w.})])(?:%b)(?![\w.-])" % "|".join(map(re.escape, MOUNT_POINTS)).encode())
 _LOCALSTACK_URL = re.compile(rb"http://(?:localstack|localhost|127\.0\.0\.1):4566\b")
+_OLD_HEALTH_PATH = re.compile(rb"(?<=:4566)/health(?![\w./-])")
+"""The health check of early LocalStack releases. The cluster does not serve it, because it is also a bucket's path."""
 
 
 class InitScript(NamedTuple):
@@ -81,7 +83,7 @@ def script_command(script: InitScript, environment: Mapping[str, str], scratch: 
     path, original = script.path, script.path.read_bytes()
     text = original.removeprefix(BOM_UTF8).replace(b"\r\n", b"\n")
     if endpoint := environment.get("AWS_ENDPOINT_URL"):
-        text = _with_endpoint(text, endpoint)
+        text = _with_endpoint(_OLD_HEALTH_PATH.sub(b"/_localstack/health", text), endpoint)
     if any(found != bytes(script.folder) for found in _MOUNTED_PATH.findall(text)):
         # The path of a link needs no quotes, unlike that of the folder.
         link = Path(tempfile.mkdtemp(dir=scratch), READY)

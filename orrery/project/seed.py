@@ -11,6 +11,7 @@ import shlex
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import groupby
@@ -29,6 +30,8 @@ from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.terminal import print_error
 
 POLL_S = 0.05
+PROGRESS_S = 30.0
+"""Seconds between the messages about a step that is still running."""
 STOP_S_MAX = 2.0
 """Seconds that an interrupted seed step has to exit before it is killed."""
 
@@ -126,18 +129,22 @@ class _Seeder:
             )
         except OSError as error:
             return f"cannot run {name}: {command[0]}: {error.strerror}"
-        if code := self._wait(process):
+        if code := self._wait(name, process):
             return f"`{name}` " + (f"exited with code {code}" if code > 0 else f"was ended by signal {-code}")
         self._record.seeded = [*(self._record.seeded or ()), name]
         save_record(self._directory, self._record)
         return ""
 
-    def _wait(self, process: "subprocess.Popen[bytes]") -> int:
+    def _wait(self, name: str, process: "subprocess.Popen[bytes]") -> int:
+        start_s, next_report_s = time.monotonic(), PROGRESS_S
         try:
             while True:
                 with suppress(subprocess.TimeoutExpired):
                     return process.wait(POLL_S)
                 self._on_wait()
+                if (elapsed_s := time.monotonic() - start_s) >= next_report_s:
+                    print(f"Still running {name} after {elapsed_s:.0f} s", file=sys.stderr, flush=True)
+                    next_report_s = elapsed_s + PROGRESS_S
         finally:
             process.terminate()
             with suppress(subprocess.TimeoutExpired):

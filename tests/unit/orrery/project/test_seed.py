@@ -2,11 +2,13 @@
 
 import json
 import tempfile
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from orrery.main import main
+from orrery.project.seed import apply_create
 from orrery.supervisor import Supervisor
 from plugin.local.state import ClusterDirectory
 
@@ -117,3 +119,19 @@ def test_only_the_containers_paths_are_replaced_and_stay_one_word(cluster, shop,
     write(shop / "orrery.toml", f'profile = "small"\n[create]\ninit = ["{folder}"]')
     assert cluster.up() == 0
     assert (shop / "log").read_text() == "data data data "
+
+
+def test_the_old_health_check_is_replaced(cluster, shop):
+    write(shop / "a.sh", "echo http://localstack:4566/health http://localstack:4566/health/key > log")
+    write(shop / "orrery.toml", 'profile = "small"\n[create]\ninit = ["a.sh"]')
+    assert cluster.up("--services", "s3") == 0
+    url = f"http://127.0.0.1:{cluster.base + 150}"
+    assert (shop / "log").read_text().split() == [f"{url}/_localstack/health", f"{url}/health/key"]
+
+
+def test_a_long_step_is_reported(cluster, shop, monkeypatch, capfd):
+    monkeypatch.setattr("orrery.project.seed.PROGRESS_S", 0.0)
+    write(shop / "orrery.toml", 'profile = "small"\n[create]\ncommands = ["until test -e go; do sleep 0.01; done"]')
+    monkeypatch.setattr("orrery.up.apply_create", partial(apply_create, on_wait=(shop / "go").touch))
+    assert cluster.up() == 0
+    assert "Still running until test" in capfd.readouterr().err
