@@ -60,9 +60,11 @@ def up(
     """
     require_safe_host(host, insecure=insecure, secure=secure)
     supervisor = Supervisor(directory, ready_s_max=timeout)
-    project = project_for_start(directory, is_new=not supervisor.is_running_or_has_data(directory.load()))
+    known = directory.load()
+    project = project_for_start(directory, is_new=not supervisor.is_running_or_has_data(known))
+    authenticates = users or secure or (known is not None and bool(known.users_keys_file or known.certificates))
     options = combine_options(
-        project, services, profile, dev, parse_ports_option(ports), settings, authenticates=users or secure
+        project, services, profile, dev, parse_ports_option(ports), settings, authenticates=authenticates
     )
     changes = options.settings
     directory.create()

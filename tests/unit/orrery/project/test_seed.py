@@ -135,3 +135,12 @@ def test_a_long_step_is_reported(cluster, shop, monkeypatch, capfd):
     monkeypatch.setattr("orrery.up.apply_create", partial(apply_create, on_wait=(shop / "go").touch))
     assert cluster.up() == 0
     assert "Still running until test" in capfd.readouterr().err
+
+
+def test_a_cluster_with_users_keeps_overriding_dev(cluster, shop):
+    cluster.directory.create()
+    state = Supervisor(cluster.directory).prepare_state(["kv"], "127.0.0.1", cluster.base, "small", users=True)
+    cluster.directory.save(state)
+    write(shop / "orrery.toml", "dev = true")
+    assert cluster.up() == 0
+    assert not cluster.directory.require_state().dev
