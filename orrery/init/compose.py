@@ -33,6 +33,8 @@ class Container:
     ports: list[tuple[int, int]] = field(default_factory=list)
     """The published TCP ports, as (host port, container port)."""
     environment: dict[str, str] = field(default_factory=dict)
+    declared: dict[str, str] = field(default_factory=dict)
+    """The variables of `environment:`, which take precedence over those of any `env_file`."""
     entrypoint: list[str] = field(default_factory=list)
     command: list[str] = field(default_factory=list)
     mounts: dict[str, Path] = field(default_factory=dict)
@@ -138,8 +140,9 @@ class _ComposeFile:
         for port in self._list(fields.get("ports"), "`ports`"):
             container.ports += [pair for pair in self._ports(port) if pair not in container.ports]
         for env_file in self._list(fields.get("env_file"), "`env_file`"):
-            container.environment = self._env_file(env_file) | container.environment
-        container.environment |= self._environment(fields.get("environment"))
+            container.environment |= self._env_file(env_file)
+        container.declared |= self._environment(fields.get("environment"))
+        container.environment |= container.declared
         for volume in self._list(fields.get("volumes"), "`volumes`"):
             container.mounts |= self._bind_mount(volume)
         for key in ("container_name", "hostname"):

@@ -278,3 +278,11 @@ def test_a_mutated_file_gives_valid_toml_or_an_error(compose, variables):
     write(".env", variables)
     with suppress(OperatorError):
         assert tomllib.loads(format_project(make_plan(read_compose([Path("compose.yml")], {})).total))["dev"]
+
+
+def test_a_later_env_file_overrides_an_earlier_one_but_not_the_environment():
+    write("a.env", "KAFKA_NUM_PARTITIONS=1")
+    write("b.env", "KAFKA_NUM_PARTITIONS=2\nKAFKA_CREATE_TOPICS=from-file")
+    write("override.yml", "services: {k: {env_file: [a.env, b.env]}}")
+    project = convert("services: {k: {image: apache/kafka, environment: [KAFKA_CREATE_TOPICS=own]}}", "override.yml")
+    assert (project["settings"], project["create"]) == ({"broker.default_partitions": 2}, {"topics": ["own"]})
