@@ -1,5 +1,6 @@
 """Decides which containers Orrery replaces, and combines their replacements."""
 
+import re
 from dataclasses import dataclass, field
 
 from cluster.deployment.catalog import SERVICES, service_name
@@ -14,6 +15,8 @@ from plugin.local.nodes import AWS_PORT_NAME
 _SHAREABLE = frozenset({"s3", "sqs", "kafka", "dynamodb", "scheduler", "otlp"})
 """The services that can replace several containers, which are parts of one cluster or emulators of one account."""
 _AWS_KEYS = ("aws.root_access_key", "aws.root_secret_key")
+_SECRET_NAME = re.compile("KEY|SECRET|TOKEN|PASS|PWD|CREDENTIAL|AUTH", re.IGNORECASE)
+_EMBEDDED_SECRET = re.compile(r"(?<=:)[^:/@]++(?=@)|(?:password|pwd|secret|token|key)=([^&,;\s]++)", re.IGNORECASE)
 
 
 @dataclass(slots=True)
@@ -74,8 +77,12 @@ def _add(plan: Plan, project: ComposeProject, container: Container, part: Replac
         part.settings = {key: value for key, value in part.settings.items() if key not in _AWS_KEYS}
     if not _is_public(project, str(part.settings.get("cache.password", ""))):
         part.notes.append("its password is not in the compose file, but is now in the project file")
-    for name in [name for name, value in part.environment.items() if not _is_public(project, value)]:
-        part.notes.append(f"the value of {name} is not in the compose file, but is now in the project file")
+    for name, value in list(part.environment.items()):
+        if reason := _reason_to_omit(plan, project, name, value):
+            del part.environment[name]
+            part.notes.append(f"{name} is not copied, because {reason}")
+        elif not _is_public(project, value):
+            part.notes.append(f"the value of {name} is not in the compose file, but is now in the project file")
     if container.missing:
         part.notes.append(f"not set or not found: {', '.join(dict.fromkeys(container.missing))}")
     plan.replaced[container.name] = part
@@ -97,6 +104,15 @@ def _host_ports(part: Replacement) -> set[int]:
 def _is_public(project: ComposeProject, value: str) -> bool:
     """Returns whether a value is written in a compose file, which is normally committed, unlike `.env`."""
     return any(value in text or value.replace("$", "$$") in text for text in project.texts)
+
+
+def _reason_to_omit(plan: Plan, project: ComposeProject, name: str, value: str, *, is_address: bool = False) -> str:
+    """Returns why a variable must not be written to `[env]`, or an empty string."""
+    secrets = [found[1] or found[0] for found in _EMBEDDED_SECRET.finditer(value)]
+    secrets += [value] if _SECRET_NAME.search(name) and not is_address else []
+    if any(each != plan.total.settings.get("cache.password") and not _is_public(project, each) for each in secrets):
+        return "it may contain a secret that is not in the compose file"
+    return ""
 
 
 def _drop_zookeeper(plan: Plan, project: ComposeProject) -> None:
@@ -123,11 +139,10 @@ def _connect_application(plan: Plan, project: ComposeProject, client: Container)
         return
     for name, value in client.environment.items():
         if name not in plan.total.environment and (local := rewrite_addresses(name, value, servers)) != value:
-            plan.total.environment[name] = local
-            if "@" in value and not _is_public(project, value.rpartition("@")[0].rpartition(":")[2]):
-                plan.total.notes.append(
-                    f"the password in {name} is not in the compose file, but is now in the project file"
-                )
+            if not (reason := _reason_to_omit(plan, project, name, value, is_address=True)):
+                plan.total.environment[name] = local
+            elif (note := f"{name} is not copied, because {reason}") not in plan.total.notes:
+                plan.total.notes.append(note)
 
 
 def _choose_ports(plan: Plan, project: ComposeProject) -> None:

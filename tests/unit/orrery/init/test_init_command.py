@@ -286,3 +286,24 @@ def test_a_later_env_file_overrides_an_earlier_one_but_not_the_environment():
     write("override.yml", "services: {k: {env_file: [a.env, b.env]}}")
     project = convert("services: {k: {image: apache/kafka, environment: [KAFKA_CREATE_TOPICS=own]}}", "override.yml")
     assert (project["settings"], project["create"]) == ({"broker.default_partitions": 2}, {"topics": ["own"]})
+
+
+def test_secrets_from_outside_the_compose_file_are_not_copied_to_variables(capsys):
+    write(".env", "STRIPE_KEY=sk-live\nOUTSIDE=real-secret\nCACHE=hunter2\nBUCKET=photos")
+    write("aws/1.sh", "echo $STRIPE_KEY $TEST_KEY $BUCKET")
+    project = convert("""
+        services:
+          redis: {image: redis, command: --requirepass $CACHE}
+          aws:
+            image: localstack/localstack
+            environment: [STRIPE_KEY, TEST_KEY=dummy, BUCKET]
+            volumes: [./aws:/etc/localstack/init/ready.d]
+          web:
+            build: .
+            environment:
+              - STORAGE=http://user:$OUTSIDE@aws:4566/a
+              - QUEUE=http://aws:4566/?token=$OUTSIDE
+              - AUTH_CACHE=redis://:$CACHE@redis:6379
+    """)
+    assert project["env"] == {"TEST_KEY": "dummy", "BUCKET": "photos", "AUTH_CACHE": "redis://:hunter2@localhost:6379"}
+    assert capsys.readouterr().out.count("is not copied, because it may contain a secret") == 3
