@@ -9,6 +9,8 @@ from orrery.init.compose import ComposeProject, Container
 from orrery.init.draft import NotReplaceable, Replacement
 from orrery.init.images import image_name, replace_container
 from orrery.layout import services_with_dependencies
+from orrery.project.file import CREATE_KEYS, KEYS
+from orrery.project.templates import is_variable_name
 from orrery.standard_ports import DEFAULT_PORTS
 from plugin.local.nodes import AWS_PORT_NAME
 
@@ -108,6 +110,8 @@ def _is_public(project: ComposeProject, value: str) -> bool:
 
 def _reason_to_omit(plan: Plan, project: ComposeProject, name: str, value: str, *, is_address: bool = False) -> str:
     """Returns why a variable must not be written to `[env]`, or an empty string."""
+    if not is_variable_name(name) or name in (*KEYS, *CREATE_KEYS):
+        return "[env] does not accept its name"
     secrets = [found[1] or found[0] for found in _EMBEDDED_SECRET.finditer(value)]
     secrets += [value] if _SECRET_NAME.search(name) and not is_address else []
     if any(each != plan.total.settings.get("cache.password") and not _is_public(project, each) for each in secrets):

@@ -307,3 +307,9 @@ def test_secrets_from_outside_the_compose_file_are_not_copied_to_variables(capsy
     """)
     assert project["env"] == {"TEST_KEY": "dummy", "BUCKET": "photos", "AUTH_CACHE": "redis://:hunter2@localhost:6379"}
     assert capsys.readouterr().out.count("is not copied, because it may contain a secret") == 3
+
+
+def test_a_variable_that_a_shell_cannot_export_is_omitted(capsys):
+    project = convert("services: {redis: {image: redis}, web: {build: ., environment: [spring.redis.host=redis]}}")
+    assert "env" not in project
+    assert "spring.redis.host is not copied" in capsys.readouterr().out
