@@ -45,10 +45,19 @@ def read_document(text: str) -> Node:
                 root = _Composer(events).compose(event, 1)
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
-        raise LineError(line, f"invalid YAML: {error.problem}") from None
+        raise LineError(line, f"invalid YAML: {error.problem}{_whitespace_hint(text, line)}") from None
     except (yaml.YAMLError, UnicodeError):
         raise LineError(1, "invalid YAML: the file contains a control character or invalid Unicode") from None
     return root or Node(1, None)
+
+
+def _whitespace_hint(text: str, line: int) -> str:
+    """Names an invisible character that is the likely cause of an error at a line."""
+    lines = text.split("\n")[:line]
+    if lines[-1].lstrip(" ").startswith("\t"):
+        return "; indent with spaces, not tabs"
+    # The parser reads `key:<no-break space>value` as text, and fails at the next line.
+    return "; this line or the previous one has a no-break space" if "\xa0" in "".join(lines[-2:]) else ""
 
 
 def _line_number(event: yaml.Event) -> int:

@@ -112,6 +112,8 @@ def test_the_template_is_valid_and_is_never_overwritten(capsys):
     ("text", "message"),
     [
         ("services:\n  a:\n\timage: redis", "line 3: invalid YAML"),
+        ("services:\n\ta: {}", "indent with spaces, not tabs"),
+        ("services:\n  a:\n    image:\xa0redis\n    ports: []", "has a no-break space"),
         ("services:\n  a: redis", "line 2: the service a must be a mapping"),
         ("services:\n  a:\n    ports:\n      - 70000:1", "line 4: '70000' is not a port"),
         ("services:\n  a:\n    image: ${TAG:-7", "line 3: `${` has no closing brace"),
