@@ -16,7 +16,16 @@ from cluster.deployment.catalog import config_class, find_spec
 from cluster.service.dev_config import DevSection
 from cluster.spec import AWS_ROOT_SECRET, ServiceSpec
 from orrery.layout import get_by_dotted_path
-from orrery.shared_settings import AWS, DEV, ROOT_KEY_SETTINGS, SECRET_KEY, SECRET_SUFFIXES, validate_root_key
+from orrery.shared_settings import (
+    ACCESS_KEY,
+    ACCESS_KEY_SERVICE,
+    AWS,
+    DEV,
+    ROOT_KEY_SETTINGS,
+    SECRET_KEY,
+    SECRET_SUFFIXES,
+    validate_root_key,
+)
 from plugin.errors import OperatorError
 from runtime.config import ConfigError, load, parse
 from runtime.config import describe_settings as all_settings
@@ -62,7 +71,9 @@ def parse_settings(texts: Sequence[str]) -> Settings:
             if path in _DERIVED:
                 raise ValueError(_DERIVED[path])
             if path in ROOT_KEY_SETTINGS:
-                service, path = AWS, ROOT_KEY_SETTINGS[path]
+                if (path := ROOT_KEY_SETTINGS[path]) == ACCESS_KEY:
+                    settings.setdefault(AWS, {})[ACCESS_KEY_SERVICE] = service
+                service = AWS
                 validate_root_key(path, str(found))
         except ValueError as error:
             reason = error.reason if isinstance(error, ConfigError) else error

@@ -5,17 +5,19 @@ exception: it replaces the generated key in the cluster's secrets.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import cast
 
 from cluster.spec import AWS_ROOT_ACCESS_KEY, AWS_ROOT_SECRET, ServiceSpec
 from plugin.errors import OperatorError
-from plugin.local.environment import ROOT_ACCESS_KEY_SETTINGS, chosen_root_access_key
+from plugin.local.environment import ROOT_ACCESS_KEY_SETTINGS, root_access_key, root_access_keys
 from plugin.local.state import ClusterDirectory, ClusterState, write_atomically
 from runtime.toml_writer import Value
 
 AWS, DEV = "aws", "dev"
 ACCESS_KEY, SECRET_KEY = "aws.root_access_key", "aws.root_secret_key"
+ACCESS_KEY_SERVICE = "service"
+"""Accompanies ACCESS_KEY in parsed settings: the service, or `aws`, for which `--set` has named it."""
 REVOKED_KEYS = "objects.revoked_access_keys"
 ROOT_KEY_SETTINGS = dict.fromkeys(ROOT_ACCESS_KEY_SETTINGS, ACCESS_KEY) | {
     SECRET_KEY: SECRET_KEY,
@@ -39,7 +41,7 @@ def validate_root_key(path: str, value: str) -> None:
 def shared_settings(state: ClusterState, spec: ServiceSpec) -> dict[str, Value]:
     """Returns the shared settings that apply to the nodes of a service, by dotted path."""
     settings = dict(state.settings.get(DEV, {})) if state.dev else {}
-    if AWS_ROOT_SECRET in spec.secrets and (key := chosen_root_access_key(state)):
+    if AWS_ROOT_SECRET in spec.secrets and (key := state.settings.get(AWS, {}).get(ACCESS_KEY)):
         section = spec.secret_file_setting(AWS_ROOT_SECRET).partition(".")[0]
         settings[f"{section}.root_access_key"] = key
     return settings
@@ -52,23 +54,29 @@ def merge_shared_settings(
     if DEV in changes:
         state.settings[DEV] = {**state.settings.get(DEV, {}), **changes[DEV]}
     keys, secret_file = changes.get(AWS, {}), directory.secrets / AWS_ROOT_SECRET
-    current_id = chosen_root_access_key(state) or AWS_ROOT_ACCESS_KEY
     current_secret = secret_file.read_text(encoding="utf-8").strip() if keys and secret_file.exists() else ""
-    new_id, new_secret = str(keys.get(ACCESS_KEY, current_id)), str(keys.get(SECRET_KEY, current_secret))
-    if (new_id, new_secret) == (current_id, current_secret):
-        return
-    if is_running and current_secret:
+    new_id, new_secret = str(keys.get(ACCESS_KEY, "")), str(keys.get(SECRET_KEY, current_secret))
+    if (service := str(keys.get(ACCESS_KEY_SERVICE, AWS))) != AWS and new_id == root_access_key(state, service):
+        new_id = ""  # A script that repeats its setting of release 0.4 must not change the other services.
+    changes_id = bool(new_id and root_access_keys(state) - {new_id})
+    if is_running and current_secret and (changes_id or new_secret != current_secret):
         # During a rolling restart, the nodes would disagree about the keys.
         raise OperatorError("--set: the root keys cannot change while the cluster runs; run `orrery down` first")
-    if new_id != current_id:
-        for settings in state.settings.values():
-            for path in ROOT_ACCESS_KEY_SETTINGS:
-                settings.pop(path, None)
-        state.settings[AWS] = {ACCESS_KEY: new_id}
-        if any(directory.root.glob("data/objects-*/*")):  # The object store has stored the previous key.
-            objects = state.settings.setdefault("objects", {})
-            revoked = {*cast("list[str]", objects.get(REVOKED_KEYS, [])), current_id}
-            objects[REVOKED_KEYS] = sorted(revoked - {new_id})
+    if changes_id and any(directory.root.glob("data/objects-*/*")):  # The object store has stored the previous keys.
+        objects = state.settings.setdefault("objects", {})
+        revoked = {*cast("list[str]", objects.get(REVOKED_KEYS, [])), root_access_key(state, "objects")}
+        objects[REVOKED_KEYS] = sorted((revoked | {AWS_ROOT_ACCESS_KEY}) - {new_id})
+    if new_id:
+        _remove_settings(state, ROOT_ACCESS_KEY_SETTINGS)
+        state.settings.setdefault(AWS, {})[ACCESS_KEY] = new_id
+    if SECRET_KEY in keys:  # Release 0.4 stored it as a setting, with which the service does not start.
+        _remove_settings(state, (SECRET_KEY, AWS_ROOT_SECRET))
     if new_secret != current_secret:
         directory.secrets.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_atomically(secret_file, f"{new_secret}\n")
+
+
+def _remove_settings(state: ClusterState, paths: Sequence[str]) -> None:
+    for settings in state.settings.values():
+        for path in paths:
+            settings.pop(path, None)

@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 from cluster.deployment.catalog import SERVICES, import_service_module, services_with_module
 from cluster.deployment.topology import client_certificate
-from cluster.spec import CERTIFICATE_VARIABLES, TOKEN_VARIABLE
+from cluster.spec import AWS_ROOT_ACCESS_KEY, AWS_ROOT_SECRET, CERTIFICATE_VARIABLES, TOKEN_VARIABLE
 from plugin.local.nodes import (
     aws_endpoint,
     cluster_nodes,
@@ -21,13 +21,19 @@ CONSOLE_VARIABLE = "ORRERY_CONSOLE_URL"
 ROOT_ACCESS_KEY_SETTINGS = ("aws.root_access_key", "objects.root_access_key")
 
 
-def chosen_root_access_key(state: ClusterState) -> str:
-    """Returns the root access key ID that `--set` has chosen, or an empty string.
+def root_access_key(state: ClusterState, service: str) -> str:
+    """Returns the root access key ID of a service.
 
-    Earlier releases, and backups of clusters that are not local, have it among the settings of a service.
+    It is the shared one, unless an earlier release, or a backup of a cluster that is not local, has stored one for it.
     """
-    groups = [state.settings.get(name, {}) for name in ("aws", "objects", *state.settings)]
-    return next((str(group[path]) for group in groups for path in ROOT_ACCESS_KEY_SETTINGS if path in group), "")
+    groups = [state.settings.get(name, {}) for name in (service, "aws")]
+    stored = (str(group[path]) for group in groups for path in ROOT_ACCESS_KEY_SETTINGS if path in group)
+    return next(stored, AWS_ROOT_ACCESS_KEY)
+
+
+def root_access_keys(state: ClusterState) -> set[str]:
+    """Returns the root access key IDs of the cluster's AWS APIs."""
+    return {root_access_key(state, name) for name in state.services if AWS_ROOT_SECRET in SERVICES[name].secrets}
 
 
 def client_environment(directory: ClusterDirectory, state: ClusterState) -> dict[str, str]:
@@ -48,8 +54,8 @@ def client_environment(directory: ClusterDirectory, state: ClusterState) -> dict
             named = nodes if variable.takes_all else [one]
             value = variable.value or standard.get(variable.endpoint)
             variables[variable.name] = str(value or ",".join(node.endpoints[variable.endpoint] for node in named))
-    if "AWS_ACCESS_KEY_ID" in variables and (key := chosen_root_access_key(state)):
-        variables["AWS_ACCESS_KEY_ID"] = key
+    if "AWS_ACCESS_KEY_ID" in variables and len(key_ids := root_access_keys(state)) == 1:
+        variables["AWS_ACCESS_KEY_ID"] = key_ids.pop()
     if url := aws_endpoint(directory, state):
         variables["AWS_ENDPOINT_URL"] = str(url)
         if "objects" in state.services and str(url).startswith("http://127.0.0.1:"):

@@ -7,7 +7,7 @@ import pytest
 
 from orrery.dev_mode import require_insecure_for_dev_mode
 from orrery.layout import pending_settings, render_config
-from orrery.settings import parse_settings
+from orrery.settings import Settings, parse_settings
 from orrery.supervisor import Supervisor
 from plugin.errors import OperatorError
 from plugin.local.environment import client_variables_with_secrets
@@ -35,11 +35,34 @@ def test_every_spelling_sets_the_keys_of_all_apis(tmp_path: Path, name: str) -> 
     assert (directory.secrets / "objects.root_secret_key").stat().st_mode & 0o077 == 0
 
 
-def test_the_access_key_of_release_0_4_applies_to_all_apis(tmp_path: Path) -> None:
-    directory, state = prepare(tmp_path)
-    state.settings = {"objects": {"objects.root_access_key": "old"}}
-    assert configs(directory, state)["broker"]["aws"]["root_access_key"] == "old"
-    assert client_variables_with_secrets(directory, state)["AWS_ACCESS_KEY_ID"] == "old"
+def store_in_release_0_4(root: Path, settings: Settings) -> None:
+    directory, state = prepare(root)
+    state.settings = settings
+    directory.save(state)
+    directory.data_path("objects-1").mkdir(parents=True)
+    (directory.data_path("objects-1") / "file").touch()
+
+
+def key_ids(directory: ClusterDirectory, state: ClusterState) -> list[object]:
+    """Returns the root access key IDs of S3, of SQS and of `orrery env`."""
+    nodes, env = configs(directory, state), client_variables_with_secrets(directory, state)
+    sections = nodes["objects"]["objects"], nodes["broker"]["aws"]
+    return [*(each.get("root_access_key", "orrery") for each in sections), env["AWS_ACCESS_KEY_ID"]]
+
+
+def test_an_access_key_of_release_0_4_applies_to_its_service_until_the_shared_one_is_set(tmp_path: Path) -> None:
+    store_in_release_0_4(tmp_path, {"objects": {"objects.root_access_key": "old"}})
+    for settings in (), ("objects.root_access_key=old",):
+        assert key_ids(*prepare(tmp_path, *settings)) == ["old", "orrery", "orrery"]
+    for key_id, revoked in ("old", ["orrery"]), ("new", ["old", "orrery"]):
+        cluster = prepare(tmp_path, f"aws.root_access_key={key_id}")
+        assert key_ids(*cluster) == [key_id] * 3
+        assert configs(*cluster)["objects"]["objects"]["revoked_access_keys"] == revoked
+
+
+def test_a_secret_key_replaces_the_setting_with_which_release_0_4_did_not_start(tmp_path: Path) -> None:
+    store_in_release_0_4(tmp_path, {"objects": {"objects.root_secret_key": "chosen"}})
+    assert "root_secret_key" not in configs(*prepare(tmp_path, "objects.root_secret_key=chosen"))["objects"]["objects"]
 
 
 def test_a_service_overrides_a_switch(tmp_path: Path) -> None:
