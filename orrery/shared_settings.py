@@ -19,6 +19,7 @@ ACCESS_KEY, SECRET_KEY = "aws.root_access_key", "aws.root_secret_key"
 ACCESS_KEY_SERVICE = "service"
 """Accompanies ACCESS_KEY in parsed settings: the service, or `aws`, for which `--set` has named it."""
 REVOKED_KEYS = "objects.revoked_access_keys"
+"""It is stored with ACCESS_KEY, because a failed start restores the previous settings of the object store."""
 ROOT_KEY_SETTINGS = dict.fromkeys(ROOT_ACCESS_KEY_SETTINGS, ACCESS_KEY) | {
     SECRET_KEY: SECRET_KEY,
     AWS_ROOT_SECRET: SECRET_KEY,
@@ -44,6 +45,8 @@ def shared_settings(state: ClusterState, spec: ServiceSpec) -> dict[str, Value]:
     if AWS_ROOT_SECRET in spec.secrets and (key := state.settings.get(AWS, {}).get(ACCESS_KEY)):
         section = spec.secret_file_setting(AWS_ROOT_SECRET).partition(".")[0]
         settings[f"{section}.root_access_key"] = key
+    if spec.name == "objects" and (revoked := state.settings.get(AWS, {}).get(REVOKED_KEYS)):
+        settings[REVOKED_KEYS] = revoked
     return settings
 
 
@@ -63,9 +66,10 @@ def merge_shared_settings(
         # During a rolling restart, the nodes would disagree about the keys.
         raise OperatorError("--set: the root keys cannot change while the cluster runs; run `orrery down` first")
     if changes_id and any(directory.root.glob("data/objects-*/*")):  # The object store has stored the previous keys.
-        objects = state.settings.setdefault("objects", {})
-        revoked = {*cast("list[str]", objects.get(REVOKED_KEYS, [])), root_access_key(state, "objects")}
-        objects[REVOKED_KEYS] = sorted((revoked | {AWS_ROOT_ACCESS_KEY}) - {new_id})
+        revoked = {root_access_key(state, "objects"), AWS_ROOT_ACCESS_KEY}
+        for settings in state.settings.values():
+            revoked.update(cast("list[str]", settings.pop(REVOKED_KEYS, [])))
+        state.settings.setdefault(AWS, {})[REVOKED_KEYS] = sorted(revoked - {new_id})
     if new_id:
         _remove_settings(state, ROOT_ACCESS_KEY_SETTINGS)
         state.settings.setdefault(AWS, {})[ACCESS_KEY] = new_id

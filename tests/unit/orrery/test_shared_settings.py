@@ -60,6 +60,13 @@ def test_an_access_key_of_release_0_4_applies_to_its_service_until_the_shared_on
         assert configs(*cluster)["objects"]["objects"]["revoked_access_keys"] == revoked
 
 
+def test_a_revocation_is_not_among_the_settings_that_a_failed_start_restores(tmp_path: Path) -> None:
+    store_in_release_0_4(tmp_path, {})
+    directory, state = prepare(tmp_path, "aws.root_access_key=new", "objects.log.level=debug")
+    state.settings["objects"] = {}
+    assert configs(directory, state)["objects"]["objects"]["revoked_access_keys"] == ["orrery"]
+
+
 def test_a_secret_key_replaces_the_setting_with_which_release_0_4_did_not_start(tmp_path: Path) -> None:
     store_in_release_0_4(tmp_path, {"objects": {"objects.root_secret_key": "chosen"}})
     assert "root_secret_key" not in configs(*prepare(tmp_path, "objects.root_secret_key=chosen"))["objects"]["objects"]
