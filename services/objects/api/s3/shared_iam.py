@@ -12,8 +12,8 @@ from cluster.users.records import AccessKey, User
 from services.objects import records
 from services.objects.access.denials import parse_new_policy
 from services.objects.access.shared_users import IMPORTED, POLICY_PREFIX
+from services.objects.api.s3.iam_elements import UNKNOWN_CREATE_DATE, user_elements
 from services.objects.api.s3.operation import S3Request
-from services.objects.api.s3.users import UNKNOWN_CREATE_DATE, user_elements
 from services.objects.errors import S3Error
 from services.objects.features import require_policy_support
 from services.objects.metadata.cluster import DeleteAccessKey, ListAccessKeys, ListUsers

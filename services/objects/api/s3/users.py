@@ -15,9 +15,9 @@ from urllib.parse import parse_qsl
 from msgspec.structs import replace
 
 from cluster.aws.protocols import AwsError, AwsProtocol
-from cluster.aws.sts import ACCOUNT_ID
 from net.http import BodyStream
 from net.s3.xml_documents import NAMESPACE
+from services.objects.api.s3.iam_elements import user_elements
 from services.objects.api.s3.operation import ENVELOPE, ResourceLevel, S3Operation, S3Request, S3Response
 from services.objects.errors import ErrorCode, S3Error
 from services.objects.metadata.cluster import (
@@ -39,8 +39,6 @@ ACTIONS = (
 )  # fmt: skip
 """The supported actions. The last five need the user store."""
 IAM_ENVELOPE = dataclasses.replace(ENVELOPE, protocol=AwsProtocol.QUERY, namespace=NAMESPACE)
-UNKNOWN_CREATE_DATE = ("CreateDate", format_iso_time(0))
-"""IAM's model requires this element, but users and the keys of the user store have no creation time."""
 _DIGEST = "x-amz-content-sha256"
 
 
@@ -93,12 +91,6 @@ async def _find_user(call: S3Request, form: dict[str, str]) -> User:
         if user.id == name:
             return user
     raise AwsError("NoSuchEntity", f"The user with name {name} cannot be found.", 404)
-
-
-def user_elements(name: str, user_id: str) -> Content:
-    """Returns the description of a user."""
-    arn = f"arn:aws:iam::{ACCOUNT_ID}:{'root' if name == 'root' else f'user/{name}'}"
-    return [("Path", "/"), ("UserName", name), ("UserId", user_id), ("Arn", arn), UNKNOWN_CREATE_DATE]
 
 
 async def _create_user(call: S3Request, form: dict[str, str]) -> Content:
