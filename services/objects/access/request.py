@@ -12,7 +12,6 @@ from services.objects.access.actions import LIST_ACTIONS
 from services.objects.access.identity import RoleSession, principal_arns, user_ids
 from services.objects.access.root import ROOT
 from services.objects.records import Bucket, User, Version
-from services.objects.rules.regions import region_of
 from services.objects.rules.tagging import parse_tagging_header
 from services.objects.times import format_iso_time, parse_iso_time
 
@@ -217,7 +216,7 @@ _DERIVED: dict[str, Callable[[AccessRequest], str | None]] = {
     "aws:principalisawsservice": lambda request: None if request.user is None else "false",
     "aws:principaltype": _principal_type,
     "aws:referer": lambda request: request.headers.get("referer"),
-    "aws:requestedregion": lambda request: region_of(request.bucket, request.region),
+    "aws:requestedregion": lambda request: request.region,
     "aws:securetransport": lambda request: str(request.is_secure).lower(),
     "aws:sourceip": lambda request: request.source_address or None,
     "aws:tokenissuetime": _token_issue_time,

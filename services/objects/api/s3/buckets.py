@@ -116,11 +116,7 @@ async def _create_bucket(call: S3Request) -> S3Response:
     if (lock_header := call.headers.get("x-amz-bucket-object-lock-enabled", "").lower()) not in ("", "true", "false"):
         raise S3Error(ErrorCode.INVALID_ARGUMENT, "x-amz-bucket-object-lock-enabled must be true or false.")
     object_lock = lock_header == "true"
-    call.context = {
-        "s3:locationconstraint": [constraint] if constraint else None,
-        "aws:requestedregion": [region or call.store.region],
-        **tag_condition_keys(tags or {}),
-    }
+    call.context = {"s3:locationconstraint": [constraint] if constraint else None, **tag_condition_keys(tags or {})}
     await _authorize_creation(call, tags, object_lock=object_lock)
     owner = (
         ROOT.id

@@ -112,18 +112,13 @@ async def test_an_invalid_region_is_rejected(s3: S3Client) -> None:
     assert (await s3("PUT", "/new", located_in("a/b"))).code == "InvalidLocationConstraint"
 
 
-async def test_the_requested_region_in_a_policy_is_that_of_the_bucket(s3: S3Client, nobody: S3Client) -> None:
+async def test_the_region_of_a_bucket_does_not_evade_a_denial(s3: S3Client, nobody: S3Client) -> None:
     await s3("PUT", "/new", located_in("eu-west-1"))
-    for bucket, status in (("new", 200), ("bkt", 403)):
-        statement = {
-            "Effect": "Allow",
-            "Principal": "*",
-            "Action": "s3:ListBucket",
-            "Resource": f"arn:aws:s3:::{bucket}",
-        }
-        condition = {"Condition": {"StringEquals": {"aws:RequestedRegion": "eu-west-1"}}}
-        await s3("PUT", f"/{bucket}?policy", json.dumps({"Statement": statement | condition}).encode())
-        assert (await nobody("GET", f"/{bucket}")).status == status
+    allowed = {"Effect": "Allow", "Principal": "*", "Action": "s3:ListBucket", "Resource": "arn:aws:s3:::new"}
+    for region, status in (("us-east-1", 403), ("eu-west-1", 200)):
+        denied = allowed | {"Effect": "Deny", "Condition": {"StringEquals": {"aws:RequestedRegion": region}}}
+        await s3("PUT", "/new?policy", json.dumps({"Statement": [allowed, denied]}).encode())
+        assert (await nobody("GET", "/new")).status == status
 
 
 async def test_a_bucket_in_the_account_regional_namespace_has_its_suffix(s3: S3Client) -> None:
