@@ -54,7 +54,6 @@ class ErrorCode(StrEnum):
     INVALID_DIGEST = "InvalidDigest", 400, "The Content-MD5 you specified was invalid."
     INVALID_ENCRYPTION_ALGORITHM_ERROR = ("InvalidEncryptionAlgorithmError", 400,
         "The encryption request you specified is not valid. The valid value is AES256.")
-    INVALID_LOCATION_CONSTRAINT = "InvalidLocationConstraint", 400, "The specified location-constraint is not valid"
     INVALID_PART = ("InvalidPart", 400,
         "One or more of the specified parts could not be found.  The part may not have been uploaded, or the "
         "specified entity tag may not match the part's entity tag.")

@@ -2,7 +2,6 @@
 
 import re
 
-from services.objects.errors import ErrorCode, S3Error
 from services.objects.records import Bucket
 
 SETTING = "region"
@@ -18,12 +17,13 @@ def region_of(bucket: Bucket, default: str) -> str:
 
 
 def chosen_region(constraint: str, signing_region: str) -> str:
-    """Returns the region that CreateBucket selects, or an empty string. Raises S3Error (InvalidLocationConstraint).
+    """Returns the region that CreateBucket selects, or an empty string.
 
-    Clients that have no region sign for us-east-1, so that signature selects nothing.
+    Clients that have no region sign for us-east-1, so that signature selects nothing. Neither does a constraint that
+    is not a region's name, such as Ceph's `ZONEGROUP:PLACEMENT`, which earlier releases accept.
     """
     if not constraint:
         return "" if signing_region == UNCONSTRAINED else signing_region
     if not _is_name(constraint):
-        raise S3Error(ErrorCode.INVALID_LOCATION_CONSTRAINT, LocationConstraint=constraint[:100])
+        return ""
     return "eu-west-1" if constraint == "EU" else constraint

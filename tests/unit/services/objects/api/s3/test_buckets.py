@@ -90,6 +90,11 @@ def located_in(region: str) -> bytes:
         ("us-west-2", located_in("EU"), "eu-west-1"),
         ("ap-south-1", b"", "ap-south-1"),
         ("us-east-1", b"", "configured"),
+        ("us-east-1", located_in(""), "configured"),
+        ("auto", located_in("auto"), "auto"),
+        ("garage", b"", "garage"),
+        ("us-east-1", located_in("default:fast-placement"), "configured"),
+        ("us-east-1", located_in("a&#13;&#10;b"), "configured"),
     ],
 )
 async def test_a_bucket_reports_the_region_of_its_creation(handler, s3, nobody, signed, body, region) -> None:
@@ -106,10 +111,6 @@ async def test_a_bucket_reports_the_region_of_its_creation(handler, s3, nobody, 
 
 async def test_a_region_filter_lists_no_buckets_of_others(s3: S3Client, ann: S3Client) -> None:
     assert b"<Bucket>" not in (await ann("GET", "/?bucket-region=us-east-1")).body
-
-
-async def test_an_invalid_region_is_rejected(s3: S3Client) -> None:
-    assert (await s3("PUT", "/new", located_in("a/b"))).code == "InvalidLocationConstraint"
 
 
 async def test_the_region_of_a_bucket_does_not_evade_a_denial(s3: S3Client, nobody: S3Client) -> None:
