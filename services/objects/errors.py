@@ -118,7 +118,7 @@ class ErrorCode(StrEnum):
         "The request signature we calculated does not match the signature you provided. Check your key and signing "
         "method.")
     SLOW_DOWN = "SlowDown", 503, "Please reduce your request rate."
-    TOO_MANY_CONFIGURATIONS = "TooManyConfigurations", 400, "The bucket has the maximum number of configurations."
+    TOO_MANY_CONFIGURATIONS = "TooManyConfigurations", 400, "The bucket has no room for more configurations."
     UNEXPECTED_CONTENT = "UnexpectedContent", 400, "This request does not support content."
     UNRESOLVABLE_GRANT_BY_EMAIL_ADDRESS = ("UnresolvableGrantByEmailAddress", 400,
         "The e-mail address you provided does not match any account on record.")

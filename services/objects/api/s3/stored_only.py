@@ -12,6 +12,8 @@ from services.objects.xml_documents import Content, content_of, malformed_xml_er
 
 CONFIGURATIONS_MAX = 100
 """The maximum number of configurations of one kind in a bucket. They fit on one page of S3's listing."""
+TOTAL_BYTES_MAX = 128 << 10
+"""Their maximum total size. Members send a bucket's whole record to each other, also to list buckets."""
 _is_id = re.compile(r"[A-Za-z0-9_.-]{1,64}").fullmatch
 
 
@@ -87,7 +89,8 @@ class NamedSettings(NamedTuple):
         name, document = self._setting_name(call), await call.read_document()
         if parse_stored_only(document, self.root).child_text("Id") != call.query["id"]:
             raise malformed_xml_error("The document's Id differs from the id parameter.")
-        if len({name, *await self._read_all(call)}) > CONFIGURATIONS_MAX:
+        documents = await self._read_all(call) | {name: document}
+        if len(documents) > CONFIGURATIONS_MAX or sum(map(len, documents.values())) > TOTAL_BYTES_MAX:
             raise S3Error(ErrorCode.TOO_MANY_CONFIGURATIONS)
         await call.store.metadata.propose(SetBucketSetting(bucket=call.bucket, name=name, document=document))
         return S3Response(204)

@@ -55,6 +55,11 @@ async def test_named_configurations_are_listed_limited_and_deleted(s3, monkeypat
     assert (await s3("DELETE", "/bkt?metrics&id=a")).code == "NoSuchConfiguration"
 
 
+async def test_named_configurations_have_a_total_size_limit(s3):
+    replies = [await s3("PUT", f"/bkt?metrics&id={name}", metrics(name).ljust(32 << 10)) for name in "abcdae"]
+    assert [reply.status for reply in replies] == [204] * 5 + [400]
+
+
 async def test_transitions_are_stored_and_expire_nothing(s3):
     for headers in ({MINIMUM_SIZE: "varies_by_storage_class"}, {}):
         assert (await s3("PUT", "/bkt?lifecycle", TRANSITION, **headers)).status == 200
