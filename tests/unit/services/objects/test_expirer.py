@@ -148,3 +148,19 @@ async def test_rules_of_a_deleted_bucket_do_not_apply_to_a_new_one(
     await expirer(metadata, 2).scan_buckets()
     assert await keys(metadata, "b") == [("old/a", False)]
     assert await keys(metadata) == [("new", False)], "the scan continues with the other buckets"
+
+
+@pytest.mark.parametrize("time", ["<Days>0</Days>", "<Days>1</Days>", "<Date>1970-01-02T00:00:00Z</Date>"])
+async def test_transitions_delete_nothing(metadata: ReplicatedMetadata, time: str) -> None:
+    rules = f"""<LifecycleConfiguration><Rule><Filter/><Status>Enabled</Status><Expiration><Days>50</Days></Expiration>
+    <Transition>{time}<StorageClass>GLACIER</StorageClass></Transition>
+    <NoncurrentVersionTransition><NoncurrentDays>1</NoncurrentDays><StorageClass>GLACIER</StorageClass>
+    </NoncurrentVersionTransition></Rule></LifecycleConfiguration>"""
+    await metadata.propose(CreateBucket(bucket="cold", owner="o", created_ms=0, settings={SETTING: rules.encode()}))
+    await metadata.propose(SetVersioning(bucket="cold", state=Versioning.ENABLED))
+    for _ in range(2):
+        await metadata.propose(PutObject(bucket="cold", key="a", version=version()))
+    await expirer(metadata, 49).scan_buckets()
+    assert await keys(metadata, "cold") == [("a", False)] * 2
+    await expirer(metadata, 50).scan_buckets()
+    assert await keys(metadata, "cold") == [("a", True), ("a", False), ("a", False)]
