@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from services.objects.metadata.blob_index import ReplaceBlob
-from services.objects.metadata.buckets import CreateBucket, ListBuckets, SetVersioning
+from services.objects.metadata.buckets import CompareAndSetBucketSetting, CreateBucket, ListBuckets, SetVersioning
 from services.objects.metadata.cluster import PutSecretIfAbsent, PutUser
 from services.objects.metadata.garbage import DropGarbage
 from services.objects.metadata.interface import Command, Query, WriteCondition
@@ -26,6 +26,10 @@ COMMANDS: list[tuple[Command[Any], bytes]] = [
     (
         CreateBucket(bucket="b", owner="ann", created_ms=1, settings={"acl": b"x"}),
         b"\x96\xacCreateBucket\xa1b\xa3ann\x01\xc2\x81\xa3acl\xc4\x01x",
+    ),
+    (
+        CompareAndSetBucketSetting(bucket="b", name="n", document=b"x", number=1, expected=None),
+        b"\x96\xbaCompareAndSetBucketSetting\xa1b\xa1n\xc4\x01x\x01\xc0",
     ),
     (SetVersioning(bucket="b", state=Versioning.ENABLED), b"\x93\xadSetVersioning\xa1b\x01"),
     (

@@ -11,7 +11,7 @@ from cluster.replica.record_machine import RecordStateMachine, in_memory_state_m
 from runtime import Runtime
 from runtime.real import EventLoopNet, SystemClock
 from runtime.sim import SeededRandomness, SimDisk
-from services.objects.metadata.buckets import CreateBucket
+from services.objects.metadata.buckets import CompareAndSetBucketSetting, CreateBucket, GetBucket
 from services.objects.metadata.interface import ShardState
 from services.objects.metadata.objects import GetObject, PutObject
 from services.objects.metadata.replicated import ReplicatedMetadata, Shard
@@ -42,8 +42,7 @@ def metadata_of(cluster: InProcessCluster[object], member: int) -> ReplicatedMet
     return ReplicatedMetadata([Shard(cluster.replica(member), machine)])
 
 
-@pytest.mark.usefixtures("instant_snapshots")
-async def test_lagging_member_catches_up_from_snapshot() -> None:
+async def start_cluster() -> tuple[InProcessCluster[object], dict[int, SimDisk]]:
     disks = {member: SimDisk(random.Random(member)) for member in (1, 2, 3)}
     runtimes = {
         member: Runtime(SystemClock(), SeededRandomness(random.Random(member)), disk, EventLoopNet())
@@ -53,6 +52,12 @@ async def test_lagging_member_catches_up_from_snapshot() -> None:
         lambda: in_memory_state_machine(ShardState), runtimes, open_stored=open_shard, options=SMALL
     )
     await cluster.start()
+    return cluster, disks
+
+
+@pytest.mark.usefixtures("instant_snapshots")
+async def test_lagging_member_catches_up_from_snapshot() -> None:
+    cluster, disks = await start_cluster()
     leader = await cluster.leader()
     metadata = metadata_of(cluster, leader)
     await cluster.drive(metadata.propose(CreateBucket(bucket="b", owner="ann", created_ms=1)))
@@ -71,4 +76,24 @@ async def test_lagging_member_catches_up_from_snapshot() -> None:
     assert back.shards[0].machine.state is not restored, "it was given a snapshot"
     expected = [list(cluster.machines[member, 1].snapshot()) for member in (leader, away)]
     assert expected[0] == expected[1]
+    await cluster.stop()
+
+
+async def test_conditional_settings_survive_a_power_loss() -> None:
+    cluster, disks = await start_cluster()
+    metadata = metadata_of(cluster, await cluster.leader())
+    await cluster.drive(metadata.propose(CreateBucket(bucket="b", owner="ann", created_ms=1)))
+    number = (await cluster.drive(metadata.query(GetBucket(bucket="b")))).number
+    for expected, document, is_applied in ((None, b"1", True), (b"1", b"2", True), (b"1", b"stale", False)):
+        command = CompareAndSetBucketSetting(bucket="b", name="n", document=document, number=number, expected=expected)
+        assert await cluster.drive(metadata.propose(command)) is is_applied
+    for member, disk in disks.items():
+        await cluster.crash(member)
+        disk.crash()
+    for member in disks:
+        await cluster.boot(member)
+    await cluster.leader()
+    for member in disks:
+        bucket = await cluster.drive(metadata_of(cluster, member).query(GetBucket(bucket="b")))
+        assert bucket.settings == {"n": b"2"}
     await cluster.stop()
