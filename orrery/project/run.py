@@ -19,6 +19,7 @@ from typing import Any
 
 from orrery.cluster_arguments import add_cluster_arguments
 from orrery.command_parser import CONTROLLER
+from orrery.project.terraform_hint import terraform_hint
 from plugin.errors import OperatorError
 from runtime.terminal import print_error
 
@@ -56,7 +57,10 @@ def run(argv: list[str], port_base: int | str | None, timeout: float, **options:
             **options,
         )
         controller.request("up")
-        code = _run_command(argv, controller.request("prepare_command"), controller)
+        environment = controller.request("prepare_command")
+        if hint := terraform_hint(argv, environment):
+            print_error(f"warning: {hint}")
+        code = _run_command(argv, environment, controller)
         if code:
             _print_failed_requests(controller)
         return code
