@@ -29,6 +29,8 @@ class Container:
     name: str
     image: str = ""
     is_built: bool = False
+    mounts_project: bool = False
+    """Whether it mounts the compose file's directory or the parent, as a container that runs the source does."""
     uses_host_network: bool = False
     ports: list[tuple[int, int]] = field(default_factory=list)
     """The published TCP ports, as (host port, container port)."""
@@ -45,6 +47,11 @@ class Container:
     profiles: list[str] = field(default_factory=list)
     missing: list[str] = field(default_factory=list)
     """The variables that are not set, and the environment files that do not exist."""
+
+    @property
+    def is_application(self) -> bool:
+        """Whether it runs the project's own code."""
+        return self.is_built or self.mounts_project
 
     def published(self, port: int) -> list[int]:
         """Returns the host's ports that lead to a port of the container."""
@@ -144,7 +151,11 @@ class _ComposeFile:
         container.declared |= self._environment(fields.get("environment"))
         container.environment |= container.declared
         for volume in self._list(fields.get("volumes"), "`volumes`"):
-            container.mounts |= self._bind_mount(volume)
+            mount = self._bind_mount(volume)
+            container.mounts |= mount
+            container.mounts_project |= any(
+                os.path.relpath(source, self._directory) in (os.curdir, os.pardir) for source in mount.values()
+            )
         for key in ("container_name", "hostname"):
             container.host_names += self._names(fields.get(key), f"`{key}`")
         for key in ("depends_on", "links"):

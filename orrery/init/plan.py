@@ -125,7 +125,7 @@ def _drop_zookeeper(plan: Plan, project: ComposeProject) -> None:
     ]
     others = [each for name in plan.kept if (each := project.containers[name]) not in servers]
     is_used = any(
-        mentions(other, server) for other in others for server in servers if other.is_built or plan.kept[other.name]
+        mentions(other, server) for other in others for server in servers if other.is_application or plan.kept[other.name]
     )
     if "kafka" in plan.total.services and not is_used:
         for server in servers:
@@ -139,7 +139,7 @@ def _connect_application(plan: Plan, project: ComposeProject, client: Container)
     used = [server.name for server, _ in servers if mentions(client, server)]
     if used and not plan.kept[client.name]:
         plan.kept[client.name] = f"it uses {', '.join(used)}, which it cannot reach from its container"
-    if not client.is_built:
+    if not client.is_application:
         return
     for name, value in client.environment.items():
         if name not in plan.total.environment and (local := rewrite_addresses(name, value, servers)) != value:

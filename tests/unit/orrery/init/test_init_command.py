@@ -250,6 +250,19 @@ def test_an_application_gets_local_addresses(capsys):
     assert "it uses redis, which it cannot reach" in capsys.readouterr().out
 
 
+@pytest.mark.parametrize(("source", "is_application"), [(".", True), ("./", True), ("..", True), ("./data", False)])
+def test_a_container_that_mounts_the_project_is_an_application(source, is_application):
+    project = convert(f"""
+        services:
+          dynamodb: {{image: amazon/dynamodb-local, ports: [8000:8000]}}
+          tests:
+            image: node
+            volumes: ["{source}:/app"]
+            environment: [ENDPOINT=http://dynamodb:8000]
+    """)
+    assert project.get("env") == ({"ENDPOINT": "http://localhost:8000"} if is_application else None)
+
+
 @pytest.mark.parametrize(
     ("container", "reason"),
     [
