@@ -130,6 +130,8 @@ class Response(msgspec.Struct, frozen=True):
     """Total bytes of an iterator body; None selects chunked encoding (RFC 9112, 7.1). In a response to HEAD, which may
     omit the body, the length that GET would return.
     """
+    spell_name: Callable[[str], str] | None = None
+    """Returns a header's name in the case in which it is sent. None sends the names unchanged."""
 
 
 Handler: TypeAlias = Callable[[Request], Awaitable[Response]]

@@ -61,6 +61,8 @@ def encode_head(response: Response, wall_s: float, *, length: int | None, chunke
         lines.append(f"{name}: {value}")
     if close:
         lines.append("connection: close")
+    if (spell := response.spell_name) is not None:
+        lines[1:] = [f"{spell(name)}:{value}" for name, _, value in (line.partition(":") for line in lines[1:])]
     breaks = len(lines) + 1
     lines += ("", "")
     head = "\r\n".join(lines)
@@ -72,7 +74,7 @@ def encode_head(response: Response, wall_s: float, *, length: int | None, chunke
 def encode_short_response(response: Response, wall_s: float) -> bytes | None:
     """Encodes a complete short response whose headers are printable. Returns None for any other response."""
     body = response.body
-    if type(body) is not bytes or len(body) > SHORT_BYTES or has_no_body(response.status):
+    if type(body) is not bytes or len(body) > SHORT_BYTES or has_no_body(response.status) or response.spell_name:
         return None
     try:
         prefix = _cached_head_prefix(response.status, response.content_type, int(wall_s))

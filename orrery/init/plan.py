@@ -8,6 +8,7 @@ from orrery.init.applications import mentions, rewrite_addresses
 from orrery.init.compose import ComposeProject, Container
 from orrery.init.draft import NotReplaceable, Replacement
 from orrery.init.images import image_name, replace_container
+from orrery.init.setup_commands import simple_commands
 from orrery.layout import services_with_dependencies
 from orrery.project.file import CREATE_KEYS, KEYS
 from orrery.project.templates import is_variable_name
@@ -16,6 +17,8 @@ from plugin.local.nodes import AWS_PORT_NAME
 
 _SHAREABLE = frozenset({"s3", "sqs", "kafka", "dynamodb", "scheduler", "otlp"})
 """The services that can replace several containers, which are parts of one cluster or emulators of one account."""
+_AWS_SERVICES = frozenset({"s3", "sqs", "dynamodb", "scheduler"})
+_MINIO_IMAGES = frozenset({"minio", "mc", "minio-client"})
 _AWS_KEYS = ("aws.root_access_key", "aws.root_secret_key")
 _SECRET_NAME = re.compile("KEY|SECRET|TOKEN|PASS|PWD|CREDENTIAL|AUTH", re.IGNORECASE)
 _EMBEDDED_SECRET = re.compile(r"(?<=:)[^:/@]++(?=@)|(?:password|pwd|secret|token|key)=([^&,;\s]++)", re.IGNORECASE)
@@ -55,6 +58,7 @@ def make_plan(project: ComposeProject) -> Plan:
         else:
             plan.kept[name] = ""
     _drop_zookeeper(plan, project)
+    _keep_minio_rules(plan, project)
     for name in plan.kept:
         _connect_application(plan, project, project.containers[name])
     _choose_ports(plan, project)
@@ -125,12 +129,32 @@ def _drop_zookeeper(plan: Plan, project: ComposeProject) -> None:
     ]
     others = [each for name in plan.kept if (each := project.containers[name]) not in servers]
     is_used = any(
-        mentions(other, server) for other in others for server in servers if other.is_application or plan.kept[other.name]
+        mentions(other, server)
+        for other in others
+        for server in servers
+        if other.is_application or plan.kept[other.name]
     )
     if "kafka" in plan.total.services and not is_used:
         for server in servers:
             del plan.kept[server.name]
             plan.replaced[server.name] = Replacement()
+
+
+def _keep_minio_rules(plan: Plan, project: ComposeProject) -> None:
+    """Keeps MinIO's dialect and its verification of signatures, unless another container also serves an AWS API."""
+    servers = [name for name, part in plan.replaced.items() if _AWS_SERVICES.intersection(part.services)]
+    if len(servers) != 1 or image_name(project.containers[servers[0]]) != "minio":
+        return
+    settings = plan.total.settings
+    settings["objects.dialect"] = "minio"
+    # A job that was not converted can create further keys, which only development mode would accept.
+    has_setup = any(image_name(project.containers[name]) in _MINIO_IMAGES for name in plan.kept) or any(
+        command[0] == "mc" and "admin" in command
+        for container in project.containers.values()
+        for command in simple_commands(container)
+    )
+    if all(key in settings for key in _AWS_KEYS) and not has_setup:
+        settings["dev.any_credentials"] = False
 
 
 def _connect_application(plan: Plan, project: ComposeProject, client: Container) -> None:

@@ -1,7 +1,7 @@
 """The object store's configuration, in addition to the settings of all replicated services."""
 
 from ipaddress import ip_network
-from typing import Annotated
+from typing import Annotated, Literal
 
 from msgspec import Meta
 
@@ -40,6 +40,10 @@ class ObjectsSection(ReplicationSection, frozen=True, forbid_unknown_fields=True
     """Previous values of `root_access_key`, which are deleted at the next start. Otherwise they remain valid."""
     region: Annotated[str, Meta(min_length=1)] = REGION
     """The region of buckets whose creator chose none. Signatures for any region are accepted."""
+    dialect: Literal["aws", "minio"] = "aws"
+    """The server to follow where AWS and MinIO differ. With minio, creating an existing bucket always fails, a bucket
+    policy without statements removes the policy, and responses have MinIO's capitalized header names.
+    """
     domains: tuple[str, ...] = ("s3.localhost", "localhost", "s3.localhost.localstack.cloud")
     """Domains whose subdomains address buckets, as in http://photos.localhost:9000/2030.jpg. List a subdomain before
     its parent domain.

@@ -242,6 +242,7 @@ class ObjectsService(ShardedService[ObjectsConfig]):
             self.retention_clock,
             domains=section.domains,
             region=section.region,
+            follows_minio=section.dialect == "minio",
             scheme=self.config.http_scheme.removesuffix("://"),
             redundancy=self._redundancy,
             sender=self._sender,

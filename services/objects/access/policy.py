@@ -211,6 +211,14 @@ def parse_policy(document: bytes, bucket: str | None) -> Policy:
     return Policy(tuple(_parse_statement(statement, bucket) for statement in statements))
 
 
+def has_no_statements(document: bytes) -> bool:
+    """Returns whether a document is a well-formed policy with an empty list of statements."""
+    try:
+        return msgspec.json.decode(document, type=_PolicyDocument).statement == []
+    except (ValueError, RecursionError):
+        return False
+
+
 def _malformed_policy_error(message: str) -> S3Error:
     return S3Error(ErrorCode.MALFORMED_POLICY, message)
 

@@ -139,6 +139,7 @@ async def _create_bucket(call: S3Request) -> S3Response:
         if (
             error.code is not ErrorCode.BUCKET_ALREADY_OWNED_BY_YOU
             or (constraint or call.store.region) != UNCONSTRAINED
+            or call.store.follows_minio
         ):
             raise
         # In us-east-1, S3 lets an owner create a bucket again, but the request fails if its settings differ.

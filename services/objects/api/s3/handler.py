@@ -29,6 +29,7 @@ from services.objects.api.s3.content import UPLOAD_BYTES_MAX
 from services.objects.api.s3.control import ACCOUNT_HEADER
 from services.objects.api.s3.copying import parse_source
 from services.objects.api.s3.foreign_origins import check_origin
+from services.objects.api.s3.minio_headers import with_minio_headers
 from services.objects.api.s3.operation import (
     ENVELOPE,
     ObjectStore,
@@ -97,7 +98,7 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         self.metrics.received_bytes += call.http.stream.received_bytes
         if call.address is not None and call.method != "HEAD":
             self.metrics.sent_bytes += len(response.body) if isinstance(response.body, bytes) else response.length or 0
-        return response
+        return with_minio_headers(response) if self._store.follows_minio else response
 
     async def has_bucket(self, http: Request) -> bool:
         """Returns False if a request names no existing bucket. The request is neither counted nor logged."""

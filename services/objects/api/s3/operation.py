@@ -88,6 +88,8 @@ class ObjectStore(NamedTuple):
     """The credentials other than the root key that act as root, in a cluster without users."""
     web_guard: WebGuard | None = None
     """The check of a request's origin in development mode."""
+    follows_minio: bool = False
+    """Whether `objects.dialect` is minio."""
 
     def now_ms(self) -> int:
         return int(self.clock.wall_s() * 1000)

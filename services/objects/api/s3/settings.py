@@ -8,7 +8,7 @@ from services.objects.access.authorization import ACL, POLICY
 from services.objects.access.denials import parse_new_policy
 from services.objects.access.ownership import SETTING as OWNERSHIP
 from services.objects.access.ownership import Ownership, check_acls_can_be_disabled, parse_ownership
-from services.objects.access.policy import parse_policy
+from services.objects.access.policy import has_no_statements, parse_policy
 from services.objects.access.public_access import SETTING as PUBLIC_ACCESS_BLOCK
 from services.objects.access.public_access import (
     describe_public_access_block,
@@ -60,7 +60,11 @@ class BucketSetting(NamedTuple):
         async def put(call: S3Request) -> S3Response:
             assert self.accept is not None
             bucket = await call.store.metadata.query(GetBucket(bucket=call.bucket))
-            document = self.accept(bucket, await call.read_document())
+            document = await call.read_document()
+            if self.subresource == POLICY and call.store.follows_minio and has_no_statements(document):
+                await _store_setting(call, POLICY, None)
+                return S3Response(self.put_status)
+            document = self.accept(bucket, document)
             if self.subresource == lifecycle.SETTING:
                 return await _store_lifecycle(call, bucket, document)
             if self.subresource == POLICY:

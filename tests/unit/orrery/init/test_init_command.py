@@ -38,7 +38,13 @@ PLAIN_PROJECT = {
     "profile": "small",
     "dev": True,
     "ports": {"redis": 6380, "s3": 9153},
-    "settings": {"cache.password": "hunter2", "aws.root_access_key": "admin", "aws.root_secret_key": "password"},
+    "settings": {
+        "cache.password": "hunter2",
+        "aws.root_access_key": "admin",
+        "aws.root_secret_key": "password",
+        "objects.dialect": "minio",
+        "dev.any_credentials": False,
+    },
 }
 WITH_ANCHORS = """\
 x-keys: &keys
@@ -145,7 +151,7 @@ def test_includes_extensions_and_overrides_are_merged():
 def test_aws_keys_from_the_env_file_are_not_written(capsys):
     write(".env", "export KEY=real-key\r\nSECRET=\"real-${KEY}\" # comment\r\nPASSWORD='a$b'\r\n")
     text = PLAIN.replace("admin", "$KEY").replace(": password", ": $SECRET").replace("hunter2", "${PASSWORD}")
-    assert convert(text)["settings"] == {"cache.password": "a$b"}
+    assert convert(text)["settings"] == {"cache.password": "a$b", "objects.dialect": "minio"}
     assert "its password is not in the compose file" in capsys.readouterr().out
 
 
@@ -230,6 +236,20 @@ def test_kafka_serves_the_plaintext_listeners_of_all_brokers(capsys):
     output = capsys.readouterr().out
     assert "not served: SSL on port 9093" in output
     assert "Still needs compose" not in output
+
+
+@pytest.mark.parametrize(
+    ("other", "expected"),
+    [
+        ("{image: minio/mc, command: mb local/media}", {"objects.dialect", "dev.any_credentials"}),
+        ("{image: minio/mc, command: admin user add local app secret}", {"objects.dialect"}),
+        ("{image: minio/mc, entrypoint: /setup.sh}", {"objects.dialect"}),
+        ("{image: softwaremill/elasticmq}", set()),
+    ],
+)
+def test_minio_keeps_its_rules_unless_other_containers_conflict(other, expected):
+    settings = convert(f"{PLAIN}  other: {other}\n")["settings"]
+    assert settings.keys() & {"objects.dialect", "dev.any_credentials"} == expected
 
 
 def test_an_application_gets_local_addresses(capsys):
