@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from cluster.deployment.catalog import SERVICES
 
-S3, STS = "s3", "sts"
+S3, STS, SCHEDULER = "s3", "sts", "scheduler"
 CONNECTIONS_MAX = 16_384
 """The connection limit of every AWS port. Each long poll holds a connection."""
 

@@ -43,6 +43,7 @@ _find_query_scope = re.compile(rf"(?:/|%2[Ff])({_NAME})(?:/|%2[Ff])aws4_request"
 _find_credential = re.compile(r"[?&]X-Amz-Credential=([^&]{1,512})").search
 _find_version_2_key = re.compile(r"[?&]AWSAccessKeyId=").search
 _find_action = re.compile(r"&Action=([A-Za-z0-9]{1,64})&").search
+_find_sqs_action = re.compile(r"&Action=[A-Za-z]{0,32}(?:Queue|Message|Permission)").search
 _find_version = re.compile(r"&Version=([0-9-]{10})&").search
 _match_name = re.compile(_NAME).match
 _match_rpc_path = re.compile(rf"/service/({_NAME})/operation/").match
@@ -62,7 +63,7 @@ def find_api(method: str, target: str, header: HeaderLookup, body: bytes = b"") 
     scope = _find_scope(authorization, target)
     if scope in OWNERS:
         return scope
-    named = _find_api_of_operation(method, target, header, body)
+    named = find_api_of_operation(method, target, header, body)
     if scope:
         return named if named in OWNERS else scope
     if named not in ("", UNKNOWN_QUERY_API):
@@ -128,7 +129,7 @@ def _has_version_2_signature(authorization: str, target: str) -> bool:
     return authorization.startswith("AWS ") or _find_version_2_key(target) is not None
 
 
-def _find_api_of_operation(method: str, target: str, header: HeaderLookup, body: bytes) -> str:
+def find_api_of_operation(method: str, target: str, header: HeaderLookup, body: bytes) -> str:
     """Returns the API of the operation in a request. The name of a foreign API may differ from that in signatures."""
     if prefix := _match_name((header("x-amz-target") or "").rpartition(".")[0]):
         return _TARGET_PREFIXES.get(prefix[0], prefix[0])
@@ -138,7 +139,8 @@ def _find_api_of_operation(method: str, target: str, header: HeaderLookup, body:
         return ""
     path, _, query = target.partition("?")
     if path != "/":
-        return "sqs"
+        # A bucket's name can be an account number, and a link to an object can have any parameters.
+        return "sqs" if not query or _find_sqs_action(f"&{query}") else UNKNOWN_QUERY_API
     parameters = f"&{query}&{body.decode('latin-1')}&"
     if version := _find_version(parameters):
         return _QUERY_VERSIONS.get(version[1], UNKNOWN_QUERY_API)

@@ -11,8 +11,8 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from cluster.aws.apis import CONNECTIONS_MAX, OWNERS, S3, STS
-from cluster.aws.classifier import UNKNOWN_QUERY_API, find_api, find_protocol, is_query_request
+from cluster.aws.apis import CONNECTIONS_MAX, OWNERS, S3, SCHEDULER, STS
+from cluster.aws.classifier import UNKNOWN_QUERY_API, find_api, find_api_of_operation, find_protocol, is_query_request
 from cluster.aws.dev_port import DevAwsPort
 from cluster.aws.forwarded_header import FORWARDED_HEADER, NO_BUCKET_HEADER, ForwardedHeader, Hop
 from cluster.aws.forwarder import Forwarder
@@ -59,6 +59,7 @@ class AwsEndpoint:
         self._has_bucket = has_bucket
         self._streams = has_bucket is not None
         owned = [name for name, owner in OWNERS.items() if owner.service == service]
+        self._owned_apis = frozenset(owned)
         self._own_apis = frozenset({*owned, STS, ""})
         self._own_scope = f"/{owned[0]}/aws4_request"
         self._forwarded = ForwardedHeader(membership_keys(config.membership))
@@ -129,12 +130,16 @@ class AwsEndpoint:
     async def _serve_foreign(self, api: str, http: Request) -> Response:
         started_s = self._unrouted.pipeline.now_s()
         try:
-            if self._streams and (api in OWNERS or is_query_request(http.method, http.target, http.headers.get)):
+            is_query = is_query_request(http.method, http.target, http.headers.get)
+            if not is_query and await self._is_own_operation(api, http):
+                return await (self._handler(http) if self._streams else self._serve_buffered(http))
+            if self._streams and (is_query or api in OWNERS):
                 http = replace(http, body=await _read_body(http.stream), stream=NO_BODY)
                 if api not in OWNERS:
                     api = find_api(http.method, http.target, http.headers.get, http.body)
             # The service's own handler reports a missing or unknown action.
-            if api in self._own_apis or (api == UNKNOWN_QUERY_API and b"Version=" not in http.body):
+            is_unnamed = api == UNKNOWN_QUERY_API and b"Version=" not in http.body
+            if api in self._own_apis or is_unnamed or (is_query and await self._is_own_operation(api, http)):
                 return await self._serve_buffered(http)
             if api not in OWNERS:
                 raise unsupported_api(api)
@@ -147,6 +152,17 @@ class AwsEndpoint:
             return await self._forwarder.forward(api, http, self._forwarded.encode(Hop.LAST, http.peer, http.target))
         except AwsError as error:
             return self._reject(api, http, error, started_s)
+
+    async def _is_own_operation(self, api: str, http: Request) -> bool:
+        """Returns whether a request that names another API is nevertheless an operation of the service's own.
+
+        The services accept any service name in a signature, and generic signers default to one such as `execute-api`.
+        """
+        named = find_api_of_operation(http.method, http.target, http.headers.get, http.body)
+        if named not in ("", UNKNOWN_QUERY_API):
+            return named in self._owned_apis
+        # The scheduler's paths are also those of the buckets `schedules` and `tags`.
+        return api != SCHEDULER and await self._api.has_operation(http)
 
     async def _serve_colocated(self, http: Request) -> Response:
         """Serves a buffered request that another service of the same operating system process has received."""

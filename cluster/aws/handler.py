@@ -79,6 +79,10 @@ class AwsHandler(HttpApi[RequestT], Generic[RequestT, DecodedT]):
         """
         return request.http.headers.get("x-amz-target") or find_query_action(request.http)
 
+    async def has_operation(self, http: Request) -> bool:
+        """Returns whether a request belongs to this API, whatever its signature says. It is not counted or logged."""
+        return self.begin(http).operation is not self.unknown
+
     async def authenticate(self, request: RequestT) -> None:
         """Identifies the sender by its signature. Raises AwsError."""
         assert self._authenticator is not None

@@ -5,14 +5,14 @@ from collections.abc import Callable
 from functools import partial
 
 from cluster.aws.apis import OWNERS, S3, STS
-from cluster.aws.classifier import UNKNOWN_QUERY_API
+from cluster.aws.classifier import UNKNOWN_QUERY_API, find_api_of_operation
 from cluster.aws.routing_errors import unsupported_api
 from services.gateway.proxy.client_address import parse_host_header
 from services.gateway.proxy.compiled_routes import CompiledRoutes, RoutingDecision
 from services.gateway.proxy.exchange import Exchange, GatewayResponse
 from services.gateway.routing.defaults import S3_HOSTS
 from services.gateway.routing.route import Route
-from services.gateway.upstreams.aws_ports import aws_error_response, find_exchange_api
+from services.gateway.upstreams.aws_ports import aws_error_response, find_exchange_api, header_lookup
 
 _BUCKET = r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]"
 _match_bucket_path = re.compile(rf"/{_BUCKET}(?:[/?]|\Z)").match
@@ -38,6 +38,9 @@ def route_to_aws(
         service = next(filter(partial(_has_servers, routing), (STS, *OWNERS)), STS if api == STS else "")
     elif api in OWNERS:
         service = api
+    elif route is not None and not route.docs and (route.aws_service or not _names_operation(exchange)):
+        # The route names this API, or has one of S3's host names. S3 accepts any service name in a signature.
+        return otherwise
     else:
         return aws_error_response(exchange, api, unsupported_api(api))
     found = resolve(exchange, service) if service else None
@@ -53,6 +56,11 @@ def _yields_to_aws(routing: CompiledRoutes, route: Route) -> bool:
     if route.aws_service and route.upstream:
         return not routing.upstreams[route.upstream].has_servers
     return route.docs or not S3_HOSTS.isdisjoint(route.hosts)
+
+
+def _names_operation(exchange: Exchange) -> bool:
+    method, target = exchange.method.decode("latin-1"), exchange.target.decode("latin-1")
+    return bool(find_api_of_operation(method, target, header_lookup(exchange), b""))
 
 
 def _may_name_bucket(exchange: Exchange) -> bool:

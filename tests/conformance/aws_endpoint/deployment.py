@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 import botocore.session
-from botocore.auth import SigV4Auth
+from botocore.auth import S3SigV4Auth, SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.config import Config
 from botocore.credentials import Credentials
@@ -66,6 +66,16 @@ class Deployment(OrreryCluster):
             return Reply(response.status, response.headers, response.read())
         finally:
             connection.close()
+
+    def signed_request(
+        self, variable: str, service: str, method: str, target: str, body: bytes = b"", **headers: str
+    ) -> Reply:
+        """Sends a request whose signature has any service name. The target must need no percent-encoding."""
+        fields = {name.replace("_", "-"): text for name, text in headers.items()}
+        request = AWSRequest(method, self.env[variable] + target, fields, body)
+        keys = Credentials(self.env["AWS_ACCESS_KEY_ID"], self.env["AWS_SECRET_ACCESS_KEY"])
+        S3SigV4Auth(keys, service, "us-east-1").add_auth(request)
+        return self.request(variable, method, target, body, **request.headers)
 
     def logged(self, *patterns: str) -> list[dict[str, Any]]:
         output = self.command("requests", "--json", "--lines", "10000", *patterns)

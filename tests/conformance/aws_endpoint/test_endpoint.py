@@ -5,6 +5,7 @@ import socket
 import threading
 import uuid
 from contextlib import closing
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -71,6 +72,7 @@ def test_s3_at_another_port_names_the_right_address(aws):
         ("sns", "list_topics", "UnsupportedService", "'sns'"),
         ("secretsmanager", "list_secrets", "UnsupportedService", "'secretsmanager'"),
         ("lambda", "list_functions", "UnsupportedService", "'lambda'"),
+        ("mediastore-data", "list_items", "UnsupportedService", "'mediastore'"),  # GET /
         ("route53", "list_hosted_zones", "UnsupportedService", "'route53'"),
         ("cloudwatch", "list_metrics", "UnsupportedService", "'monitoring'"),
     ],
@@ -103,6 +105,45 @@ def test_a_missing_api_is_logged_once(aws, endpoint):
 def test_unsigned_requests_reach_sqs(aws, endpoint, method, target, body, headers):
     reply = aws.request(endpoint, method, target, body, **headers)
     assert (reply.status, b"MissingAuthenticationToken" in reply.body) == (403, True)
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "service", "headers"),
+    [
+        ("AWS_ENDPOINT_URL", "execute-api", {}),
+        ("AWS_ENDPOINT_URL", "dynamodb", {}),
+        (GATEWAY, "execute-api", {"host": "s3.localhost"}),
+    ],
+)
+def test_s3_accepts_another_service_name(aws, endpoint, service, headers):
+    send, name = partial(aws.signed_request, endpoint, service, **headers), uuid.uuid4().hex
+    assert [send(method, f"/{name}").status for method in ("HEAD", "PUT")] == [404, 200]
+    assert send("PUT", f"/{name}/key", PAGE).status == 200
+    assert send("GET", f"/{name}/key").body == PAGE
+    assert name.encode() in send("GET", "/").body
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "service", "method", "target", "body", "headers"),
+    [
+        ("AWS_ENDPOINT_URL", "execute-api", "POST", "/", b"Action=ListUsers", {"content_type": FORM}),
+        ("AWS_ENDPOINT_URL_SCHEDULER", "events", "GET", "/schedules", b"", {}),
+        ("AWS_ENDPOINT_URL_SQS", "s3", "POST", "/", b"{}", {"x_amz_target": "AmazonSQS.ListQueues"}),
+        ("AWS_ENDPOINT_URL_SQS", "execute-api", "POST", "/", b"Action=ListQueues", {}),
+        ("AWS_ENDPOINT_URL_SQS", "queue", "GET", "/?Action=ListQueues&Version=2011-10-01", b"", {}),
+    ],
+)
+def test_a_port_serves_its_own_operations_under_any_service_name(aws, endpoint, service, method, target, body, headers):
+    assert aws.signed_request(endpoint, service, method, target, body, **headers).status == 200
+
+
+@both_endpoints
+def test_a_bucket_can_have_the_name_of_another_apis_path(aws, endpoint):
+    for name in ("queue", "schedules", "tags", "000000000000", "v20180820"):
+        assert aws.request(endpoint, "GET", f"/{public_bucket(aws, name)}/page?Action=download").body == PAGE
+    assert aws.client("scheduler", endpoint).list_schedules()["Schedules"] == []
+    reply = aws.signed_request(endpoint, "sqs", "GET", "/queue/page?Action=ListQueues")
+    assert b"queue.amazonaws.com" in reply.body
 
 
 @both_endpoints

@@ -111,6 +111,19 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
             return error.code is not ErrorCode.NO_SUCH_BUCKET
         return True
 
+    async def has_operation(self, http: Request) -> bool:
+        """Almost any path is valid in S3, so the bucket must exist, unless the request creates or looks for one."""
+        call = self.begin(http)
+        if call.route is users.MANAGE_USERS:
+            return find_query_action(http) in self._form_operations and b"Version=" not in http.body
+        if call.route is None or call.route.name == "PostObject" or find_query_action(http):
+            return False
+        if "authorization" in call.headers and "x-amz-content-sha256" not in call.headers:
+            return False  # S3 requires this header, and most SDKs omit it for other APIs.
+        if call.route.name in ("ListBuckets", "CreateBucket", "HeadBucket"):
+            return "json" not in call.headers.get("content-type", "")
+        return await self.has_bucket(http)
+
     def route(self, request: S3Request) -> str:
         request.store = self._store
         try:

@@ -44,6 +44,7 @@ REQUESTS = [
     ("GET", "/key", {"host": "Photos.S3.localhost.localstack.cloud:4566"}, b"", "s3"),
     # Anonymous S3 requests.
     ("GET", "/000000000000/jobs", {}, b"", ""),
+    ("GET", "/123456789012/report.pdf?Action=download", {}, b"", UNKNOWN_QUERY_API),
     ("GET", "/photos/key?Action=SendMessage", {}, b"", ""),
     ("POST", "/?delete", FORM | {"host": "photos.localhost"}, b"", ""),
     ("POST", "/", {"content-type": "multipart/form-data; boundary=x"}, b"", ""),
