@@ -23,7 +23,7 @@ from cluster.aws.routing_errors import unsupported_api, wrong_endpoint
 from cluster.membership.config import membership_keys
 from cluster.pipeline.core import UNKNOWN
 from cluster.service import Process, ServiceConfig
-from net.http import BodyStream, Handler, HttpError, HttpLimits, Request, Response, text_error_response
+from net.http import BodyStream, Handler, Headers, HttpError, HttpLimits, Request, Response, text_error_response
 from net.http.body import NO_BODY
 from net.http.inline import InlineHandler
 from runtime.logs import LOG_IDENTITY
@@ -101,7 +101,9 @@ class AwsEndpoint:
         headers = http.headers.first_values
         if FORWARDED_HEADER in headers:
             hop, peer = self._forwarded.decode(headers[FORWARDED_HEADER], http.target)
-            http = replace(http, peer=peer or http.peer)
+            # S3's signature errors quote the signed headers, and a client could replay this one from another address.
+            fields = [field for field in http.headers.fields if field[0] != FORWARDED_HEADER]
+            http = replace(http, peer=peer or http.peer, headers=Headers(fields))
             if hop is Hop.IF_BUCKET:
                 return self._serve_if_bucket_exists(http)
             if hop is Hop.LAST:

@@ -202,7 +202,7 @@ class Forwarder:
 def _encode_request(request: Request, forwarded: str) -> tuple[bytes, bytes]:
     """Returns the head and the body. Even hop-by-hop headers are kept, because some SDKs sign them."""
     headers, body = request.headers, request.body
-    lines = [f"{name}: {value}\r\n" for name, value in headers.fields if name != FORWARDED_HEADER]
+    lines = [f"{name}: {value}\r\n" for name, value in headers.fields]
     if headers.get("host") is None:  # HTTP/1.0 does not require it.
         lines.append("host: localhost\r\n")
     if headers.get("transfer-encoding") is not None:

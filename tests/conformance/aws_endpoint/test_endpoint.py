@@ -180,6 +180,11 @@ def test_bucket_policies_see_the_address_of_the_client(aws, endpoint):
         assert aws.request(endpoint, "GET", target, source="127.0.0.2", **forged).status == 403
 
 
+def test_a_signature_error_does_not_reveal_the_forwarding_header(aws):
+    reply = aws.signed_request(GATEWAY, "s3", "GET", "/", x_orrery_forwarded="signed")
+    assert (reply.status, b"<CanonicalRequest>" in reply.body, b"forwarded:last" in reply.body) == (403, True, False)
+
+
 @both_endpoints
 def test_long_polls(aws, endpoint):
     check_long_polls(aws, endpoint, 1100)  # More than the default limit of listeners and of the gateway's pools.
