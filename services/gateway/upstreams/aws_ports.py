@@ -11,6 +11,7 @@ from cluster.aws.classifier import UNKNOWN_QUERY_API, HeaderLookup, find_api, fi
 from cluster.aws.forwarded_header import FORWARDED_HEADER, NO_BUCKET_HEADER, ForwardedHeader, Hop
 from cluster.aws.protocols import AwsError, Envelope
 from cluster.aws.routing_errors import service_not_enabled, service_unavailable
+from cluster.discovery.route_tags import is_gateway_host
 from net.http.address import join_address
 from net.http.writer import http_date
 from services.gateway.proxy.error_codes import NO_ROUTE, NO_ROUTE_TEXT
@@ -75,7 +76,7 @@ class AwsPortHandler:
         self._context = context
         self._handler = handler
         # An operator's route with its own host names publishes a site, which does not share the gateway's origin.
-        is_site = bool(route.hosts) and S3_HOSTS.isdisjoint(route.hosts)
+        is_site = bool(route.hosts) and not any(host in S3_HOSTS or is_gateway_host(host) for host in route.hosts)
         self._added_lines = SANDBOX_LINES if self._api == S3 and not is_site else b""
 
     def handle(self, exchange: Exchange) -> None:
