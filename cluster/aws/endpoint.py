@@ -25,12 +25,15 @@ from cluster.pipeline.core import UNKNOWN
 from cluster.service import Process, ServiceConfig
 from net.http import BodyStream, Handler, Headers, HttpError, HttpLimits, Request, Response, text_error_response
 from net.http.body import NO_BODY
+from net.http.body_budget import BodyBudget
 from net.http.inline import InlineHandler
 from runtime.logs import LOG_IDENTITY
 from runtime.tasks import wait_for_event
 
 BODY_BYTES_MAX = 16 << 20
 """The maximum size of a request to an API other than S3. It is DynamoDB's limit."""
+BUFFERED_BYTES_MAX = 256 << 20
+"""The maximum total size of such requests that a port is receiving. Their senders are not yet authenticated."""
 
 
 class AwsEndpoint:
@@ -68,6 +71,7 @@ class AwsEndpoint:
         self._unrouted = process.pipeline.protocol("aws", "AWS").operation(UNKNOWN, is_write=False)
         self._colocated = {} if process.colocation is None else process.colocation.aws_handlers
         self._log_identity = LOG_IDENTITY.get()
+        self._streamed_bodies = BodyBudget(BUFFERED_BYTES_MAX)
         self._colocated_calls = 0
         self._is_idle = asyncio.Event()
 
@@ -76,6 +80,7 @@ class AwsEndpoint:
         limits = dataclasses.replace(
             self._limits,
             body_bytes_max=max(self._limits.body_bytes_max, BODY_BYTES_MAX),
+            buffered_bytes_max=BUFFERED_BYTES_MAX,
             connections_max=CONNECTIONS_MAX,
             ends_at_half_close=self._may_be_foreign,
         )
@@ -136,7 +141,7 @@ class AwsEndpoint:
             if not is_query and await self._is_own_operation(api, http):
                 return await (self._handler(http) if self._streams else self._serve_buffered(http))
             if self._streams and (is_query or api in OWNERS):
-                http = replace(http, body=await _read_body(http.stream), stream=NO_BODY)
+                http = replace(http, body=await _read_body(http.stream, self._streamed_bodies), stream=NO_BODY)
                 if api not in OWNERS:
                     api = find_api(http.method, http.target, http.headers.get, http.body)
             # The service's own handler reports a missing or unknown action.
@@ -198,13 +203,17 @@ class AwsEndpoint:
         return request.finish_with(envelope.error_response(error, self._process.runtime.random.bytes(16).hex()))
 
 
-async def _read_body(stream: BodyStream) -> bytes:
+async def _read_body(stream: BodyStream, budget: BodyBudget) -> bytes:
     """Returns a streamed request body. Raises HttpError and IncompleteBody."""
     body = bytearray()
-    while max(stream.length or 0, stream.received_bytes) <= BODY_BYTES_MAX:
-        if not (chunk := await stream.read(BODY_BYTES_MAX)):
-            return bytes(body)
-        body += chunk
+    try:
+        while max(stream.length or 0, stream.received_bytes) <= BODY_BYTES_MAX:
+            if not (chunk := await stream.read(BODY_BYTES_MAX)):
+                return bytes(body)
+            budget.reserve(len(body), len(chunk))
+            body += chunk
+    finally:
+        budget.release(len(body))
     raise _too_large(BODY_BYTES_MAX)
 
 

@@ -17,6 +17,7 @@ from typing import Any, TypeAlias
 from net.draining import CALL_IDLE_S_MAX, STREAM_IDLE_S_MAX, IdleTimer
 from net.http.address import join_address
 from net.http.body import NO_BODY, BodyStream, IncompleteBody
+from net.http.body_budget import BodyBudget
 from net.http.fields import REQUEST_CONTROL_HEADERS, CachingHeaderParser
 from net.http.layouts import LayoutHeaderParser
 from net.http.message import Handler, Headers, HttpError, HttpLimits, Request, Response, text_error_response
@@ -62,6 +63,7 @@ class HttpConnection(HttpProtocol):
         known: CachingHeaderParser[Headers] | None = None,
         tracer: Tracer | None = None,
         on_rejection: RejectionObserver | None = None,
+        body_budget: BodyBudget | None = None,
     ) -> None:
         """Creates a connection. With `streams`, request bodies are streamed to the handler instead of buffered."""
         self._limits = limits or HttpLimits()
@@ -78,6 +80,8 @@ class HttpConnection(HttpProtocol):
         self._client_name = ""
         self._partial_request: IncomingRequest[Headers] | None = None
         self._body_chunks: list[bytes] = []
+        self._body_budget = body_budget
+        self._reserved_bytes = 0
         self._expects_continue = False
         """Whether the client is waiting for 100 Continue (RFC 9110, 10.1.1)."""
         self._next_request: Request | None = None
@@ -147,6 +151,7 @@ class HttpConnection(HttpProtocol):
             self._timer.cancel()
         self._closing = True
         self._next_request = None
+        self._release_body()
         if self._task is not None and not self._fail_incomplete_body():
             self._task.cancel()
         if self._outbound is not None:
@@ -197,10 +202,10 @@ class HttpConnection(HttpProtocol):
                 else:
                     self._next_request = self._build_request(event)
             elif isinstance(event, bytes):
-                if self._body is None:
-                    self._body_chunks.append(event)
-                else:
+                if self._body is not None:
                     self._body.feed(event)
+                elif not self._buffer_chunk(event):
+                    return
             elif isinstance(event, MessageEnd):
                 self._expects_continue = False
                 if self._body is not None:
@@ -209,11 +214,30 @@ class HttpConnection(HttpProtocol):
                 elif self._partial_request is not None:
                     self._next_request = self._build_request(self._partial_request, b"".join(self._body_chunks))
                     self._partial_request = None
-                    self._body_chunks.clear()
+                    self._release_body()
             elif self._body is None:
                 self._protocol_error = event
             else:
                 self._body.fail(event)
+
+    def _buffer_chunk(self, chunk: bytes) -> bool:
+        """Adds a chunk to the buffered body. Returns False if the request is rejected instead."""
+        if self._body_budget is not None:
+            try:
+                self._body_budget.reserve(self._reserved_bytes, len(chunk))
+            except HttpError as error:
+                self._protocol_error = error
+                self._release_body()
+                return False
+            self._reserved_bytes += len(chunk)
+        self._body_chunks.append(chunk)
+        return True
+
+    def _release_body(self) -> None:
+        self._body_chunks.clear()
+        if self._body_budget is not None:
+            self._body_budget.release(self._reserved_bytes)
+            self._reserved_bytes = 0
 
     def _begin_body(self, incoming: IncomingRequest[Headers]) -> None:
         self._expects_continue = incoming.fields.expects_continue and incoming.version == b"1.1"

@@ -11,6 +11,7 @@ from ipaddress import ip_address
 from typing import cast
 
 from net.http.address import join_address, split_address
+from net.http.body_budget import BodyBudget
 from net.http.connection import HttpConnection, RejectionObserver, new_request_header_parser
 from net.http.eviction import RejectingProtocol, pick_connection_to_evict
 from net.http.inline import InlineConnection, InlineHandler, SimplePostParser
@@ -94,6 +95,8 @@ class HttpConnections:
             else partial(HttpConnection, cast("Handler", handler))
         )
         self._connections_max = connection_limit(self._limits.connections_max)
+        bytes_max = self._limits.buffered_bytes_max
+        self._body_budget = None if bytes_max is None else BodyBudget(bytes_max)
         self._streams = streams
         self._render_error = refusal
         self._header_parser = new_request_header_parser()
@@ -126,6 +129,7 @@ class HttpConnections:
             known=self._header_parser,
             tracer=self._tracer,
             on_rejection=self._on_rejection,
+            body_budget=self._body_budget,
         )
         self._open[connection] = self._new[connection] = None
         self._none_left.clear()

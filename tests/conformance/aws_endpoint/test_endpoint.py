@@ -1,16 +1,19 @@
 """Tests AWS_ENDPOINT_URL and the gateway as endpoints for all AWS APIs, in the small profile."""
 
 import json
+import select
 import socket
 import threading
 import uuid
-from contextlib import closing
+from contextlib import ExitStack, closing
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import urlsplit
 
 import pytest
 from botocore.exceptions import ClientError
 
+from cluster.aws.endpoint import BODY_BYTES_MAX, BUFFERED_BYTES_MAX
 from tests.conformance.aws_endpoint.deployment import ENDPOINTS, Deployment, check_long_polls
 from tests.conformance.clusters import wait_for
 from tests.unit.orrery.console.browser import CHROMIUM, browser
@@ -178,6 +181,21 @@ def test_bucket_policies_see_the_address_of_the_client(aws, endpoint):
     assert aws.request(endpoint, "GET", target).status == 200
     for forged in ({}, {"x_forwarded_for": "127.0.0.1"}, {"x_orrery_forwarded": "last 127.0.0.1:1 -"}):
         assert aws.request(endpoint, "GET", target, source="127.0.0.2", **forged).status == 403
+
+
+@pytest.mark.parametrize("endpoint", ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_SQS"])
+def test_incomplete_requests_hold_limited_memory(aws, endpoint):
+    url, body = urlsplit(aws.env[endpoint]), bytes(BODY_BYTES_MAX - 1)
+    head = (
+        f"POST / HTTP/1.1\r\nhost: a\r\nx-amz-target: AmazonSQS.ListQueues\r\ncontent-length: {BODY_BYTES_MAX}\r\n\r\n"
+    )
+    with ExitStack() as stack:
+        peers = []
+        for _ in range(BUFFERED_BYTES_MAX // BODY_BYTES_MAX + 1):
+            peers.append(stack.enter_context(socket.create_connection((url.hostname, url.port), 30)))
+            peers[-1].sendall(head.encode() + body)
+        assert select.select(peers, [], [], 20)[0][0].recv(12) == b"HTTP/1.1 503"
+        aws.client("sqs", endpoint).list_queues()
 
 
 def test_a_signature_error_does_not_reveal_the_forwarding_header(aws):

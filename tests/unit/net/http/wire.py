@@ -5,6 +5,7 @@ from collections import deque
 from typing import Any
 
 from net.http import Handler, HttpLimits
+from net.http.body_budget import BodyBudget
 from net.http.connection import HttpConnection
 from runtime.real import SystemClock
 
@@ -12,7 +13,14 @@ from runtime.real import SystemClock
 class FakeClientTransport(asyncio.Transport):
     """The transport of a server's connection, and the client at its other end."""
 
-    def __init__(self, handler: Handler, limits: HttpLimits | None = None, *, streams: bool = True) -> None:
+    def __init__(
+        self,
+        handler: Handler,
+        limits: HttpLimits | None = None,
+        *,
+        streams: bool = True,
+        body_budget: BodyBudget | None = None,
+    ) -> None:
         super().__init__()
         self.received = bytearray()
         """Bytes that the client has received."""
@@ -21,7 +29,7 @@ class FakeClientTransport(asyncio.Transport):
         self.unread: deque[bytes] = deque()
         """Chunks that the client has sent and the server has not read."""
         self._eof = False
-        self.connection = HttpConnection(handler, SystemClock(), limits, streams=streams)
+        self.connection = HttpConnection(handler, SystemClock(), limits, streams=streams, body_budget=body_budget)
         self.connection.connection_made(self)
 
     def send(self, *pieces: bytes) -> None:
