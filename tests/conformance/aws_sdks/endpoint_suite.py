@@ -3,6 +3,7 @@
 import json
 import uuid
 from contextlib import closing, suppress
+from functools import partial
 
 import botocore.session
 import pytest
@@ -113,10 +114,15 @@ def test_a_cluster_without_objects(tmp_path):
         assert aws.request(GATEWAY, "GET", "/photos/key").body == b"no route matches this request\n"
 
 
-def test_forwarding_adds_no_identity_in_a_secure_cluster_with_users(tmp_path):
-    with closing(Deployment(tmp_path, "objects,broker", "--secure", "--users")) as aws:
-        assert aws.client("sqs", ENDPOINT).create_queue(QueueName="jobs")["QueueUrl"].startswith("https://")
-        unsigned = aws.client("sqs", ENDPOINT, signature_version=botocore.UNSIGNED)
+@pytest.mark.parametrize("endpoint", ENDPOINTS)
+def test_forwarding_adds_no_identity_in_a_secure_cluster_with_users(tmp_path, endpoint):
+    with closing(Deployment(tmp_path, "objects,broker,gateway", "--secure", "--users")) as aws:
+        # The gateway requires a certificate. Root's must not stand in for a signature.
+        sqs = partial(
+            aws.client, "sqs", endpoint, client_cert=(aws.env["ORRERY_CERTIFICATE_FILE"], aws.env["ORRERY_KEY_FILE"])
+        )
+        assert sqs().create_queue(QueueName="jobs")["QueueUrl"].startswith("https://")
+        unsigned = sqs(signature_version=botocore.UNSIGNED)
         with pytest.raises(ClientError, match="MissingAuthenticationToken"):
             unsigned.list_queues()
         user = json.loads(aws.command("users", "add", "ann", "--json"))
@@ -124,7 +130,7 @@ def test_forwarding_adds_no_identity_in_a_secure_cluster_with_users(tmp_path):
 
         def is_denied():
             with pytest.raises(ClientError) as caught:
-                aws.client("sqs", ENDPOINT).delete_queue(QueueUrl="jobs")
+                sqs().delete_queue(QueueUrl="jobs")
             return caught.value.response["Error"]["Code"] == "AccessDenied"
 
         wait_for("the broker knows the user", is_denied, 20)
