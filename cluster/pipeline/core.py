@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from cluster.pipeline.caller import Caller
 from cluster.pipeline.counts import OperationCounts
+from cluster.pipeline.names import clip_resource
 from cluster.pipeline.outcomes import DENIED, OK, PARTIAL, REJECTED, Outcome
 from cluster.pipeline.permissions import PUBLIC, Permission, Resource, ResourceFinder
 from runtime import Clock
@@ -122,7 +123,10 @@ class ClientRequest(Caller):
 
     def add_resource(self, resource: Resource) -> None:
         """Records a name or range that the request uses. It must never be a value or a secret."""
-        if not resource or not self.operation.pipeline.is_active or resource in self.resources:
+        if not resource or not self.operation.pipeline.is_active:
+            return
+        resource = clip_resource(resource)  # A stream keeps its resources until it ends.
+        if resource in self.resources:
             return
         if len(self.resources) < RESOURCES_MAX:
             self.resources += (resource,)

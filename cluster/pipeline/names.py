@@ -1,10 +1,29 @@
 """The text form of resources and other names from clients, for the request log and the audit log."""
 
+from cluster.pipeline.permissions import Resource
+
 NAME_CHARACTERS_MAX = 256
+
+
+class _FormattedRange(str):
+    """The text of a range whose bounds were too long to keep."""
+
+    __slots__ = ()
+
+
+def clip_resource(resource: Resource) -> Resource:
+    """Returns a resource of limited size for which `format_resource` returns the same text."""
+    if type(resource) is str or type(resource) is bytes:
+        return resource[: NAME_CHARACTERS_MAX + 1]
+    if type(resource) is tuple and any(type(each) is bytes and len(each) > NAME_CHARACTERS_MAX for each in resource):
+        return _FormattedRange(format_resource(resource))
+    return resource
 
 
 def format_resource(resource: object) -> str:
     """Returns a resource as text. A prefix is `PREFIX*`, and another range is `START..END`."""
+    if isinstance(resource, _FormattedRange):
+        return str(resource)
     if isinstance(resource, str | bytes | None):
         return clip_name(resource or "")
     if not isinstance(resource, tuple) or [*map(type, resource)] != [bytes, bytes]:

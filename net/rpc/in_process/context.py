@@ -80,7 +80,8 @@ class InProcessContext(CallContext):
         self._cancelled = cancelled
         if self._metrics is not None:
             self._metrics.on_call_ended(self, grpc.StatusCode.CANCELLED if cancelled else self._code or OK)
-        self._run_done_callbacks()
+        if self._callbacks:
+            self._run_done_callbacks()
 
     def fail(self, code: grpc.StatusCode, details: str) -> None:
         self._finish(code, details, self._trailing)

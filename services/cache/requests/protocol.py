@@ -19,7 +19,6 @@ from services.cache.requests.descriptions import (
 from services.cache.users.users import User
 
 PROTOCOL = "redis"
-RESOURCE_BYTES_MAX = 1024
 """The length to which a recorded key or channel is truncated, so that a waiting request does not keep a large one."""
 _INTERNAL_CLIENT_NAME = INTERNAL_CLIENT.encode()
 
@@ -67,7 +66,7 @@ class RedisRequest(ClientRequest):
                 self.add_resource(argv[0].upper())
             return
         for resource in resources_of(command, argv):
-            self.add_resource(resource[:RESOURCE_BYTES_MAX])
+            self.add_resource(resource)
             if self.has_more_resources:
                 break
 

@@ -41,7 +41,8 @@ class CallContext(grpc.aio.ServicerContext):  # type: ignore[type-arg]  # the ru
         """Sets the final status of the call."""
 
     def _run_done_callbacks(self) -> None:
-        for callback in self._callbacks:
+        callbacks, self._callbacks = self._callbacks, ()  # A callback that references the call would form a cycle.
+        for callback in callbacks:
             try:
                 callback(self)
             except Exception:

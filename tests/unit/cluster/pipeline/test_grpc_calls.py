@@ -1,12 +1,16 @@
 """Tests the descriptions of gRPC calls on a real connection."""
 
 import asyncio
+import gc
+import weakref
 
 import grpc
 import pytest
 
+from cluster.pipeline import ClientRequest
 from cluster.pipeline.grpc_calls import GrpcInterceptor
 from cluster.pipeline.grpc_request import report_stream_error
+from cluster.pipeline.names import format_resource
 from cluster.pipeline.permissions import READ, WRITE
 from cluster.users.records import Grant
 from net.bearer import as_internal
@@ -231,3 +235,36 @@ async def test_calls_to_unknown_methods_are_counted_while_the_pipeline_is_inacti
         await channel.unary_unary("/p.S/Missing")(b"")
     results = [key for each in pipeline.protocol("grpc").operations for key in each.durations]
     assert results == [("rejected", 0, "UNIMPLEMENTED", False)]
+
+
+@pytest.mark.parametrize("end", [None, b"", b"z", b"k" * 9999 + b"l", b"k" * 10_000 + b"\0"], ids=range(5))
+def test_a_request_keeps_only_the_logged_part_of_a_resource(end):
+    pipeline = new_pipeline()
+    Recorder(pipeline)
+    resource = b"k" * 10_000 if end is None else (b"k" * 10_000, end)
+    message, stream = (ClientRequest(pipeline.protocol("grpc").operation("Watch"), "") for _ in range(2))
+    message.add_resource(resource)
+    stream.find_resources(iter, message.resources)
+    assert len(repr(stream.resources)) < 600
+    assert [*map(format_resource, stream.resources)] == [format_resource(resource)]
+
+
+async def test_an_ended_stream_is_freed_without_the_garbage_collector(served):
+    _, server, channel = served
+    calls = []
+
+    async def follow(requests, context):
+        calls.append(weakref.ref(context))
+        context.add_done_callback(lambda _: context.code())
+        await watch(requests, context)
+
+    server.add_registered_method_handlers("p.S", {"Follow": grpc.stream_stream_rpc_method_handler(follow)})
+    gc.disable()
+    try:
+        stream = channel.stream_stream("/p.S/Follow")()
+        await stream.write(b"a")
+        await stream.read()
+        stream.cancel()
+        await until(lambda: calls[0]() is None)
+    finally:
+        gc.enable()

@@ -358,4 +358,4 @@ async def test_requests_are_bounded_while_replies_wait_for_replication(cache):
 
 async def test_a_request_does_not_keep_a_large_key(cache):
     await Client(cache)("GET " + "k" * 100_000)
-    assert cache.log.requests[0].resources == (b"k" * 1024,)
+    assert cache.log.requests[0].resources == (b"k" * 257,)
