@@ -336,7 +336,7 @@ class ServerCall(NetworkCall):
             yield request
 
     def _pop_message(self, messages: "deque[bytes]") -> object:
-        """Deserializes the next buffered message. Raises CallDataError on failure."""
+        """Deserializes the next buffered message. If that fails, it ends the call and raises CancelledError."""
         message = messages.popleft()
         self._message_bytes -= len(message) + MESSAGE_OVERHEAD_BYTES
         if self._credit and self._message_bytes <= READ_AHEAD_BYTES:
@@ -345,7 +345,11 @@ class ServerCall(NetworkCall):
             request = self.method.deserialize(message)
         except Exception:
             log.exception("%s: cannot deserialize a request", self.method.path)
-            raise CallDataError(grpc.StatusCode.INTERNAL, "Exception deserializing request!") from None
+            self._finish(grpc.StatusCode.INTERNAL, "Exception deserializing request!", ())
+            # A servicer that reads on a separate task would not notice an exception there.
+            if self._task is not None and self._task is not asyncio.current_task():
+                self._task.cancel()
+            raise asyncio.CancelledError from None
         if self.method.on_message is not None:
             self.method.on_message(self, request)
         return request

@@ -268,3 +268,37 @@ async def test_an_ended_stream_is_freed_without_the_garbage_collector(served):
         await until(lambda: calls[0]() is None)
     finally:
         gc.enable()
+
+
+@pytest.mark.parametrize("has_reader_task", [False, True])
+async def test_an_undecodable_message_ends_its_stream(served, has_reader_task):
+    pipeline, server, channel = served
+    has_cleaned_up = asyncio.Event()
+
+    async def read(requests):
+        async for _ in requests:
+            pass
+
+    async def serve(requests, context):
+        reader = asyncio.create_task(read(requests)) if has_reader_task else await read(requests)
+        await context.write(b"")
+        try:
+            await asyncio.Event().wait()
+        finally:
+            reader.cancel()
+
+    async def serve_and_clean_up(requests, context):
+        try:
+            await serve(requests, context)
+        finally:
+            await asyncio.sleep(0)
+            has_cleaned_up.set()
+
+    handler = grpc.stream_stream_rpc_method_handler(serve_and_clean_up, request_deserializer=int)
+    server.add_registered_method_handlers("p.S", {"Numbers": handler})
+    recorder = Recorder(pipeline)
+    stream = channel.stream_stream("/p.S/Numbers")()
+    await stream.write(b"not a number")
+    await until(has_cleaned_up.is_set)
+    assert await stream.code() is grpc.StatusCode.INTERNAL
+    assert recorder.requests[-1].code == "INTERNAL"
