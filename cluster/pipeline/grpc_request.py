@@ -102,6 +102,9 @@ def report_stream_error(
 
     `action` is the one that the client needs on `resource`. It is recorded if `code` means a denial.
     """
+    denial = ""
+    if (stream := getattr(context, "client_request", None)) is not None:
+        denial, stream.denial = stream.denial, ""  # It concerns this message, and not the stream or a later error.
     operation = getattr(getattr(context, "method", None), "operation", None)
     if operation is None or not operation.pipeline.is_active:
         return
@@ -109,9 +112,8 @@ def report_stream_error(
     outcome = outcome_of_grpc_status(code, operation)
     request.add_resource(resource)
     request.set_error(code.name, message)
-    if (stream := context.client_request) is not None and stream.denial:
-        request.denial = stream.denial  # The denial concerns this message, and not the whole stream.
-        stream.denial = ""
+    if denial:
+        request.denial = denial
     elif outcome == DENIED:
         request.denial = f"{action} {describe_resource(resource)}" if action else code.name
     request.finish(outcome)

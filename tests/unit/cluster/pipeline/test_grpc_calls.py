@@ -302,3 +302,18 @@ async def test_an_undecodable_message_ends_its_stream(served, has_reader_task):
     await until(has_cleaned_up.is_set)
     assert await stream.code() is grpc.StatusCode.INTERNAL
     assert recorder.requests[-1].code == "INTERNAL"
+
+
+async def test_a_denial_while_the_log_is_off_is_not_attached_to_a_later_error():
+    served = ServerWithUsers()
+
+    async def keys():
+        served.pipeline.remove(served.recorder)
+        yield b"b"
+
+    stream = served.server.call_streaming("/p.S/Watch", keys(), metadata=served.metadata)
+    assert await anext(stream) is False
+    served.pipeline.install(served.recorder)
+    report_stream_error(stream.context, grpc.StatusCode.NOT_FOUND, "no such key", b"a")
+    assert (served.recorder.requests[-1].outcome, served.recorder.requests[-1].denial) == ("rejected", "")
+    await stream.aclose()
