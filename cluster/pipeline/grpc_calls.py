@@ -86,7 +86,8 @@ class GrpcInterceptor:
             for path, operation in self._operations.items():
                 if operation.protocol.name == protocol and (series := self.series.get(path)) is not None:
                     failures = [
-                        (outcome_of_grpc_status(code, operation), code.name, n) for code, n in series.failed.items()
+                        (outcome_of_grpc_status(code, operation, cause), code.name, count)
+                        for (code, cause), count in series.failed.items()
                     ]
                     waits = series.labels[0] != "unary" or (operation.permission and operation.permission.may_wait)
                     results = [(OK, "", series.succeeded), *failures]

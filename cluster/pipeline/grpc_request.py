@@ -13,6 +13,7 @@ from cluster.pipeline.permissions import Permission, Resource
 from net.bearer import INTERNAL_CLIENT
 from net.rpc.grpc.server.context import CallContext
 from net.rpc.grpc.server.method import Method
+from net.rpc.grpc.status import FailureCause
 
 _Code = grpc.StatusCode
 _OUTCOMES: dict[grpc.StatusCode, Outcome] = {
@@ -29,11 +30,14 @@ _OUTCOMES: dict[grpc.StatusCode, Outcome] = {
 }
 
 
-def outcome_of_grpc_status(code: grpc.StatusCode, operation: Operation) -> Outcome:
+def outcome_of_grpc_status(code: grpc.StatusCode, operation: Operation, cause: FailureCause | None = None) -> Outcome:
     """Returns the outcome that a gRPC status implies for an operation."""
+    outcome = _OUTCOMES.get(code, REJECTED)
+    if cause is FailureCause.INVALID_REQUEST and outcome == FAILED:
+        return REJECTED
     if operation.permission is not None and code.name in operation.permission.client_error_codes:
         return REJECTED
-    return _OUTCOMES.get(code, REJECTED)
+    return outcome
 
 
 def is_long_lived(method: Method, permission: Permission | None) -> bool:
@@ -72,7 +76,7 @@ class GrpcRequest(ClientRequest):
             code = _Code.CANCELLED
         if code is not _Code.OK:
             self.set_error(code.name, context.details() or "")
-        self.finish(outcome_of_grpc_status(code, self.operation))
+        self.finish(outcome_of_grpc_status(code, self.operation, context.failure_cause))
 
 
 def attach_request(operation: Operation, context: CallContext) -> GrpcRequest:

@@ -10,6 +10,7 @@ thread-safe.
 """
 
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Callable, Iterator
 from itertools import accumulate
 
@@ -17,6 +18,9 @@ import grpc
 from google.protobuf.descriptor import FileDescriptor
 from prometheus_client.metrics_core import CounterMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
+
+from net.rpc.grpc.server.context import CallContext
+from net.rpc.grpc.status import FailureCause
 
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 METHODS_MAX = 1024
@@ -36,16 +40,16 @@ class MethodSeries:
         self.labels = [kind, service, name]
         self.started = 0
         self.succeeded = 0
-        self.failed: dict[grpc.StatusCode, int] = {}
-        """The number of failed calls by status code. Successes have their own counter to avoid the dict lookup."""
+        self.failed = Counter[tuple[grpc.StatusCode, FailureCause | None]]()
+        """The number of failed calls by code and cause. Successes have their own counter to avoid the lookup."""
         self.seconds = 0.0
         self.buckets = [0] * (len(BUCKETS_S) + 1)
 
-    def record_completion(self, code: grpc.StatusCode, took_s: float) -> None:
+    def record_completion(self, call: CallContext, code: grpc.StatusCode, took_s: float) -> None:
         if code is _OK:
             self.succeeded += 1
         else:
-            self.failed[code] = self.failed.get(code, 0) + 1
+            self.failed[code, call.failure_cause] += 1
         self.seconds += took_s
         self.buckets[bisect_left(BUCKETS_S, took_s)] += 1
 
@@ -87,7 +91,10 @@ class GrpcSeries(Collector):
         started, handled, seconds = families = _metric_families()
         for series in self._methods.values():
             started.add_metric(series.labels, series.started)
-            for code, count in ((_OK, series.succeeded), *series.failed.items()):
+            counts = Counter({_OK: series.succeeded})
+            for (code, _), count in series.failed.items():
+                counts[code] += count
+            for code, count in counts.items():
                 handled.add_metric([*series.labels, _CODE_NAMES[code]], count)
             if not (series.succeeded or series.failed):
                 continue

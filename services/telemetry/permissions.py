@@ -5,6 +5,8 @@ from operator import attrgetter
 from cluster.pipeline.permissions import ADMIN, READ, WRITE, Permission
 
 _file_name = attrgetter("name")
+_EXPORT = WRITE.rejecting_with("RESOURCE_EXHAUSTED")
+"""The code means that a request exceeds a limit. Overload is UNAVAILABLE."""
 
 PERMISSIONS: dict[str, Permission] = {
     **{f"Telemetry/{name}": READ for name in ("GetTrace", "ListServices", "ListDependencies")},
@@ -14,7 +16,7 @@ PERMISSIONS: dict[str, Permission] = {
     "Rules/ListRuleFiles": READ,
     "Rules/PutRuleFile": ADMIN.logged_as(_file_name),
     "Rules/DeleteRuleFile": ADMIN.logged_as(_file_name),
-    "TraceService/Export": WRITE,
-    "LogsService/Export": WRITE,
-    "MetricsService/Export": WRITE,
+    "TraceService/Export": _EXPORT,
+    "LogsService/Export": _EXPORT,
+    "MetricsService/Export": _EXPORT,
 }

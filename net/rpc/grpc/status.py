@@ -4,6 +4,7 @@ Sources: gRPC over HTTP/2 ("PROTOCOL-HTTP2.md"), and gRPC's "HTTP to gRPC Status
 """
 
 import re
+from enum import Enum, auto
 
 import grpc
 import grpc.aio
@@ -80,3 +81,10 @@ class CallFailed(grpc.aio.AioRpcError):
     def __reduce__(self) -> tuple[object, ...]:
         """Pickles as a plain AioRpcError, because `Exception` cannot restore the keyword argument."""
         return (grpc.aio.AioRpcError, (self.code(), self.initial_metadata(), self.trailing_metadata(), self.details()))
+
+
+class FailureCause(Enum):
+    """The reason for which the server itself has ended a call. A servicer can use the same code for another reason."""
+
+    INVALID_REQUEST = auto()
+    """A request message is malformed or too large."""

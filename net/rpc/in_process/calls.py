@@ -23,6 +23,7 @@ import grpc.aio
 from net.rpc.grpc.metadata import Pairs
 from net.rpc.grpc.server.method import Method, MethodTable
 from net.rpc.grpc.server.metrics import CallMetrics
+from net.rpc.grpc.status import FailureCause
 from net.rpc.in_process.context import InProcessContext
 
 log = logging.getLogger(__name__)
@@ -125,6 +126,7 @@ class InProcessServer(MethodTable):
         if (method := self._find(path, ())) is not None:
             context = InProcessContext(path, (), None, peer=peer)
             context.start_call(method, self._metrics)
+            context.failure_cause = FailureCause.INVALID_REQUEST
             context.fail(code, details)
             context.finish()
 

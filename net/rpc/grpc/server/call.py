@@ -20,7 +20,7 @@ from net.rpc.grpc.metadata import MetadataLike, Pairs, as_pairs, encode_metadata
 from net.rpc.grpc.server.connected_client import ConnectedClient
 from net.rpc.grpc.server.context import NetworkCall
 from net.rpc.grpc.server.method import Method, RequestHead
-from net.rpc.grpc.status import NUMBERS, OK, encode_status_message
+from net.rpc.grpc.status import NUMBERS, OK, FailureCause, encode_status_message
 from net.rpc.grpc.transport import (
     FLUSH_BYTES_PER_CALL,
     QUEUE_HIGH_BYTES,
@@ -117,12 +117,12 @@ class ServerCall(NetworkCall):
         try:
             messages = assembler.feed(data)
         except CallDataError as fault:
-            self.terminate(fault.code, fault.details)
+            self._reject_message(fault.code, fault.details)
             return
         if messages or (assembler.is_empty and (ended or self.method.streams_requests)):
             self._connection.untrack_partial_request(self)
         if ended and not assembler.is_empty:
-            self.terminate(grpc.StatusCode.INTERNAL, "the request ends within a message")
+            self._reject_message(grpc.StatusCode.INTERNAL, "the request ends within a message")
             return
         # A unary call also holds a complete message until the client ends the request.
         is_partial = not assembler.is_empty or not (ended or self.method.streams_requests)
@@ -157,7 +157,7 @@ class ServerCall(NetworkCall):
     def _start_unary_request(self) -> None:
         messages: Sequence[bytes] = self._messages or ()
         if len(messages) != 1:
-            self.terminate(
+            self._reject_message(
                 grpc.StatusCode.UNIMPLEMENTED if messages else grpc.StatusCode.INTERNAL,
                 f"a unary call with {len(messages)} messages",
             )
@@ -196,6 +196,13 @@ class ServerCall(NetworkCall):
         if self._task is not None:
             self._task.cancel()
 
+    def _reject_message(self, code: grpc.StatusCode, details: str) -> None:
+        """Ends the call because of a malformed or oversized message. Cancels the servicer, unless it is the caller."""
+        self.failure_cause = FailureCause.INVALID_REQUEST
+        self._finish(code, details, ())
+        if self._task is not None and self._task is not asyncio.current_task(self._connection.loop):
+            self._task.cancel()
+
     # ---- running the servicer
 
     async def run(self, task: "asyncio.Task[None] | None" = None) -> None:
@@ -227,7 +234,7 @@ class ServerCall(NetworkCall):
                     request = method.deserialize(message)
                 except Exception:
                     log.exception("%s: cannot deserialize the request", method.path)
-                    self._finish(grpc.StatusCode.INTERNAL, "Exception deserializing request!", ())
+                    self._reject_message(grpc.StatusCode.INTERNAL, "Exception deserializing request!")
                     return
             result = method.behavior(request, self)
             if method.streams_responses:
@@ -248,7 +255,7 @@ class ServerCall(NetworkCall):
             if not self._finished:
                 self._finish(grpc.StatusCode.UNKNOWN, "aborted without a status", ())
         except CallDataError as fault:
-            self._finish(fault.code, fault.details, self._trailing)
+            self._reject_message(fault.code, fault.details)
         except Exception as error:
             if not self._finished:
                 log.exception("%s failed", method.path)
@@ -345,10 +352,7 @@ class ServerCall(NetworkCall):
             request = self.method.deserialize(message)
         except Exception:
             log.exception("%s: cannot deserialize a request", self.method.path)
-            self._finish(grpc.StatusCode.INTERNAL, "Exception deserializing request!", ())
-            # A servicer that reads on a separate task would not notice an exception there.
-            if self._task is not None and self._task is not asyncio.current_task():
-                self._task.cancel()
+            self._reject_message(grpc.StatusCode.INTERNAL, "Exception deserializing request!")
             raise asyncio.CancelledError from None
         if self.method.on_message is not None:
             self.method.on_message(self, request)
@@ -380,7 +384,7 @@ class ServerCall(NetworkCall):
         try:
             message = await self._connection.decompress(compressed, self.head.encoding)
         except CallDataError as error:
-            self.terminate(error.code, error.details)
+            self._reject_message(error.code, error.details)
             return
         if messages and messages[0] is compressed:
             messages[0] = message

@@ -11,7 +11,7 @@ import grpc.aio
 
 from net.rpc.grpc.metadata import MetadataLike, Pairs, as_metadata, as_pairs
 from net.rpc.grpc.server.method import Method, RequestHead
-from net.rpc.grpc.status import OK
+from net.rpc.grpc.status import OK, FailureCause
 
 log = logging.getLogger(__name__)
 
@@ -26,6 +26,7 @@ class CallContext(grpc.aio.ServicerContext):  # type: ignore[type-arg]  # the ru
     """The client as the authorization check has identified it, or None if the server has no such check."""
     client_request: Any = None
     """An interceptor's description of this call, or None."""
+    failure_cause: FailureCause | None = None
     observed_s = 0.0
     """The monotonic time in seconds at which the call started, for latency metrics."""
     _code: grpc.StatusCode | None = None

@@ -46,4 +46,4 @@ class CallMetrics:
     def count_ended_call(self, call: CallContext, code: grpc.StatusCode) -> None:
         series = self._known(call.method.path)
         if series is not None:
-            series.record_completion(code, self._now_s() - call.observed_s)
+            series.record_completion(call, code, self._now_s() - call.observed_s)

@@ -14,13 +14,14 @@ from cluster.pipeline.names import format_resource
 from cluster.pipeline.permissions import READ, WRITE
 from cluster.users.records import Grant
 from net.bearer import as_internal
-from net.rpc.factories import create_channel, create_server, listen
+from net.rpc.factories import RpcOptions, create_channel, create_server, listen
 from net.rpc.in_process import RequestIterator
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness
 from tests.unit.cluster.pipeline.standalone import Recorder, intercepted_server, new_pipeline, pipeline_with_users
 from tests.unit.cluster.users.local_users import LocalUsers
 from tests.waiting import until
 
+MESSAGE_BYTES_MAX = 1024
 PERMISSIONS = {"S/Put": WRITE.on(bytes), "S/Watch": READ.checked_by_servicer().on(bytes)}
 
 
@@ -43,7 +44,9 @@ async def watch(requests, context):
 async def served():
     pipeline = new_pipeline(permissions=PERMISSIONS)
     interceptor = GrpcInterceptor(pipeline, SystemClock())
-    server = create_server(net=EventLoopNet(), metrics=interceptor.metrics)
+    server = create_server(
+        RpcOptions(message_bytes_max=MESSAGE_BYTES_MAX), net=EventLoopNet(), metrics=interceptor.metrics
+    )
     interceptor.attach(server)
     handlers = {"Put": grpc.unary_unary_rpc_method_handler(put), "Watch": grpc.stream_stream_rpc_method_handler(watch)}
     server.add_registered_method_handlers("p.S", handlers)
@@ -301,7 +304,30 @@ async def test_an_undecodable_message_ends_its_stream(served, has_reader_task):
     await stream.write(b"not a number")
     await until(has_cleaned_up.is_set)
     assert await stream.code() is grpc.StatusCode.INTERNAL
-    assert recorder.requests[-1].code == "INTERNAL"
+    assert recorder.summary()[-1] == ("S/Numbers", [], "rejected", "INTERNAL")
+
+
+def counted_failures(pipeline):
+    results = (result for each in pipeline.protocol("grpc").own_counts() for result in each.results)
+    return [result for result in results if result[0] != "ok"]
+
+
+@pytest.mark.parametrize(("size", "code"), [(1, "INTERNAL"), (MESSAGE_BYTES_MAX + 1, "RESOURCE_EXHAUSTED")])
+async def test_an_undecodable_or_oversized_request_is_rejected(served, size, code):
+    pipeline, server, channel = served
+    handler = grpc.unary_unary_rpc_method_handler(put, request_deserializer=int)
+    server.add_registered_method_handlers("p.S", {"Number": handler})
+    recorder = Recorder(pipeline)
+    with pytest.raises(grpc.aio.AioRpcError):
+        await channel.unary_unary("/p.S/Number")(b"x" * size)
+    assert recorder.summary() == [("S/Number", [], "rejected", code)]
+    assert counted_failures(pipeline) == [("rejected", code, 1)]
+
+
+async def test_an_undecodable_json_stream_is_rejected():
+    served = ServerWithUsers()
+    served.server.report_rejection("/p.S/Watch", grpc.StatusCode.UNKNOWN, "unexpected EOF", peer="")
+    assert served.recorder.summary() == [("S/Watch", [], "rejected", "UNKNOWN")]
 
 
 async def test_a_denial_while_the_log_is_off_is_not_attached_to_a_later_error():
