@@ -33,8 +33,8 @@ _OUTCOMES: dict[grpc.StatusCode, Outcome] = {
 def outcome_of_grpc_status(code: grpc.StatusCode, operation: Operation, cause: FailureCause | None = None) -> Outcome:
     """Returns the outcome that a gRPC status implies for an operation."""
     outcome = _OUTCOMES.get(code, REJECTED)
-    if cause is FailureCause.INVALID_REQUEST and outcome == FAILED:
-        return REJECTED
+    if cause is not None:
+        return REJECTED if cause is FailureCause.INVALID_REQUEST and outcome == FAILED else outcome
     if operation.permission is not None and code.name in operation.permission.client_error_codes:
         return REJECTED
     return outcome

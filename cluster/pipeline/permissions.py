@@ -60,7 +60,7 @@ class Permission:
         return replace(self, logged_resource=resource)
 
     def rejecting_with(self, *codes: str) -> "Permission":
-        """Returns this permission for a gRPC method whose calls count as rejected if they fail with one of `codes`."""
+        """Returns this permission for a gRPC method whose calls count as rejected if its servicer returns `codes`."""
         return replace(self, client_error_codes=codes)
 
     def checked_by_servicer(self) -> "Permission":

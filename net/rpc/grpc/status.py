@@ -88,3 +88,5 @@ class FailureCause(Enum):
 
     INVALID_REQUEST = auto()
     """A request message is malformed or too large."""
+    DEADLINE = auto()
+    """The call's deadline has passed."""

@@ -89,6 +89,7 @@ class InProcessServer(MethodTable):
                     response = await self._invoke_servicer(path, metadata, context)
         except TimeoutError as error:
             if deadline is not None and deadline.expired():
+                context.failure_cause = FailureCause.DEADLINE
                 context.fail(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
             else:
                 log.exception("%s failed", path)
@@ -207,6 +208,7 @@ class ResponseStream:
 
     def _on_deadline(self) -> None:
         self._timer = None
+        self.context.failure_cause = FailureCause.DEADLINE
         self.context.fail(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
         self._finish()
         self._task.cancel()

@@ -519,6 +519,7 @@ class ServerCall(NetworkCall):
 
     def _on_deadline(self) -> None:
         self._timer = None
+        self.failure_cause = FailureCause.DEADLINE
         self.terminate(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
 
     def _close(self, code: grpc.StatusCode | None = None) -> None:

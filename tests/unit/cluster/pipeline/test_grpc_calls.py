@@ -343,3 +343,19 @@ async def test_a_denial_while_the_log_is_off_is_not_attached_to_a_later_error():
     report_stream_error(stream.context, grpc.StatusCode.NOT_FOUND, "no such key", b"a")
     assert (served.recorder.requests[-1].outcome, served.recorder.requests[-1].denial) == ("rejected", "")
     await stream.aclose()
+
+
+async def test_the_deadline_of_a_call_is_not_a_client_error_of_its_method():
+    async def acquire(request, context):
+        if request == b"taken":
+            await context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, "the lock is not free")
+        await asyncio.Event().wait()
+
+    pipeline = new_pipeline(permissions={"S/Acquire": WRITE.blocking().rejecting_with("DEADLINE_EXCEEDED")})
+    server, recorder = intercepted_server(pipeline), Recorder(pipeline)
+    server.add_registered_method_handlers("p.S", {"Acquire": grpc.unary_unary_rpc_method_handler(acquire)})
+    for name in b"taken", b"no quorum":
+        with pytest.raises(grpc.aio.AioRpcError):
+            await server.call_unary("/p.S/Acquire", name, timeout_s=0.01)
+    assert [each.outcome for each in recorder.requests if each.ends_stream] == ["rejected", "failed"]
+    assert counted_failures(pipeline) == [("rejected", "DEADLINE_EXCEEDED", 1), ("failed", "DEADLINE_EXCEEDED", 1)]
