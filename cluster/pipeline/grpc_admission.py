@@ -112,6 +112,8 @@ class GrpcAdmission:
         subject = None if method.streams_requests else message
         request.admit(subject)
         context.principal = principal
+        if principal is not None and context.client_request is None and method.streams_requests:
+            request.attach_to(context)  # The audit log needs it for the denials of later messages.
         if principal is not None and context.client_request is not None and not principal.holds_cluster_key:
             CURRENT_DENIAL_HANDLER.set(request.record_denial_of)
         if not is_long_lived(method, permission):

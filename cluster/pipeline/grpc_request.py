@@ -60,6 +60,12 @@ class GrpcRequest(ClientRequest):
     def claims_internal(self) -> bool:
         return any(key.endswith("user-agent") and INTERNAL_CLIENT in cast(str, value) for key, value in self._metadata)
 
+    def attach_to(self, context: CallContext) -> None:
+        """Makes this the request of a call, to be finished when it ends. The call may have started earlier."""
+        context.client_request = self
+        self.started_s = context.observed_s or self.started_s
+        context.add_done_callback(self.finish_call)
+
     def record_denial_of(self, principal: object, detail: str) -> bool:
         """Records a denial by `Principal.authorize` and returns True, if it concerns this call in progress."""
         if principal is not self.principal or self._has_ended:
@@ -81,11 +87,10 @@ class GrpcRequest(ClientRequest):
 
 def attach_request(operation: Operation, context: CallContext) -> GrpcRequest:
     """Gives a call the request that is finished when it ends. The call may have started while nothing recorded it."""
-    context.client_request = request = GrpcRequest(operation, context)
-    request.started_s = context.observed_s or request.started_s
+    request = GrpcRequest(operation, context)
     if not context.method.path and context.head is not None:
         request.add_resource(context.head.path.partition("?")[0])
-    context.add_done_callback(request.finish_call)
+    request.attach_to(context)
     return request
 
 
@@ -128,4 +133,27 @@ def caller_of_call(context: Any) -> Caller:
     principal, request = getattr(context, "principal", None), getattr(context, "client_request", None)
     if request is not None and request.principal is principal:
         return cast("Caller", request)
-    return Caller(principal, "" if principal is None else context.peer())
+    return Caller() if principal is None else _UnrecordedCaller(context)
+
+
+def authorize_call(context: Any, action: str, resource: Resource = None) -> bool:
+    """Returns whether a call's principal may perform an action. Records a denial, on whichever task it runs."""
+    if context.principal.allows(action, resource):
+        return True
+    caller_of_call(context).deny(f"{action} {describe_resource(resource)}")
+    return False
+
+
+class _UnrecordedCaller(Caller):
+    """The client of a call that has no request. It creates one only for the audit entry of a denial."""
+
+    def __init__(self, context: Any) -> None:
+        super().__init__(context.principal, context.peer())
+        self._context = context
+
+    def _record_denial(self, detail: str) -> None:
+        context = self._context
+        if isinstance(context, CallContext) and (operation := context.method.operation) is not None:
+            GrpcRequest(operation, context).deny(detail)
+        else:
+            super()._record_denial(detail)

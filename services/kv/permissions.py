@@ -26,9 +26,9 @@ class KeyAccess(NamedTuple):
     """The functions through which servicers use the user store. The first two raise RequestRejected for a denial."""
 
     call_authorized: Callable[[Any, Callable[..., Awaitable[object]], object], Awaitable[object]]
-    """Checks the keys of a unary request for a principal, and passes the request to a method."""
+    """Checks the keys of a unary request for a call's client, and passes the request to a method."""
     authorize_lease: Callable[[Any, str, int], None]
-    """Checks an action of a principal on the keys of a lease."""
+    """Checks an action of a call's client on the keys of a lease."""
     denial_of: Callable[[Any], EtcdError]
     subscribe: Callable[[Callable[[], None]], Callable[[], None]]
     """Registers a listener for changes to users, and returns the function that removes it."""

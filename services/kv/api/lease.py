@@ -67,9 +67,9 @@ class LeaseServicer:
                 if reader.cancelled():
                     raise RequestRejected(STOPPED if self._is_stopped else NO_LEADER)
                 lease_ids = [lease_id for lease_id in come if lease_id is not None]
-                if calls.key_access is not None and (principal := principal_of(context)) is not None:
+                if calls.key_access is not None and principal_of(context) is not None:
                     for lease_id in dict.fromkeys(lease_ids):
-                        calls.key_access.authorize_lease(principal, "write", lease_id)
+                        calls.key_access.authorize_lease(context, "write", lease_id)
                 # Build the header first, because its revision must not be newer than the renewal.
                 header = calls.header(calls.machine.store.revision)
                 for lease_id, ttl_s in zip(lease_ids, await self._lessor.renew_all(lease_ids), strict=True):

@@ -236,7 +236,7 @@ class RequestContext:
                     raise errors.RequestRejected(method)
                 if self.key_access is None or type(request) is RangeRequest:  # The guard has checked the range.
                     return await method(request)
-                return await self.key_access.call_authorized(getattr(context, "principal", None), method, request)
+                return await self.key_access.call_authorized(context, method, request)
             except errors.RequestRejected as refused:
                 await abort_with_error(context, refused.refusal)
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import WatchRequest, WatchResponse
-from cluster.pipeline.grpc_request import report_stream_error
+from cluster.pipeline.grpc_request import authorize_call, report_stream_error
 from runtime import Randomness
 from services.kv.api.request_context import Context, RequestContext, abort_with_error, principal_of
 from services.kv.errors import NO_LEADER, STOPPED, EtcdError, RequestRejected
@@ -81,7 +81,7 @@ class WatchServicer:
             return None
 
         def denial_reason(low: bytes, high: bytes | None) -> str:
-            if principal.authorize("read", (low, high or b""), peer=context.peer()):
+            if authorize_call(context, "read", (low, high or b"")):
                 return ""
             error = access.denial_of(principal)
             # etcd's clients compare the reason with the text of a Go status error.

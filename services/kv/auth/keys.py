@@ -11,9 +11,10 @@ from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from cluster.pb.etcd.v3electionpb.v3election_pb2 import CampaignRequest
 from cluster.pb.etcd.v3lockpb.v3lock_pb2 import LockRequest
 from cluster.pb.orrery.kv.v1.command_pb2 import WritableKeys
+from cluster.pipeline.grpc_request import authorize_call
 from cluster.users.access import ANONYMOUS, Principal
 from services.kv import errors
-from services.kv.api.request_context import RequestContext
+from services.kv.api.request_context import Context, RequestContext, principal_of
 from services.kv.member_table import members_of
 from services.kv.permissions import key_interval
 
@@ -60,20 +61,22 @@ def denial_of(principal: Principal) -> errors.EtcdError:
 
 
 def call_authorized(
-    calls: RequestContext, principal: Principal | None, method: Callable[..., Awaitable[object]], request: object
+    calls: RequestContext, context: Context, method: Callable[..., Awaitable[object]], request: object
 ) -> Awaitable[object]:
-    """Returns the call of a unary method. It raises RequestRejected unless the client may access all its keys.
-
-    `principal` is None for the calls that servicers make to each other.
-    """
+    """Returns the call of a unary method. It raises RequestRejected unless the client may access all its keys."""
+    principal = getattr(context, "principal", None)  # The calls that servicers make to each other have none.
     is_checked_by_pipeline = type(request) is pb.PutRequest and not (request.lease or request.prev_kv)
     if is_checked_by_pipeline or principal is None or (principal.allows("write") and principal.allows("read")):
         return method(request)
-    return _authorize_and_call(calls, principal, method, request)
+    return _authorize_and_call(calls, context, principal, method, request)
 
 
 async def _authorize_and_call(
-    calls: RequestContext, principal: Principal, method: Callable[..., Awaitable[object]], request: object
+    calls: RequestContext,
+    context: Context,
+    principal: Principal,
+    method: Callable[..., Awaitable[object]],
+    request: object,
 ) -> object:
     leases: dict[tuple[str, int], None] = {}
     for count, (action, target) in enumerate(required_access(request), 1):
@@ -81,14 +84,14 @@ async def _authorize_and_call(
             await asyncio.sleep(0)
         if isinstance(target, int):
             leases[action, target] = None
-        elif not principal.authorize(action, target):
+        elif not authorize_call(context, action, target):
             raise errors.RequestRejected(denial_of(principal))
     if leases:
         await calls.read_barrier()  # This member may not have applied the puts that attached keys.
     for count, (action, lease_id) in enumerate(leases, 1):
         if count % CHECKS_AT_ONCE == 0:
             await asyncio.sleep(0)
-        authorize_lease(calls, principal, action, lease_id)
+        authorize_lease(calls, context, action, lease_id)
     if isinstance(request, pb.LeaseRevokeRequest) and _all_members_check_writable_keys(calls):
         return await method(request, _writable_keys(principal))
     return await method(request)
@@ -107,10 +110,10 @@ def _writable_keys(principal: Principal) -> WritableKeys:
     return WritableKeys(allowed=allowed, denied=denied)
 
 
-def authorize_lease(calls: RequestContext, principal: Principal, action: str, lease_id: int) -> None:
+def authorize_lease(calls: RequestContext, context: Context, action: str, lease_id: int) -> None:
     """Raises RequestRejected unless the client may perform an action on all keys of a lease."""
-    lease = calls.machine.store.leases.get(lease_id)
+    principal, lease = principal_of(context), calls.machine.store.leases.get(lease_id)
     if lease is None or principal.allows(action):
         return
-    if not all(principal.authorize(action, key) for key in lease.keys):
+    if not all(authorize_call(context, action, key) for key in lease.keys):
         raise errors.RequestRejected(denial_of(principal))

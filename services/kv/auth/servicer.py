@@ -9,7 +9,7 @@ from grpc import StatusCode
 
 from cluster.clients.kv import KvError
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
-from cluster.pipeline.grpc_request import caller_of_call
+from cluster.pipeline.grpc_request import authorize_call, caller_of_call
 from cluster.users.access import LoginFailed
 from cluster.users.changes import Change, ChangeRejected
 from cluster.users.directory import Directory
@@ -259,7 +259,7 @@ class UserStoreAuthServicer:
         _require({*names} != {ROOT} or not self._is_enabled(change.directory), errors.INVALID_AUTH_MANAGEMENT)
 
     def _require_admin(self, context: Any, *, unless: bool = False) -> None:
-        _require(unless or context.principal.authorize("admin", peer=context.peer()), denial_of(context.principal))
+        _require(unless or authorize_call(context, "admin"), denial_of(context.principal))
 
     async def _commit(self, edit: Callable[[Change], None], context: Any, *, also: str = "") -> None:
         _, unconfirmed = await self._users.change(edit, actor=context.principal.name, also=also)

@@ -9,7 +9,7 @@ import pytest
 
 from cluster.pipeline import ClientRequest
 from cluster.pipeline.grpc_calls import GrpcInterceptor
-from cluster.pipeline.grpc_request import report_stream_error
+from cluster.pipeline.grpc_request import authorize_call, report_stream_error
 from cluster.pipeline.names import format_resource
 from cluster.pipeline.permissions import READ, WRITE
 from cluster.users.records import Grant
@@ -157,7 +157,7 @@ class ServerWithUsers:
         self.server.add_registered_method_handlers("p.S", handlers)
 
     async def _get(self, request, context):
-        if not context.principal.authorize("read", request):
+        if not authorize_call(context, "read", request):
             await context.abort(grpc.StatusCode.PERMISSION_DENIED)
 
     async def _watch(self, requests, context):
@@ -185,7 +185,7 @@ async def test_a_denial_by_the_servicer_names_the_grant_and_the_operation(caplog
             await served.server.call_unary("/p.S/Get", b"b", metadata=served.metadata)
         served.pipeline.remove(served.recorder)
     assert served.denials() == [("read resource 'b'", "PERMISSION_DENIED")]
-    assert audited_operations(caplog) == ["S/Get", None]  # The second call is not attributed to the first.
+    assert audited_operations(caplog) == ["S/Get", "S/Get"]
 
 
 async def test_a_denied_message_is_reported_while_its_stream_is_open(caplog):
@@ -214,7 +214,7 @@ async def test_a_denied_message_of_an_earlier_stream_names_the_grant(caplog):
     may_continue.set()
     await anext(stream)
     assert served.denials() == [("read resource 'b'", "PERMISSION_DENIED")]
-    assert len(audited_operations(caplog)) == 1
+    assert audited_operations(caplog) == ["S/Watch"]
     await stream.aclose()
 
 
@@ -359,3 +359,15 @@ async def test_the_deadline_of_a_call_is_not_a_client_error_of_its_method():
             await server.call_unary("/p.S/Acquire", name, timeout_s=0.01)
     assert [each.outcome for each in recorder.requests if each.ends_stream] == ["rejected", "failed"]
     assert counted_failures(pipeline) == [("rejected", "DEADLINE_EXCEEDED", 1), ("failed", "DEADLINE_EXCEEDED", 1)]
+
+
+async def test_the_audit_log_names_a_stream_while_the_request_log_is_off(caplog):
+    served = ServerWithUsers()
+    served.pipeline.remove(served.recorder)
+    stream = served.server.call_streaming(
+        "/p.S/Watch", RequestIterator([b"b"]), metadata=served.metadata, peer="ipv4:127.0.0.1:7"
+    )
+    assert await anext(stream) is False
+    entries = [(each.protocol, each.operation, each.peer) for each in caplog.records if hasattr(each, "audit")]
+    assert entries == [("grpc", "S/Watch", "127.0.0.1:7")]
+    await stream.aclose()

@@ -4,6 +4,7 @@ import asyncio
 import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -75,7 +76,7 @@ async def test_keys_of_large_transaction_are_authorized_in_steps() -> None:
     users = LocalUsers("kv", SystemClock())
     users.set_user("ann", Grant("kv", ("read", "write")).for_prefix(b"k"))
     principal = users.access.principal(users.directory.users["ann"])
-    call = partial(call_authorized, None, principal, partial(asyncio.sleep, 0))
+    call = partial(call_authorized, None, SimpleNamespace(principal=principal, peer=str), partial(asyncio.sleep, 0))
     assert await run_in_short_iterations(partial(call, large_txn("put", b"k")), 25_000)  # 65,000 in one step
     with pytest.raises(errors.RequestRejected) as rejected:
         await call(large_txn("put", b"z"))
