@@ -141,6 +141,10 @@ class GrpcAdmission:
         def check_again() -> None:
             if permits(principal, request.operation.permission, subject):
                 return
+            if context.client_request is None:  # The call began while the pipeline was inactive.
+                request.attach_to(context)
+            if subject is not None:
+                request.describe(subject)
             try:
                 Authorization().on_admission(request, subject)
             except AccessDenied as error:

@@ -22,7 +22,7 @@ from tests.unit.cluster.users.local_users import LocalUsers
 from tests.waiting import until
 
 MESSAGE_BYTES_MAX = 1024
-PERMISSIONS = {"S/Put": WRITE.on(bytes), "S/Watch": READ.checked_by_servicer().on(bytes)}
+PERMISSIONS = {"S/Put": WRITE.on(bytes), "S/Observe": READ.on(bytes), "S/Watch": READ.checked_by_servicer().on(bytes)}
 
 
 async def put(request, context):
@@ -371,3 +371,21 @@ async def test_the_audit_log_names_a_stream_while_the_request_log_is_off(caplog)
     entries = [(each.protocol, each.operation, each.peer) for each in caplog.records if hasattr(each, "audit")]
     assert entries == [("grpc", "S/Watch", "127.0.0.1:7")]
     await stream.aclose()
+
+
+async def test_the_revocation_of_an_earlier_call_names_the_grant_and_the_resource():
+    async def observe(request, context):
+        await context.write(request)
+        await asyncio.Event().wait()
+
+    served = ServerWithUsers()
+    served.pipeline.remove(served.recorder)
+    served.server.add_registered_method_handlers("p.S", {"Observe": grpc.unary_stream_rpc_method_handler(observe)})
+    stream = served.server.call_streaming("/p.S/Observe", b"a", metadata=served.metadata)
+    await anext(stream)
+    served.pipeline.install(served.recorder)
+    served.users.set_user("ann")
+    with pytest.raises(grpc.aio.AioRpcError):
+        await anext(stream)
+    assert served.recorder.summary() == [("S/Observe", [b"a"], "denied", "PERMISSION_DENIED")]
+    assert served.denials() == [("p.S/Observe needs read on resource 'a'", "PERMISSION_DENIED")]
