@@ -36,6 +36,8 @@ class Sample(NamedTuple):
     text: str
     read: Callable[[], MetricValue]
     labels: tuple[str, ...] = ()
+    created_s: float | None = None
+    """The Unix time to report as `NAME_created`, for a counter or histogram without labels."""
 
 
 def counter(text: str, *labels: str, name: str = "", kind: type[Metric] = COUNTER) -> Any:
@@ -67,10 +69,12 @@ class ScrapeTimeCollector(Collector):
         registry.register(self)
 
     def collect(self) -> Iterator[Metric]:
-        for kind, name, text, read, labels in self._samples:
+        for kind, name, text, read, labels, created_s in self._samples:
             family: Any = kind(self._prefix + name, text, labels=labels)  # type: ignore[call-arg]
             found = read()
             for key, value in found.items() if isinstance(found, Mapping) else (((), found),):
                 values = (value.buckets(), value.sum_s) if isinstance(value, Distribution) else (value,)
                 family.add_metric((key,) if isinstance(key, str) else key, *values)
+            if created_s is not None:
+                family.add_sample(f"{family.name}_created", {}, created_s)
             yield family

@@ -168,7 +168,6 @@ def register_sync_histogram(registry: CollectorRegistry, created_s: float) -> Ca
         registry,
         "etcd_disk_wal_fsync_duration_",
         None,
-        Sample(HISTOGRAM, "seconds", text, lambda: times),
-        Sample(GAUGE, "seconds_created", text, lambda: created_s),
+        Sample(HISTOGRAM, "seconds", text, lambda: times, created_s=created_s),
     )
     return times.add
