@@ -17,7 +17,7 @@ from cluster.pipeline.permissions import AUTHENTICATED, PUBLIC, Permission
 from net.rpc.grpc.server.context import CallContext
 from net.rpc.grpc.server.method import Method, MethodTable
 from net.rpc.grpc.server.metrics import CallMetrics
-from net.rpc.grpc_series import BUCKETS_S, GrpcSeries
+from net.rpc.grpc_series import COUNTED_BUCKETS_S, GrpcSeries
 from runtime import Clock
 
 STANDARD_PERMISSIONS = {
@@ -92,7 +92,7 @@ class GrpcInterceptor:
                     waits = series.labels[0] != "unary" or (operation.permission and operation.permission.may_wait)
                     results = [(OK, "", series.succeeded), *failures]
                     buckets = () if waits else series.buckets
-                    yield OperationCounts(operation.name, results, BUCKETS_S, buckets, series.seconds)
+                    yield OperationCounts(operation.name, results, COUNTED_BUCKETS_S, buckets, series.seconds)
 
         return counts
 

@@ -23,6 +23,8 @@ from net.rpc.grpc.server.context import CallContext
 from net.rpc.grpc.status import FailureCause
 
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+COUNTED_BUCKETS_S = (*BUCKETS_S, 30.0, 60.0)
+"""The bounds of `MethodSeries.buckets`. Only the shared request metrics export those above BUCKETS_S."""
 METHODS_MAX = 1024
 """The maximum number of gRPC methods with their own metric series. Unregistered methods get none."""
 
@@ -43,7 +45,7 @@ class MethodSeries:
         self.failed = Counter[tuple[grpc.StatusCode, FailureCause | None]]()
         """The number of failed calls by code and cause. Successes have their own counter to avoid the lookup."""
         self.seconds = 0.0
-        self.buckets = [0] * (len(BUCKETS_S) + 1)
+        self.buckets = [0] * (len(COUNTED_BUCKETS_S) + 1)
 
     def record_completion(self, call: CallContext, code: grpc.StatusCode, took_s: float) -> None:
         if code is _OK:
@@ -51,7 +53,7 @@ class MethodSeries:
         else:
             self.failed[code, call.failure_cause] += 1
         self.seconds += took_s
-        self.buckets[bisect_left(BUCKETS_S, took_s)] += 1
+        self.buckets[bisect_left(COUNTED_BUCKETS_S, took_s)] += 1
 
 
 class GrpcSeries(Collector):
@@ -98,7 +100,10 @@ class GrpcSeries(Collector):
                 handled.add_metric([*series.labels, _CODE_NAMES[code]], count)
             if not (series.succeeded or series.failed):
                 continue
-            buckets = [*zip((*map(str, BUCKETS_S), "+Inf"), accumulate(series.buckets), strict=True)]
+            buckets = [
+                *zip(map(str, BUCKETS_S), accumulate(series.buckets), strict=False),
+                ("+Inf", sum(series.buckets)),
+            ]
             seconds.add_metric(series.labels, buckets, series.seconds)
         return iter(families)
 

@@ -1,10 +1,12 @@
 """Tests the shared request metrics and their aliases."""
 
+import grpc
 from prometheus_client import CollectorRegistry
 from prometheus_client.openmetrics.exposition import generate_latest
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
 from cluster.pipeline import FAILED, OK, REJECTED, ClientRequest, OperationCounts
+from cluster.pipeline.grpc_calls import GrpcInterceptor
 from cluster.pipeline.metrics import RESULTS_MAX, MetricAlias, operation_label, status_label
 from tests.unit.cluster.pipeline.standalone import new_pipeline
 
@@ -86,3 +88,18 @@ def test_aliases_with_creation_times_are_valid_openmetrics():
         api.send(status=status)
     families = {each.name: each for each in text_string_to_metric_families(generate_latest(api.registry).decode())}
     assert [len(families[name].samples) for name in ("old", "old_seconds")] == [4, 12]
+
+
+def test_slow_grpc_calls_are_counted_in_their_buckets():
+    api = Api()
+    series = GrpcInterceptor(api.protocol.pipeline, api.clock).series
+    api.registry.register(series)
+    method = series.get_or_create("/p.S/Get", streams_requests=False, streams_responses=False)
+    for duration_s in 1, 11, 31, 61:
+        method.record_completion(None, grpc.StatusCode.OK, duration_s)
+    bounds = "10.0", "30.0", "60.0", "+Inf"
+    shared = [api.value("orrery_request_seconds_bucket", protocol="grpc", operation="S/Get", le=le) for le in bounds]
+    assert shared == [1, 2, 3, 4]
+    labels = {"grpc_type": "unary", "grpc_service": "p.S", "grpc_method": "Get"}
+    own = [api.registry.get_sample_value("grpc_server_handling_seconds_bucket", {**labels, "le": le}) for le in bounds]
+    assert own == [1, None, None, 4]
