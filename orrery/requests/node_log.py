@@ -1,5 +1,6 @@
 """Reads the request log of one node through its admin port."""
 
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 from urllib.parse import urlencode
@@ -9,6 +10,7 @@ import msgspec
 from cluster.deployment.topology import ClientCertificate
 from cluster.pipeline.log_entry import LOG_PATH, LogEntry, LogPage
 from plugin.admin_client import Unreachable, admin_get
+from runtime.terminal import print_error
 
 TIMEOUT_S = 3.0
 PAGES_PER_READ_MAX = 16
@@ -68,7 +70,7 @@ class NodeLog:
                 self._next = 0
                 continue
             self.overwritten += 0 if is_new else page.first - self._next
-            entries += map(_decode_entry, page.entries)
+            entries += self._decode_entries(page)
             self._next = page.first + len(page.entries)
             if self._next >= page.end:
                 break
@@ -85,6 +87,16 @@ class NodeLog:
         """Takes, renews or ends a lease without reading. Raises Unreachable."""
         self._fetch(lease._asdict())
 
+    def _decode_entries(self, page: LogPage) -> list[LogEntry]:
+        """Returns a page's entries, and warns about those that it cannot decode, such as a newer release's."""
+        entries = []
+        for encoded in page.entries:
+            with suppress(msgspec.DecodeError, UnicodeDecodeError):
+                entries.append(_decode_entry(encoded))
+        if count := len(page.entries) - len(entries):
+            print_error(f"warning: {self.name}: skipped {count} of its entries, which cannot be decoded")
+        return entries
+
     def _fetch(self, parameters: dict[str, object]) -> LogPage:
         target = f"{LOG_PATH}?{urlencode(parameters)}"
         status, body, _ = admin_get(self.host, self.port, target, TIMEOUT_S, tls=self.certificate, token=self.token)
@@ -94,5 +106,5 @@ class NodeLog:
             raise Unreachable(f"status {status}: {body[:200].decode(errors='replace').strip()}")
         try:
             return _decode_page(body)
-        except msgspec.DecodeError as error:
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise Unreachable(f"the response is not a request log: {error}") from error

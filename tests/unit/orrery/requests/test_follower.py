@@ -134,3 +134,14 @@ def test_a_cluster_with_a_new_key_is_followed(kv, follow, capsys):
     kv.log("new")
     follower.poll()
     assert printed(capsys)[0] == ["new"]
+
+
+def test_an_undecodable_entry_is_skipped_with_a_warning(kv, follow, capsys):
+    follower = follow()
+    kv.log("a", age_s=10, outcome="an outcome of a newer release")
+    kv.log("b", age_s=10)
+    follower.poll()
+    follower.poll()
+    resources, warnings = printed(capsys)
+    assert resources == ["b"]
+    assert ["kv-1: skipped 1 of its entries" in each for each in warnings] == [True]
