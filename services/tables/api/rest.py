@@ -51,7 +51,7 @@ def _find_names(http: Request, parameters: Parameters) -> Iterator[str]:
     else:
         try:
             body = msgspec.json.decode(http.body, type=_Names)
-        except msgspec.DecodeError:
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             body = _Names()
         if namespace:
             yield f"{namespace}.{body.name}" if body.name else namespace

@@ -29,6 +29,7 @@ MISSING, INVALID, UNSUPPORTED = "NoSuchTableException", "BadRequestException", "
         ("POST namespaces/db/properties", {}, ("updateProperties", ["db"], "ok", ""), True, "update_namespace"),
         (f"POST {TABLES}", {"name": "u", "schema": SCHEMA}, ("createTable", ["db.u"], "ok", ""), True, "create_table"),
         (f"POST {TABLES}", b"[" * 5000, ("createTable", ["db"], "rejected", INVALID), True, "create_table"),
+        (f"POST {TABLES}", b'{"name":"\xff"}', ("createTable", ["db"], "rejected", INVALID), True, "create_table"),
         (f"GET {TABLES}/u", b"", ("loadTable", ["db.u"], "rejected", MISSING), False, "load_table"),
         (f"HEAD {TABLES}/t", b"", ("tableExists", ["db.t"], "ok", ""), False, "table_exists"),
         (f"POST {TABLES}/t", commit(), ("updateTable", ["db.t"], "ok", ""), True, "commit_table"),
