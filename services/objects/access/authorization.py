@@ -74,8 +74,12 @@ def authorize(request: AccessRequest) -> None:
 
 def _denial_of(request: AccessRequest) -> S3Error:
     error = S3Error.access_denied(request.action, request.bucket.name, request.key)
+    if request.action in ("s3:ListBucket", "s3:ListBucketVersions") and (prefix := request.query.get("prefix")):
+        error.denial += f"/{prefix}*"
     if is_denied_by_policy(request):
         error.denial += " (denied by a policy)"
+    elif is_explicitly_denied(request):
+        error.denial += " (denied by a grant)"
     return error
 
 

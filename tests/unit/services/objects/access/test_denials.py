@@ -5,7 +5,7 @@ import pytest
 from cluster.aws.sts import sts_result
 from cluster.users.records import Grant
 from runtime.real import SystemClock
-from services.objects.access.authorization import is_allowed
+from services.objects.access.authorization import authorize, is_allowed
 from services.objects.access.denials import parse_new_policy
 from services.objects.access.policy import PolicyVerdict
 from services.objects.access.request import AccessRequest
@@ -117,3 +117,12 @@ def test_a_grant_for_a_folder_allows_locating_its_bucket() -> None:
         assert allows(user, key=None, **request)
         assert not allows(stranger, key=None, **request)
     assert not allows(user, key=None, action="s3:ListBucket")
+
+
+@pytest.mark.parametrize(("grants", "suffix"), [((), ""), ((READ, DENY_READ), " (denied by a grant)")])
+def test_a_denying_grant_is_distinguished_from_a_missing_one(grants: tuple[Grant, ...], suffix: str) -> None:
+    user, _ = sender(*grants)
+    bucket = Bucket(name="docs", number=1, owner="root", created_ms=0)
+    with pytest.raises(S3Error) as raised:
+        authorize(AccessRequest(user=user, session=user.session, bucket=bucket, action="s3:GetObject", key="k"))
+    assert raised.value.denial == f"GetObject docs/k{suffix}"

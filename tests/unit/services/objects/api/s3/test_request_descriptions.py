@@ -87,11 +87,13 @@ async def test_a_denial_names_the_denied_action_and_resource(s3: S3Client, ann: 
     await ann("GET", "/bkt/public")  # It does not exist.
     await ann("GET", "/bkt/other")
     await ann("PUT", "/bkt/public-locked")
+    await ann("GET", "/bkt?prefix=pub/")
     assert [each.denial for each in recorder.requests[2:]] == [
         "GetObject bkt/private",
         "ListBucket bkt",
         "GetObject bkt/other",
         "PutObject bkt/public-locked (denied by a policy)",
+        "ListBucket bkt/pub/*",
     ]
 
 
