@@ -37,6 +37,8 @@ def execute(session: Session, _: Argv) -> Reply:
     if session.queued is None:
         raise CommandError("ERR EXEC without MULTI")
     queued, is_changed, is_broken = session.queued, session.is_watched_key_changed, session.is_transaction_aborted
+    if is_changed and session.request is not None:
+        session.request.find_resources(iter, (key for _, key in session.watched))
     _end_transaction(session)
     memory = session.keyspace.memory
     if (

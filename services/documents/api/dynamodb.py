@@ -31,6 +31,7 @@ from services.documents.model.errors import RequestError, not_found
 from services.documents.model.operations import BatchGet, GetItem, RangeRead, TransactGet, WriteItem, WriteItems
 from services.documents.model.tables import Table
 from services.documents.requests.dispatch import TARGETS, Operation, parse_request
+from services.documents.requests.fields import table_name_of
 from services.documents.requests.statements import Statement, StatementBatch
 from services.documents.requests.streams import StreamRequest
 from services.documents.requests.tables import ListTables, ServiceRequest, TableRequest
@@ -261,7 +262,9 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
         body = request.http.body
         if self._pipeline.is_active and request.operation is not self.unknown and len(body) <= INLINE_PARSE_BYTES_MAX:
             # Parsing stops at the first error or denial, and may not have reached all tables.
-            request.find_resources(lambda: _named_tables(msgspec.json.decode(body, type=_NamedTables)))
+            request.find_resources(
+                lambda: map(table_name_of, _named_tables(msgspec.json.decode(body, type=_NamedTables)))
+            )
         known = error if isinstance(error, RequestError | ReplicaError) else super().convert_error(request, error)
         return None if known is None else dynamodb_error(known)
 

@@ -129,3 +129,11 @@ def test_a_request_that_is_executed_twice_is_admitted_once(monkeypatch):
     monkeypatch.setattr(store._api.items, "read", read_after_stale_catalog)
     assert store.call("GetItem", TableName="things", Key=KEY, ConsistentRead=True) == {}
     assert (len(attempts), totals.admitted, totals.finished) == (2, 1, 1)
+
+
+def test_a_failed_request_lists_the_table_of_an_arn_once():
+    store = root_store()
+    recorder = Recorder(store.pipeline)
+    with pytest.raises(RequestError):
+        store.call("GetItem", TableName="arn:aws:dynamodb:us-east-1:000000000000:table/absent", Key=KEY)
+    assert recorder.requests[0].resources == ("absent",)
