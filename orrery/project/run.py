@@ -19,7 +19,7 @@ from typing import Any
 
 from orrery.cluster_arguments import add_cluster_arguments
 from orrery.command_parser import CONTROLLER
-from orrery.project.terraform_hint import terraform_hint
+from orrery.project.terraform import terraform_variables
 from plugin.errors import OperatorError
 from runtime.terminal import print_error
 
@@ -58,9 +58,7 @@ def run(argv: list[str], port_base: int | str | None, timeout: float, **options:
         )
         controller.request("up")
         environment = controller.request("prepare_command")
-        if hint := terraform_hint(argv, environment):
-            print_error(f"warning: {hint}")
-        code = _run_command(argv, environment, controller)
+        code = _run_command(argv, environment | terraform_variables(argv, environment), controller)
         if code:
             _print_failed_requests(controller)
         return code
