@@ -19,7 +19,6 @@ from services.cache.requests.descriptions import (
 from services.cache.users.users import User
 
 PROTOCOL = "redis"
-"""The length to which a recorded key or channel is truncated, so that a waiting request does not keep a large one."""
 _INTERNAL_CLIENT_NAME = INTERNAL_CLIENT.encode()
 
 

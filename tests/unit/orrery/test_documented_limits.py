@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from cluster.aws.apis import CONNECTIONS_MAX as AWS_CONNECTIONS_MAX
+from cluster.aws.endpoint import BODY_BYTES_MAX as AWS_BODY_BYTES_MAX
 from cluster.membership.config import MembershipOptions
 from cluster.membership.core.wire import STATE_BYTES_MAX
 from cluster.service.json_api import http_limits_for_json
@@ -58,6 +60,10 @@ def http(limits: HttpLimits, *request: float) -> list[float]:
     return [limits.connections_max, *request, limits.idle_s_max, limits.write_s_max]
 
 
+def aws(limits: HttpLimits, *request: float) -> list[float]:
+    return [AWS_CONNECTIONS_MAX, *http(limits, *request)[1:]]
+
+
 def plain(limits: HttpLimits) -> list[float]:
     return http(limits, limits.body_bytes_max, limits.receive_s_max)
 
@@ -82,12 +88,12 @@ LIMITS: dict[str, list[float]] = {
         *(QUERY_BYTES_MAX, DNS.idle_ms_max / 1000, WRITE_BYTES_MAX),
     ],
     "registry: DNS over UDP": [QUERY_BYTES_MAX],
-    "broker: SQS": plain(SQS),
+    "broker: SQS": aws(SQS, SQS.body_bytes_max, AWS_BODY_BYTES_MAX, SQS.receive_s_max),
     "broker: Kafka's protocol": [
         *(BROKER.request_bytes_max, kafka.OTHER_REQUEST_BYTES_MAX, kafka.REQUEST_S_MAX),
         *(BROKER.connections_idle_s_max, kafka.WRITE_BUFFER_BYTES),
     ],
-    "objects: S3's protocol": http(S3, UPLOAD_BYTES_MAX, S3.receive_s_max, PROGRESS_BYTES_MIN),
+    "objects: S3's protocol": aws(S3, UPLOAD_BYTES_MAX, S3.receive_s_max, PROGRESS_BYTES_MIN),
     "cache: Redis's protocol": [
         *(CACHE["maxclients"].default, COMMAND_BYTES_MAX),
         *(UNREAD_BYTES_MAX, CACHE["client-query-buffer-limit"].default),
@@ -95,8 +101,11 @@ LIMITS: dict[str, list[float]] = {
     "gateway: HTTP/1.1": http(GATEWAY, GATEWAY.body_bytes_max, GATEWAY.receive_s_max, PROGRESS_BYTES_MIN),
     "gateway: HTTP/2": [STREAMS_MAX, GATEWAY.write_s_max],
     "telemetry: HTTP": http(JSON, otlp.REQUEST_BYTES_MAX, otlp_json.JSON_BYTES_MAX, JSON.receive_s_max),
-    "scheduler: JSON, EventBridge": http(SCHEDULER, SCHEDULER.body_bytes_max, SCHEDULER.receive_s_max),
-    "documents: DynamoDB": plain(DYNAMODB),
+    "scheduler: JSON, EventBridge": [
+        SCHEDULER.connections_max,
+        *aws(SCHEDULER, SCHEDULER.body_bytes_max, SCHEDULER.receive_s_max),
+    ],
+    "documents: DynamoDB": aws(DYNAMODB, DYNAMODB.body_bytes_max, DYNAMODB.receive_s_max),
     "search: OpenSearch": plain(SEARCH),
     "tables: Iceberg REST": plain(ICEBERG),
     "HTTP/1.1 on any port: the head": [HttpLimits().header_bytes_max, HttpLimits().headers_max],
