@@ -21,7 +21,6 @@ _LOCALSTACK_NAMES = {"dynamodbstreams": "documents", "iam": "objects", "sts": "o
 
 def container_project(environment: Mapping[str, str]) -> Project:
     """Returns the project that the container runs. Variables override the file. Raises OperatorError."""
-    # Seed steps run in the project's directory, and scripts expect to be able to write there.
     without_file = Project(Path(tempfile.gettempdir(), PROJECT_FILE), "")
     project = load_project(MOUNTED_PROJECT) if MOUNTED_PROJECT.exists() else without_file
     project.services = _chosen_services(environment) or project.services or list(DEFAULT_SERVICES)

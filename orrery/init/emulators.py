@@ -48,6 +48,8 @@ def replace_aws_emulator(container: Container, port: int = 4566) -> Replacement:
     elif not listed:
         result.notes.append(f"it does not list its SERVICES; the project gets {', '.join(services)}")
     result.init = [path for path in init if os.path.exists(path)]  # noqa: PTH110 - it never raises
+    if result.init:
+        result.notes.append("the init scripts will run on this machine, not in a container; read them first")
     result.notes += [f"the init path {path} does not exist" for path in init if path not in result.init]
     result.notes += [
         f"an init script refers to {target}, a path in the container"

@@ -25,7 +25,9 @@ def write_wrappers(folder: Path, endpoint: str, environment: Mapping[str, str], 
     folder.mkdir(exist_ok=True)
     if found := shutil.which("aws", path=path):
         # Without the wrappers on its PATH, a version manager's shim cannot find them in place of the CLI.
-        run = f"export PATH={shlex.quote(path)}\nexec {shlex.quote(str(Path(found).absolute()))}"
+        # A shim also needs the user's HOME, which init scripts do not have.
+        home = shlex.quote(environment.get("HOME", "/"))
+        run = f"export PATH={shlex.quote(path)} HOME={home}\nexec {shlex.quote(str(Path(found).absolute()))}"
         option = f"--endpoint-url {shlex.quote(endpoint)}"
         always = f'{_ALWAYS_SIGN if overrides else ""}{run} "$@" {option}'
         programs = {"awslocal": always, "aws": always if overrides else f'{run} {option} "$@"'}

@@ -21,7 +21,10 @@ from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.terminal import print_error
 
 _PROXY_VARIABLES = ("http_proxy", "https_proxy", "all_proxy", "grpc_proxy")
-_LOCAL_ADDRESS = re.compile(r"(?<![\w.-])(?:localhost|127\.0\.0\.1):([0-9]{1,5})\b")
+_LOCAL_HOST = r"(?:localhost|127\.0\.0\.1|\[::1\])"
+_LOCAL_ADDRESS = re.compile(rf"(?<![\w.-]){_LOCAL_HOST}:([0-9]{{1,5}})\b")
+_REDIS_WITHOUT_PORT = re.compile(rf"^redis://(?:[^/@]*+@)?{_LOCAL_HOST}(?![^/?])")
+REDIS_PORT = 6379
 
 
 def require_defined_variables(project: Project) -> None:
@@ -49,7 +52,8 @@ def project_variables(
     expanded: dict[str, str] = {}
     variables = ChainMap(expanded, dict(cluster), without_redirections(os.environ))
     for name, template in project.env.items():
-        local = _LOCAL_ADDRESS.sub(lambda address: moved.get(int(address[1]), address[0]), template)
+        explicit = _REDIS_WITHOUT_PORT.sub(rf"\g<0>:{REDIS_PORT}", template) if REDIS_PORT in moved else template
+        local = _LOCAL_ADDRESS.sub(lambda address: moved.get(int(address[1]), address[0]), explicit)
         try:
             expanded[name] = expand(local, variables)
         except KeyError as error:

@@ -3,6 +3,7 @@
 import os
 import re
 import shutil
+import site
 import subprocess
 import sys
 import tempfile
@@ -22,6 +23,8 @@ _STAGES = ("boot.d", "start.d", READY, "shutdown.d")
 MOUNT_POINTS = (f"/etc/localstack/init/{READY}", "/docker-entrypoint-initaws.d")
 """The paths of the init folder in LocalStack's container, under which scripts refer to their data files."""
 _MOUNTED_PATH = re.compile(rb"(?<![\w.})])(?:%b)(?![\w.-])" % "|".join(map(re.escape, MOUNT_POINTS)).encode())
+_ROOT_HOME = re.compile(rb"(?<![\w./})-])/root(?=/\.)")
+"""The home directory in LocalStack's container, in the path of a configuration file."""
 _LOCALSTACK_URL = re.compile(rb"http://(?:localstack|localhost|127\.0\.0\.1):4566\b")
 _OLD_HEALTH_PATH = re.compile(rb"(?<=:4566)/health(?![\w./-])")
 """The health check of early LocalStack releases. The cluster does not serve it, because it is also a bucket's path."""
@@ -63,15 +66,27 @@ def _walk(folder: Path) -> Iterator[Path]:
 def localstack_environment(environment: Mapping[str, str], endpoint: str, scratch: Path) -> dict[str, str]:
     """Returns the environment with the variables of LocalStack's container, and an `aws` that reaches only the
     cluster's `endpoint`: scripts and their variables name endpoints such as http://localstack:4566.
+
+    HOME is a new directory in `scratch`, because scripts overwrite files such as ~/.aws/credentials.
     """
+    home = scratch / "home"
+    (home / ".aws").mkdir(parents=True)
+    private = {
+        "HOME": str(home),
+        "PWD": str(home),
+        "AWS_CONFIG_FILE": str(home / ".aws/config"),
+        "AWS_SHARED_CREDENTIALS_FILE": str(home / ".aws/credentials"),
+        "PYTHONUSERBASE": site.getuserbase(),  # It may contain boto3.
+    }
+    environment = {name: text for name, text in environment.items() if not name.startswith("XDG_")}
     if not endpoint:
-        return dict(environment)
+        return {**environment, **private}
     environment = {name: os.fsdecode(_with_endpoint(os.fsencode(text), endpoint)) for name, text in environment.items()}
     url = urlsplit(endpoint)
     defaults = {"AWS_PAGER": "", "DEFAULT_REGION": environment["AWS_DEFAULT_REGION"]}
     own = {"LOCALSTACK_HOST": url.netloc, "LOCALSTACK_HOSTNAME": url.hostname or "", "EDGE_PORT": str(url.port or "")}
     path = write_wrappers(scratch / "init-bin", endpoint, environment, overrides=True)
-    return {**defaults, **environment, **own, "AWS_ENDPOINT_URL": endpoint, "PATH": path}
+    return {**defaults, **environment, **own, **private, "AWS_ENDPOINT_URL": endpoint, "PATH": path}
 
 
 def script_command(script: InitScript, environment: Mapping[str, str], scratch: Path) -> list[str]:
@@ -89,6 +104,7 @@ def script_command(script: InitScript, environment: Mapping[str, str], scratch: 
         link = Path(tempfile.mkdtemp(dir=scratch), READY)
         link.symlink_to(script.folder)
         text = _MOUNTED_PATH.sub(lambda _: bytes(link), text)
+    text = _ROOT_HOME.sub(lambda _: os.fsencode(environment["HOME"]), text)
     if text != original:
         path = _write_copy(path, text, Path(tempfile.mkdtemp(dir=scratch)))
     search_path = environment.get("PATH", os.defpath)

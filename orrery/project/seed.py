@@ -102,7 +102,7 @@ class _Seeder:
         endpoint = str(aws_endpoint(self._directory, state) or "")
         self._run_init_scripts(localstack_environment(environment, endpoint, scratch), scratch)
         for index, command in enumerate(self._project.commands):
-            if problem := self._run_step(command, ["/bin/sh", "-c", command], environment):
+            if problem := self._run_step(command, ["/bin/sh", "-c", command], environment, self._project.path.parent):
                 raise OperatorError(self._project.describe(("create", "commands", index), problem))
         self._record.seeded = None
         save_record(self._directory, self._record)
@@ -112,21 +112,21 @@ class _Seeder:
         problems = []
         for script in find_init_scripts(self._project):
             name = str(script.path).removeprefix(f"{self._project.path.parent}{os.sep}")
-            if problem := self._run_step(name, script_command(script, environment, scratch), environment):
+            # As in the container, a script's relative paths are not the project's files.
+            command = script_command(script, environment, scratch)
+            if problem := self._run_step(name, command, environment, Path(environment["HOME"])):
                 problems.append(self._project.describe(script.key, problem))
         if problems:
             raise OperatorError("\n".join(problems))
 
-    def _run_step(self, name: str, command: Sequence[str], environment: Mapping[str, str]) -> str:
+    def _run_step(self, name: str, command: Sequence[str], environment: Mapping[str, str], directory: Path) -> str:
         """Runs a step unless it has succeeded before. Returns why it failed, or an empty string."""
         if name in self._earlier:
             self._earlier.remove(name)
             return ""
         print(f"Running {name}", file=sys.stderr, flush=True)
         try:
-            process = subprocess.Popen(
-                command, env=environment, cwd=self._project.path.parent, stdin=subprocess.DEVNULL, stdout=2
-            )
+            process = subprocess.Popen(command, env=environment, cwd=directory, stdin=subprocess.DEVNULL, stdout=2)
         except OSError as error:
             return f"cannot run {name}: {command[0]}: {error.strerror}"
         if code := self._wait(name, process):

@@ -24,7 +24,7 @@ from orrery.chaos import faults
 from orrery.node_selection import find_leader
 from orrery.owned_files import hide_from_git
 from orrery.port_ranges import reserve_ports
-from orrery.project.binding import find_project, project_of_cluster, record_new_cluster
+from orrery.project.binding import find_project, project_of_cluster, record_new_cluster, reject_running_project_cluster
 from orrery.project.environment import aws_isolation, command_environment, project_variables
 from orrery.project.file import Project
 from orrery.project.inherited import variables_to_unset
@@ -96,6 +96,8 @@ class Controller:
         """
         require_safe_host(host, insecure=insecure, secure=bool(secure))
         self._project = None if project_dir is None else find_project(Path(project_dir))
+        if self._project is not None:
+            reject_running_project_cluster(self._project)
         options = combine_options(
             self._project,
             services,

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from plugin.local.liveness import is_alive, process_start_time
-from tests.unit.free_ports import AUTO_PORT_RANGE
+from tests.unit.free_ports import AUTO_PORT_RANGE, free_port
 
 pytestmark = pytest.mark.slow
 
@@ -133,3 +133,15 @@ def test_resources_are_created_and_updated_with_users_and_tls():
     assert done.returncode == 0, done.stderr
     topic = json.loads(done.stdout)
     assert (len(topic["partitions"]), topic["configs"]) == (3, {"retention.ms": "70000"})
+
+
+def test_no_temporary_cluster_starts_while_the_projects_own_has_its_ports():
+    Path("orrery.toml").write_text(f'services = ["etcd"]\nprofile = "small"\nports = {{ etcd = {free_port()} }}')
+    try:
+        assert run(*ORRERY, "up", "-d").returncode == 0
+        result = run(*ORRERY, "run", "--ports", "auto", "--", "touch", "ran")
+    finally:
+        run(*ORRERY, "down")
+    assert (result.returncode, Path("ran").exists()) == (2, False)
+    assert "stop it with `orrery down`" in result.stderr
+    assert run(*ORRERY, "run", "--", "true").returncode == 0

@@ -17,6 +17,7 @@ from plugin.local.state import ClusterDirectory
 def shop(tmp_path, monkeypatch):
     (tmp_path / "shop/src").mkdir(parents=True)
     monkeypatch.chdir(tmp_path / "shop/src")
+    monkeypatch.setenv("LOG", str(tmp_path / "shop/log"))
     return tmp_path / "shop"
 
 
@@ -26,14 +27,14 @@ def write(path, text):
 
 
 def test_steps_run_once_and_only_failed_ones_are_retried(cluster, shop, capsys):
-    write(shop / "init/a.sh", "test -e fixed && echo a >> log")
-    write(shop / "init/b.sh", "echo b >> log")
+    write(shop / "init/a.sh", "test -e $LOG.fixed && echo a >> $LOG")
+    write(shop / "init/b.sh", "echo b >> $LOG")
     steps = '[create]\ninit = ["init"]\ncommands = ["echo $X >> log"]\n'
     write(shop / "orrery.toml", f'profile = "small"\n{steps}[env]\nX = "x"\n[settings]\n"etcd.log.level" = "debug"')
     assert cluster.up() == 1
     assert "orrery.toml, line 3: `init/a.sh` exited with code 1" in capsys.readouterr().err
     pid = cluster.pid("kv-1")
-    (shop / "fixed").touch()
+    (shop / "log.fixed").touch()
     assert cluster.up() == cluster.up() == 0
     assert (shop / "log").read_text().split() == ["b", "a", "x"]
     assert cluster.pid("kv-1") == pid
@@ -55,18 +56,18 @@ def test_another_project_does_not_reconfigure_a_cluster(cluster, shop, capsys):
 
 
 def test_init_scripts_follow_localstack(cluster, shop, monkeypatch):
-    write(shop / "bin/aws", '#!/bin/sh\necho "aws $*" >> log\n')
+    write(shop / "bin/aws", '#!/bin/sh\necho "aws $*" >> $LOG\n')
     (shop / "bin/aws").chmod(0o755)
     monkeypatch.setenv("PATH", f"{shop / 'bin'}:/usr/bin:/bin")
     folder = shop / "my init/ready.d"
-    write(folder / "0/last.py", "open('log', 'a').write('python\\n')")
+    write(folder / "0/last.py", "import os; open(os.environ['LOG'], 'a').write('python\\n')")
     write(
-        folder / "1.sh", '\ufeff#!/bin/sh -e\r\ncat "$(dirname "$0")/data" /etc/localstack/init/ready.d/data >> log\r\n'
+        folder / "1.sh", '\ufeff#!/bin/sh -e\r\ncat "$(dirname "$0")/data" /etc/localstack/init/ready.d/data >>$LOG\r\n'
     )
     write(folder / "2.sh", "awslocal s3 ls\naws --endpoint-url=http://elsewhere.invalid --no-sign-request sqs")
-    write(folder / "3.sh", "echo http://localstack:4566/x http://$LOCALSTACK_HOST $QUEUE >> log")
+    write(folder / "3.sh", "echo http://localstack:4566/x http://$LOCALSTACK_HOST $QUEUE >> $LOG")
     write(folder / "data", "data\n")
-    write(shop / "my init/boot.d/install.sh", "echo boot >> log")
+    write(shop / "my init/boot.d/install.sh", "echo boot >> $LOG")
     variables = 'AWS_ENDPOINT_URL = "http://elsewhere.invalid"\nQUEUE = "http://localstack:4566/q"'
     write(shop / "orrery.toml", f'profile = "small"\n[create]\ninit = ["my init"]\n[env]\n{variables}')
     assert cluster.up("--services", "s3") == 0
@@ -115,14 +116,14 @@ def test_only_the_containers_paths_are_replaced_and_stay_one_word(cluster, shop,
     monkeypatch.setattr(tempfile, "tempdir", str(shop / "my tmp"))
     folder = "docker-entrypoint-initaws.d"
     write(shop / folder / "data", "data ")
-    write(shop / folder / "a.sh", f'cat /{folder}/data ./{folder}/data "${{PWD}}/{folder}/data" > log')
+    write(shop / folder / "a.sh", f'(cat /{folder}/data; echo ./{folder}/data "${{NONE}}/{folder}/data") > $LOG')
     write(shop / "orrery.toml", f'profile = "small"\n[create]\ninit = ["{folder}"]')
     assert cluster.up() == 0
-    assert (shop / "log").read_text() == "data data data "
+    assert (shop / "log").read_text() == f"data ./{folder}/data /{folder}/data\n"
 
 
 def test_the_old_health_check_is_replaced(cluster, shop):
-    write(shop / "a.sh", "echo http://localstack:4566/health http://localstack:4566/health/key > log")
+    write(shop / "a.sh", "echo http://localstack:4566/health http://localstack:4566/health/key > $LOG")
     write(shop / "orrery.toml", 'profile = "small"\n[create]\ninit = ["a.sh"]')
     assert cluster.up("--services", "s3") == 0
     url = f"http://127.0.0.1:{cluster.base + 150}"
@@ -144,3 +145,34 @@ def test_a_cluster_with_users_keeps_overriding_dev(cluster, shop):
     write(shop / "orrery.toml", "dev = true")
     assert cluster.up() == 0
     assert not cluster.directory.require_state().dev
+
+
+def test_init_scripts_do_not_change_the_users_files(cluster, shop, monkeypatch):
+    monkeypatch.setenv("HOME", str(shop / "home"))
+    files = [shop / "home/.aws/credentials", shop / "cors.json"]
+    for file in files:
+        write(file, "mine")
+    write(shop / "bin/aws", '#!/bin/sh\necho "$HOME" $(cat "$AWS_SHARED_CREDENTIALS_FILE" cors.json) >> $LOG\n')
+    (shop / "bin/aws").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{shop / 'bin'}:/usr/bin:/bin")
+    write(
+        shop / "a.sh",
+        "echo key > ~/.aws/credentials; echo rules > cors.json; aws; rm cors.json; echo /root/.aws >> $LOG",
+    )
+    write(shop / "orrery.toml", 'profile = "small"\n[create]\ninit = ["a.sh"]')
+    assert cluster.up("--services", "s3") == 0
+    assert [file.read_text() for file in files] == ["mine", "mine"]
+    seen_by_cli, root_path = (shop / "log").read_text().splitlines()
+    assert seen_by_cli == f"{shop / 'home'} key rules"
+    assert root_path.endswith("/home/.aws")
+
+
+def test_redis_urls_with_the_default_port_follow_the_cluster(cluster, shop, capsys):
+    variables = 'A = "redis://localhost/2"\nB = "redis://[::1]:6379/2"\nC = "redis://localhost.example/2"'
+    write(shop / "orrery.toml", f'profile = "small"\nports = "standard"\n[env]\n{variables}')
+    assert cluster.up("--services", "redis", "--ports", "auto") == 0
+    capsys.readouterr()
+    assert cluster.run("env", "--json") == 0
+    found = json.loads(capsys.readouterr().out)
+    assert found["A"] == found["B"] == f"{found['REDIS_URL']}/2"
+    assert found["C"] == "redis://localhost.example/2"
