@@ -194,7 +194,9 @@ def read_range(is_scan: bool, fields: Fields, tables: Tables) -> RangeRead:
     filter_name = "ScanFilter" if is_scan else "QueryFilter"
     legacy = ("AttributesToGet", filter_name, "ConditionalOperator", "KeyConditions")
     expressions = ("ProjectionExpression", "FilterExpression", "KeyConditionExpression")
-    bindings = bindings_for(fields, legacy[: 4 - is_scan], expressions[: 3 - is_scan])
+    # KeyConditions is the only legacy parameter that DynamoDB accepts beside a filter or projection expression.
+    has_key_expression = not is_scan and fields.raw.get("KeyConditionExpression") is not None
+    bindings = bindings_for(fields, legacy[: 3 + has_key_expression], expressions[: 3 - is_scan])
     conditions: KeyConditions = {}
     if not is_scan:
         text = fields.raw.get("KeyConditionExpression")

@@ -369,3 +369,17 @@ def test_attribute_definitions_must_be_unique_and_may_be_unused_only_with_indexe
         create("a")
     with pytest.raises(RequestError, match="does not exactly match"):
         create("unused", LocalSecondaryIndexes=None, GlobalSecondaryIndexes=None)
+
+
+def test_key_conditions_combine_with_filter_and_projection_expressions(store):
+    for n in range(3):
+        store.call("PutItem", TableName="things", Item={**KEY, "s": number(n), "price": number(n)})
+    request = {
+        "KeyConditions": {"p": {"ComparisonOperator": "EQ", "AttributeValueList": [KEY["p"]]}},
+        "FilterExpression": "price > :p",
+        "ProjectionExpression": "price",
+        "ExpressionAttributeValues": {":p": number(0)},
+    }
+    assert read_pages(store, "Query", **request) == [{"price": number(1)}, {"price": number(2)}]
+    with pytest.raises(RequestError, match="Can not use both"):
+        store.call("Query", TableName="things", KeyConditionExpression="p = :p", **request)
