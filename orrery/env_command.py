@@ -8,6 +8,7 @@ from orrery.aws_overrides import AWS_OVERRIDES
 from orrery.project.binding import project_of_cluster
 from orrery.project.environment import project_variables
 from plugin.local.environment import CONSOLE_VARIABLE, client_variables_with_secrets
+from plugin.local.liveness import is_alive
 from plugin.local.state import ClusterDirectory
 from runtime.terminal import print_error
 
@@ -16,6 +17,8 @@ def env(directory: ClusterDirectory, *, as_json: bool = False) -> int:
     """Prints the cluster's and the project's variables as exports for `eval "$(orrery env)"`, or as JSON."""
     state = directory.require_state()
     found = client_variables_with_secrets(directory, state)
+    if state.ports is not None and not any(is_alive(node.pid, node.start) for node in state.nodes.values()):
+        print_error(f"warning: the cluster in {directory.root} is stopped, and another one may be using its ports")
     for name in AWS_OVERRIDES if "AWS_ENDPOINT_URL" in found else ():
         if os.environ.get(name, "").lower() not in ("", "false", found["AWS_ENDPOINT_URL"]):
             print_error(f"{name} is set, so S3 clients will not use this cluster; run `unset {name}`")

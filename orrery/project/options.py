@@ -69,7 +69,7 @@ def combine_options(
     return ClusterOptions(
         wanted,
         profile or project.profile,
-        project.dev if dev is None and not authenticates else dev,
+        dev if dev is not None or project.dev is None else project.dev and not authenticates,
         project.ports if ports is None else ports,
         merged,
     )

@@ -145,3 +145,9 @@ def aws_endpoint(directory: ClusterDirectory, state: ClusterState) -> Address | 
     ports = [each for each in _served_standard_ports(directory, state, nodes) if each.name == AWS_PORT_NAME]
     node = with_standard_ports(node_with_stable_addresses(directory, state, nodes), ports)
     return node.endpoints[node.service.aws_endpoint]
+
+
+def require_running_service(directory: ClusterDirectory, state: ClusterState, service: str) -> None:
+    """Raises OperatorError if no node of a service runs. Another cluster may then be listening on its addresses."""
+    if not any(node.service == service and is_alive(node.pid, node.start) for node in state.nodes.values()):
+        raise OperatorError(f"no process of {service} is running in {directory.root}; `orrery up` starts it")

@@ -67,11 +67,14 @@ def _cluster_environment(data_dir: str) -> dict[str, str]:
     from plugin.credentials import warn_if_user_token_is_ignored
     from plugin.errors import OperatorError
     from plugin.local.environment import client_variables_with_secrets
+    from plugin.local.nodes import require_running_service
     from plugin.local.state import ClusterDirectory
 
     directory = ClusterDirectory(data_dir)
-    variables = client_variables_with_secrets(directory, directory.require_state())
+    state = directory.require_state()
+    variables = client_variables_with_secrets(directory, state)
     if "REDIS_URL" not in variables:
         raise OperatorError(f"the cluster in {data_dir} has no cache; start it with `orrery up --services cache`")
+    require_running_service(directory, state, "cache")
     warn_if_user_token_is_ignored()
     return variables

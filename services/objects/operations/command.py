@@ -71,7 +71,7 @@ def _run_admin_action(action: str, json: bool, endpoints: str | None, data_dir: 
     work_on: Callable[..., Coroutine[None, None, int]] = getattr(actions, action)
 
     async def call_any_endpoint() -> int:
-        net, addresses = resolve_service(ENDPOINTS, endpoints, data_dir, service="object store", option="--endpoints")
+        net, addresses = resolve_service(ENDPOINTS, endpoints, data_dir, service="objects", option="--endpoints")
         reason = ""
         for address in addresses:
             channel = create_channel(address, net=create_authenticated_net(net, data_dir), random=SystemRandomness())

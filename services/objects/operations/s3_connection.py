@@ -10,6 +10,7 @@ from net.http import HttpClient
 from plugin.credentials import warn_if_user_token_is_ignored
 from plugin.errors import OperatorError
 from plugin.local.environment import client_environment, secret_env_variables
+from plugin.local.nodes import require_running_service
 from plugin.local.state import ClusterDirectory
 from runtime import Clock
 from runtime.real import EventLoopNet, SystemClock
@@ -27,6 +28,7 @@ def cluster_s3_variables(data_dir: str) -> Mapping[str, str]:
     variables = client_environment(directory, state) | secret_env_variables(directory, state)
     if "objects" not in state.services:
         raise OperatorError(f"the cluster in {data_dir} has no object store; $AWS_ENDPOINT_URL names another")
+    require_running_service(directory, state, "objects")
     return variables
 
 

@@ -176,3 +176,26 @@ def test_redis_urls_with_the_default_port_follow_the_cluster(cluster, shop, caps
     found = json.loads(capsys.readouterr().out)
     assert found["A"] == found["B"] == f"{found['REDIS_URL']}/2"
     assert found["C"] == "redis://localhost.example/2"
+
+
+def test_users_override_the_files_dev_on_an_existing_cluster(cluster, shop):
+    write(shop / "orrery.toml", 'profile = "small"\ndev = true')
+    assert cluster.up() == cluster.run("down") == cluster.up("--users") == 0
+    assert not cluster.directory.require_state().dev
+
+
+@pytest.mark.parametrize(
+    ("service", "command"),
+    [
+        ("broker", "broker topic delete orders"),
+        ("objects", "objects users add eve"),
+        ("cache", "cache import dump.rdb"),
+    ],
+)
+def test_commands_do_not_use_the_ports_of_a_stopped_cluster(cluster, shop, service, command, monkeypatch, capsys):
+    cluster.directory.create()
+    cluster.directory.save(Supervisor(cluster.directory).prepare_state([service], "127.0.0.1", cluster.base, "small"))
+    monkeypatch.setenv("ORRERY_DATA_DIR", str(cluster.directory.root))
+    write(Path("dump.rdb"), "")
+    assert main(command.split()) == 1
+    assert f"no process of {service} is running" in capsys.readouterr().err
