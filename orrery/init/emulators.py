@@ -53,8 +53,8 @@ def replace_aws_emulator(container: Container, port: int = 4566) -> Replacement:
     result.notes += [f"the init path {path} does not exist" for path in init if path not in result.init]
     result.notes += [
         f"an init script refers to {target}, a path in the container"
-        for target in container.mounts
-        if target and target in scripts and target not in MOUNT_POINTS
+        for target, source in container.mounts.items()
+        if target and target in scripts and not _is_copied(target, source)
     ]
     words = set(re.findall(r"\w+", scripts))
     result.environment = {
@@ -66,14 +66,18 @@ def replace_aws_emulator(container: Container, port: int = 4566) -> Replacement:
     return result
 
 
+def _is_copied(target: str, source: Path) -> bool:
+    """Returns whether scripts find a mounted path although they run outside the container."""
+    return any(target in (folder, f"{folder}/{source.name}") for folder in MOUNT_POINTS)
+
+
 def _init_paths(container: Container) -> Iterator[Path]:
     """Yields the init folders and scripts in the order of their paths in the container."""
     for target, source in sorted(container.mounts.items()):
         is_inside = target.startswith(tuple(f"{folder}/" for folder in _INIT_FOLDERS))
-        is_runnable = target.endswith((".sh", ".py")) or os.path.isdir(source)  # noqa: PTH112 - it never raises
         if target in _INIT_ROOTS:
             yield source / "ready.d"
-        elif target in _INIT_FOLDERS or (is_inside and is_runnable):
+        elif target in _INIT_FOLDERS or is_inside:
             yield source
 
 

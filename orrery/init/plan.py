@@ -109,7 +109,8 @@ def _host_ports(part: Replacement) -> set[int]:
 
 def _is_public(project: ComposeProject, value: str) -> bool:
     """Returns whether a value is written in a compose file, which is normally committed, unlike `.env`."""
-    return any(value in text or value.replace("$", "$$") in text for text in project.texts)
+    forms = (value, value.replace("'", "''"), value.replace("\\", "\\\\").replace('"', '\\"'))  # YAML's quoting.
+    return any(form in text or form.replace("$", "$$") in text for form in forms for text in project.texts)
 
 
 def _reason_to_omit(plan: Plan, project: ComposeProject, name: str, value: str, *, is_address: bool = False) -> str:

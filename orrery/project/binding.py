@@ -7,7 +7,6 @@ import msgspec
 from orrery.project.file import Project, load_project
 from plugin.errors import OperatorError
 from plugin.local.discovery import DATA_DIR, PROJECT_FILE, is_project_file, locate
-from plugin.local.liveness import is_alive
 from plugin.local.state import ClusterDirectory, write_atomically
 from runtime.terminal import print_error
 
@@ -86,14 +85,3 @@ def project_for_start(directory: ClusterDirectory, *, is_new: bool) -> Project |
     if file := _find_file():
         print_error(f"warning: ignoring {file}, because {directory.root} was created without it")
     return None
-
-
-def reject_running_project_cluster(project: Project) -> None:
-    """Raises OperatorError if tests with the project's fixed addresses would reach its persistent cluster."""
-    directory = ClusterDirectory(str(project.path.parent / DATA_DIR))
-    state = directory.load() if isinstance(project.ports, dict) else None
-    if state is not None and state.ports is not None and any(is_alive(n.pid, n.start) for n in state.nodes.values()):
-        raise OperatorError(
-            f"the cluster in {directory.root} serves the ports of {PROJECT_FILE}, so tests could change its data; "
-            "stop it with `orrery down`, which keeps the data"
-        )

@@ -59,7 +59,11 @@ def project_variables(
         except KeyError as error:
             problem = f"{name} is omitted, because {error.args[0]} is not set"
             print_error(f"warning: {project.describe(('env', name), problem)}")
-    return expanded
+        except ValueError as error:
+            raise project.error(("env", name), f"{name}: {error}") from error
+    # Some SDKs read only one of the two.
+    region = expanded.get("AWS_REGION") or expanded.get("AWS_DEFAULT_REGION")
+    return ({"AWS_REGION": region, "AWS_DEFAULT_REGION": region} if region else {}) | expanded
 
 
 def _moved_ports(directory: ClusterDirectory, state: ClusterState, project: Project) -> dict[int, str]:

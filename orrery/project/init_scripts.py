@@ -18,6 +18,8 @@ from orrery.project.file import Project
 from runtime.toml_lines import KeyPath
 
 SUFFIXES = (".sh", ".py")
+_SINGLE_SUFFIXES = (*SUFFIXES, ".bash", "")
+"""The suffixes of the scripts among the entries that are files. The others are data."""
 READY = "ready.d"
 _STAGES = ("boot.d", "start.d", READY, "shutdown.d")
 MOUNT_POINTS = (f"/etc/localstack/init/{READY}", "/docker-entrypoint-initaws.d")
@@ -31,36 +33,60 @@ _OLD_HEALTH_PATH = re.compile(rb"(?<=:4566)/health(?![\w./-])")
 
 
 class InitScript(NamedTuple):
-    """A script, with the folder that LocalStack would mount and its entry in the project file."""
+    """The copy of a script, with its original and its entry in the project file."""
 
     path: Path
     folder: Path
+    """The folder that stands for the container's `ready.d`."""
+    original: Path
     key: KeyPath
 
 
-def find_init_scripts(project: Project) -> list[InitScript]:
-    """Returns the scripts in the order in which they run. Raises OperatorError for an entry that does not exist."""
-    scripts = []
+def find_init_entries(project: Project) -> dict[KeyPath, Path]:
+    """Returns the folder or file of each entry. Raises OperatorError for one that does not exist."""
+    entries: dict[KeyPath, Path] = {}
     for index, entry in enumerate(project.init):
         path, key = project.path.parent / entry, ("create", "init", index)
-        if path.is_dir():
-            # The other stages prepare or clean up LocalStack's container.
-            folder = path / READY if any((path / stage).is_dir() for stage in _STAGES) else path
-            scripts += [InitScript(each, folder, key) for each in _walk(folder)]
-        elif path.is_file():
-            scripts.append(InitScript(path, path.parent, key))
-        else:
+        if not path.is_dir() and not path.is_file():
             raise project.error(key, f"init: {path} does not exist")
+        # The other stages prepare or clean up LocalStack's container.
+        entries[key] = path / READY if any((path / stage).is_dir() for stage in _STAGES) else path
+    return entries
+
+
+def copy_init_scripts(project: Project, scratch: Path) -> list[InitScript]:
+    """Copies the entries to `scratch`, and returns their scripts in the order in which they run.
+
+    A script then sees only what its container would mount, and its temporary files do not replace the project's. A
+    file that is an entry by itself is copied next to every script. Raises OperatorError.
+    """
+    entries = find_init_entries(project)
+    single_files = {Path(path.name): path for path in entries.values() if path.is_file()}
+    scripts = []
+    for key, path in entries.items():
+        if path.is_file():
+            files = {Path(path.name): path} if path.suffix in _SINGLE_SUFFIXES else {}
+            runnable = list(files)
+        else:
+            files = {each.relative_to(path): each for each in _walk(path)}
+            runnable = [name for name in files if name.suffix in SUFFIXES]
+        folder = Path(tempfile.mkdtemp(dir=scratch), READY)
+        for name, original in (single_files | files).items() if runnable else ():
+            try:
+                (folder / name).parent.mkdir(parents=True, exist_ok=True)
+                shutil.copyfile(original, folder / name)
+                (folder / name).chmod(0o700)
+            except OSError as error:
+                raise project.error(key, f"init: cannot copy {original}: {error.strerror}") from error
+        scripts += [InitScript(folder / name, folder, files[name], key) for name in runnable]
     return scripts
 
 
 def _walk(folder: Path) -> Iterator[Path]:
-    """Yields a folder's scripts in alphabetical order, and then those of each subdirectory."""
+    """Yields a folder's files in alphabetical order, and then those of each subdirectory."""
     for parent, directories, files in os.walk(folder):
         directories.sort()
-        yield from (
-            path for name in sorted(files) if (path := Path(parent, name)).suffix in SUFFIXES and path.is_file()
-        )
+        yield from (path for name in sorted(files) if (path := Path(parent, name)).is_file())
 
 
 def localstack_environment(environment: Mapping[str, str], endpoint: str, scratch: Path) -> dict[str, str]:
@@ -89,24 +115,17 @@ def localstack_environment(environment: Mapping[str, str], endpoint: str, scratc
     return {**defaults, **environment, **own, **private, "AWS_ENDPOINT_URL": endpoint, "PATH": path}
 
 
-def script_command(script: InitScript, environment: Mapping[str, str], scratch: Path) -> list[str]:
+def script_command(script: InitScript, environment: Mapping[str, str]) -> list[str]:
     """Returns the command that runs a script, which needs neither an execute bit nor a shebang line.
 
-    A script with CRLF line endings, a byte order mark, the container's paths or LocalStack's URL runs from a corrected
-    copy in `scratch`, whose path must not need quotes.
+    It corrects the copy's line endings, byte order mark, container paths and URLs. The paths must not need quotes.
     """
-    path, original = script.path, script.path.read_bytes()
-    text = original.removeprefix(BOM_UTF8).replace(b"\r\n", b"\n")
+    path = script.path
+    text = script.original.read_bytes().removeprefix(BOM_UTF8).replace(b"\r\n", b"\n")
     if endpoint := environment.get("AWS_ENDPOINT_URL"):
         text = _with_endpoint(_OLD_HEALTH_PATH.sub(b"/_localstack/health", text), endpoint)
-    if any(found != bytes(script.folder) for found in _MOUNTED_PATH.findall(text)):
-        # The path of a link needs no quotes, unlike that of the folder.
-        link = Path(tempfile.mkdtemp(dir=scratch), READY)
-        link.symlink_to(script.folder)
-        text = _MOUNTED_PATH.sub(lambda _: bytes(link), text)
     text = _ROOT_HOME.sub(lambda _: os.fsencode(environment["HOME"]), text)
-    if text != original:
-        path = _write_copy(path, text, Path(tempfile.mkdtemp(dir=scratch)))
+    path.write_bytes(_MOUNTED_PATH.sub(lambda _: bytes(script.folder), text))
     search_path = environment.get("PATH", os.defpath)
     if path.suffix == ".py":
         return [_find_python(environment), str(path)]
@@ -121,15 +140,6 @@ def _with_endpoint(text: bytes, endpoint: str) -> bytes:
     """Replaces LocalStack's URLs, except those that already lead to `endpoint`."""
     url = endpoint.encode()
     return _LOCALSTACK_URL.sub(lambda old: old[0] if old[0].replace(b"localhost", b"127.0.0.1") == url else url, text)
-
-
-def _write_copy(path: Path, text: bytes, folder: Path) -> Path:
-    """Writes a copy next to links to the original's siblings, which the script may find through `dirname "$0"`."""
-    for sibling in path.parent.iterdir():
-        if sibling != path:
-            (folder / sibling.name).symlink_to(sibling)
-    (folder / path.name).write_bytes(text)
-    return folder / path.name
 
 
 def _find_python(environment: Mapping[str, str]) -> str:

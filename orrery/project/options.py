@@ -9,7 +9,7 @@ from net.http.address import is_wildcard_address
 from orrery import layout
 from orrery.project.environment import require_defined_variables
 from orrery.project.file import Project, setting_with_service_name, validate_resources
-from orrery.project.init_scripts import find_init_scripts
+from orrery.project.init_scripts import find_init_entries
 from orrery.settings import Settings, parse_settings
 from orrery.standard_ports import PortChoice, parse_ports
 from plugin.errors import OperatorError
@@ -78,7 +78,7 @@ def combine_options(
 def check_project(project: Project) -> None:
     """Raises OperatorError for the errors that parsing does not find: they depend on services, files or variables."""
     validate_resources(project)
-    find_init_scripts(project)
+    find_init_entries(project)
     require_defined_variables(project)
 
 

@@ -21,7 +21,7 @@ from cluster.deployment.catalog import import_service_module
 from orrery.project.binding import load_record, save_record
 from orrery.project.environment import command_environment
 from orrery.project.file import Project
-from orrery.project.init_scripts import find_init_scripts, localstack_environment, script_command
+from orrery.project.init_scripts import copy_init_scripts, localstack_environment, script_command
 from orrery.project.templates import expand
 from plugin.errors import OperatorError
 from plugin.local.environment import client_variables_with_secrets
@@ -58,7 +58,7 @@ async def _create_resources(directory: ClusterDirectory, state: ClusterState, pr
     variables = client_variables_with_secrets(directory, state)
     # A resource belongs to the region in which it is created, so it must be the application's.
     if region := project.env.get("AWS_REGION") or project.env.get("AWS_DEFAULT_REGION"):
-        with suppress(KeyError):
+        with suppress(KeyError, ValueError):
             variables["AWS_REGION"] = expand(region, {**os.environ, **variables})
     for service, entries in groupby(project.resources.items(), lambda entry: entry[1].service):
         if service not in state.services:
@@ -110,10 +110,10 @@ class _Seeder:
     def _run_init_scripts(self, environment: Mapping[str, str], scratch: Path) -> None:
         """Runs all scripts even if one fails, as LocalStack does."""
         problems = []
-        for script in find_init_scripts(self._project):
-            name = str(script.path).removeprefix(f"{self._project.path.parent}{os.sep}")
+        for script in copy_init_scripts(self._project, scratch):
+            name = str(script.original).removeprefix(f"{self._project.path.parent}{os.sep}")
             # As in the container, a script's relative paths are not the project's files.
-            command = script_command(script, environment, scratch)
+            command = script_command(script, environment)
             if problem := self._run_step(name, command, environment, Path(environment["HOME"])):
                 problems.append(self._project.describe(script.key, problem))
         if problems:

@@ -24,12 +24,13 @@ from orrery.chaos import faults
 from orrery.node_selection import find_leader
 from orrery.owned_files import hide_from_git
 from orrery.port_ranges import reserve_ports
-from orrery.project.binding import find_project, project_of_cluster, record_new_cluster, reject_running_project_cluster
+from orrery.project.binding import find_project, project_of_cluster, record_new_cluster
 from orrery.project.environment import aws_isolation, command_environment, project_variables
 from orrery.project.file import Project
 from orrery.project.inherited import variables_to_unset
 from orrery.project.leftovers import end_leftovers
 from orrery.project.options import combine_options, parse_ports_option, require_safe_host
+from orrery.project.port_guard import reject_other_servers
 from orrery.project.seed import apply_create
 from orrery.standard_ports import chosen_numbers
 from orrery.supervisor import KILL_S_MAX, POLL_S, READY_S_MAX, Supervisor
@@ -96,8 +97,6 @@ class Controller:
         """
         require_safe_host(host, insecure=insecure, secure=bool(secure))
         self._project = None if project_dir is None else find_project(Path(project_dir))
-        if self._project is not None:
-            reject_running_project_cluster(self._project)
         options = combine_options(
             self._project,
             services,
@@ -134,6 +133,8 @@ class Controller:
             dev=options.dev,
             ports=options.ports,
         )
+        if self._project is not None:
+            reject_other_servers(self._project, state, parse_ports_option(ports))
         if port_base is None:
             reservation = reserve_ports(host, layout.required_port_count(state), chosen_numbers(options.ports))
             state.port_base = self._cleanup.enter_context(reservation)

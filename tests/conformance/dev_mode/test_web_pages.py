@@ -92,3 +92,14 @@ def test_cors_rules_open_only_their_bucket(dev: AwsCluster) -> None:
     assert send(f"{url}/open/b", "PUT", b"", x_amz_copy_source="closed/a", **page).status == 403
     assert send(f"{url}/closed/a", **page).status == 403
     assert send(f"{url}/closed/a", origin="http://localhost:3000", **SIGNED).status == 200
+
+
+def test_a_stored_page_is_a_foreign_page(dev: AwsCluster) -> None:
+    s3, url = dev.client("s3"), dev.url("s3")
+    s3.create_bucket(Bucket="pages")
+    s3.put_object(Bucket="pages", Key="a", Body=b"<script></script>", ContentType="application/pdf")
+    assert "content-security-policy" not in send(f"{url}/pages/a", **SIGNED).headers
+    policy = send(f"{url}/pages/a?response-content-type=text/html", **SIGNED).headers["content-security-policy"]
+    assert policy.startswith("sandbox ")
+    assert "allow-same-origin" not in policy
+    assert send(f"{url}/pages/a", origin="null", **SIGNED).status == 403

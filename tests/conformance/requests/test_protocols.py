@@ -157,7 +157,8 @@ def test_denial_is_audited(recording: Recording, row: Row) -> None:
 
 def test_every_protocol_has_a_row(cluster: ObservedCluster) -> None:
     served = {protocol for node in local_nodes(str(cluster.folder)) for protocol in node.open()}
-    assert served == {row.protocol for row in ROWS}
+    # `aws` has only the requests that no API can serve, which test_errors.py covers.
+    assert served == {row.protocol for row in ROWS} | {"aws"}
 
 
 def test_every_protocol_is_documented() -> None:

@@ -2,11 +2,23 @@
 
 from contextlib import suppress
 
+from msgspec.structs import replace
+
 from cluster.service.web_guard import WebGuard, describe_foreign_origin
+from net.http import Response
 from services.objects.api.s3.copying import parse_source
 from services.objects.api.s3.operation import S3Request
 from services.objects.errors import ErrorCode, S3Error
 from services.objects.rules.cors import cors_headers
+
+_SANDBOX = ("content-security-policy", "sandbox allow-scripts allow-forms allow-modals allow-popups allow-downloads")
+
+
+def sandboxed(response: Response) -> Response:
+    """Gives a stored page an opaque origin, because a foreign page may have uploaded it."""
+    if ("content-type", "application/pdf") in response.headers:
+        return response  # Browsers do not show a sandboxed PDF.
+    return replace(response, headers=(*response.headers, _SANDBOX))
 
 
 async def check_origin(call: S3Request, guard: WebGuard) -> None:

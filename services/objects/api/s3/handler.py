@@ -28,7 +28,7 @@ from services.objects.api.s3.authentication import (
 from services.objects.api.s3.content import UPLOAD_BYTES_MAX
 from services.objects.api.s3.control import ACCOUNT_HEADER
 from services.objects.api.s3.copying import parse_source
-from services.objects.api.s3.foreign_origins import check_origin
+from services.objects.api.s3.foreign_origins import check_origin, sandboxed
 from services.objects.api.s3.minio_headers import with_minio_headers
 from services.objects.api.s3.operation import (
     ENVELOPE,
@@ -95,6 +95,8 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         response = await self.complete(call)
         if call.bucket and "origin" in call.headers:
             response = await _with_cors_headers(call, response)
+        if self._store.web_guard is not None and call.key:
+            response = sandboxed(response)
         self.metrics.received_bytes += call.http.stream.received_bytes
         if call.address is not None and call.method != "HEAD":
             self.metrics.sent_bytes += len(response.body) if isinstance(response.body, bytes) else response.length or 0
@@ -160,6 +162,8 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         if request.route is users.MANAGE_USERS and request.http.target == "/":
             await users.add_body_digest(request)
             request.operation = self._form_operation(request, find_query_action(request.http))
+            if request.operation is not self.unknown:
+                request.envelope = users.IAM_ENVELOPE  # Also for a rejected signature.
         address = request.address
         sent = SignedRequest(
             request.method, address.canonical_path, address.resource, request.query, request.headers, address.repeated

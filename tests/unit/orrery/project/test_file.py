@@ -131,7 +131,7 @@ def test_flags_override_the_file():
     assert (options.services, options.profile, options.dev) == (project.services, "small", True)
     assert options.settings == {"cache": {"log.level": "error"}, "broker": {"log.level": "warning"}}
     options = combine_options(project, "valkey", "standard", None, "auto", [], authenticates=True)
-    assert (options.services, options.profile, options.dev, options.ports) == (["cache"], "standard", None, "auto")
+    assert (options.services, options.profile, options.dev, options.ports) == (["cache"], "standard", False, "auto")
     assert options.settings == {"cache": {"log.level": "debug"}}
 
 

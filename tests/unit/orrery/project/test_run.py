@@ -4,6 +4,7 @@ import json
 import os
 import pty
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -145,3 +146,13 @@ def test_no_temporary_cluster_starts_while_the_projects_own_has_its_ports():
     assert (result.returncode, Path("ran").exists()) == (2, False)
     assert "stop it with `orrery down`" in result.stderr
     assert run(*ORRERY, "run", "--", "true").returncode == 0
+
+
+def test_no_temporary_cluster_starts_beside_another_server_on_the_files_ports():
+    with socket.create_server(("127.0.0.1", port := free_port())):
+        Path("orrery.toml").write_text(f'services = ["etcd"]\nports = {{ etcd = {port} }}')
+        result = run(*ORRERY, "run", "--ports", "auto", "--", "true")
+        assert result.returncode == 2
+        assert "would reach that server" in result.stderr
+        assert run(*ORRERY, "run", "--ports", "etcd=off", "--", "true").returncode == 0
+    assert run(*ORRERY, "run", "--", *ORRERY, "run", "--ports", "auto", "--", "true").returncode == 0

@@ -199,3 +199,22 @@ def test_commands_do_not_use_the_ports_of_a_stopped_cluster(cluster, shop, servi
     write(Path("dump.rdb"), "")
     assert main(command.split()) == 1
     assert f"no process of {service} is running" in capsys.readouterr().err
+
+
+def test_a_single_script_sees_only_the_listed_files(cluster, shop):
+    write(shop / "cors.json", "mine")
+    write(shop / "data/orders.csv", "rows")
+    write(shop / "a.sh", "cd /etc/localstack/init/ready.d; ls > $LOG; cat orders.csv >> $LOG; rm -f *")
+    write(shop / "orrery.toml", 'profile = "small"\n[create]\ninit = ["a.sh", "data/orders.csv"]')
+    assert cluster.up() == 0
+    assert (shop / "log").read_text().split() == ["a.sh", "orders.csv", "rows"]
+    assert all((shop / name).exists() for name in ("cors.json", "a.sh", "data/orders.csv"))
+
+
+def test_variables_have_one_region_and_a_limited_size(cluster, shop, capsys):
+    write(shop / "orrery.toml", text := 'profile = "small"\n[env]\nAWS_DEFAULT_REGION = "eu-west-1"\nA0 = "x"\n')
+    assert cluster.up("--services", "s3") == cluster.run("env") == 0
+    assert "export AWS_REGION=eu-west-1\n" in capsys.readouterr().out
+    write(shop / "orrery.toml", text + "".join(f'A{n + 1} = "${{A{n}}}${{A{n}}}"\n' for n in range(40)))
+    assert cluster.run("env") == 2
+    assert "line 19: A15: a value cannot be longer" in capsys.readouterr().err

@@ -53,6 +53,8 @@ def test_the_rules_are_strict_again(converted: Converted) -> None:
     cluster = converted.cluster
     for key in converted.earlier_keys:
         assert error_code(cluster.client("s3", key).list_buckets) == "InvalidAccessKeyId"
+        sts = cluster.client("sts", key, cluster.url("s3"))
+        assert error_code(sts.get_caller_identity) == "InvalidAccessKeyId"
         assert error_code(cluster.client("dynamodb", key).list_tables) == "UnrecognizedClientException"
     assert send(f"{cluster.url('s3')}/files/a").status == 403
     assert send(f"{cluster.url('s3')}/_localstack/health").status >= 400
