@@ -8,7 +8,8 @@ from msgspec import Meta
 
 from cluster.service.web_guard import WebGuard
 
-_Origin = Annotated[str, Meta(pattern=r"^(\*|null|[a-z][a-z0-9+.-]*://(\*\.)?[a-z0-9_.:\[\]-]+)\Z", max_length=300)]
+ORIGIN_PATTERN = r"[a-z][a-z0-9+.-]*://(\*\.)?[a-z0-9_.:\[\]-]+((?<=:)\*)?"
+_Origin = Annotated[str, Meta(pattern=rf"^(\*|null|{ORIGIN_PATTERN})\Z", max_length=300)]
 _Host = Annotated[str, Meta(pattern=r"^(\*|(\*\.)?[a-z0-9_.-]+)\Z", max_length=300)]
 
 
@@ -28,7 +29,7 @@ class DevSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether the request log is always on and includes error messages, regardless of [requests]."""
     allowed_origins: tuple[_Origin, ...] = ()
     """Origins whose web pages may send requests to every HTTP port and read the responses, such as
-    https://app.example.com or https://*.example.com. * allows all."""
+    https://app.example.com, https://*.example.com or http://localhost:*. * allows all."""
     allowed_hosts: tuple[_Host, ...] = ()
     """Public host names, without a port, that requests may have in their Host header, such as dev.example.com or
     *.example.com. * allows all."""

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from orrery.init.compose import Container, read_file
-from orrery.init.draft import NotReplaceable, Replacement
+from orrery.init.draft import NotReplaceable, Replacement, listed_origins
 from orrery.project.init_scripts import MOUNT_POINTS
 from plugin.errors import OperatorError
 
@@ -56,6 +56,8 @@ def replace_aws_emulator(container: Container, port: int = 4566) -> Replacement:
         for target, source in container.mounts.items()
         if target and target in scripts and not _is_copied(target, source)
     ]
+    if origins := listed_origins(variables.get("EXTRA_CORS_ALLOWED_ORIGINS", "")):
+        result.settings["dev.allowed_origins"] = origins
     words = set(re.findall(r"\w+", scripts))
     result.environment = {
         name: value for name, value in variables.items() if name in words and not name.startswith("AWS_")

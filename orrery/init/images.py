@@ -7,7 +7,7 @@ from functools import partial
 from pathlib import PurePosixPath
 
 from orrery.init.compose import Container, read_file
-from orrery.init.draft import NotReplaceable, Replacement
+from orrery.init.draft import NotReplaceable, Replacement, listed_origins
 from orrery.init.emulators import replace_aws_emulator
 from orrery.init.kafka import replace_kafka
 from orrery.init.setup_commands import add_bucket, convert_command, option, simple_commands
@@ -68,9 +68,13 @@ def _replace_redis(container: Container) -> Replacement:
         raise NotReplaceable("the cache serves Cluster and Sentinel clients, but only on the ports in `orrery env`")
     if option(words, "--tls-port"):
         raise NotReplaceable("its clients use TLS, which needs `orrery up --secure`")
+    if "--user" in words or "--aclfile" in words or "REDIS_ACLFILE" in variables:
+        raise NotReplaceable("its ACL users cannot be converted")
     port = _port_number(option(words, "--port") or variables.get("REDIS_PORT_NUMBER", ""), 6379)
     has_modules = image_name(container).startswith(("redis-stack", "redismod")) or "--loadmodule" in words
     result = _serve("redis", "redis", port, container, "Orrery has no Redis modules" if has_modules else "")
+    if dropped := [name for name in _REDIS_BEHAVIOR if option(words, f"--{name}") not in ("", "noeviction")]:
+        result.notes.append(f"not converted: {', '.join(dropped)}; run CONFIG SET in `commands` in [create]")
     # Only Bitnami's images read REDIS_PASSWORD. A shell command can also refer to it.
     password = option(words, "--requirepass") or (
         variables.get("REDIS_PASSWORD") if "bitnami" in container.image else ""
@@ -107,7 +111,10 @@ def _replace_minio(container: Container) -> Replacement:
     access_key = variables.get("MINIO_ROOT_USER") or variables.get("MINIO_ACCESS_KEY")
     secret_key = variables.get("MINIO_ROOT_PASSWORD") or variables.get("MINIO_SECRET_KEY")
     if access_key and secret_key:
-        result.settings = {"aws.root_access_key": access_key, "aws.root_secret_key": secret_key}
+        result.settings |= {"aws.root_access_key": access_key, "aws.root_secret_key": secret_key}
+    # MinIO allows all origins by default. Development mode has no authentication, so only local ones get that default.
+    origins = listed_origins(variables.get("MINIO_API_CORS_ALLOW_ORIGIN", ""))
+    result.settings["dev.allowed_origins"] = origins or ["http://localhost:*", "http://127.0.0.1:*"]
     for bucket in variables.get("MINIO_DEFAULT_BUCKETS", "").replace(";", " ").replace(",", " ").split():
         name, _, policy = bucket.partition(":")
         add_bucket(result, name, **({"public": True} if policy in ("download", "public") else {}))
@@ -170,6 +177,8 @@ def _replace_iceberg(container: Container) -> Replacement:
     return result
 
 
+_REDIS_BEHAVIOR = ("maxmemory", "maxmemory-policy", "notify-keyspace-events")
+"""The options of Redis that change what clients observe."""
 _SERVERS = frozenset({"minio", "redis-server", "valkey-server", "kafka-server-start", "run"})
 _TOOLS = {"mc": "mc", "minio-client": "mc", "aws-cli": "aws"}
 """The entry point of each image that has only a command-line tool."""

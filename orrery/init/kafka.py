@@ -1,5 +1,6 @@
 """Replaces the containers of Kafka and Redpanda."""
 
+import re
 from collections.abc import Mapping
 
 from orrery.init.compose import Container
@@ -27,6 +28,8 @@ def replace_kafka(container: Container) -> Replacement:
         raise NotReplaceable(f"its clients use {secured}, which needs `orrery up --users` or --secure")
     inner = next((port for port in listeners if port not in published), next(iter(listeners), 9092))
     result = Replacement(["kafka"], {"kafka": plain or container.published(9092)}, {"kafka": inner})
+    members = config.get("ZOOKEEPER_CONNECT") or config.get("CONTROLLER_QUORUM_VOTERS", "")
+    result.cluster = "" if re.search(r"localhost|127\.0\.0\.1", members) else members
     if secured:
         result.notes.append(f"these listeners are not served: {secured}")
     for name, setting in _NUMERIC_SETTINGS.items():

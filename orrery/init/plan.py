@@ -15,8 +15,6 @@ from orrery.project.templates import is_variable_name
 from orrery.standard_ports import DEFAULT_PORTS
 from plugin.local.nodes import AWS_PORT_NAME
 
-_SHAREABLE = frozenset({"s3", "sqs", "kafka", "dynamodb", "scheduler", "otlp"})
-"""The services that can replace several containers, which are parts of one cluster or emulators of one account."""
 _AWS_SERVICES = frozenset({"s3", "sqs", "dynamodb", "scheduler"})
 _MINIO_IMAGES = frozenset({"minio", "mc", "minio-client"})
 _AWS_KEYS = ("aws.root_access_key", "aws.root_secret_key")
@@ -74,8 +72,11 @@ def _require_active_profile(project: ComposeProject, container: Container) -> No
 def _add(plan: Plan, project: ComposeProject, container: Container, part: Replacement) -> None:
     """Adds a container's replacement to the plan. Raises NotReplaceable if it conflicts with an earlier one."""
     for name, earlier in plan.replaced.items():
-        if set(earlier.services).intersection(part.services) - _SHAREABLE:
-            raise NotReplaceable(f"it would share its data with {name}")
+        if earlier.ports.keys() & part.ports.keys():
+            if not part.cluster or part.cluster != earlier.cluster:
+                raise NotReplaceable(f"it would share its data with {name}")
+        elif common := [each for each in part.services if each in earlier.services]:
+            part.notes.append(f"it shares its {' and '.join(common)} data with {name}")
         if shared := _host_ports(earlier) & _host_ports(part):
             raise NotReplaceable(f"{name} also publishes port {min(shared)}")
     # Keys from outside the compose file may be real ones, and development mode accepts any.

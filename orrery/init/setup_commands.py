@@ -110,9 +110,9 @@ def _convert_mc(words: Sequence[str], into: Replacement) -> bool:
         case ["anonymous" | "policy", "set", access, _] | ["policy", access, _] if buckets:
             if access == "public":
                 into.notes.append(f"the bucket {buckets[0]} allows anonymous reads, but not anonymous writes")
-            return access in ("none", "private") or (
-                access in ("download", "public") and add_bucket(into, buckets[0], public=True)
-            )
+            if access in ("none", "private"):
+                return add_bucket(into, buckets[0], public=False)
+            return access in ("download", "public") and add_bucket(into, buckets[0], public=True)
     return bool(arguments) and arguments[0] in _MC_WITHOUT_EFFECT
 
 

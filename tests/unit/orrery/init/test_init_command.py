@@ -44,6 +44,7 @@ PLAIN_PROJECT = {
         "aws.root_secret_key": "password",
         "objects.dialect": "minio",
         "dev.any_credentials": False,
+        "dev.allowed_origins": ["http://localhost:*", "http://127.0.0.1:*"],
     },
 }
 WITH_ANCHORS = """\
@@ -151,7 +152,9 @@ def test_includes_extensions_and_overrides_are_merged():
 def test_aws_keys_from_the_env_file_are_not_written(capsys):
     write(".env", "export KEY=real-key\r\nSECRET=\"real-${KEY}\" # comment\r\nPASSWORD='a$b'\r\n")
     text = PLAIN.replace("admin", "$KEY").replace(": password", ": $SECRET").replace("hunter2", "${PASSWORD}")
-    assert convert(text)["settings"] == {"cache.password": "a$b", "objects.dialect": "minio"}
+    settings = convert(text)["settings"]
+    assert settings.keys() == {"cache.password", "objects.dialect", "dev.allowed_origins"}
+    assert settings["cache.password"] == "a$b"
     assert "its password is not in the compose file" in capsys.readouterr().out
 
 
@@ -226,7 +229,9 @@ def test_kafka_serves_the_plaintext_listeners_of_all_brokers(capsys):
               KAFKA_CFG_ADVERTISED_LISTENERS: IN://one:9092,OUT://localhost:29092,SAFE://localhost:9093
               KAFKA_CFG_LISTENER_SECURITY_PROTOCOL_MAP: IN:PLAINTEXT,OUT:PLAINTEXT,SAFE:SSL
               KAFKA_CFG_AUTO_CREATE_TOPICS_ENABLE: false
+              KAFKA_CFG_ZOOKEEPER_CONNECT: zookeeper:2181
           two:
+            environment: [KAFKA_ZOOKEEPER_CONNECT=zookeeper:2181]
             image: redpandadata/redpanda
             command: [redpanda, start, "--advertise-kafka-addr in://two:9092,out://localhost:19092"]
             ports: [19092:19092]
@@ -287,6 +292,7 @@ def test_a_container_that_mounts_the_project_is_an_application(source, is_applic
     ("container", "reason"),
     [
         ("{image: valkey/valkey}", "it would share its data with first"),
+        ("{image: redis, command: --user default off}", "ACL users"),
         ("{image: redis, command: 'sh -c \"redis-server --cluster-enabled yes & redis-cli ping\"'}", "Cluster"),
         ("{image: elasticsearch:8.1.0}", "OpenSearch's API"),
         ("{image: localstack/localstack, environment: [SERVICES=lambda]}", "does not have lambda"),
@@ -348,3 +354,14 @@ def test_a_variable_that_a_shell_cannot_export_is_omitted(capsys):
     project = convert("services: {redis: {image: redis}, web: {build: ., environment: [spring.redis.host=redis]}}")
     assert "env" not in project
     assert "spring.redis.host is not copied" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("image", ["amazon/dynamodb-local", "minio/minio", "apache/kafka", "localstack/localstack"])
+def test_a_development_and_a_test_server_are_not_merged(image, capsys):
+    convert(f"services: {{development: {{image: {image}}}, test: {{image: {image}}}}}")
+    assert "it would share its data with development" in capsys.readouterr().out
+
+
+def test_dropped_redis_options_are_reported(capsys):
+    convert("services: {a: {image: redis, command: --notify-keyspace-events Ex --maxmemory-policy noeviction}}")
+    assert "not converted: notify-keyspace-events;" in capsys.readouterr().out

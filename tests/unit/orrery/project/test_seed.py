@@ -10,7 +10,9 @@ import pytest
 from orrery.main import main
 from orrery.project.seed import apply_create
 from orrery.supervisor import Supervisor
+from plugin.local.environment import client_variables_with_secrets
 from plugin.local.state import ClusterDirectory
+from tests.unit.free_ports import free_port
 
 
 @pytest.fixture
@@ -197,6 +199,16 @@ def test_commands_do_not_use_the_ports_of_a_stopped_cluster(cluster, shop, servi
     cluster.directory.save(Supervisor(cluster.directory).prepare_state([service], "127.0.0.1", cluster.base, "small"))
     monkeypatch.setenv("ORRERY_DATA_DIR", str(cluster.directory.root))
     write(Path("dump.rdb"), "")
+    assert main(command.split()) == 1
+    assert f"no process of {service} is running" in capsys.readouterr().err
+    (state := cluster.directory.require_state()).ports = {
+        "aws": [free_port()],
+        "kafka": [free_port()],
+        "redis": [free_port()],
+    }
+    cluster.directory.save(state)
+    for name, value in client_variables_with_secrets(cluster.directory, state).items():
+        monkeypatch.setenv(name, value)
     assert main(command.split()) == 1
     assert f"no process of {service} is running" in capsys.readouterr().err
 
