@@ -191,6 +191,7 @@ def test_users_override_the_files_dev_on_an_existing_cluster(cluster, shop):
     [
         ("broker", "broker topic delete orders"),
         ("objects", "objects users add eve"),
+        ("objects", "objects mirror s3://photos s3://copies --delete"),
         ("cache", "cache import dump.rdb"),
     ],
 )
