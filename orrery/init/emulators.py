@@ -8,7 +8,7 @@ from pathlib import Path
 
 from orrery.init.compose import Container, read_file
 from orrery.init.draft import NotReplaceable, Replacement, listed_origins
-from orrery.project.init_scripts import MOUNT_POINTS
+from orrery.project.init_scripts import MOUNT_POINTS, SUFFIXES, is_script_entry
 from plugin.errors import OperatorError
 
 DEFAULT_APIS = ("s3", "sqs", "dynamodb")
@@ -54,7 +54,7 @@ def replace_aws_emulator(container: Container, port: int = 4566) -> Replacement:
     result.notes += [
         f"an init script refers to {target}, a path in the container"
         for target, source in container.mounts.items()
-        if target and target in scripts and not _is_copied(target, source)
+        if target and target in scripts and not _is_copied(target, source, init)
     ]
     if origins := listed_origins(variables.get("EXTRA_CORS_ALLOWED_ORIGINS", "")):
         result.settings["dev.allowed_origins"] = origins
@@ -68,18 +68,23 @@ def replace_aws_emulator(container: Container, port: int = 4566) -> Replacement:
     return result
 
 
-def _is_copied(target: str, source: Path) -> bool:
+def _is_copied(target: str, source: Path, init: list[Path]) -> bool:
     """Returns whether scripts find a mounted path although they run outside the container."""
-    return any(target in (folder, f"{folder}/{source.name}") for folder in MOUNT_POINTS)
+    is_listed_file = source in init and os.path.isfile(source)  # noqa: PTH113 - it never raises
+    return target in MOUNT_POINTS or (is_listed_file and target.removesuffix(f"/{source.name}") in MOUNT_POINTS)
 
 
 def _init_paths(container: Container) -> Iterator[Path]:
-    """Yields the init folders and scripts in the order of their paths in the container."""
+    """Yields the init folders, scripts and data files in the order of their paths in the container.
+
+    A data file that `create.init` would run as a script is omitted.
+    """
     for target, source in sorted(container.mounts.items()):
         is_inside = target.startswith(tuple(f"{folder}/" for folder in _INIT_FOLDERS))
+        is_runnable = target.endswith(SUFFIXES) or os.path.isdir(source)  # noqa: PTH112 - it never raises
         if target in _INIT_ROOTS:
             yield source / "ready.d"
-        elif target in _INIT_FOLDERS or is_inside:
+        elif target in _INIT_FOLDERS or (is_inside and (is_runnable or not is_script_entry(source))):
             yield source
 
 

@@ -18,8 +18,6 @@ from orrery.project.file import Project
 from runtime.toml_lines import KeyPath
 
 SUFFIXES = (".sh", ".py")
-_SINGLE_SUFFIXES = (*SUFFIXES, ".bash", "")
-"""The suffixes of the scripts among the entries that are files. The others are data."""
 READY = "ready.d"
 _STAGES = ("boot.d", "start.d", READY, "shutdown.d")
 MOUNT_POINTS = (f"/etc/localstack/init/{READY}", "/docker-entrypoint-initaws.d")
@@ -54,6 +52,11 @@ def find_init_entries(project: Project) -> dict[KeyPath, Path]:
     return entries
 
 
+def is_script_entry(file: Path) -> bool:
+    """Returns whether a file that is an entry by itself is a script. The other files are data."""
+    return file.suffix in (*SUFFIXES, ".bash", "") and file.name != ".env"
+
+
 def copy_init_scripts(project: Project, scratch: Path) -> list[InitScript]:
     """Copies the entries to `scratch`, and returns their scripts in the order in which they run.
 
@@ -65,7 +68,7 @@ def copy_init_scripts(project: Project, scratch: Path) -> list[InitScript]:
     scripts = []
     for key, path in entries.items():
         if path.is_file():
-            files = {Path(path.name): path} if path.suffix in _SINGLE_SUFFIXES else {}
+            files = {Path(path.name): path} if is_script_entry(path) else {}
             runnable = list(files)
         else:
             files = {each.relative_to(path): each for each in _walk(path)}

@@ -217,6 +217,18 @@ def test_localstack_keeps_its_init_scripts_and_their_variables(capsys):
     assert "does not have these AWS APIs: sns;" in capsys.readouterr().out
 
 
+def test_mounted_data_is_not_run_and_is_reported_if_scripts_cannot_find_it(capsys):
+    folder, data = "/etc/localstack/init/ready.d", [".env", "cors.json", "fixtures", "names"]
+    write("a.sh", " ".join(f"{folder}/{name}" for name in data))
+    for name in (".env", "cors.json", "fixtures/a.csv", "names"):
+        write(name, "")
+    volumes = ", ".join(f"./{name}:{folder}/{name}" for name in ("a.sh", *data))
+    project = convert(f"services: {{aws: {{image: localstack/localstack, volumes: [{volumes}]}}}}")
+    assert project["create"]["init"] == [".env", "a.sh", "cors.json", "fixtures"]
+    output = capsys.readouterr().out
+    assert [name for name in data if f"refers to {folder}/{name}," in output] == ["fixtures", "names"]
+
+
 def test_kafka_serves_the_plaintext_listeners_of_all_brokers(capsys):
     project = convert("""
         services:
