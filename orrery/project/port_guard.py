@@ -3,6 +3,8 @@
 A project has `ports` because its tests have fixed addresses, which they also use if the cluster has other ports.
 """
 
+import time
+
 from cluster.deployment.catalog import default_services
 from cluster.spec import StandardPort
 from orrery.layout import services_with_dependencies
@@ -14,6 +16,9 @@ from plugin.errors import OperatorError
 from plugin.local.discovery import DATA_DIR, PROJECT_FILE
 from plugin.local.nodes import is_port_held_by_cluster, standard_ports
 from plugin.local.state import ClusterDirectory, ClusterState, NodeState
+
+_PROBES = 5
+_PROBE_INTERVAL_S = 0.05
 
 
 def reject_other_servers(project: Project, state: ClusterState, given: PortChoice | None) -> None:
@@ -34,11 +39,20 @@ def reject_other_servers(project: Project, state: ClusterState, given: PortChoic
                 f"the cluster in {persistent} serves the ports of {PROJECT_FILE}, so tests could change its data; "
                 "stop it with `orrery down`, which keeps the data"
             )
-        if port.number not in served and (reason := port_unavailable_reason(state.host, port.number)):
+        if port.number not in served and (reason := _lasting_unavailable_reason(state.host, port.number)):
             raise OperatorError(
                 f"the {port.name} {reason}, so tests with the addresses of {PROJECT_FILE} would reach that server; "
                 f"stop it, or turn the port off with `--ports {port.name}=off` or `ports = {{ {port.name} = false }}`"
             )
+
+
+def _lasting_unavailable_reason(host: str, port: int) -> str | None:
+    """A probe holds the port for a moment, and the workers of pytest-xdist all probe it at the same time."""
+    for _ in range(_PROBES - 1):
+        if port_unavailable_reason(host, port) is None:
+            return None
+        time.sleep(_PROBE_INTERVAL_S)
+    return port_unavailable_reason(host, port)
 
 
 def _all_ports(state: ClusterState) -> list[StandardPort]:
