@@ -86,7 +86,7 @@ def run(compose_files: list[str], prints: bool) -> int:
 def format_project(total: Replacement) -> str:
     """Returns the text of the project file, with paths relative to the working directory."""
     ports = {name: numbers[0] if len(numbers) == 1 else numbers or False for name, numbers in total.ports.items()}
-    options = {"services": total.services, "profile": "small", "dev": True, "ports": ports or "standard"}
+    options = {"services": total.services, "profile": total.profile, "dev": True, "ports": ports or "standard"}
     resources: Mapping[str, Mapping[str, Mapping[str, object]]] = {
         "buckets": total.buckets,
         "queues": total.queues,

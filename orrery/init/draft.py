@@ -23,6 +23,7 @@ class Replacement:
     """The ports on which other containers reach it, by the same names."""
     cluster: str = ""
     """A value that is equal for the containers of one replicated cluster, and otherwise empty."""
+    profile: str = "small"
     buckets: dict[str, dict[str, Value]] = field(default_factory=dict)
     """The options of each bucket to create. Likewise for `queues` and `topics`."""
     queues: dict[str, dict[str, Value]] = field(default_factory=dict)

@@ -71,10 +71,12 @@ def _require_active_profile(project: ComposeProject, container: Container) -> No
 
 def _add(plan: Plan, project: ComposeProject, container: Container, part: Replacement) -> None:
     """Adds a container's replacement to the plan. Raises NotReplaceable if it conflicts with an earlier one."""
+    is_replicated = False
     for name, earlier in plan.replaced.items():
         if earlier.ports.keys() & part.ports.keys():
             if not part.cluster or part.cluster != earlier.cluster:
                 raise NotReplaceable(f"it would share its data with {name}")
+            is_replicated = True
         elif common := [each for each in part.services if each in earlier.services]:
             part.notes.append(f"it shares its {' and '.join(common)} data with {name}")
         if shared := _host_ports(earlier) & _host_ports(part):
@@ -96,6 +98,8 @@ def _add(plan: Plan, project: ComposeProject, container: Container, part: Replac
     total = plan.total
     total.services += [each for each in part.services if each not in total.services]
     total.init += part.init
+    if is_replicated:
+        total.profile = "standard"  # Applications create topics with as many replicas as there are brokers.
     for name, options in part.buckets.items():
         total.buckets.setdefault(name, {}).update(options)
     total.queues |= part.queues

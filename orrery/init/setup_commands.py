@@ -120,7 +120,7 @@ def _convert_aws(words: Sequence[str], into: Replacement) -> bool:
     if "mb" in words:
         return add_bucket(into, next((word[5:].rstrip("/") for word in words if word.startswith("s3://")), ""))
     if "create-bucket" in words:
-        return add_bucket(into, option(words, "--bucket"))
+        return add_bucket(into, option(words, "--bucket")) and "--object-lock-enabled-for-bucket" not in words
     name = option(words, "--queue-name")
     if "create-queue" in words and _LITERAL_NAME.fullmatch(name) and not option(words, "--attributes"):
         into.queues[name] = {}

@@ -131,7 +131,7 @@ class Cluster:
     def client_environment(self) -> dict[str, str]:
         """Returns os.environ with `env` added, and without the variables that would send a client elsewhere."""
         kept = (name for name in os.environ if not any(fnmatchcase(name, pattern) for pattern in self._unset))
-        return {**{name: os.environ[name] for name in kept}, **self.env}
+        return {**{name: os.environ[name] for name in kept}, **self.env, "ORRERY_DATA_DIR": self.data_dir}
 
     def kill(self, *nodes: str) -> None:
         """Kills nodes with SIGKILL. With the small profile, all nodes share one process."""

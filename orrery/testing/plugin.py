@@ -46,7 +46,10 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     early_config.add_cleanup(cluster.close)
     monkeypatch = pytest.MonkeyPatch()
     early_config.add_cleanup(monkeypatch.undo)
+    inherited_dir = os.environ.get("ORRERY_DATA_DIR")
     _set_variables(cluster, monkeypatch)
+    if inherited_dir and _is_parallel(early_config) and "PYTEST_XDIST_WORKER" not in os.environ:
+        monkeypatch.setenv("ORRERY_DATA_DIR", inherited_dir)  # The workers must recognize an enclosing `orrery run`.
 
 
 @pytest.fixture(scope="session")
@@ -140,6 +143,8 @@ def _set_variables(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
             monkeypatch.delenv(name)
     for name, value in cluster.env.items():
         monkeypatch.setenv(name, value)
+    # Otherwise `orrery kill` in a test would find the project's persistent cluster.
+    monkeypatch.setenv("ORRERY_DATA_DIR", cluster.data_dir)
 
 
 def _failure(message: str) -> BaseException:

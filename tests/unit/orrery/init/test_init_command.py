@@ -248,7 +248,7 @@ def test_kafka_serves_the_plaintext_listeners_of_all_brokers(capsys):
             command: [redpanda, start, "--advertise-kafka-addr in://two:9092,out://localhost:19092"]
             ports: [19092:19092]
     """)
-    assert project["ports"] == {"kafka": [29092, 19092]}
+    assert (project["profile"], project["ports"]) == ("standard", {"kafka": [29092, 19092]})
     assert project["settings"] == {"broker.auto_create_topics": False}
     output = capsys.readouterr().out
     assert "not served: SSL on port 9093" in output

@@ -71,8 +71,9 @@ SESSIONS_URL = "${{REDIS_URL}}/0"
         (*PYTEST, "-o", "orrery_autostart=true"),
         (*PYTEST, "-o", "orrery_autostart=true", "-p", "xdist.plugin", "--numprocesses", "2"),
         (*ORRERY, "run", "--", *PYTEST),
+        (*ORRERY, "run", "--", *PYTEST, "-o", "orrery_autostart=true", "-p", "xdist.plugin", "--numprocesses", "2"),
     ],
-    ids=["autostart", "autostart with xdist", "orrery run"],
+    ids=["autostart", "autostart with xdist", "orrery run", "orrery run with autostart and xdist"],
 )
 def test_settings_that_are_read_at_import_name_the_cluster_of_the_fixtures(run, command):
     assert "2 passed" in run(IMPORT_TIME_TESTS, *command)
@@ -100,7 +101,8 @@ def test_only_inherited_variables_are_removed_and_an_existing_cluster_is_never_r
 import os
 os.environ["REDIS_HOST"] = "127.0.0.1"
 def test_it(clean_orrery):
-    assert "REDIS_HOST" in os.environ and "REDIS_PASSWORD" not in os.environ and "ORRERY_DATA_DIR" not in os.environ
+    assert "REDIS_HOST" in os.environ and "REDIS_PASSWORD" not in os.environ
+    assert os.environ["ORRERY_DATA_DIR"] == clean_orrery.data_dir
     clean_orrery.reset()
 """
     with Cluster("kv", parent_dir=tmp_path, port_base=free_block()) as existing:
