@@ -3,6 +3,7 @@
 The services' specs declare the ports.
 """
 
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Literal
 
@@ -33,6 +34,9 @@ DEFAULT_PORTS = {AWS_PORT_NAME: AWS_PORT} | {
 }
 """The number of each standard port, by name; 0 for a port that is served only on request."""
 PORTS_PER_NAME_MAX = 16
+BIND_S_MAX = 5.0
+"""Seconds after the nodes are ready in which they must have bound the standard ports."""
+BIND_POLL_S = 0.02
 
 
 def parse_ports(value: str | Mapping[str, object]) -> PortChoice:
@@ -163,3 +167,16 @@ def former_aws_port_holders(directory: ClusterDirectory, state: ClusterState) ->
         for name, node in state.nodes.items()
         if state.profile != "small" and node.service != owner and any(holds_port(directory, node, n) for n in ports)
     ]
+
+
+def require_standard_ports_held(directory: ClusterDirectory, state: ClusterState) -> None:
+    """Raises OperatorError unless the ready cluster has all its standard ports.
+
+    Another cluster that starts at the same time can take a port after the check for conflicts.
+    """
+    deadline_s = time.monotonic() + BIND_S_MAX
+    for port in (each for service in state.services for each in standard_ports(state, service)):
+        while not is_port_held_by_cluster(directory, state, port.number):
+            if time.monotonic() > deadline_s:
+                raise OperatorError(f"another program took the {port.name} port {port.number} during the start")
+            time.sleep(BIND_POLL_S)

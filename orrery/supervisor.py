@@ -28,7 +28,13 @@ from orrery.ports import port_unavailable_reason
 from orrery.preload import preload_services
 from orrery.shared_settings import AWS, DEV, merge_shared_settings
 from orrery.stable_addresses import find_shared_port_conflicts
-from orrery.standard_ports import PortChoice, choose_ports, find_standard_port_conflicts, reject_duplicate_ports
+from orrery.standard_ports import (
+    PortChoice,
+    choose_ports,
+    find_standard_port_conflicts,
+    reject_duplicate_ports,
+    require_standard_ports_held,
+)
 from plugin.admin_client import Unreachable, admin_get
 from plugin.errors import OperatorError
 from plugin.local.liveness import is_alive, is_process_suspended, process_start_time
@@ -221,6 +227,7 @@ class Supervisor:
                     self.spawn(state, name)
                 report(name, "starting", "")
             self.wait_ready(state, list(state.nodes), report)
+            require_standard_ports_held(self.directory, state)
         except BaseException as error:
             # A node that exited by itself keeps the desired state `running_nodes`, so `status` shows it as crashed.
             self.stop(state, [name for name in names if self.is_running(state.nodes[name])])

@@ -115,7 +115,8 @@ def _replace_minio(container: Container) -> Replacement:
     # MinIO allows all origins by default. Development mode has no authentication, so only local ones get that default.
     origins = listed_origins(variables.get("MINIO_API_CORS_ALLOW_ORIGIN", ""))
     result.settings["dev.allowed_origins"] = origins or ["http://localhost:*", "http://127.0.0.1:*"]
-    for bucket in variables.get("MINIO_DEFAULT_BUCKETS", "").replace(";", " ").replace(",", " ").split():
+    listed = variables.get("MINIO_DEFAULT_BUCKETS", "") if "bitnami" in container.image else ""
+    for bucket in listed.replace(";", " ").replace(",", " ").split():
         name, _, policy = bucket.partition(":")
         add_bucket(result, name, **({"public": True} if policy in ("download", "public") else {}))
     for command in commands:

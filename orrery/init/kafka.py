@@ -7,6 +7,7 @@ from orrery.init.compose import Container
 from orrery.init.draft import NotReplaceable, Replacement
 from orrery.init.setup_commands import add_topic, option
 
+_TOPIC_DEFAULTS = ("LOG_RETENTION_", "LOG_CLEANUP_POLICY", "MESSAGE_MAX_BYTES")
 _NUMERIC_SETTINGS = {
     "NUM_PARTITIONS": "broker.default_partitions",
     "GROUP_INITIAL_REBALANCE_DELAY_MS": "broker.group_delay_ms",
@@ -32,6 +33,8 @@ def replace_kafka(container: Container) -> Replacement:
     result.cluster = "" if re.search(r"localhost|127\.0\.0\.1", members) else members
     if secured:
         result.notes.append(f"these listeners are not served: {secured}")
+    if dropped := [name for name in config if name.startswith(_TOPIC_DEFAULTS)]:
+        result.notes.append(f"not converted: {', '.join(dropped)}; give each topic a `config` in [create]")
     for name, setting in _NUMERIC_SETTINGS.items():
         if config.get(name, "").isdecimal():
             result.settings[setting] = int(config[name][:9])

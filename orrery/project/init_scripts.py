@@ -26,6 +26,8 @@ _MOUNTED_PATH = re.compile(rb"(?<![\w.})])(?:%b)(?![\w.-])" % "|".join(map(re.es
 _ROOT_HOME = re.compile(rb"(?<![\w./})-])/root(?=/\.)")
 """The home directory in LocalStack's container, in the path of a configuration file."""
 _LOCALSTACK_URL = re.compile(rb"http://(?:localstack|localhost|127\.0\.0\.1):4566\b")
+_LOCALSTACK_PORT = re.compile(rb"(?<=[\w}'\"]):4566\b")
+"""The port after any other host or variable. On this machine, it may belong to another project."""
 _OLD_HEALTH_PATH = re.compile(rb"(?<=:4566)/health(?![\w./-])")
 """The health check of early LocalStack releases. The cluster does not serve it, because it is also a bucket's path."""
 
@@ -142,7 +144,8 @@ def script_command(script: InitScript, environment: Mapping[str, str]) -> list[s
 def _with_endpoint(text: bytes, endpoint: str) -> bytes:
     """Replaces LocalStack's URLs, except those that already lead to `endpoint`."""
     url = endpoint.encode()
-    return _LOCALSTACK_URL.sub(lambda old: old[0] if old[0].replace(b"localhost", b"127.0.0.1") == url else url, text)
+    text = _LOCALSTACK_URL.sub(lambda old: old[0] if old[0].replace(b"localhost", b"127.0.0.1") == url else url, text)
+    return _LOCALSTACK_PORT.sub(b":%d" % (urlsplit(endpoint).port or 0), text)
 
 
 def _find_python(environment: Mapping[str, str]) -> str:

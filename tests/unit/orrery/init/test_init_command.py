@@ -377,3 +377,8 @@ def test_a_development_and_a_test_server_are_not_merged(image, capsys):
 def test_dropped_redis_options_are_reported(capsys):
     convert("services: {a: {image: redis, command: --notify-keyspace-events Ex --maxmemory-policy noeviction}}")
     assert "not converted: notify-keyspace-events;" in capsys.readouterr().out
+
+
+def test_dropped_topic_defaults_are_reported(capsys):
+    convert("services: {a: {image: apache/kafka, environment: [KAFKA_LOG_RETENTION_MS=-1]}}")
+    assert "not converted: LOG_RETENTION_MS;" in capsys.readouterr().out

@@ -231,3 +231,19 @@ def test_variables_have_one_region_and_a_limited_size(cluster, shop, capsys):
     write(shop / "orrery.toml", text + "".join(f'A{n + 1} = "${{A{n}}}${{A{n}}}"\n' for n in range(40)))
     assert cluster.run("env") == 2
     assert "line 19: A15: a value cannot be longer" in capsys.readouterr().err
+
+
+def test_localstacks_port_is_replaced_after_any_host(cluster, shop):
+    write(shop / "a.sh", "echo localhost:4566/a ${LOCALSTACK_HOSTNAME}:4566 localhost:45660 > $LOG")
+    write(shop / "orrery.toml", 'profile = "small"\n[create]\ninit = ["a.sh"]')
+    assert cluster.up("--services", "s3") == 0
+    port = cluster.base + 150
+    assert (shop / "log").read_text().split() == [f"localhost:{port}/a", f"127.0.0.1:{port}", "localhost:45660"]
+
+
+def test_a_start_fails_if_the_nodes_did_not_get_a_standard_port(cluster, monkeypatch, capsys):
+    """The fake nodes become ready without binding it, like real ones whose port was taken after the check."""
+    monkeypatch.setattr("orrery.standard_ports.BIND_S_MAX", 0.0)
+    assert cluster.up("--profile", "small", "--ports", f"etcd={(port := free_port())}") == 1
+    assert f"took the etcd port {port}" in capsys.readouterr().err
+    assert not Supervisor(cluster.directory).running_nodes(cluster.directory.require_state())
