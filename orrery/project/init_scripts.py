@@ -26,8 +26,8 @@ _MOUNTED_PATH = re.compile(rb"(?<![\w.})])(?:%b)(?![\w.-])" % "|".join(map(re.es
 _ROOT_HOME = re.compile(rb"(?<![\w./})-])/root(?=/\.)")
 """The home directory in LocalStack's container, in the path of a configuration file."""
 _LOCALSTACK_URL = re.compile(rb"http://(?:localstack|localhost|127\.0\.0\.1):4566\b")
-_LOCALSTACK_PORT = re.compile(rb"(?<=[\w}'\"]):4566\b")
-"""The port after any other host or variable. On this machine, it may belong to another project."""
+_LOCALSTACK_PORT = re.compile(rb"(?<=[\w}]):4566\b|(?<=['\"]):4566\b(?![.,}])")
+"""The port after any other host or variable, but not a JSON number. It may belong to another project here."""
 _OLD_HEALTH_PATH = re.compile(rb"(?<=:4566)/health(?![\w./-])")
 """The health check of early LocalStack releases. The cluster does not serve it, because it is also a bucket's path."""
 

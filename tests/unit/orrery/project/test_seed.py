@@ -241,6 +241,13 @@ def test_localstacks_port_is_replaced_after_any_host(cluster, shop):
     assert (shop / "log").read_text().split() == [f"localhost:{port}/a", f"127.0.0.1:{port}", "localhost:45660"]
 
 
+def test_a_json_number_is_not_taken_for_localstacks_port(cluster, shop):
+    write(shop / "a.sh", """echo '{"a":4566,"b":4566.5,"c":4566}' "$LOCALSTACK_HOSTNAME":4566 > $LOG""")
+    write(shop / "orrery.toml", 'profile = "small"\n[create]\ninit = ["a.sh"]')
+    assert cluster.up("--services", "s3") == 0
+    assert (shop / "log").read_text().split() == ['{"a":4566,"b":4566.5,"c":4566}', f"127.0.0.1:{cluster.base + 150}"]
+
+
 def test_a_start_fails_if_the_nodes_did_not_get_a_standard_port(cluster, monkeypatch, capsys):
     """The fake nodes become ready without binding it, like real ones whose port was taken after the check."""
     monkeypatch.setattr("orrery.standard_ports.BIND_S_MAX", 0.0)
