@@ -62,7 +62,7 @@ def git_url(root):
     """A repository with the checkout's files, including uncommitted changes."""
     run("git", "init", "--quiet", "repository", cwd=root)
     git = ("git", "--git-dir", root / "repository/.git", "--work-tree", ROOT)
-    run(*git, "add", "--", ".", ":!tests", ":!.venv*", ":!build*", cwd=ROOT)
+    run(*git, "add", "--", ".", ":!tests", cwd=ROOT)
     identity = ("-c", "user.name=Test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false")
     run(*git, *identity, "commit", "--quiet", "--no-verify", "--message", "Test", cwd=ROOT)
     return f"git+file://{root}/repository"
