@@ -25,3 +25,9 @@ class LazyCommandParser(argparse.ArgumentParser):
     def parse_known_args(self, args=None, namespace=None):  # type: ignore[no-untyped-def]  # as argparse's
         self.load()
         return super().parse_known_args(args, namespace)
+
+
+def keep_abbreviations(command: argparse.ArgumentParser, option: str, *abbreviations: str) -> None:
+    """Accepts released abbreviations that a newer option has made ambiguous. Help and completion omit them."""
+    actions = command._option_string_actions
+    actions.update(dict.fromkeys(abbreviations, actions[option]))

@@ -12,7 +12,7 @@ from typing import cast
 
 from cluster.deployment.catalog import SERVICES
 from orrery.cluster_arguments import add_cluster_arguments
-from orrery.command_parser import COMPLETE, CONTROLLER, LazyCommandParser
+from orrery.command_parser import COMPLETE, CONTROLLER, LazyCommandParser, keep_abbreviations
 from plugin.arguments import add_data_dir
 from plugin.local.discovery import DATA_DIR, ParentCluster
 
@@ -185,6 +185,8 @@ def command_parser() -> argparse.ArgumentParser:
     up.add_argument(
         "-d", "--detach", action="store_true", help="return when the cluster is ready, and leave it running"
     )
+    keep_abbreviations(up, "--detach", "--de")
+    keep_abbreviations(up, "--port-base", "--po", "--por", "--port")
 
     add_command("env", "print the environment variables that clients read").add_argument(
         "--json", dest="as_json", action="store_true", help="one object instead of shell exports"

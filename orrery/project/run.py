@@ -18,6 +18,7 @@ from types import FrameType
 from typing import Any
 
 from orrery.cluster_arguments import add_cluster_arguments
+from orrery.command_parser import keep_abbreviations
 from orrery.project.controller_process import ControllerProcess
 from orrery.project.terraform import terraform_variables
 from plugin.errors import OperatorError
@@ -46,6 +47,7 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
         " repeatable",
     )
     command.add_argument("--test", metavar="NODE_ID", help="with --fault, run only this test of the command's pytest")
+    keep_abbreviations(command, "--timeout", "--t")
     command.add_argument("argv", nargs=argparse.REMAINDER, metavar="COMMAND", help="the command and its arguments")
 
 
