@@ -165,10 +165,13 @@ class Job:
         start_s, process, connection = time.monotonic(), CommandProcess(command, environment), None
         try:
             self.cluster.watch(process.pid)
-            while (code := process.wait(POLL_S)) is None and time.monotonic() - start_s < limit_s:
+            code, is_late = None, False
+            while code is None and not is_late:
                 self._on_wait()
                 self.cluster.poll()
-                if listener and (connection := listener.accept(0)):
+                is_late = time.monotonic() - start_s > limit_s  # If this process has stalled, a result is waiting.
+                code = process.wait(POLL_S)
+                if code is None and listener and (connection := listener.accept(0)):
                     return PytestProcess(process, connection, self.cluster, self._on_wait)
             self._on_wait()
             run = Observation(duration_s=time.monotonic() - start_s, ended=time.time(), output=process.take_output())

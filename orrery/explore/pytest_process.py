@@ -23,6 +23,9 @@ from orrery.explore.targets import Collection
 
 POLL_S = 0.1
 STACKS_S_MAX = 2.0
+THREAD_ERRORS_MAX = 200
+LATE_MESSAGES_MAX = 2000
+"""The number of waiting messages that are read after a time limit. It exceeds what the socket's buffer holds."""
 EXIT_S_MAX = 5.0
 """Seconds for which pytest may run its plugins' cleanup, before it is killed."""
 
@@ -49,6 +52,10 @@ class PytestProcess:
         """The process in which a test is running, or 0."""
         self._may_signal = False
         self._forks = False
+        self._deadline_s = 0.0
+        self._silent_s = 0.0
+        """The last time at which the plugin was certainly not waiting for a response."""
+        self._late_messages = 0
         self._lasting_processes: set[tuple[int, str]] = set()
         """The command's processes after the collection, which outlast the runs."""
         self.tests: frozenset[str] = frozenset()
@@ -58,12 +65,12 @@ class PytestProcess:
 
     def collect(self, limit_s: float) -> Collection | None:
         """Waits until pytest has collected its tests. Returns None if it exits or hangs before that."""
-        deadline_s = time.monotonic() + limit_s
+        self._set_time_limit(limit_s)
         with suppress(EOFError, TimeoutError):
-            self._receive(deadline_s)
+            self._receive()
             temporary_dir = f"{self._cluster.data_dir}/pytest"
-            self._connection.send(mode="explore", temporary_dir=temporary_dir, stacks_path=str(self._stacks))
-            collection = msgspec.convert(self._receive(deadline_s), Collection)
+            self._respond(mode="explore", temporary_dir=temporary_dir, stacks_path=str(self._stacks))
+            collection = msgspec.convert(self._receive(), Collection)
             self._root_dir, self.can_fork = collection.root_dir, collection.can_fork
             self.tests = frozenset(name for name, _ in collection.tests)
             self._lasting_processes = self._process.list_processes()
@@ -85,14 +92,16 @@ class PytestProcess:
     def observe(self, rule: str, limit_s: float) -> Observation:
         """Follows the next test, with a rule for its body unless `rule` is empty."""
         run, start_s, is_recording = Observation(), time.monotonic(), False
+        self._set_time_limit(limit_s)
         try:
-            while (message := self._receive(start_s + limit_s))["event"] not in ("test-end", "exited"):
+            while (message := self._receive())["event"] not in ("test-end", "exited"):
                 is_recording = self._handle(message, run, rule, is_recording=is_recording)
             if message["event"] == "exited":
                 self._test_pid = 0
                 self._fail(run, f"the test's process {describe_exit(message['code'])}")
             elif self._forks:
-                self._receive(time.monotonic() + EXIT_S_MAX)
+                self._set_time_limit(EXIT_S_MAX)
+                self._receive()
             self._test_pid = 0
         except TimeoutError:
             self.is_usable = False
@@ -128,14 +137,16 @@ class PytestProcess:
                 self._may_signal = self._process.has_descendant(self._test_pid)
             case "body-start":
                 self._cluster.start_recording(rule)
-                self._connection.send(ok=True)
+                self._respond(ok=True)
                 return True
             case "body-end":
                 self._end_body(run, message["origins"])
-                self._connection.send(ok=True)
+                self._respond(ok=True)
                 return False
             case "thread-error":
-                run.thread_errors += msgspec.convert(message["errors"], list[ErrorText])
+                for error in msgspec.convert(message["errors"], list[ErrorText]):
+                    if len(run.thread_errors) < THREAD_ERRORS_MAX and error not in run.thread_errors:
+                        run.thread_errors.append(error)
             case "failure" if run.failure is None:
                 run.status, run.failure = "failed", msgspec.convert(message["failure"], Failure)
             case "skip" if run.failure is None:
@@ -154,18 +165,36 @@ class PytestProcess:
             run.status, run.failure = "failed", failure_of_command(run.output, message)
             run.failure.message = message
 
-    def _receive(self, deadline_s: float) -> Message:
-        """Returns the next message. Raises TimeoutError, or EOFError if pytest has exited."""
-        while True:
+    def _set_time_limit(self, limit_s: float) -> None:
+        self._silent_s = time.monotonic()
+        self._deadline_s = self._silent_s + limit_s
+        self._late_messages = 0
+
+    def _respond(self, **fields: object) -> None:
+        """Sends a response. The time for which the plugin may have waited for it does not count toward the limit."""
+        self._connection.send(**fields)
+        self._set_time_limit(self._deadline_s - self._silent_s)
+
+    def _receive(self) -> Message:
+        """Returns the next message. Raises TimeoutError, or EOFError if pytest has exited.
+
+        A message that is already waiting is returned even after the time limit, because this process may have stalled.
+        """
+        while self._late_messages < LATE_MESSAGES_MAX:  # A test can send messages forever.
             self._on_wait()
-            if time.monotonic() > deadline_s:  # A test can send messages forever.
-                raise TimeoutError
+            self._cluster.poll()
+            now_s = time.monotonic()
+            is_late = now_s > self._deadline_s
             has_exited = self._process.wait(0) is not None  # A fork of the test may keep the socket open.
-            if (message := self._connection.receive(POLL_S)) is not None:
+            if (message := self._connection.receive(0 if is_late else POLL_S)) is not None:
+                self._late_messages += is_late
                 return message
             if has_exited:
                 raise EOFError
-            self._cluster.poll()
+            if is_late:
+                break
+            self._silent_s = now_s
+        raise TimeoutError
 
     def _read_stacks(self) -> str:
         """Returns the stacks of the test's threads."""

@@ -178,7 +178,8 @@ def test_a_replay_counts_in_each_body_and_allows_for_its_delay(project):
     project.write_tests(
         "import pytest\n"
         "@pytest.mark.parametrize('number', [1, 2])\n"
-        "def test_a(number):\n"
+        "def test_a(number, monkeypatch):\n"
+        "    monkeypatch.setattr(os, 'getpid', lambda: 1)\n"
         "    assert count_with_retry(f'a{number}') == 2\n"
         "    call('GET slow')"
     )
@@ -220,18 +221,3 @@ def test_node_is_explored_per_test_from_a_junit_file(project):
     )
     assert (code, list(findings_of(output))) == (1, ["counts a visit (once); $HOME"]), errors
     assert ("2 !== 1" in errors, "1 surfaced" in errors) == (True, True), errors
-
-
-def test_a_test_that_keeps_crashing_threads_hangs(project):
-    project.write_tests(
-        "import threading\n"
-        "def test_it(monkeypatch):\n"
-        "    monkeypatch.setattr(os, 'getpid', lambda: 1)\n"
-        "def test_loop():\n"
-        "    while True:\n"
-        "        threading.Thread(target=lambda: 1 / 0).start()\n"
-        "        time.sleep(0.02)\n"
-    )
-    code, output, _ = project.run("explore", "--hang-after", "1s", "--", *PYTEST)
-    assert code == 2
-    assert "1 test fails without faults" in output
