@@ -20,8 +20,7 @@ NO_REQUESTS_ALONE = "it sends requests only in the first run; the runner may hav
 NO_FAULTS = "none of its requests can get the selected faults"
 NEEDS_OTHERS = "it passes in the suite, but not alone on a new cluster"
 MISSING = "another process of pytest did not collect it; its name may be random"
-UNSERVED = "only the first pytest process is explored; name each in a command of its own"
-_REASONS = {"failed": FAILS, "hang": HANGS, "skipped": SKIPPED, "missing": MISSING, "unserved": UNSERVED}
+_REASONS = {"failed": FAILS, "hang": HANGS, "skipped": SKIPPED, "missing": MISSING}
 
 
 class BaselineTask(NamedTuple):
@@ -70,6 +69,8 @@ class Agenda:
         """Records a test's run in the suite. None stands for a passing test whose requests are not known."""
         if run is None:
             self._unplanned.append(BaselineTask(target, None))
+        elif run.status == "incomplete" and run.failure is not None:
+            self._exploration.command_problem = run.failure.message
         elif run.status != "passed":
             self._skip(target, _REASONS[run.status])
         elif trials := plan(target.name, run, None, self._kinds):

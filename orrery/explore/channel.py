@@ -2,7 +2,7 @@
 
 Messages are lines of JSON. The plugin sends these events, and waits for a response to those with a star:
 
-    hello*         pytest has started. The response has the mode, `explore` or `replay`.
+    hello*         pytest has started, with these arguments. The response has the mode, `explore` or `replay`.
     collected*     the tests are known. The response names the tests to run, and whether to fork for them.
     test-start     a test's setup starts, in the process `pid`.
     body-start*    the fixtures are ready. Rules take effect.

@@ -66,11 +66,15 @@ class CommandProcess:
     def end_processes_except(self, kept: set[tuple[int, str]]) -> None:
         end_leftovers(self._variable, (), self.list_processes() - kept)
 
-    def close(self) -> None:
-        """Ends the command and its descendants. A worker that survived would disturb the next run."""
+    def kill(self) -> None:
+        """Sends SIGKILL to the command and its process group."""
         with suppress(OSError):
             os.killpg(self.pid, signal.SIGKILL)
         self._process.kill()
+
+    def close(self) -> None:
+        """Ends the command and its descendants. A worker that survived would disturb the next run."""
+        self.kill()
         self._process.wait()
         end_leftovers(self._variable, _ALL_SESSIONS, ())
         self._output.close()

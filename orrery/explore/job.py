@@ -117,6 +117,7 @@ class Job:
             on_count(len(targets) + len(collection.errors))
             for name in collection.errors:
                 yield Target(name, ()), Observation(status="failed", failure=Failure(message="it cannot be collected"))
+            has_failure = bool(collection.errors)
             while targets:
                 if process is None:  # A test has crashed or hung, and the others continue in a new process.
                     self.cluster.reset()
@@ -126,18 +127,26 @@ class Job:
                 targets = [each for each in reversed(targets) if each.name in tests]
                 if process is None:
                     return
-                process.start_tests([each.name for each in reversed(targets)], forks=False, records_origins=True)
+                names = [each.name for each in reversed(targets)]
+                process.start_tests(names, forks=False, records_origins=True, is_whole_suite=process is first)
                 while targets and process.is_usable:
-                    yield targets.pop(), process.observe("", self._settings.baseline_s_max)
+                    run = process.observe("", self._settings.baseline_s_max)
+                    has_failure |= run.failure is not None
+                    yield targets.pop(), run
                 targets.reverse()
+                if not has_failure:
+                    yield from self._survey_later_steps(process)
                 finished, process = process, None
                 finished.close(waits=True)
-            if self._listener is not None and (later := self._listener.accept(0)):
-                later.close()
-                yield Target("the command's later pytest processes", ()), Observation(status="unserved")
         finally:
             if process is not None:
                 process.close()
+
+    def _survey_later_steps(self, process: PytestProcess) -> Iterator[tuple[Target, Observation]]:
+        assert self._listener is not None
+        if problem := process.wait_for_command(self._listener, self._settings.baseline_s_max):
+            whole = Target(shlex.join(self._settings.command), self._settings.command)
+            yield whole, Observation(status="incomplete", failure=Failure(message=problem))
 
     def _start_pytest(self, command: Sequence[str]) -> PytestProcess | None:
         """Returns a process that has collected its tests, or None if it fails to."""

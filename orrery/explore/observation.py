@@ -7,9 +7,9 @@ import msgspec
 
 from cluster.pipeline.log_entry import LogEntry
 
-Status: TypeAlias = Literal["passed", "failed", "skipped", "hang", "missing", "unserved"]
-"""`missing` means that another process of the runner did not collect the test. `unserved` stands for the
-tests of a second pytest process of the same command.
+Status: TypeAlias = Literal["passed", "failed", "skipped", "hang", "missing", "incomplete"]
+"""`missing` means that another process of the runner did not collect the test. `incomplete` stands for
+the command's steps after its first pytest process, if they fail or start pytest again.
 """
 
 

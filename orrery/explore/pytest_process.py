@@ -1,19 +1,20 @@
 """Drives one pytest process through the plugin."""
 
 import os
+import shlex
 import signal
 import time
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TypeAlias
 
 import msgspec
 
 from cluster.pipeline.log_entry import LogEntry
-from orrery.explore.channel import Message, PluginConnection
+from orrery.explore.channel import Message, PluginConnection, PluginListener
 from orrery.explore.command_output import failure_of_command, failure_of_hang
 from orrery.explore.command_process import CommandProcess, describe_exit
 from orrery.explore.job_cluster import JobCluster
@@ -29,6 +30,7 @@ LATE_MESSAGES_MAX = 2000
 EXIT_S_MAX = 5.0
 """Seconds for which pytest may run its plugins' cleanup, before it is killed."""
 
+_ADVICE = "fix that, or give `orrery explore` only the pytest command"
 _SDK_PROTOCOLS = frozenset({"dynamodb", "sns", "sqs"})
 """The protocols that only a client library sends. Applications call the others, and presigned URLs, with plain HTTP."""
 _Origin: TypeAlias = tuple[int, float, bool, bool]
@@ -83,11 +85,16 @@ class PytestProcess:
         self._process.wait(EXIT_S_MAX)
         return self._process.take_output()
 
-    def start_tests(self, tests: Sequence[str], *, forks: bool, records_origins: bool) -> None:
-        """Starts tests, for each of which `observe` must be called. Without `forks`, pytest then exits."""
+    def start_tests(
+        self, tests: Sequence[str], *, forks: bool, records_origins: bool, is_whole_suite: bool = False
+    ) -> None:
+        """Starts tests, for each of which `observe` must be called. Without `forks`, pytest then exits.
+
+        Unless `is_whole_suite` is set, pytest's exit code is a failure.
+        """
         self._forks = forks
         self._process.take_output()
-        self._connection.send(tests=tests, forks=forks, records_origins=records_origins)
+        self._connection.send(tests=tests, forks=forks, records_origins=records_origins, is_whole_suite=is_whole_suite)
 
     def observe(self, rule: str, limit_s: float) -> Observation:
         """Follows the next test, with a rule for its body unless `rule` is empty."""
@@ -117,6 +124,22 @@ class PytestProcess:
         if self._forks and self.is_usable and run.failure is not None:  # The test has skipped its own cleanup.
             self._process.end_processes_except(self._lasting_processes)
         return run
+
+    def wait_for_command(self, listener: PluginListener, limit_s: float) -> str:
+        """Waits for the command's steps after the last test. Returns the reason that they are a problem, if any."""
+        deadline_s, is_late = time.monotonic() + limit_s, False
+        while not is_late:
+            self._on_wait()
+            is_late = time.monotonic() > deadline_s
+            code = self._process.wait(POLL_S)
+            if later := listener.accept(0):
+                with closing(later):
+                    problem = _describe_later_pytest(later)
+                    self._process.kill()  # Otherwise the command could continue with its next step.
+                    return problem
+            if code is not None:
+                return f"the command {describe_exit(code)} after its tests had passed; {_ADVICE}" if code else ""
+        return f"the command was still running {limit_s:.0f} s after its last test; {_ADVICE}"
 
     def close(self, *, waits: bool = False) -> None:
         """Ends pytest and its descendants. With `waits`, an idle process may first exit by itself."""
@@ -210,6 +233,19 @@ class PytestProcess:
                 if text and text == previous:
                     break
         return text
+
+
+def _describe_later_pytest(connection: PluginConnection) -> str:
+    hello: Message = {}
+    with suppress(EOFError):
+        hello = connection.receive(EXIT_S_MAX) or {}
+    words = shlex.join(["orrery", "explore", "--", "pytest", *hello.get("arguments", ["ARGUMENTS"])])
+    directory = hello.get("working_dir")
+    place = "" if directory in (None, str(Path.cwd())) else f" in {directory}"
+    return (
+        "the command starts pytest more than once, and only the first process was explored; "
+        f"explore the next one with `{words}`{place}, and any others in the same way"
+    )
 
 
 def find_senders(requests: Sequence[LogEntry], origins: Sequence[_Origin]) -> tuple[frozenset[int], frozenset[int]]:

@@ -49,6 +49,8 @@ class Exploration:
     """The reason for each other test, such as `it fails without faults`."""
     failing_tests: list[str] = field(default_factory=list)
     """The skipped tests that fail without faults. An exploration with any is never reported as clean."""
+    command_problem: str = ""
+    """The reason that the tests are only a part of the command, or empty. It also rules out a clean result."""
     reruns: list[Rerun] = field(default_factory=list)
     unexplored: int = 0
     """The number of planned reruns that did not run."""

@@ -40,7 +40,8 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> Iterator[None]
     path = take_socket_path()
     if path:
         connection = Connection(path)
-        settings = connection.call("hello")
+        invocation = early_config.invocation_params
+        settings = connection.call("hello", arguments=list(map(str, invocation.args)), working_dir=str(invocation.dir))
         _overrides.update(_OPTIONS)
         if settings["mode"] == "replay":
             plugin: object = Replaying(connection, settings["test"])

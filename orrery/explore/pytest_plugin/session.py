@@ -133,9 +133,10 @@ class Exploring(_Session):
             self._records_origins = instruction["records_origins"]
             if not instruction["forks"]:
                 self._run_tests(chosen)
-                return True
+                break
             instruction = self._connection.call("exited", code=self._run_in_fork(chosen))
-        session.testsfailed += 1  # The forks have the results, and `pytest && NEXT_STEP` must not continue.
+        if not instruction.get("is_whole_suite"):
+            session.testsfailed += 1  # `pytest && NEXT_STEP` must not continue.
         return True
 
     def _run_in_fork(self, items: list[pytest.Item]) -> int:

@@ -43,6 +43,8 @@ class Summary:
         if exploration.failing_tests:
             count = len(exploration.failing_tests)
             return f"{format_count(count, 'test')} {'fails' if count == 1 else 'fail'} without faults"
+        if exploration.command_problem:
+            return exploration.command_problem
         if all(rerun.outcome in ("not-reached", "flaky") for rerun in exploration.reruns):
             return exploration.stop_reason or "nothing was explored"
         return ""

@@ -221,3 +221,19 @@ def test_node_is_explored_per_test_from_a_junit_file(project):
     )
     assert (code, list(findings_of(output))) == (1, ["counts a visit (once); $HOME"]), errors
     assert ("2 !== 1" in errors, "1 surfaced" in errors) == (True, True), errors
+
+
+@pytest.mark.parametrize(
+    ("step", "message"),
+    [
+        (f"{shlex.join(PYTEST)} -k 'a b' slow", "explore the next one with `orrery explore -- pytest -k 'a b' slow`"),
+        ("exit 3", "the command exited with code 3 after its tests had passed"),
+    ],
+    ids=["pytest", "failure"],
+)
+def test_a_later_step_of_the_command_makes_the_result_incomplete(project, step, message):
+    project.write_tests("call('SET base 1')\ndef test_a(): assert call('GET base') == '1'")  # It cannot be forked.
+    script = f"{shlex.join(PYTEST)} test_it.py && echo ran >> steps && {step}"
+    code, output, errors = project.run("explore", "--faults=drop-response", "--jobs=1", "--", "sh", "-c", script)
+    assert (code, message in output, "1 surfaced" in output, "No findings" in output) == (2, True, True, False), errors
+    assert (project.path / "steps").read_text() == "ran\n"
