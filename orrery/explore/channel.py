@@ -12,7 +12,7 @@ Messages are lines of JSON. The plugin sends these events, and waits for a respo
     test-end       the teardown is over.
     exited*        the fork has exited. The response is the same as for `collected`.
 
-A replay has only `hello`, `body-start` and `body-end`.
+A replay has only `hello`, `body-start` and `body-end`, and sends `debugger` when pdb starts.
 """
 
 import json

@@ -1,8 +1,10 @@
 """The rules of `orrery run --fault`. They apply to the whole command, or under pytest to the body of each test."""
 
+import math
 import threading
+import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 
 from cluster.pipeline.faults.messages import NewRule
@@ -14,6 +16,8 @@ from plugin.errors import OperatorError
 from runtime.terminal import print_error
 
 POLL_S = 0.05
+INTERRUPT_S_MAX = 10.0
+"""Seconds for pytest to exit after Ctrl-C. A worker in the test may handle SIGINT, and leave the test hanging."""
 
 
 class Replay:
@@ -28,7 +32,9 @@ class Replay:
         """The text of each rule that is in effect, by its ID."""
         self._hits = Counter[str]()
         self._is_over = threading.Event()
-        self._thread = threading.Thread(target=self._accept, daemon=True)
+        self._thread: threading.Thread | None = None
+        self._kill_at_s = math.inf
+        """The time at which the command is killed, if the current pytest process is still running."""
         self._add_rules()
         if test:
             self._remove_rules()
@@ -37,9 +43,14 @@ class Replay:
     def environment(self, environment: Mapping[str, str]) -> dict[str, str]:
         return {**environment, **cache_variables(environment), **self._listener.variables(environment)}
 
-    def serve(self) -> None:
+    def serve(self, kill_command: Callable[[], None]) -> None:
         """Starts to respond to the pytest plugin."""
+        self._thread = threading.Thread(target=self._accept, args=(kill_command,), daemon=True)
         self._thread.start()
+
+    def on_interrupt(self) -> None:
+        """Limits the time for which the current pytest process may keep running. Other commands may be interactive."""
+        self._kill_at_s = min(self._kill_at_s, time.monotonic() + INTERRUPT_S_MAX)
 
     def print_hits(self) -> None:
         """Prints how many requests got each fault. Call it after the command has exited."""
@@ -56,19 +67,27 @@ class Replay:
 
     def _stop(self) -> None:
         self._is_over.set()
-        if self._thread.is_alive():
+        if self._thread is not None:
             self._thread.join()
 
-    def _accept(self) -> None:
+    def _accept(self, kill_command: Callable[[], None]) -> None:
         """Serves one pytest process at a time, because tests that overlap would share the rules."""
         while not self._is_over.is_set():
             if connection := self._listener.accept(POLL_S):
                 with closing(connection), suppress(EOFError):
-                    self._respond(connection)
+                    self._respond(connection, kill_command)
 
-    def _respond(self, connection: PluginConnection) -> None:
+    def _respond(self, connection: PluginConnection, kill_command: Callable[[], None]) -> None:
+        self._kill_at_s, has_debugger = math.inf, False
         while not self._is_over.is_set():
+            if time.monotonic() > self._kill_at_s and not has_debugger:
+                self._kill_at_s = math.inf
+                print_error(f"killing the command, because pytest is still running {INTERRUPT_S_MAX:g} s after Ctrl-C")
+                kill_command()
             if (message := connection.receive(POLL_S)) is None:
+                continue
+            if message["event"] == "debugger":
+                has_debugger = True
                 continue
             try:
                 self._remove_rules()

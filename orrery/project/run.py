@@ -11,11 +11,11 @@ import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from types import FrameType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from orrery.cluster_arguments import add_cluster_arguments
 from orrery.command_parser import keep_abbreviations
@@ -23,6 +23,9 @@ from orrery.project.controller_process import ControllerProcess
 from orrery.project.terraform import terraform_variables
 from plugin.errors import OperatorError
 from runtime.terminal import print_error
+
+if TYPE_CHECKING:
+    from orrery.explore.replay import Replay
 
 FORWARDED = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2)
 _KEYBOARD_SIGNALS = (signal.SIGINT, signal.SIGQUIT)
@@ -73,10 +76,10 @@ def run(argv: list[str], faults: list[str], test: str | None, **options: Any) ->
             from orrery.explore.replay import Replay
 
             with closing(Replay(controller.data_dir, faults, test or "")) as replay:
-                code = _run_command(argv, replay.environment(environment), controller, replay.serve)
+                code = _run_command(argv, replay.environment(environment), controller, replay)
                 replay.print_hits()
         else:
-            code = _run_command(argv, environment, controller, lambda: None)
+            code = _run_command(argv, environment, controller, None)
         if code:
             _print_failed_requests(controller)
         return code
@@ -100,7 +103,7 @@ def _exit_on_signal(number: int, frame: FrameType | None) -> None:
 
 
 def _run_command(
-    argv: Sequence[str], environment: Mapping[str, str], controller: ControllerProcess, on_start: Callable[[], None]
+    argv: Sequence[str], environment: Mapping[str, str], controller: ControllerProcess, replay: "Replay | None"
 ) -> int:
     """Runs the command and forwards signals to it. Returns its exit code as a shell would."""
     awaited = {*FORWARDED, signal.SIGCHLD}
@@ -113,12 +116,15 @@ def _run_command(
         print_error(f"{argv[0]}: {'command not found' if is_missing else error.strerror}")
         return NOT_FOUND if is_missing else NOT_EXECUTABLE
     controller.notify("watch_command", pid=process.pid)
-    on_start()  # A thread that it starts inherits the blocked signals.
+    if replay is not None:
+        replay.serve(process.kill)  # Its thread inherits the blocked signals.
     while (code := process.poll()) is None:
         number, is_from_terminal = _wait_for_signal(awaited)
         # The terminal has also signalled the command, and many programs skip their cleanup after a second Ctrl-C.
         if number != signal.SIGCHLD and not (is_from_terminal and number in _KEYBOARD_SIGNALS):
             process.send_signal(number)
+        if number == signal.SIGINT and replay is not None:
+            replay.on_interrupt()
     return code if code >= 0 else SIGNAL_BASE - code
 
 

@@ -84,6 +84,9 @@ class Replaying(_Session):
         super().__init__(connection)
         self._test = test
 
+    def pytest_enter_pdb(self) -> None:
+        self._connection.send("debugger")
+
     @pytest.hookimpl(trylast=True)
     def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> None:
         if self._test:

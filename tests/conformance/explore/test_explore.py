@@ -195,6 +195,25 @@ def test_a_replay_without_a_delay_also_outlasts_pytest_timeout(project):
     assert (code, "1 request got the fault" in errors) == (0, True), output
 
 
+def test_ctrl_c_ends_the_replay_of_a_test_that_handles_the_signal(project):
+    project.write_tests(
+        "import signal\n"
+        "def test_a():\n"
+        "    signal.signal(signal.SIGINT, lambda *_: None)\n"
+        "    count_with_retry('a')\n"
+        "    open('hanging', 'w').close()\n"
+        "    time.sleep(100)"
+    )
+    with project.start("run", "--fault", "redis:INCR#1 drop-response", "--", *PYTEST) as process:
+        try:
+            wait_until((project.path / "hanging").exists)
+            process.send_signal(signal.SIGINT)
+            _, errors = process.communicate(timeout=30)
+        finally:
+            process.terminate()
+    assert (process.returncode, "after Ctrl-C" in errors, "1 request got" in errors) == (137, True, True), errors
+
+
 def test_a_rule_that_cannot_match_is_rejected_before_the_command_runs(project):
     code, output, errors = project.run("run", "--fault", "redis:INKR error", "--", "echo", "ran")
     assert (code, output, "did you mean INCR" in errors) == (2, "", True), errors
