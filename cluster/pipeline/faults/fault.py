@@ -88,6 +88,11 @@ class Fault:
         value = f"{self.delay_s:g}s" if self.delay_s else self.code
         return f"{self.kind}={value}" if value else self.kind
 
+    @property
+    def is_cleared(self) -> bool:
+        """Whether all rules have been cleared since the request got this fault."""
+        return self._released.is_set()
+
     def selects(self, resource: Resource) -> bool:
         """Returns whether the rule matches one resource of the request, so that a fault can affect part of a batch."""
         operation = self._operation

@@ -20,6 +20,7 @@ from cluster.replica.interface import ReplicaError
 from cluster.telemetry.series import Distribution
 from net.http import HttpLimits, Request, Response
 from net.rpc.response_budget import ResponseBudget
+from services.documents.api.deleting_tables import DeletingTables
 from services.documents.api.errors import dynamodb_error
 from services.documents.api.faults import DynamoDbFaults
 from services.documents.api.request import DynamoDbRequest
@@ -195,6 +196,7 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
         self._health_check = pipeline.protocol(HEALTH).operation("DynamoDB", span_name="GET /")
         self._accepts_fault_rules = accepts_fault_rules
         self._history = WriteHistory(store)
+        self._deleting = DeletingTables(pipeline.now_s)
         self._faults = self.protocol.fault_support = DynamoDbFaults(self._history)
         pipeline.activity_observers.append(self._update_history)
         self._update_history()
@@ -241,7 +243,7 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
         if request.parsed is not None:
             return request.parsed
         store = self._store
-        lookup = _TableLookup(store.catalog.tables, request)
+        lookup = self._create_lookup(request)
         parsed = await self._parse(request, lookup)
         if isinstance(parsed, RequestError):
             if lookup.used:
@@ -278,9 +280,14 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
         known = error if isinstance(error, RequestError | ReplicaError) else super().convert_error(request, error)
         return None if known is None else dynamodb_error(known)
 
+    def _create_lookup(self, request: DynamoDbRequest) -> _TableLookup:
+        tables = self._store.catalog.tables
+        is_deletion = self.route(request).endswith(".DeleteTable")
+        return _TableLookup(self._deleting.extend(tables) if is_deletion else tables, request)
+
     async def _parse_with_current_catalog(self, request: DynamoDbRequest) -> Operation:
         request.has_current_catalog = True
-        parsed = await self._parse(request, _TableLookup(self._store.catalog.tables, request))
+        parsed = await self._parse(request, self._create_lookup(request))
         if isinstance(parsed, RequestError):
             raise parsed
         return parsed
@@ -310,6 +317,8 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
             return _describe_service(operation, request.http)
         if isinstance(operation, CreateTable):
             return await self._tables.create(operation, signing_region(request.http))
+        if isinstance(operation, TableRequest) and operation.action == "DeleteTable":
+            return await self._delete_table(operation, request)
         if request.fault is None and not request.fault_kinds:
             if isinstance(operation, RangeRead):
                 return await self.items.read_range(operation)
@@ -318,6 +327,13 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
             response = await self._faults.run(request, operation, self.items, partial(self._execute, request))
         if isinstance(operation, _BATCHES):
             request.set_error(*_first_item_error(response))
+        return response
+
+    async def _delete_table(self, operation: TableRequest, request: DynamoDbRequest) -> operations.Response:
+        if (response := self._deleting.find_response(operation.table)) is None:
+            response = await self._tables.execute(operation)
+            if request.fault is not None:
+                self._deleting.add(operation.table, response, request.fault)
         return response
 
     async def _execute(self, caller: Caller, operation: Operation, items: ItemExecutor) -> operations.Response:
