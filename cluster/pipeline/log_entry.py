@@ -19,6 +19,8 @@ class FaultHints(msgspec.Struct, kw_only=True):
     """Whether the request succeeded on the server, whatever its client saw."""
     is_idempotent: bool
     expiry_s: float
+    has_effects: bool = True
+    """False for a read, and for a script or transaction that has only read."""
 
 
 class LogEntry(msgspec.Struct, kw_only=True):

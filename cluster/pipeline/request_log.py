@@ -145,4 +145,5 @@ def _hints_of(request: ClientRequest) -> FaultHints | msgspec.UnsetType:
         is_applied=request.outcome in (OK, PARTIAL) or (request.fault is not None and request.fault.is_applied),
         is_idempotent=support.is_idempotent(request),
         expiry_s=support.expiry_s(request),
+        has_effects=support.has_effects(request),
     )

@@ -45,8 +45,11 @@ class FaultSupport:
 
         Handshakes and heartbeats are not worth it, nor is a fault that the client cannot distinguish from another one.
         """
-        is_write = request.operation.is_write if request.is_write is None else request.is_write
-        return is_write or kind not in _REDUNDANT_FOR_READS
+        return self.has_effects(request) or kind not in _REDUNDANT_FOR_READS
+
+    def has_effects(self, request: "ClientRequest") -> bool:
+        """Returns whether a finished request is a write."""
+        return request.operation.is_write if request.is_write is None else request.is_write
 
     def is_idempotent(self, request: "ClientRequest") -> bool:
         """Returns False if applying a request twice stores something else than applying it once, as INCR does."""

@@ -14,7 +14,7 @@ from services.cache.commands.table import SUBCOMMANDS, Argv, Command, iter_all_c
 from services.cache.commands.transactions import calls_of
 from services.cache.requests.protocol import RedisRequest
 from services.cache.requests.transient_errors import codes_of_call, codes_of_command, is_script
-from services.cache.requests.writes import WriteSummary
+from services.cache.requests.writes import POLLS, WriteSummary
 from services.cache.session import Session
 from services.cache.values.value import encoding_of
 
@@ -25,11 +25,6 @@ _DATA_GROUPS = frozenset(
     {"bitmap", "generic", "geo", "hash", "hyperloglog", "list", "set", "sorted_set", "stream", "string"}
 )
 _OTHER_EXPLORED = frozenset({"exec", "publish", "spublish", "watch"})
-_POLL_NAMES = (
-    "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin lmove lmpop lpop rpop rpoplpush spop xread"
-    " xreadgroup zmpop zpopmax zpopmin"
-)
-_POLLS = frozenset(_POLL_NAMES.split())
 _CONDITIONAL_WRITES = frozenset({"expire", "expireat", "getex", "msetex", "pexpire", "pexpireat"})
 """The commands that set no TTL if they reply with nil or 0."""
 
@@ -98,12 +93,15 @@ class RedisFaultSupport(FaultSupport):
         # A queued command has the outcome RECEIVED.
         if not isinstance(request, RedisRequest) or request.command is None or request.outcome not in (OK, PARTIAL):
             return False
-        command, is_write = request.command, request.writes is not None and request.writes.has_writes
+        command = request.command
         if not (command.group in _DATA_GROUPS or command.name in _OTHER_EXPLORED or is_script(command)):
             return False
         if _is_empty_poll(request) or (kind == rule.PARTIAL and request.is_reply_empty):
             return False
-        return is_write or kind in _KINDS_FOR_READS
+        return self.has_effects(request) or kind in _KINDS_FOR_READS
+
+    def has_effects(self, request: ClientRequest) -> bool:
+        return isinstance(request, RedisRequest) and request.writes is not None and request.writes.has_writes
 
     def is_idempotent(self, request: ClientRequest) -> bool:
         if not isinstance(request, RedisRequest) or request.writes is None:
@@ -130,4 +128,4 @@ def _kinds_of_command(command: Command, *, has_errors: bool) -> frozenset[FaultK
 
 
 def _is_empty_poll(request: RedisRequest) -> bool:
-    return request.is_reply_empty and request.command is not None and request.command.name in _POLLS
+    return request.is_reply_empty and request.command is not None and request.command.name in POLLS

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from services.cache.arguments import is_integer
 from services.cache.commands.table import Argv, Command
+from services.cache.reply import NULL_ARRAY_REPLY
 
 _NOT_IDEMPOTENT_NAMES = (
     "append blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin decr decrby hincrby hincrbyfloat incr incrby"
@@ -11,6 +12,12 @@ _NOT_IDEMPOTENT_NAMES = (
     " zincrby zmpop zpopmax zpopmin"
 )
 _NOT_IDEMPOTENT = frozenset(_NOT_IDEMPOTENT_NAMES.split())
+_POLL_NAMES = (
+    "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin lmove lmpop lpop rpop rpoplpush spop xread"
+    " xreadgroup zmpop zpopmax zpopmin"
+)
+POLLS = frozenset(_POLL_NAMES.split())
+"""The commands that change nothing if their reply is empty."""
 _ZADD_OPTIONS_MAX = 6
 _XADD_OPTION_ARITY = {
     b"NOMKSTREAM": 0,
@@ -47,6 +54,11 @@ class WriteSummary:
         self.is_idempotent = True
         self.expiry_s = 0.0
         """The shortest TTL that the writes set, or 0."""
+
+    def add_executed(self, command: Command, argv: Argv, reply: object, now_ms: int) -> None:
+        """Includes a script's call, unless it is a pop that has returned nothing."""
+        if command.name not in POLLS or reply not in (None, NULL_ARRAY_REPLY, []):
+            self.add(command, argv, now_ms)
 
     def add(self, command: Command, argv: Argv, now_ms: int) -> None:
         """Includes a call that has the command's arity. Its other arguments may be invalid."""

@@ -81,10 +81,10 @@ class Invocation:
             self._denies_oom &= "write" not in command.flags
             self._undo = self._undo or UndoLog(session)
             self._undo.save_keys(command, argv)
-        if (request := self._caller.request) is not None and request.writes is not None:
-            request.writes.add(command, argv, session.keyspace.now_ms)
         self._caller.commands += 1
         reply = guard.execute(session, command, argv)
+        if (request := self._caller.request) is not None and request.writes is not None:
+            request.writes.add_executed(command, argv, reply, session.keyspace.now_ms)
         session.node.keyspace.statistics.usages[command.name].request_offset -= 1
         if command.has_effects and (rewrites := session.keyspace.rewrites):
             self._written_bytes += max(0, sum([sum(map(len, each)) for each in rewrites]) - sum(map(len, argv)))

@@ -398,6 +398,11 @@ WRITE = "drop-request drop-response error delay delay-response"
         ("MULTI;INCR a;EXPIRE a 9;SET b 1 EX 2;EXEC", WRITE, False, 2),
         ("EVALSHA 0 0", "", True, 0),
         (eval_command("return redis.call('GET','a')"), READ, True, 0),
+        *(
+            (eval_command(f"return redis.call({call})"), READ, True, 0)
+            for call in ("'LPOP','l'", "'LPOP','l',2", "'SPOP','s',2", "'ZPOPMIN','z'")
+        ),
+        ("RPUSH l 1;" + eval_command("return redis.call('LPOP','l')"), WRITE, False, 0),
         (eval_command("return redis.call('SET','a',1,'PX',500)"), WRITE, True, 0.5),
         ("MULTI;" + eval_command("return redis.call('INCR','a')") + ";EXEC", WRITE, False, 0),
     ],
