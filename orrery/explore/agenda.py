@@ -18,7 +18,7 @@ SKIPPED = "it is skipped, or expected to fail"
 NO_REQUESTS = "it sends no requests to the cluster"
 NO_REQUESTS_ALONE = "it sends requests only in the first run; the runner may have cached its result"
 NO_FAULTS = "none of its requests can get the selected faults"
-NEEDS_OTHERS = "it passes in the suite, but not alone on a new cluster"
+NEEDS_OTHERS = "it passed in the suite, but not alone on a new cluster; it needs other tests, or is flaky"
 MISSING = "another process of pytest did not collect it; its name may be random"
 _REASONS = {"failed": FAILS, "hang": HANGS, "skipped": SKIPPED, "missing": MISSING}
 
@@ -112,6 +112,8 @@ class Agenda:
 
     def add_rerun(self, rerun: Rerun, spent_s: float = 0.0) -> None:
         self._schedule.add_time(rerun.test, spent_s)
+        if rerun.is_finding:
+            self._schedule.add_finding(rerun.test, rerun.location)
         del self._running[rerun.test, rerun.rule]
         self._exploration.reruns.append(rerun)
         if rerun.outcome == "flaky":

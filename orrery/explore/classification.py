@@ -1,15 +1,16 @@
 """Classifies one run of a test under a rule. docs/explore.md gives the reason for each case."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from cluster.pipeline.faults.rule import DELAY_KINDS, Rule
 from cluster.pipeline.log_entry import LogEntry
 from cluster.pipeline.outcomes import REJECTED
 from orrery.explore.error_matching import is_caused_by_fault, mentions_error_of, mentions_fault
+from orrery.explore.fallback import is_logged_fallback
 from orrery.explore.observation import Failure, Observation
-from orrery.explore.planning import find_matches, hints_of
+from orrery.explore.planning import find_matches, hints_of, is_applied_write, is_same_request
 from orrery.explore.results import RunOutcome
 
 CLOCK_MARGIN_S = 0.05
@@ -55,6 +56,8 @@ def _outcome(
         return "tolerated"  # The test's checks have passed, and a fixture cannot clean up the unusual state.
     if failure.is_about_logs:
         return "tolerated"  # A correct retry may log another message.
+    if faulted is not None and is_logged_fallback(rule, run, baseline, run.requests.index(faulted)):
+        return "surfaced"
     if rule.kind in DELAY_KINDS and _depends_on_time(rule, failure, run, faulted, was_retried):
         return "surfaced"
     return "wrong-result"
@@ -109,21 +112,19 @@ def _find_repeats(
         return later
     # The test may have failed before it sent all of its usual requests.
     if 0 < rule.nth <= len(usual_matches):
-        is_usual = _is_repeated_at_once(usual, usual_matches[rule.nth - 1])
-        return later if _is_repeated_at_once(requests, position) and not is_usual else []
+        # Reads may precede a retry: those of another thread, or of a transaction that starts again.
+        for ends in (lambda entry: hints_of(entry).worthwhile_kinds, is_applied_write):
+            if _count_repeats(requests, position, ends) > _count_repeats(usual, usual_matches[rule.nth - 1], ends):
+                return later
     return []
 
 
-def _is_repeated_at_once(requests: Sequence[LogEntry], position: int) -> bool:
+def _count_repeats(requests: Sequence[LogEntry], position: int, ends: Callable[[LogEntry], object]) -> int:
+    """Returns the number of a request's repetitions before the first other request for which `ends` is true."""
+    count = 0
     for entry in requests[position + 1 :]:
         if is_same_request(entry, requests[position]):
-            return True
-        if hints_of(entry).worthwhile_kinds:
+            count += 1
+        elif ends(entry):
             break
-    return False
-
-
-def is_same_request(one: LogEntry, other: LogEntry) -> bool:
-    """Returns whether two requests have the same operation and resources."""
-    is_same_operation = (one.protocol, one.operation) == (other.protocol, other.operation)
-    return is_same_operation and one.resources == other.resources and not one.ends_stream
+    return count

@@ -3,10 +3,10 @@
 import math
 
 from cluster.pipeline.faults.rule import DELAY_KINDS, DELAY_RESPONSE, Rule
-from orrery.explore.classification import classify, is_same_request
+from orrery.explore.classification import classify
 from orrery.explore.names import without_generated_parts
 from orrery.explore.observation import Observation
-from orrery.explore.planning import DELAY_S_MAX, find_matches
+from orrery.explore.planning import DELAY_S_MAX, find_matches, is_same_request, outlasts_expiry
 
 PAUSE_S_MIN = 0.1
 PAUSE_FACTOR = 1.25
@@ -33,4 +33,8 @@ def is_explained_by_pause(control_rule: Rule, control: Observation, run: Observa
     if not control.hits or control.failure is None or run.failure is None:
         return False
     one, other = ((each.location, without_generated_parts(each.message)) for each in (control.failure, run.failure))
-    return one == other and not classify(control_rule, control, baseline).was_retried
+    verdict = classify(control_rule, control, baseline)
+    position = next((position for position, entry in enumerate(control.requests) if entry.fault), 0)
+    if verdict.outcome == "wrong-result" and outlasts_expiry(control.requests[: position + 1], control_rule.delay_s):
+        return False  # A lock has expired during the pause, which the application must survive.
+    return one == other and not verdict.was_retried

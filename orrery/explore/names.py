@@ -57,10 +57,11 @@ class NamePatterns:
 
 
 def _join(pieces: Iterable[str | None]) -> str:
+    """Returns a pattern. It has `?` for NUL, which a command's argument cannot contain."""
     parts: list[str] = []
     for piece in pieces:
         if piece != "" and (piece is not None or parts[-1:] != ["*"]):
-            parts.append("*" if piece is None else escape_resource(piece))
+            parts.append("*" if piece is None else escape_resource(piece).replace("\0", "?"))
     return "".join(parts)
 
 

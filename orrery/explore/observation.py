@@ -47,6 +47,8 @@ class Failure(msgspec.Struct, kw_only=True):
     """Whether the failed assertion checks only captured logs or the mock of a logger."""
     errors: list[ErrorText] = []
     """The exception that failed the test, then the others that reached it. Without any, only the output is known."""
+    logged: list[ErrorText] = []
+    """The exceptions that the application has logged."""
 
 
 @dataclass(slots=True, kw_only=True)

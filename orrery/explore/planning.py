@@ -22,6 +22,7 @@ RESOURCES_PER_OPERATION_MAX = 32
 
 _CALLER_KINDS = frozenset({"partial", "stale"})
 """The faults that a correct client library passes on to its caller."""
+ACKNOWLEDGEMENTS = frozenset({"OffsetCommit", "DeleteMessage", "DeleteMessageBatch", "XACK"})
 _NO_HINTS = FaultHints(kinds=[], worthwhile_kinds=[], is_applied=False, is_idempotent=True, expiry_s=0.0)
 
 
@@ -40,6 +41,22 @@ class Trial:
 def hints_of(entry: LogEntry) -> FaultHints:
     """Returns a request's hints. A protocol without faults has none."""
     return entry.hints if isinstance(entry.hints, FaultHints) and not entry.ends_stream else _NO_HINTS
+
+
+def is_applied_write(entry: LogEntry) -> bool:
+    """Returns whether a request has changed data, or might have. A script that has only read is no write."""
+    return entry.access == "write" and hints_of(entry).is_applied and hints_of(entry).has_effects
+
+
+def is_same_request(one: LogEntry, other: LogEntry) -> bool:
+    """Returns whether two requests have the same operation and resources."""
+    is_same_operation = (one.protocol, one.operation) == (other.protocol, other.operation)
+    return is_same_operation and one.resources == other.resources and not one.ends_stream
+
+
+def outlasts_expiry(requests: Sequence[LogEntry], delay_s: float) -> bool:
+    """Returns whether a delay is longer than a TTL or timeout that one of the requests has started."""
+    return any(0 < hints_of(entry).expiry_s < delay_s for entry in requests)
 
 
 def plan(test: str, run: Observation, other: Observation | None, kinds: Collection[str] = KINDS) -> list[Trial]:

@@ -100,9 +100,16 @@ def _is_worth_showing(entry: LogEntry) -> bool:
     return is_write or bool(entry.fault or hints_of(entry).worthwhile_kinds)
 
 
+def _at_time_of_event(entry: LogEntry) -> LogEntry:
+    """Moves the end of a stream or blocking call, which is logged with the time of its start, to its own time."""
+    if not entry.ends_stream or entry.fault:
+        return entry
+    return msgspec.structs.replace(entry, time=entry.time + entry.duration_s, duration_s=0.0)
+
+
 def _requests_around_fault(requests: Sequence[LogEntry]) -> list[LogEntry]:
     """Returns the requests for a report, without their messages, which could quote a value."""
-    shown = list(filter(_is_worth_showing, requests))
+    shown = sorted(map(_at_time_of_event, filter(_is_worth_showing, requests)), key=lambda entry: entry.time)
     at = next((position for position, entry in enumerate(shown) if entry.fault), 0)
     nearby = shown[max(0, at - REQUESTS_BEFORE) : at + REQUESTS_AFTER + 1]
     return [msgspec.structs.replace(entry, message="") for entry in nearby]

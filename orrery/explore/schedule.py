@@ -7,6 +7,8 @@ from orrery.explore.planning import Trial
 
 TIME_SLICE_S = 10.0
 """The time spent on a test's reruns that postpones its other trials as much as one earlier try of their combination."""
+EQUAL_FINDINGS_MAX = 3
+"""The number of a test's findings on one line after which its other trials follow those of all other tests."""
 
 
 class Schedule:
@@ -20,6 +22,8 @@ class Schedule:
         """The trials, by whether they are provisional and by their combination. No list is empty."""
         self._started = Counter[tuple[str, ...]]()
         self._spent_s = defaultdict[str, float](float)
+        self._findings = Counter[tuple[str, str]]()
+        self._postponed: set[str] = set()
 
     def __len__(self) -> int:
         return sum(map(len, self._pending.values()))
@@ -31,13 +35,19 @@ class Schedule:
 
     def peek(self) -> Trial | None:
         """Returns the trial that should run next."""
-        firsts = {key: min(trials, key=self._count_slices) for key, trials in self._pending.items()}
+        firsts = {key: min(trials, key=self._rank_test) for key, trials in self._pending.items()}
         key = min(firsts, key=lambda key: (*self._rank(firsts[key]), key[0]), default=None)
         return None if key is None else firsts[key]
 
     def add_time(self, test: str, spent_s: float) -> None:
         """Records the time that a trial has taken, with its confirmations."""
         self._spent_s[test] += spent_s
+
+    def add_finding(self, test: str, location: str) -> None:
+        """Records the line on which a finding has failed."""
+        self._findings[test, location] += 1
+        if location and self._findings[test, location] >= EQUAL_FINDINGS_MAX:
+            self._postponed.add(test)
 
     def start(self, trial: Trial) -> None:
         """Removes a trial that is not provisional, and counts its combination as tried."""
@@ -54,12 +64,13 @@ class Schedule:
         self._pending = {key: trials for key, trials in kept.items() if trials}
         return before - len(self)
 
-    def _count_slices(self, trial: Trial) -> int:
-        return int(self._spent_s[trial.test] / TIME_SLICE_S)
+    def _rank_test(self, trial: Trial) -> tuple[bool, int]:
+        return trial.test in self._postponed, int(self._spent_s[trial.test] / TIME_SLICE_S)
 
-    def _rank(self, trial: Trial) -> tuple[int, bool, int, bool]:
-        tries = self._started[trial.combination] + self._count_slices(trial)
-        return tries, not trial.is_write, self._started[_without_resource(trial)], trial.delay_s > 0
+    def _rank(self, trial: Trial) -> tuple[bool, int, bool, int, bool]:
+        is_postponed, slices = self._rank_test(trial)
+        tries = self._started[trial.combination] + slices
+        return is_postponed, tries, not trial.is_write, self._started[_without_resource(trial)], trial.delay_s > 0
 
 
 def _without_resource(trial: Trial) -> tuple[str, ...]:

@@ -34,24 +34,36 @@ def mark_logger_mocks() -> Iterator[None]:
 
 
 def checks_only_logs(frame: FrameType, line: int) -> bool:
-    """Returns whether a line's assertion reads captured logs or a logger's mock, and no other variable."""
+    """Returns whether a line's assertion reads captured logs or a logger's mock, and no other variable.
+
+    A retry only adds messages. A missing one shows that some work was not done, so its assertion does not count.
+    """
     try:
         tree = ast.parse("".join(linecache.getlines(frame.f_code.co_filename)))
     except (SyntaxError, ValueError):
         return False
     checked: list[ast.AST] = []
+    expects_message = False
     for node in ast.walk(tree):
         if not isinstance(node, (ast.Assert, ast.Expr)) or not node.lineno <= line <= (node.end_lineno or 0):
             continue
         if isinstance(node, ast.Assert):
             checked = [node.test]  # Its message may quote the log for any failure.
+            expects_message = isinstance(node.test, ast.Compare) and isinstance(node.test.ops[0], ast.In)
         elif isinstance(call := node.value, ast.Call):
             method = call.func
+            expects_message = getattr(method, "attr", "") in ("assertIn", "assert_called", "assert_any_call")
             is_unittest = isinstance(method, ast.Attribute) and getattr(method.value, "id", "") == "self"
             checked = [*call.args[:1], *call.args[1:2] * _has_two_operands(method)] if is_unittest else [call]
     nodes = [each for node in checked for each in ast.walk(node)]
-    variables = [frame.f_locals[each.id] for each in nodes if isinstance(each, ast.Name) and each.id in frame.f_locals]
-    return bool(variables) and all(map(_holds_logs, variables)) and not any(isinstance(n, ast.BoolOp) for n in nodes)
+    if any(isinstance(each, ast.BoolOp) for each in nodes) or expects_message:
+        return False
+    names = [each.id for each in nodes if isinstance(each, ast.Name)]
+    constants = {name for name, value in frame.f_globals.items() if name.isupper() and type(value) in (int, str)}
+    scope = {name: value for name, value in frame.f_globals.items() if name not in {*constants, "logging", "re"}}
+    scope.update(frame.f_locals)
+    variables = [scope[name] for name in names if name in scope]
+    return bool(variables) and all(map(_holds_logs, variables))
 
 
 def _has_two_operands(method: ast.AST) -> bool:

@@ -26,7 +26,7 @@ _TRANSPORT_PACKAGES = frozenset(
         *("aiohttp", "anyio", "httpcore", "httpx", "requests", "urllib3"),
     }
 )
-_CLIENT_PACKAGES = _TRANSPORT_PACKAGES | {
+CLIENT_PACKAGES = _TRANSPORT_PACKAGES | {
     *("aioboto3", "aiobotocore", "boto3", "botocore", "minio", "s3transfer"),
     *("aiokafka", "consul", "etcd3gw", "kafka", "opensearchpy", "redis", "valkey"),
 }
@@ -98,7 +98,7 @@ def record_origins(item: pytest.Item) -> Iterator[list[Origin]]:
 
 
 def _is_sent_by_test(frame: FrameType | None, test_files: set[str]) -> bool:
-    while frame is not None and str(frame.f_globals.get("__name__")).partition(".")[0] in _CLIENT_PACKAGES:
+    while frame is not None and str(frame.f_globals.get("__name__")).partition(".")[0] in CLIENT_PACKAGES:
         frame = frame.f_back
     return frame is not None and (
         frame.f_code.co_filename in test_files or frame.f_code.co_filename.endswith("/conftest.py")
@@ -134,6 +134,6 @@ def _find_caller_of_client(calls: Iterator[_Call]) -> CodeType | None:
     for package, code in calls:
         if client is None and package not in _TRANSPORT_PACKAGES:
             client = package
-        if package not in _CLIENT_PACKAGES and package != client:
+        if package not in CLIENT_PACKAGES and package != client:
             return code
     return None

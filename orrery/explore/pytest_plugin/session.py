@@ -22,6 +22,7 @@ from _pytest.runner import runtestprotocol
 from .connection import STACKS_SIGNAL, Connection
 from .failures import describe_errors, describe_failure
 from .log_checks import mark_logger_mocks
+from .logged_errors import LoggedErrors, record_logged_errors
 from .origins import record_origins
 
 _MODULES_WITH_IDLE_THREADS = ("_pytest.", "pytest_rerunfailures", "pytest_retry", "tqdm.")
@@ -100,6 +101,7 @@ class Exploring(_Session):
     def __init__(self, connection: Connection, stacks_path: str) -> None:
         super().__init__(connection)
         self._collection_errors: list[str] = []
+        self._logged: LoggedErrors | None = None
         self._stacks = os.open(stacks_path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
@@ -111,7 +113,8 @@ class Exploring(_Session):
         report = (yield).get_result()
         if report.failed:
             error = call.excinfo.value if call.excinfo else None
-            self._connection.send("failure", failure=describe_failure(item, report, error))
+            logged = self._logged.read() if self._logged else []
+            self._connection.send("failure", failure={**describe_failure(item, report, error), "logged": logged})
         elif report.skipped:
             self._connection.send("skip")
 
@@ -167,7 +170,7 @@ class Exploring(_Session):
     def _run_tests(self, items: list[pytest.Item]) -> None:
         for item, following in zip(items, [*items[1:], None]):
             self._connection.send("test-start", pid=getpid())
-            with mark_logger_mocks():
+            with mark_logger_mocks(), record_logged_errors() as self._logged:
                 item.config.hook.pytest_runtest_protocol(item=item, nextitem=following)
             self._connection.send("test-end")
 

@@ -4,7 +4,8 @@ import shlex
 from typing import NamedTuple
 
 from cluster.pipeline.faults.rule import DELAY_KINDS, FaultKind, Rule
-from cluster.pipeline.log_entry import FaultHints, LogEntry
+from cluster.pipeline.log_entry import LogEntry
+from orrery.explore.planning import ACKNOWLEDGEMENTS, is_applied_write, is_same_request, outlasts_expiry
 from orrery.explore.results import Rerun
 
 _EVENTS: dict[FaultKind, str] = {
@@ -20,7 +21,6 @@ _EVENTS: dict[FaultKind, str] = {
     "rebalance": "the consumer group rebalances at {request}",
     "compacted": "the revision of {request} has been compacted",
 }
-_ACKNOWLEDGEMENTS = frozenset({"OffsetCommit", "DeleteMessage", "DeleteMessageBatch", "XACK"})
 
 
 class Cause(NamedTuple):
@@ -49,6 +49,10 @@ SLOW = Cause(
 RETRY_SAW_FIRST_ATTEMPT = Cause(
     "The first attempt was applied, so the client's retry got another result.",
     "Let the retry recognize its own first attempt, for example by storing a unique token with the write.",
+)
+RETRY_WAS_NOT_ENOUGH = Cause(
+    "The client repeated the request, but the failure or the pause before the retry had another effect.",
+    "Check what else the retry repeats or skips, and what can time out in the meantime.",
 )
 ACKNOWLEDGED_EARLY = Cause(
     "The message was acknowledged before it was processed, so it is not delivered again.",
@@ -124,18 +128,19 @@ def find_cause(rerun: Rerun) -> Cause:
         return APPLIED_TWICE
     # A request is logged with the time of its arrival, so those up to the faulted one began before the fault.
     count = 0 if faulted is None else rerun.requests.index(faulted)
-    hints = [entry.hints for entry in rerun.requests[: count + 1] if isinstance(entry.hints, FaultHints)]
-    if rule.kind in DELAY_KINDS and any(0 < each.expiry_s < rule.delay_s for each in hints):
+    if outlasts_expiry(rerun.requests[: count + 1], rule.delay_s) and _was_overtaken(rerun, count, rule.delay_s):
         return EXPIRED
     if rerun.was_applied_twice:
         return APPLIED_TWICE
     is_applied = rule.kind not in ("drop-request", "error")
-    if is_applied and rerun.was_retried and (faulted is None or faulted.access == "write"):
+    if is_applied and rerun.was_retried and (faulted is None or is_applied_write(faulted)):
         return RETRY_SAW_FIRST_ATTEMPT
     if rule.kind in DELAY_KINDS:
         return SLOW
-    writes = [entry for entry in rerun.requests[: count + is_applied] if _is_applied_write(entry)]
-    if any(entry.operation in _ACKNOWLEDGEMENTS for entry in writes):
+    if rerun.was_retried:
+        return RETRY_WAS_NOT_ENOUGH
+    writes = [entry for entry in rerun.requests[: count + is_applied] if is_applied_write(entry)]
+    if any(entry.operation in ACKNOWLEDGEMENTS for entry in writes):
         return ACKNOWLEDGED_EARLY
     if faulted in writes:
         return UNKNOWN_OUTCOME
@@ -144,8 +149,11 @@ def find_cause(rerun: Rerun) -> Cause:
     return SWALLOWED
 
 
-def _is_applied_write(entry: LogEntry) -> bool:
-    return entry.access == "write" and isinstance(entry.hints, FaultHints) and entry.hints.is_applied
+def _was_overtaken(rerun: Rerun, position: int, delay_s: float) -> bool:
+    """Returns whether another client has written during a delay. The same request could be a retry."""
+    late = rerun.requests[position]
+    during = (entry for entry in rerun.requests[position + 1 :] if entry.time < late.time + delay_s)
+    return any(is_applied_write(entry) and not is_same_request(entry, late) for entry in during)
 
 
 def replay_command(rerun: Rerun) -> str:

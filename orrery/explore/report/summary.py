@@ -3,8 +3,12 @@
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from typing import NamedTuple
 
-from orrery.explore.report.explanation import EXPIRED, Cause, find_cause, name_request
+from cluster.pipeline.faults.rule import ERROR_KINDS, NETWORK_KINDS, Rule
+from orrery.explore.names import without_generated_parts, without_numbers
+from orrery.explore.report.explanation import EXPIRED, Cause, find_cause
 from orrery.explore.results import Exploration, Rerun
 from runtime.terminal import format_elapsed
 
@@ -17,6 +21,37 @@ class Group:
 
     cause: Cause
     reruns: list[Rerun]
+
+
+class _Traits(NamedTuple):
+    """The properties by which findings are grouped."""
+
+    cause: Cause
+    test: str
+    location: str
+    message: str
+    operation: tuple[str, str, str]
+    """The protocol, the operation, and the fault if it is more than a failure or a delay of the request."""
+    resource: str
+
+    @staticmethod
+    def of(rerun: Rerun) -> "_Traits":
+        rule = Rule.parse(rerun.rule)
+        kind = "" if rule.kind in NETWORK_KINDS or rule.kind in ERROR_KINDS else rule.kind
+        operation, resource = (rule.pattern.protocol, rule.pattern.operation, kind), rule.pattern.resource
+        message = without_generated_parts(rerun.message)
+        return _Traits(find_cause(rerun), rerun.test, rerun.location, message, operation, without_numbers(resource))
+
+    def has_same_request(self, other: "_Traits") -> bool:
+        if EXPIRED in (self.cause, other.cause):  # A lock can expire during any request of the test that holds it.
+            return (self.cause, self.test) == (other.cause, other.test)
+        one, two = self.resource, other.resource
+        overlaps = "*" not in (one, two) and (fnmatchcase(one, two) or fnmatchcase(two, one))
+        return self.operation == other.operation and (one == two or overlaps)
+
+    def has_same_failure(self, other: "_Traits") -> bool:
+        is_same = (self.test, self.location, self.message) == (other.test, other.location, other.message)
+        return is_same and bool(self.location)
 
 
 class Summary:
@@ -77,15 +112,18 @@ class Summary:
 
 
 def _group(reruns: Iterable[Rerun]) -> list[Group]:
-    groups: dict[tuple[Cause, str], Group] = {}
-    for rerun in reruns:
-        cause = find_cause(rerun)
-        # A lock can expire during any request of the test that holds it.
-        place = rerun.test if cause is EXPIRED else name_request(rerun)
-        groups.setdefault((cause, place), Group(cause, [])).reruns.append(rerun)
-    for group in groups.values():
-        group.reruns.sort(key=lambda rerun: " delay" in rerun.rule)  # The first is shown, and should replay quickly.
-    return list(groups.values())
+    """Compares each rerun only with the first of each group, so that a chain of similarities merges nothing."""
+    groups: list[tuple[_Traits, Group]] = []
+    # The first of a group is shown, and should replay quickly.
+    for rerun in sorted(reruns, key=lambda rerun: " delay" in rerun.rule):
+        traits = _Traits.of(rerun)
+        group = next((group for first, group in groups if first.has_same_request(traits)), None)
+        group = group or next((group for first, group in groups if first.has_same_failure(traits)), None)
+        if group is None:
+            groups.append((traits, Group(traits.cause, [rerun])))
+        else:
+            group.reruns.append(rerun)
+    return sorted((group for _, group in groups), key=lambda group: group.reruns[0].test)
 
 
 def format_count(count: int, noun: str) -> str:

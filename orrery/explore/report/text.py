@@ -13,6 +13,7 @@ from runtime.terminal import colourize, escape_unprintable
 REQUESTS_BEFORE = REQUESTS_AFTER = 3
 NAMES_MAX = 5
 """The number of further reruns of a group, or of skipped tests with one reason, that are listed."""
+TEST_CHARACTERS_MAX = 160
 
 
 def print_report(summary: Summary, stream: TextIO) -> None:
@@ -33,10 +34,15 @@ def _printable(line: str) -> str:
     return escape_unprintable(line).encode(errors="backslashreplace").decode()  # A file name need not be Unicode.
 
 
+def _shorten(test: str) -> str:
+    """Cuts the long parameters of a test's name. The replay command has all of it."""
+    return test if len(test) <= TEST_CHARACTERS_MAX else test[: TEST_CHARACTERS_MAX - 1] + "…"
+
+
 def format_group(group: Group) -> Iterator[str]:
     """Yields the lines of a group's first rerun, and then names the others."""
     rerun, *others = group.reruns
-    yield f"{rerun.test}: {describe(rerun)}"
+    yield f"{_shorten(rerun.test)}: {describe(rerun)}"
     yield f"  {group.cause.summary}"
     if failure := "    ".join(filter(None, (rerun.message, rerun.location))):
         yield f"  {failure}"
@@ -44,7 +50,7 @@ def format_group(group: Group) -> Iterator[str]:
     yield f"  Remedy: {group.cause.remedy}"
     yield f"  Replay: {replay_command(rerun)}"
     for other in others[:NAMES_MAX]:
-        yield f"  Also:   {other.rule}" + ("" if other.test == rerun.test else f" in {other.test}")
+        yield f"  Also:   {other.rule}" + ("" if other.test == rerun.test else f" in {_shorten(other.test)}")
     if len(others) > NAMES_MAX:
         yield f"          and {len(others) - NAMES_MAX} more, which --html and --json list"
 
@@ -78,6 +84,6 @@ def _format_skipped_tests(summary: Summary) -> Iterator[str]:
         tests[reason].append(test)
     for reason, names in tests.items():
         yield f"{format_count(len(names), 'test')} not explored ({reason}):"
-        yield from (f"  {name}" for name in names[:NAMES_MAX])
+        yield from (f"  {_shorten(name)}" for name in names[:NAMES_MAX])
         if len(names) > NAMES_MAX:
             yield f"  and {len(names) - NAMES_MAX} more"

@@ -15,6 +15,7 @@ def request(
     is_applied: bool = True,
     is_idempotent: bool = True,
     expiry_s: float = 0.0,
+    has_effects: bool = True,
     **fields: Any,
 ) -> LogEntry:
     """Returns the entry of a write that is named as `PROTOCOL:OPERATION[:RESOURCE]`."""
@@ -25,6 +26,7 @@ def request(
         is_applied=is_applied,
         is_idempotent=is_idempotent,
         expiry_s=expiry_s,
+        has_effects=has_effects,
     )
     empty: dict[str, Any] = dict.fromkeys(("node", "connection", "user", "code", "denial", "message", "trace_id"), "")
     usual = {"time": 0.0, "access": "write", "outcome": "ok", "status": 0, "duration_s": 0.001}

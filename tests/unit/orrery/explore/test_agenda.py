@@ -88,3 +88,10 @@ def test_each_test_that_is_not_explored_has_a_reason(first, alone, reason):
         agenda.add_baseline(agenda.take(), Baseline(TARGET, alone, forks=True))
     assert (exploration.skipped_tests, agenda.unexplored) == ({TARGET.name: reason}, 0)
     assert exploration.failing_tests == [TARGET.name] * (reason == reasons.FAILS)
+
+
+def test_a_finding_lists_the_end_of_a_stream_after_its_messages():
+    stream = request("etcd:Watch", ends_stream=True, duration_s=2.0), request("etcd:Watch", outcome="received", time=1)
+    run, (trial,) = failing(*FAILS.requests, *stream, errors=["AssertionError: "]), plan(TARGET.name, PASSES, PASSES)
+    rerun = run_trial(ScriptedRunner(run, PASSES, run), SETTINGS, Baseline(TARGET, PASSES, forks=True), trial)
+    assert [(entry.outcome, entry.time) for entry in rerun.requests[1:]] == [("received", 1), ("ok", 2)]

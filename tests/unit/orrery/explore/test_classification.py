@@ -128,3 +128,10 @@ def test_a_hang_is_located_in_the_projects_code():
         '  File "/app/shop.py", line 7 in wait\n  File "/app/test_shop.py", line 3 in test_wait\n'
     )
     assert failure_of_hang(30, stacks, "/app").location == "shop.py:7"
+
+
+def test_a_retry_is_recognized_after_the_read_of_another_thread():
+    read, other = request("redis:GET:a", access="read"), request("redis:SET:b")
+    run = failing(write(fault="error", is_applied=False), read, write(), other, errors=[ASSERTION])
+    assert verdict("error", run, passing(write(), other, read, write())).was_retried
+    assert not verdict("error", run, passing(write(), read, write(), other)).was_retried

@@ -3,7 +3,7 @@
 import pytest
 
 from cluster.pipeline.faults.rule import Rule
-from orrery.explore.control import choose_control
+from orrery.explore.control import choose_control, is_explained_by_pause
 from orrery.explore.planning import plan
 from orrery.explore.reruns import Baseline, run_trial
 from tests.unit.orrery.explore.observations import failing, passing, request
@@ -42,3 +42,12 @@ def test_the_same_failure_after_a_mere_delay_is_not_a_finding(control, outcome):
     run, (trial,) = failed("drop-response", 0.8), plan(TARGET.name, PASSES, PASSES, {"drop-response"})
     runner = ScriptedRunner(run, control, PASSES, run)
     assert run_trial(runner, SETTINGS, Baseline(TARGET, PASSES, forks=True), trial).outcome == outcome
+
+
+def test_a_lock_that_expires_during_the_pause_remains_a_finding():
+    run, control = failed("drop-response", 0.8), failed("delay-response")
+    control.requests = [request("redis:SET:lock", expiry_s=0.5), *control.requests, request("redis:SET:lock", time=0.6)]
+    control.ended = 2.0
+    assert not is_explained_by_pause(
+        choose_control(Rule.parse("redis:INCR:a#1 drop-response"), run), control, run, PASSES
+    )

@@ -18,7 +18,9 @@ from tests.unit.orrery.explore.observations import failing, passing, request
 @pytest.mark.parametrize(
     ("statement", "is_about_logs"),
     [
-        ("assert 'retry' in caplog.text", True),
+        ("assert 'done' in caplog.text", False),
+        ("assert '' not in caplog.text", True),
+        ("info.assert_any_call('done')", False),
         ("assert info.call_count == 1, f'{count}'", True),
         ("info.assert_called_once()", True),
         ("logger.warning.assert_called_once()", True),
@@ -53,3 +55,13 @@ def test_a_failed_assertion_about_logs_is_tolerated():
     run = failing(request("redis:SET:a", fault="drop-response"), errors=["AssertionError: "])
     run.failure.is_about_logs = True
     assert classify(Rule.parse("redis:SET:a#1 drop-response"), run, passing()).outcome == "tolerated"
+
+
+def count_charges():
+    return 2
+
+
+def test_an_assertion_that_calls_a_global_function_is_not_about_logs(caplog):
+    with pytest.raises(AssertionError) as raised:
+        assert count_charges() == len(caplog.records)
+    assert not checks_only_logs(raised.tb.tb_frame, raised.tb.tb_lineno)

@@ -14,7 +14,7 @@ from tests.unit.orrery.explore import observations
 def send(monkeypatch):
     """Returns a function that sends a datagram to its own socket."""
     monkeypatch.setattr(origins, "_TRANSPORT_PACKAGES", origins._TRANSPORT_PACKAGES | {"orrery"})
-    monkeypatch.setattr(origins, "_CLIENT_PACKAGES", origins._CLIENT_PACKAGES | {"orrery"})
+    monkeypatch.setattr(origins, "CLIENT_PACKAGES", origins.CLIENT_PACKAGES | {"orrery"})
     with socket.socket(type=socket.SOCK_DGRAM) as sender:
         sender.bind(("127.0.0.1", 0))
         sender.connect(sender.getsockname())

@@ -129,3 +129,19 @@ def test_a_slow_test_yields_to_the_others():
         schedule.add_time(trial.test, 25 if trial.test == "slow" else 1)
         order.append(trial.test)
     assert order == ["slow", "fast", "fast", "fast", "slow", "slow"]
+
+
+def test_a_test_with_three_findings_on_one_line_goes_last():
+    first, second = (passing(*(request(f"redis:SET:{name}") for name in names)) for names in ("abcd", "ab"))
+    schedule, order = Schedule(), []
+    schedule.add([*plan("first", first, first), *plan("second", second, second)])
+    while trial := schedule.peek():
+        schedule.start(trial)
+        schedule.add_finding(trial.test, "t.py:1")
+        order.append(trial.test)
+    assert order == ["first"] * 3 + ["second"] * 2 + ["first"]
+
+
+def test_a_rule_has_no_nul():
+    run = passing(request("redis:SET:a\0b"))
+    assert [trial.rule for trial in plan("t", run, run)] == ["redis:SET:a?b#1 drop-response"]

@@ -13,6 +13,7 @@ import pytest
 from cluster.pipeline.log_entry import FaultHints, LogEntry
 from orrery.explore.report import explanation
 from orrery.explore.report.reporter import Reporter
+from orrery.explore.report.summary import Summary
 from orrery.explore.results import Exploration, Rerun
 from plugin.errors import OperatorError
 
@@ -79,7 +80,8 @@ def test_findings_with_one_cause_are_grouped(capsys):
         ("error", [entry("kafka:OffsetCommit")], {}, explanation.ACKNOWLEDGED_EARLY),
         ("error", [entry("dynamodb:PutItem")], {}, explanation.HALF_DONE),
         ("error", [entry("dynamodb:PutItem", is_applied=False)], {}, explanation.SWALLOWED),
-        ("delay=6s", [entry("redis:SET", expiry_s=1)], {}, explanation.EXPIRED),
+        ("delay=6s", [entry("redis:SET", expiry_s=1)], {}, explanation.SLOW),
+        ("error", [], {"was_retried": True}, explanation.RETRY_WAS_NOT_ENOUGH),
         ("delay=6s", [entry("redis:SET", expiry_s=60)], {}, explanation.SLOW),
         ("drop-response", [], {"was_retried": True}, explanation.RETRY_SAW_FIRST_ATTEMPT),
         (
@@ -204,3 +206,27 @@ def test_a_descriptor_gets_only_the_final_report_which_names_unexplored_reruns()
     earlier, document = Path("output").read_text().split("\n", 1)
     assert earlier == "earlier text"
     assert ET.fromstring(document).find(".//testcase[@name='500 planned reruns']/skipped") is not None
+
+
+@pytest.mark.parametrize(("time", "cause"), [(2, explanation.EXPIRED), (7, explanation.SLOW)])
+def test_an_expiry_is_the_cause_only_if_another_write_arrives_during_the_delay(time, cause):
+    requests = [entry("redis:SET", expiry_s=1), entry("redis:SADD", fault="delay=6s"), entry("redis:SET", time=time)]
+    assert explanation.find_cause(rerun(rule="redis:SADD delay=6s", requests=requests)) == cause
+
+
+def test_findings_with_the_same_failure_or_request_are_grouped_without_chains():
+    reruns = [
+        rerun("a", "redis:EXEC:job:*#1 drop-request", location="t.py:1", message="job 1767078000"),
+        rerun("a", "redis:HSET:worker#1 error", location="t.py:1", message="job 1767078999"),
+        rerun("a", "redis:LMOVE:queue#1 error", location="t.py:1", message="another"),
+        rerun("b", "redis:EXEC:job:first#2 drop-response"),
+        rerun("b", "redis:HSET:worker#1 error"),
+        rerun("c", "redis:HSET:worker#1 partial"),
+    ]
+    groups = Summary(exploration(*reruns), lambda _: None).finding_groups
+    assert [[reruns.index(each) for each in group.reruns] for group in groups] == [[0, 1, 3], [2], [4], [5]]
+
+
+def test_only_the_replay_command_has_all_of_a_long_name(capsys):
+    Reporter().finish(exploration(rerun(name := f"test_a[{'x' * 500}]")))
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines() if name in line] == ["Replay:"]
