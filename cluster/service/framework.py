@@ -260,7 +260,7 @@ async def serve(
             await _stop_ports(process.internal_ports)
             scope.cancel()
     finally:
-        await process.faults.injector.close()
+        await process.faults.close()
         await process.presence.stop()
         await _stop_ports((*process.ports, *process.internal_ports))
         await service.close()

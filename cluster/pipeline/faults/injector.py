@@ -115,16 +115,16 @@ class FaultInjector(Interceptor):
         return self._inject(request, matching, [active.claim() for active in matching])
 
     async def _claim_and_inject(self, request: ClientRequest, matching: Sequence[_ActiveRule]) -> Fault | None:
-        claims = [
-            await self._claim_remotely(each.counter, each.id) if each.counter else each.claim() for each in matching
-        ]
+        # All claims start before any is awaited, so that they can share a call.
+        started = [self._claim_remotely(each.counter, each.id) if each.counter else each.claim() for each in matching]
+        claims = [each if isinstance(each, Claim) else await each for each in started]
         return self._inject(request, matching, claims)
 
     def _inject(
         self, request: ClientRequest, matching: Sequence[_ActiveRule], claims: Sequence[Claim | None]
     ) -> Fault | None:
-        """Gives a request the fault of the oldest rule that hits it."""
-        for active, claim in zip(matching, claims, strict=True):
+        """Gives a request the fault of the oldest rule that hits it. Rules with `#NTH` go first: they hit only once."""
+        for active, claim in sorted(zip(matching, claims, strict=True), key=lambda each: not each[0].rule.nth):
             if active.id not in self._rules:  # It was removed while another node numbered the request.
                 continue
             if claim is None:
@@ -189,9 +189,9 @@ class FaultInjector(Interceptor):
         self._update_installation()
         return self._status_of(active)
 
-    def claim(self, rule_id: str) -> Claim:
-        """Numbers another node's request. Raises KeyError, for example if this node has restarted."""
-        return self._rules[rule_id].claim()
+    def claim(self, rule_id: str) -> Claim | None:
+        """Numbers another node's request. Returns None without the rule, for example if this node has restarted."""
+        return self._rules[rule_id].claim() if rule_id in self._rules else None
 
     def remove(self, rule_id: str) -> list[RuleStatus]:
         """Removes a rule, and returns it if it existed. Its delays continue."""

@@ -1,6 +1,5 @@
 """The fault API of the admin port. It needs a token that is derived from the cluster key, even without users."""
 
-import asyncio
 import re
 import ssl
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -10,6 +9,7 @@ import msgspec
 
 from cluster.pipeline.core import Pipeline
 from cluster.pipeline.faults.config import FaultsSection
+from cluster.pipeline.faults.counters import RemoteCounters
 from cluster.pipeline.faults.distribution import CALL_S_MAX, ClusterFaults, InvalidRule, NodeFailed, RuleList
 from cluster.pipeline.faults.injector import FaultInjector
 from cluster.pipeline.faults.messages import FAULTS_PATH, NODE_PATH, Claim, NewRule, NodeRule
@@ -23,11 +23,6 @@ from net.http import HttpError, Response, Url
 from net.http.address import split_address
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime import Runtime
-
-CLAIM_S_MAX = 1.0
-"""Seconds that a matching request waits for its number. It then continues without a fault."""
-CLAIMS_MAX = 4
-"""The number of concurrent calls to counters. Each has a connection, and an admin port accepts only 64."""
 
 _RULE_ID = re.compile(r"[0-9a-f]{1,32}")
 
@@ -49,7 +44,8 @@ class FaultPages:
         tls: Callable[[], ssl.SSLContext | None],
     ) -> None:
         """Creates the API. `list_nodes` returns the admin addresses of the cluster's nodes, including this one."""
-        self.injector = FaultInjector(pipeline, node, runtime.random, self._claim_remotely)
+        self._counters = RemoteCounters(self._call_counter)
+        self.injector = FaultInjector(pipeline, node, runtime.random, self._counters.claim)
         self._runtime = runtime
         self._section = section
         self._cluster_keys = cluster_keys
@@ -57,7 +53,10 @@ class FaultPages:
         self._require_token = RootTokenCheck(cluster_keys, "the fault API", FAULTS)
         self._list_nodes = list_nodes
         self._tls = tls
-        self._claim_slots = asyncio.Semaphore(CLAIMS_MAX)
+
+    async def close(self) -> None:
+        await self.injector.close()
+        await self._counters.close()
 
     def add_routes(self, pages: RestDispatcher) -> None:
         injector = self.injector
@@ -71,7 +70,7 @@ class FaultPages:
             f"GET {NODE_PATH}/operations": lambda _: injector.operations(),
             f"POST {NODE_PATH}/coverage": lambda body: injector.coverage(Rule.parse(self._decode(body, NewRule).rule)),
             f"PUT {NODE_PATH}/{{rule_id}}": lambda body, rule_id: [injector.add(rule_id, self._decode(body, NodeRule))],
-            f"POST {NODE_PATH}/{{rule_id}}/claim": lambda _, rule_id: self._claim(rule_id),
+            f"POST {NODE_PATH}/claims": lambda body: [*map(injector.claim, msgspec.json.decode(body, type=list[str]))],
             f"GET {NODE_PATH}": lambda _: injector.statuses(),
             f"DELETE {NODE_PATH}": lambda _: injector.clear_and_wait(),
             f"DELETE {NODE_PATH}/{{rule_id}}": lambda _, rule_id: injector.remove(rule_id),
@@ -109,23 +108,15 @@ class FaultPages:
         new = self._decode(body, NewRule)
         return _describe(self._cluster().add(self._runtime.random.bytes(4).hex(), new))
 
-    def _claim(self, rule_id: str) -> Claim:
-        try:
-            return self.injector.claim(rule_id)
-        except KeyError:
-            raise HttpError(410, "this node does not have the rule") from None
-
     def _cluster(self) -> ClusterFaults:
         configured = dict(each.split("=") for each in self._section.nodes)
         return ClusterFaults({**configured, **self._list_nodes()}, self._call)
 
-    async def _claim_remotely(self, address: str, rule_id: str) -> Claim | None:
-        try:
-            async with asyncio.timeout(CLAIM_S_MAX), self._claim_slots:
-                status, body = await self._call(address, "POST", f"{NODE_PATH}/{rule_id}/claim", b"")
-            return msgspec.json.decode(body, type=Claim) if status == 200 else None
-        except (NodeFailed, TimeoutError, ValueError):
-            return None
+    async def _call_counter(self, address: str, rule_ids: list[str]) -> list[Claim | None]:
+        status, body = await self._call(address, "POST", f"{NODE_PATH}/claims", msgspec.json.encode(rule_ids))
+        if status != 200:
+            raise NodeFailed(f"the counter responded with status {status}")
+        return msgspec.json.decode(body, type=list[Claim | None])
 
     async def _call(self, address: str, method: str, path: str, body: bytes) -> tuple[int, bytes]:
         tls, headers = self._tls(), [("authorization", f"Bearer {cluster_token(self._cluster_keys[0], ROOT)}")]

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import json
 import weakref
+from collections import Counter
 from contextlib import AsyncExitStack, suppress
 
 import pytest
@@ -96,7 +97,7 @@ async def nodes(booked):
             for server in (node.admin, node.api):
                 await server.start()
                 cleanup.push_async_callback(server.stop, 0)
-            cleanup.push_async_callback(node.faults.injector.close)
+            cleanup.push_async_callback(node.faults.close)
             cleanup.callback(node.log.close)
             addresses[name] = node.admin.address
         yield list(started.values())
@@ -153,6 +154,54 @@ async def test_a_request_gets_no_fault_while_the_counter_is_down(nodes):
     assert await b.book("1") == "booked"
     listed = await b.call("GET")
     assert (listed["rules"][0]["uncounted"], list(listed["failures"])) == (1, ["a"])
+
+
+def slow_down_claims(node, wait):
+    """Makes each of a node's calls to a counter await `wait()` first. Returns the list of these calls."""
+    call, calls = node.faults._call, []
+
+    async def call_slowly(address, method, path, body):
+        if "claim" in path:
+            calls.append(path)
+            await wait()
+        return await call(address, method, path, body)
+
+    node.faults._call = call_slowly
+    return calls
+
+
+async def test_nth_is_exact_in_a_burst(nodes):
+    a, b = nodes
+    for rule in ("seats:Book#1500 error=Slow", "seats:Book#2000 error=Busy"):
+        await a.call("POST", rule=rule)
+    slow_down_claims(b, lambda: asyncio.sleep(0.02))
+    burst = [node.handler(Request("PUT", "/1", Headers(), b"", "1.1")) for node in [a, b, b, b] * 500]
+    bodies = Counter(each.body.strip() for each in await asyncio.gather(*burst))
+    assert bodies == {b"booked": 1998, b"Slow": 1, b"Busy": 1}
+    assert [(each["matches"], each["uncounted"]) for each in (await a.call("GET"))["rules"]] == [(2000, 0)] * 2
+
+
+async def test_a_silent_counter_stalls_requests_only_once(nodes, monkeypatch):
+    monkeypatch.setattr("cluster.pipeline.faults.counters.CLAIM_S_MAX", 0.05)
+    a, b = nodes
+    for _ in range(2):
+        await a.call("POST", rule="seats:Book#1 error")
+    calls = slow_down_claims(b, (resumed := asyncio.Event()).wait)
+    assert await asyncio.gather(*(b.book("1") for _ in range(10))) == ["booked"] * 10
+    assert await b.book("1") == "booked"
+    assert (len(calls), [each.uncounted for each in b.faults.injector.statuses()]) == (1, [11, 11])
+    monkeypatch.undo()
+    resumed.set()
+    await a.call("POST", rule="seats:Book#1 error=Slow")
+    assert await b.book("1") == "Slow"
+
+
+async def test_a_rule_with_nth_takes_precedence_and_names_only_one_request(nodes):
+    node = nodes[1]
+    for rule in ("Book error=Busy", "Book#2 error=Slow", "Book#2 drop-request", "Book#3 error-after"):
+        await node.call("POST", rule=f"seats:{rule}")
+    assert [await node.book("1") for _ in range(4)] == ["Busy", "Slow", "Internal", "Busy"]
+    assert [each["hits"] for each in (await node.call("GET"))["rules"]] == [2, 1, 0, 1]
 
 
 async def test_a_delayed_request_is_applied_after_its_client_has_left(nodes, booked):
