@@ -21,6 +21,7 @@ from plugin.local.nodes import (
     console_address,
     holds_port,
     is_port_held_by_cluster,
+    shared_admin_port,
     shared_ports,
     standard_ports,
 )
@@ -135,6 +136,8 @@ def find_standard_port_conflicts(
     if state.ports is None:
         return
     own = {console_address(state).port: "the console"}
+    if admin_port := shared_admin_port(state):
+        own[admin_port] = "the fault API"
     for node in cluster_nodes(state):
         own |= dict.fromkeys([*node.ports.values(), *shared_ports(state, node).values()], node.name)
     for port in (each for service in state.services for each in standard_ports(state, service)):

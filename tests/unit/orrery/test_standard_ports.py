@@ -133,10 +133,11 @@ def test_a_port_in_use_is_reported_with_its_owner_and_setting(tmp_path, host):
     assert "--ports redis=PORT" in conflict
 
 
-def test_a_port_of_a_node_cannot_be_chosen(tmp_path):
-    state = cluster({"redis": [40230]}, "cache")
+@pytest.mark.parametrize(("port", "owner"), [(40230, "cache-2"), (40198, "the fault API")])
+def test_a_port_of_the_cluster_cannot_be_chosen(tmp_path, port, owner):
+    state = cluster({"redis": [port]}, "cache")
     [conflict] = find_standard_port_conflicts(ClusterDirectory(str(tmp_path)), state, cluster_nodes(state))
-    assert "40230 is one of the ports of cache-2" in conflict
+    assert f"{port} is one of the ports of {owner}" in conflict
 
 
 def test_an_automatic_range_avoids_the_chosen_ports(monkeypatch):
