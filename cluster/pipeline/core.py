@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from cluster.pipeline.caller import Caller
 from cluster.pipeline.counts import OperationCounts
-from cluster.pipeline.names import clip_resource
+from cluster.pipeline.names import clip_resource, format_resource
 from cluster.pipeline.outcomes import DENIED, OK, PARTIAL, REJECTED, Outcome
 from cluster.pipeline.permissions import PUBLIC, Permission, Resource, ResourceFinder
 from cluster.users.tokens import INTERNAL, ROOT
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from cluster.pipeline.faults.injector import FaultInjector
     from cluster.pipeline.faults.rule import FaultKind
     from cluster.pipeline.faults.support import FaultSupport
+    from cluster.pipeline.request_pattern import RequestPattern
     from cluster.telemetry.series import Distribution
     from cluster.users.authenticator import Authenticator
     from net.tracing import Span
@@ -26,7 +27,7 @@ UNKNOWN = "unknown"
 HEALTH = "health"
 """The protocol of health checks, which are not counted as load, and are logged only if they fail."""
 RESOURCES_MAX = 16
-"""The maximum number of resources that a request remembers."""
+"""The number of resources that a request remembers, besides one for each fault rule that matches none of them."""
 
 _log = logging.getLogger(__name__)
 
@@ -102,6 +103,8 @@ class ClientRequest(Caller):
     resources: tuple[Resource, ...] = ()
     """The names that the request uses. They are collected only while the pipeline is active."""
     has_more_resources = False
+    sought_patterns: "Sequence[RequestPattern]" = ()
+    """The fault rules' patterns that match none of `resources`. They are set with `has_more_resources`."""
     is_write: bool | None = None
     """Overrides the operation's `is_write`, for an operation that reads or writes depending on its input."""
     is_long_poll = False
@@ -145,8 +148,18 @@ class ClientRequest(Caller):
             return
         if len(self.resources) < RESOURCES_MAX:
             self.resources += (resource,)
-        else:
+            return
+        if not self.has_more_resources:
             self.has_more_resources = True
+            if (injector := self.operation.pipeline.fault_injector) is not None:
+                self.sought_patterns = _unmatched(injector.patterns_of(self.operation.protocol.name), self.resources)
+        if sought := self.sought_patterns:
+            self.sought_patterns = _unmatched(sought, (resource,))
+            if len(self.sought_patterns) < len(sought):
+                self.resources += (resource,)
+
+    def clear_resources(self) -> None:
+        self.resources, self.has_more_resources = (), False
 
     def describe(self, subject: object) -> None:
         """Records the resources that the operation's permission finds in a request message or in path parameters."""
@@ -157,11 +170,11 @@ class ClientRequest(Caller):
             self.find_resources(_listed_resources, find, subject)
 
     def find_resources(self, find: Callable[..., Iterable[Resource]], *arguments: object) -> None:
-        """Records the resources that `find` yields, until there are too many or it fails."""
+        """Records the resources that `find` yields, until no further one can be needed or it fails."""
         try:
             for resource in find(*arguments):
                 self.add_resource(resource)
-                if self.has_more_resources:
+                if self.has_more_resources and not self.sought_patterns:
                     return
         except Exception:  # noqa: BLE001 - the result must not depend on the request log
             # The usual cause is invalid input, which the handler rejects.
@@ -207,6 +220,11 @@ class ClientRequest(Caller):
         self.duration_s = pipeline.now_s() - self.started_s
         for hook in pipeline.finish_hooks:
             hook(self)
+
+
+def _unmatched(patterns: "Iterable[RequestPattern]", resources: Iterable[Resource]) -> "list[RequestPattern]":
+    names = [*map(format_resource, resources)]
+    return [pattern for pattern in patterns if not pattern.matches_resources(names)]
 
 
 def _listed_resources(find: ResourceFinder, subject: object) -> Iterable[Resource]:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, cast
 
 import grpc
 import grpc.aio
+from google.protobuf.message import Message
 
 from cluster.pipeline.core import ClientRequest, Operation
 from cluster.pipeline.faults.fault import Fault
@@ -147,7 +148,8 @@ async def _execute_unary(
     if fault is None:
         return await _call_servicer(message, context)
     if fault.kind == DELAY:
-        return await _respond(await fault.run_late(partial(_call_detached, message, context, None)), context)
+        size = message.ByteSize() if isinstance(message, Message) else 0
+        return await _respond(await fault.run_late(partial(_call_detached, message, context, None), size), context)
     if fault.kind not in _AFTER_EXECUTION:
         return await support.execute(request, fault, context)
     result = await _call_detached(message, context, context.time_remaining())

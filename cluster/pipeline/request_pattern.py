@@ -30,6 +30,9 @@ class RequestPattern(NamedTuple):
         """Returns whether a request matches. One matching resource is enough."""
         if not (self.matches_protocol(protocol) and fnmatchcase(operation.lower(), self.operation)):
             return False
+        return self.matches_resources(resources)
+
+    def matches_resources(self, resources: Iterable[str]) -> bool:
         return self.resource == "*" or any(
             each == self.resource or fnmatchcase(each, self.resource) for each in resources
         )

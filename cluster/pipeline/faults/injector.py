@@ -12,6 +12,7 @@ from cluster.pipeline.faults.fault import Delays, Fault
 from cluster.pipeline.faults.messages import RULES_NOTICE, Claim, Coverage, NodeRule, OperationFaults, RuleStatus
 from cluster.pipeline.faults.rule import DELAY, ERROR_KINDS, KINDS, FaultKind, Rule
 from cluster.pipeline.names import format_resource
+from cluster.pipeline.request_pattern import RequestPattern
 from runtime import Randomness
 
 RULES_MAX = 256
@@ -78,6 +79,10 @@ class FaultInjector(Interceptor):
 
     def _is_forwarded(self, rule: Rule) -> bool:
         return any(map(rule.pattern.matches_protocol, self._pipeline.forwarded_protocols))
+
+    def patterns_of(self, protocol: str) -> list[RequestPattern]:
+        """Returns the patterns of a protocol's rules, for all operations: a queued Redis command names keys of EXEC."""
+        return [each.rule.pattern for each in self._rules.values() if each.rule.pattern.matches_protocol(protocol)]
 
     async def choose(self, request: ClientRequest) -> Fault | None:
         """Returns the fault of an admitted request whose resources are recorded. Call it once for each request."""

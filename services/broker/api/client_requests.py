@@ -66,7 +66,8 @@ class KafkaClientRequest(ClientRequest):
     omits_successes = False
     """Whether items have succeeded that the response does not list, as in an incremental fetch."""
     fault_profile: "FaultProfile | None" = None
-    """Set only while the pipeline has a fault injector."""
+    """Set only while the pipeline has a fault injector, as is `size_bytes`."""
+    size_bytes = 0
     _denials: frozenset[str] = frozenset()
 
     def __init__(self, operations: KafkaOperations, api_key: int, connection: str) -> None:

@@ -110,7 +110,10 @@ class Dispatcher:
         if message is None:
             message = await asyncio.get_running_loop().run_in_executor(None, decode, route.request, body, version)
         request.admit(message)
-        handler = route.handler if self._pipeline.fault_injector is None else self._handlers_with_faults[key]
+        if self._pipeline.fault_injector is None:
+            handler = route.handler
+        else:
+            handler, request.size_bytes = self._handlers_with_faults[key], len(frame)
         call = self._new_context(version, request, client)
         result = await handler(message, call)
         if callable(result):

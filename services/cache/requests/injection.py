@@ -38,6 +38,8 @@ from services.cache.requests.recorder import RequestRecorder
 from services.cache.requests.transient_errors import error_message
 from services.cache.session import Session
 
+DELAYED_REPLIES_MAX = 1024
+"""The number of a connection's replies that can have a delay of their own. Each has a task, however small it is."""
 _EMPTY_REPLIES = frozenset(
     {b"$-1\r\n", b"*-1\r\n", b"_\r\n", b"*0\r\n", b"~0\r\n", b":0\r\n", b"*2\r\n$1\r\n0\r\n*0\r\n"}
 )
@@ -95,7 +97,7 @@ class ConnectionFaults:
             return True
         if fault.kind == rule.DELAY and not self._has_waited:
             self._has_waited = True
-            fault.run_late(partial(self._end_delay, self._postpone(), argv))
+            fault.run_late(partial(self._end_delay, self._postpone(), argv), sum(map(len, argv)))
             fault.is_applied = False  # Until it has run: the node may close the connection first.
         elif fault.kind == rule.DROP_REQUEST:
             self._node.requests.report_outcome(argv, CANCELLED)
@@ -193,7 +195,7 @@ class ConnectionFaults:
         fault.is_applied = request.outcome in (OK, PARTIAL)
         if fault.kind == rule.PARTIAL and fault.is_applied:
             replies[start:] = [encode_reply(empty_page(argv), self._session.protocol)]
-        elif fault.kind == rule.PARTIAL:
+        elif fault.kind == rule.PARTIAL or (fault.kind == rule.DELAY_RESPONSE and self._delayed_replies.is_full):
             fault.withdraw()
         elif fault.kind == rule.DELAY_RESPONSE:
             self._send_earlier_replies(replies, start)
@@ -230,6 +232,10 @@ class _DelayedReplies:
         self._gate = gate
         self._delays: deque[tuple[asyncio.Task[None], list[Callable[[], None]]]] = deque()
         """Each delay, with the callbacks that release the output from its reply up to the next delayed one."""
+
+    @property
+    def is_full(self) -> bool:
+        return len(self._delays) >= DELAYED_REPLIES_MAX
 
     def begin(self, fault: Fault) -> None:
         """Holds the output from now on, until the fault's delay and all earlier ones have ended."""

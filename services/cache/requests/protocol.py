@@ -78,7 +78,7 @@ class RedisRequest(ClientRequest):
             return
         for resource in resources_of(command, argv):
             self.add_resource(resource)
-            if self.has_more_resources:
+            if self.has_more_resources and not self.sought_patterns:
                 break
 
 

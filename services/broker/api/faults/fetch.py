@@ -28,7 +28,7 @@ async def describe_fetch(request: KafkaClientRequest, response: FetchResponse, p
                 batches += len(ends)
     if not topics:
         return FaultProfile(excluded=(PARTIAL,), is_numbered=False)
-    request.resources, request.has_more_resources = (), False
+    request.clear_resources()
     request.add_names(iter(topics))
     return FaultProfile(worthwhile=(DROP_RESPONSE, PARTIAL) if batches > 1 else (DROP_RESPONSE,))
 

@@ -82,7 +82,7 @@ class KafkaFaults:
             request.outcome = CANCELLED
             raise ConnectionDropped
         if fault.kind == DELAY:
-            response = await fault.run_late(partial(final_response, handler, message, call))
+            response = await fault.run_late(partial(final_response, handler, message, call), request.size_bytes)
             fault.is_applied = False  # The client has waited, so the outcome shows the result.
             return response
         if isinstance(message, ProduceRequest) and fault.kind in (ERROR, PARTIAL):

@@ -150,7 +150,7 @@ class S3Request(AwsRequest):
     def record_keys(self, keys: Iterable[str]) -> None:
         """Replaces the recorded resources by keys of the request's bucket."""
         if self.operation.pipeline.is_active:
-            self.resources = ()
+            self.clear_resources()
             for key in keys:
                 self.add_resource(resource_name(self.bucket, key))
 

@@ -5,6 +5,7 @@ import asyncio
 import grpc
 import grpc.aio
 import pytest
+from google.protobuf.wrappers_pb2 import BytesValue
 
 from cluster.pipeline.faults.injector import FaultInjector
 from cluster.pipeline.faults.messages import NewRule, NodeRule
@@ -76,6 +77,15 @@ async def test_only_a_call_that_does_not_block_is_applied_after_its_deadline():
             await asyncio.sleep(0)
     await shop.injector.close()
     assert shop.calls == [None]
+
+
+async def test_delayed_calls_have_a_size_limit(monkeypatch):
+    monkeypatch.setattr("cluster.pipeline.faults.fault.LATE_BYTES_MAX", 100)
+    shop = Shop("grpc:* delay=100s")
+    with pytest.raises(grpc.aio.AioRpcError, match="DEADLINE_EXCEEDED"):
+        await shop.server.call_unary("/test.Shop/Buy", BytesValue(value=bytes(100)), timeout_s=0.01)
+    assert (await shop.call("Buy", timeout_s=5))[0] == "book"
+    await shop.injector.close()
 
 
 async def test_a_delayed_stream_keeps_its_order():

@@ -138,6 +138,48 @@ async def test_a_delayed_command_runs_once_although_the_pipeline_has_become_inac
     assert cache.node.keyspace.statistics.commands == 2
 
 
+async def test_delayed_commands_have_a_size_limit(cache, monkeypatch):
+    monkeypatch.setattr("cluster.pipeline.faults.fault.LATE_BYTES_MAX", 100)
+    cache.add(f"redis:SET delay={HOUR}")
+    first = asyncio.create_task(run(cache.client(), f"SET a {'x' * 100}"))
+    await until(lambda: cache.counts() == [(1, 1)])
+    await asyncio.wait_for(run(cache.client(), "SET b x"), 5)
+    assert (cache.counts(), cache.value("a"), cache.value("b")) == ([(2, 1)], None, b"x")
+    cache.injector.clear()
+    await first
+
+
+async def test_a_connection_has_a_limited_number_of_delayed_responses(cache, monkeypatch):
+    monkeypatch.setattr("services.cache.requests.injection.DELAYED_REPLIES_MAX", 2, raising=False)
+    cache.add(f"redis:INCR delay-response={HOUR}")
+    replies = asyncio.create_task(run(cache.client(), *["INCR a"] * 5))
+    await until(lambda: cache.value("a") == b"5")
+    assert (cache.counts(), replies.done()) == ([(5, 2)], False)
+    cache.injector.clear()
+    assert await replies == [1, 2, 3, 4, 5]
+
+
+KEYS = [f"k{number}" for number in range(100)]
+
+
+@pytest.mark.parametrize(
+    ("operation", "commands"),
+    [
+        ("DEL", [f"DEL {' '.join(KEYS)}"]),
+        ("MGET", [f"MGET {' '.join(KEYS)}"]),
+        ("EXEC", ["MULTI", *(f"INCR {key}" for key in KEYS), "EXEC"]),
+        ("EXEC", ["MULTI", f"DEL {' '.join(KEYS)}", "EXEC"]),
+    ],
+)
+async def test_a_rule_sees_every_key_of_a_request(cache, operation, commands):
+    for pattern in ("k16", "k9?", "k100", "k*"):
+        cache.add(f"redis:{operation}:{pattern} error")
+    request = await cache.last_request(*commands)
+    assert cache.counts() == [(1, 1), (1, 0), (0, 0), (1, 0)]
+    assert request.resources == tuple(key.encode() for key in (*KEYS[:17], "k90"))
+    assert request.has_more_resources
+
+
 async def test_a_delayed_command_waits_for_capacity(cache):
     cache.add(f"redis:INCR delay={HOUR}")
     gate, waiters = SlowGate(), []

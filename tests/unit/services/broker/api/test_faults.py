@@ -271,6 +271,28 @@ def test_a_delayed_produce_lands_after_its_retry(request_: records.ProduceReques
     run(test)
 
 
+def test_delayed_requests_have_a_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("cluster.pipeline.faults.fault.LATE_BYTES_MAX", 50)
+
+    async def test(broker: FaultyBroker) -> None:
+        broker.set_rule("kafka:Produce delay=10s")
+        send(broker.client, produce("t"))
+        await asyncio.sleep(1)
+        broker.client.abort()
+        await (await broker.connect()).call(produce("u"))
+        assert (broker.hits, broker.log_end("t"), broker.log_end("u")) == (1, 0, 1)
+
+    run(test)
+
+
+@with_broker
+async def test_a_rule_sees_every_topic_of_a_request(broker: FaultyBroker) -> None:
+    broker.set_rule("kafka:Produce:u error=NOT_LEADER_OR_FOLLOWER")
+    response = await broker.client.call(produce("t", *(f"other-{number}" for number in range(18)), "u"))
+    codes = codes_by_partition(response.responses)
+    assert (codes["t", 0], codes["u", 0], broker.log_end("t"), broker.log_end("u")) == (0, NOT_LEADER, 1, 0)
+
+
 @pytest.mark.parametrize("attributes", [0, TRANSACTIONAL], ids=["idempotent", "transactional"])
 @pytest.mark.parametrize("code", API_ERRORS[records.ProduceRequest].codes, ids=lambda code: code.name)
 @pytest.mark.parametrize("failing", [0, 1])
