@@ -1,6 +1,7 @@
 """Request faults at a proxy on real sockets: their interaction with the route's stages, streams and large bodies."""
 
 import asyncio
+import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -202,12 +203,16 @@ async def test_a_request_that_ends_while_it_is_numbered_gets_no_fault() -> None:
 async def test_a_request_is_not_forwarded_after_its_deadline() -> None:
     seen: list[bytes] = []
     routes = (
+        Route(path="/first", upstream="u"),
         Route(path="/expired", upstream="u", deadline_ms=1, faults=FaultOptions(delay_ms=50)),
         Route(path="/next", upstream="u", faults=FaultOptions(delay_ms=150)),
     )
     async with running_proxy(respond_with(OK, seen), *routes) as run:
-        await run.request(b"GET /expired HTTP/1.1\r\nhost: a\r\n\r\n" + CLOSING_GET.replace(b"/ ", b"/next "))
-    assert [head.split()[1] for head in seen] == [b"/next"]
+        # An idle connection gets a request at once. One that is still being opened checks the request again.
+        await run.request(CLOSING_GET.replace(b"/ ", b"/first "))
+        responses = await run.request(b"GET /expired HTTP/1.1\r\nhost: a\r\n\r\n" + CLOSING_GET.replace(b"/ ", b"/next "))
+    assert [head.split()[1] for head in seen] == [b"/first", b"/next"]
+    assert re.findall(rb"HTTP/1.1 (\d+)", responses) == [b"504", b"200"]
 
 
 async def test_http_rules_skip_cluster_services_and_the_gateways_own_responses() -> None:
