@@ -41,7 +41,7 @@ from net.rpc.in_process.context import InProcessContext
 if TYPE_CHECKING:
     from cluster.pipeline.faults.injector import FaultInjector
 
-_AFTER_EXECUTION = (DROP_RESPONSE, ERROR_AFTER, DELAY_RESPONSE)
+AFTER_EXECUTION = (DROP_RESPONSE, ERROR_AFTER, DELAY_RESPONSE)
 _MESSAGES = {
     "UNAVAILABLE": "the service is temporarily unavailable",
     "RESOURCE_EXHAUSTED": "the server is overloaded",
@@ -54,6 +54,8 @@ class GrpcFaultSupport(FaultSupport):
 
     streams_with_message_faults: tuple[str, ...] = ()
     """The operations whose servicers call `choose_for_message` for each request message."""
+    polls: tuple[str, ...] = ()
+    """The unary operations that, unless they get a fault on arrival, are offered to the rules again with a response."""
 
     def kinds(self, operation: Operation) -> frozenset[FaultKind]:
         return frozenset() if operation.span_name.startswith("grpc.reflection.") else super().kinds(operation)
@@ -116,7 +118,10 @@ async def execute_with_fault(
     if method.streams_responses:
         await _execute_stream(support, request, fault, message, context)
         return None
-    request.response = await _execute_unary(support, request, fault, message, context)
+    if fault is None and request.operation.name in support.polls:
+        request.response = await _execute_poll(injector, support, request, message, context)
+    else:
+        request.response = await _execute_unary(support, request, fault, message, context)
     return request.response
 
 
@@ -150,9 +155,26 @@ async def _execute_unary(
     if fault.kind == DELAY:
         size = message.ByteSize() if isinstance(message, Message) else 0
         return await _respond(await fault.run_late(partial(_call_detached, message, context, None), size), context)
-    if fault.kind not in _AFTER_EXECUTION:
+    if fault.kind not in AFTER_EXECUTION:
         return await support.execute(request, fault, context)
     result = await _call_detached(message, context, context.time_remaining())
+    return await _withhold(support, request, fault, result, context)
+
+
+async def _execute_poll(
+    injector: "FaultInjector", support: GrpcFaultSupport, request: GrpcRequest, message: object, context: CallContext
+) -> object:
+    result = await _call_detached(message, context, context.time_remaining())
+    request.response = result.response
+    if result.response is None or (fault := await injector.choose(request)) is None:
+        return await _respond(result, context)
+    return await _withhold(support, request, fault, result, context)
+
+
+async def _withhold(
+    support: GrpcFaultSupport, request: GrpcRequest, fault: Fault, result: _Result, context: CallContext
+) -> object:
+    """Produces one of the faults in `AFTER_EXECUTION`."""
     request.response, fault.is_applied = result.response, not result.context.has_failed
     if fault.kind == DELAY_RESPONSE:
         await fault.wait()

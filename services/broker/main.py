@@ -32,6 +32,7 @@ from services.broker.api.faults.injection import KafkaFaults
 from services.broker.api.fetch import FetchApi
 from services.broker.api.group_offsets import GroupOffsetsApi
 from services.broker.api.groups import GroupsApi
+from services.broker.api.grpc.faults import BrokerFaultSupport
 from services.broker.api.grpc.groups import GroupServicer
 from services.broker.api.grpc.queues import QueueServicer
 from services.broker.api.grpc.topics import TopicServicer
@@ -212,6 +213,7 @@ class BrokerService(ReplicatedService[BrokerConfig]):
                     with_faults=faults.wrap,
                 )
                 self.process.ports.append(port)
+        self.process.pipeline.protocol("grpc").fault_support = BrokerFaultSupport()
         server = self.process.grpc_port(self.config.broker.grpc_listen, [broker_pb2.DESCRIPTOR]).server
         add_QueuesServicer_to_server(QueueServicer(queue_service, node), server)
         topics = TopicServicer(node, default_partitions=self.config.broker.default_partitions)

@@ -17,6 +17,7 @@ from net.rpc.factories import RpcOptions
 from runtime.tasks import TaskScope
 from services.scheduler.api.admin import REQUEST_BYTES_MAX, SchedulerApi
 from services.scheduler.api.eventbridge import EventBridgeApi
+from services.scheduler.api.faults import SchedulerGrpcFaultSupport
 from services.scheduler.commands import EXPECTED_DUE_TIME, EXPECTED_GROUP, REGIONS
 from services.scheduler.config import SchedulerConfig
 from services.scheduler.dispatcher import RETRY_PAUSE_S, Dispatcher
@@ -70,6 +71,7 @@ class SchedulerService(ShardedService[SchedulerConfig]):
         process = self.process
         api = EventBridgeApi(process.pipeline, AwsAuthenticator(process, self.config.aws), runtime.random, self.store)
         self._faults = api.faults
+        process.pipeline.protocol("grpc").fault_support = SchedulerGrpcFaultSupport()
         endpoint = AwsEndpoint(process, self.config, self.name, api, EVENTBRIDGE_LIMITS)
         endpoint.listen(self.config.scheduler.eventbridge_listen)
         self._metrics.schedules.set_function(lambda: len(shard.state.cursors))

@@ -85,7 +85,10 @@ class FaultInjector(Interceptor):
         return [each.rule.pattern for each in self._rules.values() if each.rule.pattern.matches_protocol(protocol)]
 
     async def choose(self, request: ClientRequest) -> Fault | None:
-        """Returns the fault of an admitted request whose resources are recorded. Call it once for each request."""
+        """Returns the fault of an admitted request whose resources are recorded.
+
+        Call it once for each request. A poll may call it again with its result, if no rule applies both times.
+        """
         choice = self.choose_or_defer(request)
         return choice if choice is None or isinstance(choice, Fault) else await choice
 
@@ -101,7 +104,11 @@ class FaultInjector(Interceptor):
             return None
         kinds = support.kinds(operation)
         if self._records_kinds:
-            request.fault_kinds = [kind for kind in KINDS if kind in kinds and support.applies(request, kind)]
+            request.fault_kinds = [
+                kind
+                for kind in KINDS
+                if kind in kinds and (kind in request.fault_kinds or support.applies(request, kind))
+            ]
         matching = [
             active
             for active in self._rules.values()

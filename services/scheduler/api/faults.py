@@ -10,6 +10,7 @@ from cluster.pipeline.core import ClientProtocol, ClientRequest, Operation
 from cluster.pipeline.faults.fault import Fault
 from cluster.pipeline.faults.http import Execute, HttpFaultSupport
 from cluster.pipeline.faults.rule import DROP_REQUEST, DUPLICATE, ERROR, ERROR_AFTER, PARTIAL, FaultKind
+from cluster.pipeline.grpc_faults import GrpcFaultSupport
 from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.outcomes import OK
 from net.http import Response
@@ -77,3 +78,10 @@ class SchedulerFaultSupport(HttpFaultSupport):
                     fault.withdraw()
         finally:
             request.finish(OK)
+
+
+class SchedulerGrpcFaultSupport(GrpcFaultSupport):
+    """The hints of the scheduler's gRPC API for `orrery explore`."""
+
+    def is_idempotent(self, request: ClientRequest) -> bool:
+        return request.operation.name != "Scheduler/RunNow"  # Each call starts a run.

@@ -1,4 +1,4 @@
-"""The faults of Orrery's gRPC APIs, with grpcio and orrery_client against the lock service."""
+"""The faults of Orrery's gRPC APIs, with grpcio and orrery_client: the lock service, the broker and the scheduler."""
 
 import asyncio
 import time
@@ -10,13 +10,17 @@ import requests
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
+from cluster.pb.orrery.broker.v1 import broker_pb2
+from cluster.pb.orrery.broker.v1.broker_pb2_grpc import QueuesStub
 from cluster.pb.orrery.lock.v1 import lock_pb2 as pb
 from cluster.pb.orrery.lock.v1.lock_pb2_grpc import LocksStub
+from cluster.pb.orrery.scheduler.v1 import scheduler_pb2
+from cluster.pb.orrery.scheduler.v1.scheduler_pb2_grpc import SchedulerStub
 from orrery_client.locks import AsyncLocks
 from tests.conformance.clusters import wait_for
 from tests.conformance.faults.service_cluster import DELAY_S, LONG_DELAY, WAIT_S, cluster_fixture, hints_of
 
-cluster = cluster_fixture("kv,lock")
+cluster = cluster_fixture("kv,lock,broker,scheduler")
 _numbers = count()
 
 
@@ -34,6 +38,23 @@ def locks(channel):
 @pytest.fixture
 def name():
     return f"lock-{next(_numbers)}"
+
+
+@pytest.fixture
+def queues(cluster, name):
+    """A stub of the broker, which has the queue `name` with leases of 60 seconds."""
+    with grpc.insecure_channel(cluster.variables["ORRERY_BROKER_ENDPOINTS"]) as opened:
+        stub = QueuesStub(opened)
+        stub.Create(broker_pb2.CreateQueueRequest(queue=name, settings={"lease_ms": 60_000}), timeout=WAIT_S)
+        yield stub
+
+
+def send(queues, name, **fields):
+    queues.Send(broker_pb2.SendRequest(queue=name, messages=[{"body": b"job", **fields}]), timeout=WAIT_S)
+
+
+def receive(queues, name, **fields):
+    return queues.Receive(broker_pb2.ReceiveRequest(queue=name, **fields), timeout=WAIT_S, wait_for_ready=True).messages
 
 
 def is_held(locks, name):
@@ -162,3 +183,51 @@ def test_hints(cluster, locks, name):
         assert hints_of(rule, "Locks/Renew")[0].worthwhile_kinds == []
         assert hints_of(rule, "Locks/Inspect")[0].worthwhile_kinds == ["error", "delay-response"]
         assert hints_of(rule, "Locks/Session")[0].worthwhile_kinds == ["drop-response", "error"]
+
+
+@pytest.mark.parametrize("fault", ["drop-response", "error-after"])
+def test_nth_counts_only_the_responses_of_receives_with_messages(cluster, queues, name, fault):
+    with cluster.fault(f"grpc:Queues/Receive:{name}#2 {fault}"):
+        send(queues, name)
+        assert [len(receive(queues, name)) for _ in range(3)] == [1, 0, 0]
+        send(queues, name)
+        with pytest.raises(grpc.RpcError, match="UNAVAILABLE"):
+            receive(queues, name)
+        with pytest.raises(grpc.RpcError, match="NOT_FOUND"):
+            receive(queues, "missing")
+    assert queues.Describe(broker_pb2.QueueRequest(queue=name), timeout=WAIT_S).leased == 2
+
+
+def test_other_rules_count_each_receive_once(cluster, queues, name):
+    send(queues, name)
+    with cluster.fault(f"grpc:Queues/Receive:{name}#2 error"):
+        assert receive(queues, name)
+        with pytest.raises(grpc.RpcError, match="UNAVAILABLE"):
+            receive(queues, name)
+    with cluster.fault(f"grpc:Queues/Receive:{name} error-after"), pytest.raises(grpc.RpcError, match="UNAVAILABLE"):
+        receive(queues, name)
+
+
+def test_the_hints_of_queues(cluster, queues, name):
+    with cluster.fault(None) as rule:
+        receive(queues, name)
+        send(queues, name)
+        send(queues, name, deduplication_id="1")
+        receive(queues, name)
+        (message,) = receive(queues, name, lease_ms=4000)
+        receipts = [{"id": message.id, "lease": message.lease}]
+        queues.Renew(broker_pb2.RenewRequest(queue=name, receipts=receipts, lease_ms=5000), timeout=WAIT_S)
+        (renew,) = hints_of(rule, "Queues/Renew")
+        empty, default, explicit = hints_of(rule, "Queues/Receive", 3)
+        assert [each.is_idempotent for each in hints_of(rule, "Queues/Send", 2)] == [False, True]
+    assert (empty.kinds, empty.worthwhile_kinds, empty.expiry_s) == (["drop-request", "error", "delay"], [], 0)
+    assert (explicit.worthwhile_kinds, explicit.expiry_s) == (["drop-response", "error", "delay-response"], 4)
+    assert 60 - WAIT_S < default.expiry_s <= 60
+    assert (renew.worthwhile_kinds, renew.expiry_s) == ([], 5)
+
+
+def test_an_additional_run_is_not_idempotent(cluster):
+    with cluster.fault(None) as rule, grpc.insecure_channel(cluster.address("scheduler")) as opened:
+        with pytest.raises(grpc.RpcError, match="NOT_FOUND"):
+            SchedulerStub(opened).RunNow(scheduler_pb2.ScheduleRequest(name="missing"), timeout=WAIT_S)
+        assert not hints_of(rule, "Scheduler/RunNow")[0].is_idempotent

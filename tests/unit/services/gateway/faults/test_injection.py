@@ -210,7 +210,9 @@ async def test_a_request_is_not_forwarded_after_its_deadline() -> None:
     async with running_proxy(respond_with(OK, seen), *routes) as run:
         # An idle connection gets a request at once. One that is still being opened checks the request again.
         await run.request(CLOSING_GET.replace(b"/ ", b"/first "))
-        responses = await run.request(b"GET /expired HTTP/1.1\r\nhost: a\r\n\r\n" + CLOSING_GET.replace(b"/ ", b"/next "))
+        responses = await run.request(
+            b"GET /expired HTTP/1.1\r\nhost: a\r\n\r\n" + CLOSING_GET.replace(b"/ ", b"/next ")
+        )
     assert [head.split()[1] for head in seen] == [b"/first", b"/next"]
     assert re.findall(rb"HTTP/1.1 (\d+)", responses) == [b"504", b"200"]
 
