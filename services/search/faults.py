@@ -21,7 +21,8 @@ COMMIT_WAIT_S = 2.0
 
 def rejected_execution(pool: str) -> SearchError:
     """Returns the error of a thread pool whose queue is full."""
-    return SearchError(REJECTED, f"rejected execution on OpenSearchThreadPoolExecutor[name = {pool}]", 429)
+    executor = f"OpenSearchThreadPoolExecutor[name = orrery/{pool}]"
+    return SearchError(REJECTED, f"rejected execution of TimedRunnable on {executor}", 429)
 
 
 @dataclass(slots=True)

@@ -2,12 +2,14 @@
 
 from collections.abc import Sequence
 from typing import Any, cast
+from urllib.parse import unquote
 
 from cluster.pipeline.core import ClientRequest, Operation
 from cluster.pipeline.faults.fault import Fault
 from cluster.pipeline.faults.http import Execute, HttpFaultSupport
 from cluster.pipeline.faults.rule import ERROR, ERROR_AFTER, PARTIAL, STALE, FaultKind
 from cluster.pipeline.http_api import HttpRequest
+from cluster.pipeline.names import format_resource
 from net.http import Response
 from services.search.documents import UNAVAILABLE
 from services.search.errors import SearchError
@@ -17,22 +19,15 @@ _BLOCKED = "cluster_block_exception"
 _NO_SHARD = "no_shard_available_action_exception"
 _ALL_SHARDS_FAILED = "search_phase_execution_exception"
 _NO_MANAGER = "cluster_manager_not_discovered_exception"
-_REASONS = {
-    UNAVAILABLE: "primary shard is not active Timeout: [1m]",
-    _BLOCKED: "blocked by: [SERVICE_UNAVAILABLE/2/no cluster-manager];",
-    _NO_SHARD: "No shard available",
-    _ALL_SHARDS_FAILED: "all shards failed",
-    _NO_MANAGER: "no cluster-manager was discovered",
-}
-"""The errors with the status 503."""
 
 _WRITES = ("index", "create", "update", "delete")
+_GETS = ("get", "exists", "get_source", "exists_source")
 _SEARCHES = ("search", "count", "msearch")
 _CHANGES_BY_QUERY = ("delete_by_query", "update_by_query")
 _ERRORS: dict[str, Sequence[str]] = {
     **dict.fromkeys(_WRITES, (REJECTED, UNAVAILABLE)),
     "bulk": (REJECTED, _BLOCKED),
-    **dict.fromkeys(("get", "exists", "get_source", "exists_source"), (REJECTED, _NO_SHARD)),
+    **dict.fromkeys(_GETS, (REJECTED, _NO_SHARD)),
     **dict.fromkeys(("search", "count", *_CHANGES_BY_QUERY), (REJECTED, _ALL_SHARDS_FAILED)),
     **dict.fromkeys(("mget", "msearch", "scroll"), (REJECTED,)),
     **dict.fromkeys(("info", "ping", "clear_scroll", "indices.refresh", "indices.stats", "indices.analyze"), ()),
@@ -47,11 +42,32 @@ class SearchRequest(HttpRequest):
     faults: CallFaults | None = None
 
 
+class _AllShardsFailed(SearchError):
+    """A search for which no shard has an active copy. It lists no shard failures, and therefore no root cause."""
+
+    def __init__(self) -> None:
+        super().__init__(_ALL_SHARDS_FAILED, "all shards failed", 503)
+
+    def body(self) -> dict[str, Any]:
+        details = {"phase": "query", "grouped": True, "failed_shards": []}
+        return {"error": {"root_cause": [], **self.cause(), **details}, "status": self.status}
+
+
+class _NoClusterManager(SearchError):
+    """The error of an operation that needs the cluster manager. OpenSearch gives it no reason."""
+
+    def __init__(self) -> None:
+        super().__init__(_NO_MANAGER, "", 503)
+
+    def cause(self) -> dict[str, Any]:
+        return super().cause() | {"reason": None}
+
+
 class _BulkItemsFailed(SearchError):
     """An applied bulk request whose items report an unknown outcome. OpenSearch never fails the whole request."""
 
     def __init__(self, response: dict[str, Any]) -> None:
-        super().__init__(UNAVAILABLE, _REASONS[UNAVAILABLE], 200)
+        super().__init__(UNAVAILABLE, "primary shard is not active", 200)
         self._response = response
 
     def body(self) -> dict[str, Any]:
@@ -59,7 +75,8 @@ class _BulkItemsFailed(SearchError):
         return self._response | {"errors": True, "items": items}
 
     def _failed(self, item: dict[str, Any]) -> dict[str, Any]:
-        failed = {"_index": item["_index"], "_id": item["_id"], "status": 503, "error": self.cause()}
+        error = _unavailable_shard(item["_index"]).cause()
+        failed = {"_index": item["_index"], "_id": item["_id"], "status": 503, "error": error}
         return item if "error" in item else failed
 
 
@@ -82,8 +99,17 @@ class OpenSearchFaultSupport(HttpFaultSupport):
         if fault.kind == ERROR_AFTER and request.operation.name == "bulk" and faults and faults.result:
             return _BulkItemsFailed(faults.result)
         if fault.code == REJECTED:
-            return rejected_execution("write" if request.operation.is_write else "search")
-        return SearchError(fault.code, _REASONS[fault.code], 503)
+            read_pool = "get" if request.operation.name in (*_GETS, "mget") else "search"
+            return rejected_execution("write" if request.operation.is_write else read_pool)
+        index = format_resource(next(iter(request.resources), ""))
+        if fault.code == UNAVAILABLE:
+            return _unavailable_shard(index)
+        if fault.code == _NO_SHARD:
+            document_id = unquote(request.http.path.rpartition("/")[2])
+            return SearchError(_NO_SHARD, f"No shard available for [get [{index}][{document_id}]: routing [null]]", 503)
+        if fault.code == _BLOCKED:
+            return SearchError(_BLOCKED, "blocked by: [SERVICE_UNAVAILABLE/2/no cluster-manager];", 503)
+        return _AllShardsFailed() if fault.code == _ALL_SHARDS_FAILED else _NoClusterManager()
 
     async def execute(self, request: HttpRequest, fault: Fault, execute: Execute) -> Response:
         try:
@@ -100,6 +126,12 @@ class OpenSearchFaultSupport(HttpFaultSupport):
     def is_idempotent(self, request: ClientRequest) -> bool:
         faults = request.faults if isinstance(request, SearchRequest) else None
         return faults is None or not faults.has_generated_ids
+
+
+def _unavailable_shard(index: str) -> SearchError:
+    shard = f"[{index}][0]"
+    reason = f"{shard} primary shard is not active Timeout: [1m], request: [BulkShardRequest [{shard}]]"
+    return SearchError(UNAVAILABLE, reason, 503)
 
 
 def _has_effect(request: ClientRequest, kind: FaultKind) -> bool:

@@ -4,6 +4,7 @@ import time
 from itertools import count
 
 import pytest
+import requests
 
 from tests.conformance.clusters import wait_for
 from tests.conformance.faults.service_cluster import (
@@ -14,6 +15,10 @@ from tests.conformance.faults.service_cluster import (
     cluster_fixture,
     hints_of,
 )
+
+GET_POOL = "OpenSearchThreadPoolExecutor[name = orrery/get]"
+NO_SHARD = "No shard available for [get [films][1]: routing [null]]"
+NO_PRIMARY = "[films][0] primary shard is not active Timeout: [1m], request: [BulkShardRequest [[films][0]]]"
 
 cluster = cluster_fixture("search")
 _numbers = count()
@@ -57,6 +62,29 @@ def test_failed_write(cluster, client, name, fault, message, is_applied):
     with cluster.fault(f"opensearch:index:books {fault}"), pytest.raises(ClientError, match=message):
         client("index", index="books", id=name, body={})
     assert client("exists", index="books", id=name) == is_applied
+
+
+@pytest.mark.parametrize(
+    ("rule", "method", "path", "expected"),
+    [
+        ("get error", "GET", "_doc/1", {"reason": f"rejected execution of TimedRunnable on {GET_POOL}"}),
+        ("get error=no_shard_available_action_exception", "GET", "_doc/1", {"reason": NO_SHARD}),
+        ("delete error=unavailable_shards_exception", "DELETE", "_doc/1", {"reason": NO_PRIMARY}),
+        ("search error=search_phase_execution_exception", "GET", "_search", {"root_cause": [], "phase": "query"}),
+        ("indices.delete error", "DELETE", "", {"type": "cluster_manager_not_discovered_exception", "reason": None}),
+    ],
+)
+def test_the_fields_of_an_error(cluster, rule, method, path, expected):
+    with cluster.fault(f"opensearch:{rule}"):
+        url = f"http://{cluster.address('search')}/films/{path}".rstrip("/")
+        error = requests.request(method, url, timeout=WAIT_S).json()["error"]
+    assert {field: error[field] for field in expected} == expected
+
+
+@pytest.mark.parametrize("code", ["rejected_execution_exception", "search_phase_execution_exception"])
+def test_failed_search(cluster, client, code):
+    with cluster.fault(f"opensearch:search error={code}"), pytest.raises(ClientError, match=code):
+        client("search", index="books")
 
 
 def test_an_index_is_not_created_without_a_cluster_manager(cluster, client, name):
