@@ -1,6 +1,5 @@
 """What confluent-kafka and kafka-python see of each Kafka fault, and what the broker has stored."""
 
-import itertools
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
@@ -8,7 +7,7 @@ from contextlib import ExitStack, closing
 import pytest
 from confluent_kafka import KafkaException, TopicPartition
 from confluent_kafka.admin import NewTopic
-from kafka.errors import CommitFailedError, NotLeaderForPartitionError
+from kafka.errors import CommitFailedError, NotLeaderForPartitionError, RequestTimedOutError
 
 from tests.conformance.clusters import orrery_skip_reason, wait_for
 from tests.conformance.faults.kafka_clients import TIMEOUT_S, Brokers, Clients, deliver, next_event
@@ -66,20 +65,29 @@ def test_a_retry_without_a_producer_id_stores_a_duplicate(brokers, clients, topi
     assert clients.stored(topic) == [b"a", b"a"]
 
 
-@pytest.mark.parametrize(("is_idempotent", "stored"), [(False, [b"a", b"b", b"a"]), (True, [b"a", b"b"])])
-def test_a_delayed_produce_lands_after_its_retry(brokers, clients, topic, is_idempotent, stored):
-    def values() -> list[bytes]:
-        # On a busy machine, other requests can time out too, and repeat a value unless the producer is idempotent.
-        found = clients.stored(topic)
-        return found if is_idempotent else [value for value, _ in itertools.groupby(found)]
-
-    producer = clients.python_producer(enable_idempotence=is_idempotent, retries=50, request_timeout_ms=300)
-    with fault_rule(brokers.folder, f"kafka:Produce:{topic}#1 delay=1h"):
+def test_a_delayed_produce_lands_after_its_retry(brokers, clients, topic):
+    # Only the first attempt has a short timeout. On a busy machine, it would repeat other requests too.
+    impatient = clients.python_producer(enable_idempotence=False, retries=0, request_timeout_ms=300)
+    producer = clients.python_producer(enable_idempotence=False, retries=0)
+    with fault_rule(brokers.folder, f"kafka:Produce:{topic}#1 delay=1h") as rule:
+        with pytest.raises(RequestTimedOutError):
+            impatient.send(topic, b"a").get(TIMEOUT_S)
+        wait_for("the request is held back", lambda: rule.hits == 1, TIMEOUT_S)
         for value in (b"a", b"b"):
             producer.send(topic, value).get(TIMEOUT_S)
-        assert values() == [b"a", b"b"]
+        assert clients.stored(topic) == [b"a", b"b"]
     producer.send(topic, b"end").get(TIMEOUT_S)  # Clearing the rules has released the first request.
-    assert values() == [*stored, b"end"]
+    assert clients.stored(topic) == [b"a", b"b", b"a", b"end"]
+
+
+def test_a_delayed_produce_of_an_idempotent_producer_is_discarded_after_its_retry(brokers, clients, topic):
+    producer = clients.python_producer(enable_idempotence=True, retries=50, request_timeout_ms=300)
+    with fault_rule(brokers.folder, f"kafka:Produce:{topic}#1 delay=1h") as rule:
+        for value in (b"a", b"b"):
+            producer.send(topic, value).get(TIMEOUT_S)
+        assert rule.hits == 1
+    producer.send(topic, b"end").get(TIMEOUT_S)
+    assert clients.stored(topic) == [b"a", b"b", b"end"]
 
 
 @pytest.mark.parametrize("fault", RETRIED_FAULTS)
