@@ -248,7 +248,9 @@ def test_requests_are_counted_once_with_delegated_slots(cache: Cache, key: str) 
             replies = cache.client(url, *(f"GET {key}{number}" for number in range(50)), mode="pipeline")
             if None in replies:
                 keys_by_url[url] = f"{key}{replies.index(None)}"
-        return len(set(keys_by_url.values())) == 3
+        # The primary may have delegated its key's slot after it was asked.
+        is_current = all(cache.client(url, f"GET {each}") == [None] for url, each in keys_by_url.items())
+        return is_current and len(set(keys_by_url.values())) == 3
 
     wait_for("each node serves slots", has_three_masters, WAIT_S)
     keys = list(keys_by_url.values())
@@ -282,3 +284,8 @@ def test_tls_and_users(tmp_path: Path, client: RedisPy) -> None:
             assert client(url, "INCR a", socket_timeout=0.5, **tls).startswith(TIMED_OUT)
             assert (rule.hits, client(url, "GET a", **tls)) == (1, ["2"])
         wait_for("the delayed write is applied", lambda: client(url, "GET a", **tls) == ["3"], WAIT_S)
+        writes = [f"INCR k{number}" for number in range(20)]
+        for target, mode, values in [("INCR:k18", "pipeline", ["1", None]), ("EXEC:k19", "transaction", ["2", "1"])]:
+            with fault_rule(tmp_path, f"redis:{target} drop-response"):
+                assert client(url, *writes, mode=mode, **tls) == CLOSED
+            assert client(url, "MGET k18 k19", **tls) == [values]
