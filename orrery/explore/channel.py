@@ -5,6 +5,8 @@ Messages are lines of JSON. The plugin sends these events, and waits for a respo
     hello*         pytest has started, with these arguments. The response has the mode, `explore` or `replay`.
     collected*     the tests are known. The response names the tests to run, and whether to fork for them.
     test-start     a test's setup starts, in the process `pid`.
+    describe*      in a fork, Orrery's fixtures need the cluster's variables and addresses.
+    reset*         in a fork, `clean_orrery` needs the starting state.
     body-start*    the fixtures are ready. Rules take effect.
     thread-error   an exception has ended a thread.
     body-end*      the test's function has returned or raised. Rules end.

@@ -75,6 +75,8 @@ class Job:
         try:
             if process is None or target.name not in process.tests:
                 return Observation(status="missing")
+            if forks:
+                self.cluster.start_recording("")  # The log shows whether `clean_orrery` needs another reset.
             process.start_tests([target.name], forks=forks, records_origins=is_baseline)
             return process.observe(rule, limit_s)
         finally:

@@ -65,6 +65,17 @@ class JobCluster:
                 raise self._with_log(error) from error
         self._is_fresh = False
 
+    def reset_if_used(self) -> None:
+        """Resets the cluster unless all nodes respond, and have logged no request since `start_recording`."""
+        with suppress(Unreachable):
+            if self._nodes and not self._entries and not any(node.read(_LEASE) for node in self._nodes):
+                return
+        self.reset()
+
+    def describe(self, environment: Mapping[str, str]) -> object:
+        """Returns the description that `orrery.testing.Cluster` needs in a process with this environment."""
+        return self._controller.request("describe", environment=environment)
+
     def watch(self, pid: int) -> None:
         """Makes the controller end a process, even if this one is killed."""
         self._controller.request("watch_command", pid=pid)

@@ -70,8 +70,8 @@ class PytestProcess:
         self._set_time_limit(limit_s)
         with suppress(EOFError, TimeoutError):
             self._receive()
-            temporary_dir = f"{self._cluster.data_dir}/pytest"
-            self._respond(mode="explore", temporary_dir=temporary_dir, stacks_path=str(self._stacks))
+            data_dir, stacks = self._cluster.environment["ORRERY_DATA_DIR"], str(self._stacks)
+            self._respond(mode="explore", data_dir=data_dir, temporary_dir=f"{data_dir}/pytest", stacks_path=stacks)
             collection = msgspec.convert(self._receive(), Collection)
             self._root_dir, self.can_fork = collection.root_dir, collection.can_fork
             self.tests = frozenset(name for name, _ in collection.tests)
@@ -158,6 +158,11 @@ class PytestProcess:
                 self._test_pid = message["pid"]
                 # In another PID namespace, the number can be that of an unrelated process here.
                 self._may_signal = self._process.has_descendant(self._test_pid)
+            case "describe":
+                self._respond(description=self._cluster.describe(message["environment"]))
+            case "reset":
+                (self._cluster.reset if message["may_be_used"] else self._cluster.reset_if_used)()
+                self._respond(ok=True)
             case "body-start":
                 self._cluster.start_recording(rule)
                 self._respond(ok=True)

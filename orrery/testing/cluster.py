@@ -77,6 +77,10 @@ class Cluster:
         self._command: list[str] = []
         self._unset: list[str] = []
         self._controller: subprocess.Popen[bytes] | None = None
+        self._deferred_environment: dict[str, str] | None = None
+        """The environment of the controller that the first request starts, after `_attach_lazily`."""
+        self._has_been_called = False
+        """Whether a method has sent a request since the start."""
         self._owner_pid = 0
         self._lock = threading.Lock()
         self._request_id = 0
@@ -89,31 +93,46 @@ class Cluster:
 
     def __enter__(self) -> Self:
         """Starts the cluster and waits until every node is ready."""
-        if self._controller is not None:
+        if self._controller is not None or self._deferred_environment is not None:
             raise ClusterError("the cluster is already running")
-        self._command = find_command(self._command_name, self._timeout_s)
-        self._owner_pid = os.getpid()
-        # A session of its own lets the controller outlive a signal to the test's process group, and clean up.
-        self._controller = subprocess.Popen(
-            [*self._command, "_controller"],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            start_new_session=True,
-        )
+        self._start_controller(None)
         try:
             if self._attached_dir:
                 self.data_dir = self._attached_dir
                 description = self._request("attach", data_dir=self.data_dir, timeout_s=self._timeout_s)
-                description["env"]["ORRERY_DATA_DIR"] = self.data_dir
             else:
                 self.data_dir = self._request("create", **self._options)
                 description = self._request("up")
         except BaseException:
             self.close()
             raise
-        self.env, self.endpoints = description["env"], description["endpoints"]
-        self._unset = description["unset"]
+        self._set_description(description)
+        self._has_been_called = False
         return self
+
+    def _attach_lazily(self, data_dir: str, description: Mapping[str, Any]) -> Self:
+        """Replaces `__enter__` for a cluster that its own controller has described. It starts no process."""
+        self.data_dir, self._owner_pid = data_dir, os.getpid()
+        self._deferred_environment = dict(os.environ)
+        self._set_description(description)
+        return self
+
+    def _start_controller(self, environment: Mapping[str, str] | None) -> None:
+        self._command = find_command(self._command_name, self._timeout_s)
+        self._owner_pid = os.getpid()
+        # A session of its own lets the controller outlive a signal to the test's process group, and clean up.
+        self._controller = subprocess.Popen(
+            [*self._command, "_controller"],
+            env=environment,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            start_new_session=True,
+        )
+
+    def _set_description(self, description: Mapping[str, Any]) -> None:
+        self.env, self.endpoints, self._unset = description["env"], description["endpoints"], description["unset"]
+        if self._attached_dir:
+            self.env["ORRERY_DATA_DIR"] = self.data_dir
 
     def __exit__(self, *_: object) -> None:
         self.close()
@@ -122,6 +141,7 @@ class Cluster:
         """Kills all processes of the cluster and deletes its directory, unless it belongs to `orrery run`."""
         if os.getpid() != self._owner_pid:  # pytest-forked also tears down the session's fixtures in its children.
             return
+        self._deferred_environment = None
         controller, self._controller = self._controller, None
         if controller is None:
             return
@@ -193,21 +213,31 @@ class Cluster:
     def _request(self, operation: str, **arguments: object) -> Any:
         __tracebackhide__ = True
         with self._lock:
-            controller = self._controller
-            if controller is None or controller.stdin is None or controller.stdout is None:
-                raise ClusterError("the cluster is not running; use it in a `with` block")
-            self._request_id += 1
-            with suppress(BrokenPipeError):
-                controller.stdin.write(json.dumps([self._request_id, operation, arguments]).encode() + b"\n")
-                controller.stdin.flush()
-            for line in controller.stdout:
-                request_id, error, result = json.loads(line)
-                if request_id != self._request_id:
-                    continue  # The response to a request that a test's timeout interrupted.
-                if error:
-                    raise ClusterError(error)
-                return result
-            raise ClusterError(f"the cluster's controller process exited with code {controller.wait()}")
+            self._has_been_called = True
+            if self._deferred_environment is not None:
+                if self._controller is None:
+                    self._start_controller(self._deferred_environment)
+                self._exchange("attach", {"data_dir": self.data_dir, "timeout_s": self._timeout_s})
+                self._deferred_environment = None
+            return self._exchange(operation, arguments)
+
+    def _exchange(self, operation: str, arguments: Mapping[str, object]) -> Any:
+        __tracebackhide__ = True
+        controller = self._controller
+        if controller is None or controller.stdin is None or controller.stdout is None:
+            raise ClusterError("the cluster is not running; use it in a `with` block")
+        self._request_id += 1
+        with suppress(BrokenPipeError):
+            controller.stdin.write(json.dumps([self._request_id, operation, arguments]).encode() + b"\n")
+            controller.stdin.flush()
+        for line in controller.stdout:
+            request_id, error, result = json.loads(line)
+            if request_id != self._request_id:
+                continue  # The response to a request that a test's timeout interrupted.
+            if error:
+                raise ClusterError(error)
+            return result
+        raise ClusterError(f"the cluster's controller process exited with code {controller.wait()}")
 
 
 def _setting_text(value: object) -> str:

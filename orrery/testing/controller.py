@@ -13,7 +13,7 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import asdict
 from pathlib import Path
@@ -169,6 +169,15 @@ class Controller:
         self._cleanup.callback(self._rules.close)
         return self._describe()
 
+    def describe(self, environment: Mapping[str, str]) -> dict[str, object]:
+        """Returns the result of `attach` for a process with this environment, to which `[env]` may refer."""
+        own = dict(os.environ)
+        try:
+            _replace_environment(environment)
+            return self._describe()
+        finally:
+            _replace_environment(own)
+
     def _describe(self) -> dict[str, object]:
         state = self._initial
         variables = client_variables_with_secrets(self._directory, state)
@@ -311,6 +320,11 @@ class Controller:
                 child.wait()
         for pid, start in victims:
             processes.wait_for_exit(pid, start, KILL_S_MAX)
+
+
+def _replace_environment(environment: Mapping[str, str]) -> None:
+    os.environ.clear()
+    os.environ.update(environment)
 
 
 def main() -> None:

@@ -116,8 +116,19 @@ def clean_orrery(
 def _reset_if_used(cluster: Cluster, request: pytest.FixtureRequest) -> None:
     stash = request.session.stash
     if not stash.get(_IS_FRESH, False) and not stash.get(_IS_PREPARED, False):
-        cluster.reset()
+        is_ours = cluster is stash.get(_STARTED, (None,))[0]
+        explorer = _explorer_of(request.config, cluster.data_dir) if is_ours else None
+        if explorer is not None and not cluster._has_been_called:  # Otherwise its controller may own fault rules.
+            explorer.reset_cluster()
+        else:
+            cluster.reset()
     stash[_IS_PREPARED] = True
+
+
+def _explorer_of(config: pytest.Config, data_dir: str) -> Any:
+    """Returns the plugin of `orrery explore` if it can describe and reset this cluster, which saves a controller."""
+    explorer: Any = config.pluginmanager.get_plugin("orrery-explore-session")
+    return explorer if getattr(explorer, "served_data_dir", None) == data_dir else None
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
@@ -184,7 +195,10 @@ def _start_cluster(
         defaults["ports"] = "auto"
     defaults["attach"] = not is_parallel and not options
     try:
-        return Cluster(**{**defaults, **options}).__enter__()
+        cluster = Cluster(**{**defaults, **options})
+        if (data_dir := cluster._attached_dir) and (explorer := _explorer_of(config, data_dir)):
+            return cluster._attach_lazily(data_dir, explorer.describe_cluster())
+        return cluster.__enter__()
     except ClusterError as error:
         raise error_type(f"orrery: {error}") from None
 

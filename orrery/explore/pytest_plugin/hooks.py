@@ -47,7 +47,7 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> Iterator[None]
             plugin: object = Replaying(connection, settings["test"])
         else:
             _overrides.update(_EXPLORATION_OPTIONS, basetemp=settings["temporary_dir"])
-            plugin = Exploring(connection, settings["stacks_path"])
+            plugin = Exploring(connection, settings["stacks_path"], settings["data_dir"])
         early_config.pluginmanager.register(plugin, "orrery-explore-session")
         _override(early_config.known_args_namespace)
     yield

@@ -98,11 +98,27 @@ class Replaying(_Session):
 class Exploring(_Session):
     """The plugin of `orrery explore`."""
 
-    def __init__(self, connection: Connection, stacks_path: str) -> None:
+    def __init__(self, connection: Connection, stacks_path: str, data_dir: str) -> None:
         super().__init__(connection)
+        self._data_dir = data_dir
+        self._may_have_used_cluster = False
+        """Whether the application has run since the fork. Not every change of the cluster is in the request log."""
+        self.served_data_dir: str | None = None
+        """In a fork, the directory of the cluster for which `orrery.testing.plugin` calls the next two methods."""
         self._collection_errors: list[str] = []
         self._logged: LoggedErrors | None = None
         self._stacks = os.open(stacks_path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+
+    def describe_cluster(self) -> Any:
+        return self._connection.call("describe", environment=dict(os.environ))["description"]
+
+    def reset_cluster(self) -> None:
+        """Restores the starting state, which costs nothing if the cluster is unused since the reset before the fork."""
+        self._connection.call("reset", may_be_used=self._may_have_used_cluster)
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_fixture_setup(self, fixturedef: Any) -> None:
+        self._may_have_used_cluster |= _is_fixture_of_application(fixturedef)
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
         if report.failed:
@@ -155,6 +171,7 @@ class Exploring(_Session):
         if not pid:
             try:
                 os.setpgid(0, 0)
+                self.served_data_dir = self._data_dir
                 self._run_tests(items)
                 _flush_output()
                 os._exit(0)
@@ -177,6 +194,7 @@ class Exploring(_Session):
     @contextmanager
     def _body(self, item: pytest.Item) -> Iterator[None]:
         previous, pid = threading.excepthook, getpid()
+        self._may_have_used_cluster = True
 
         def report_thread_error(arguments: Any) -> None:
             if arguments.exc_value is not None and getpid() == pid:
@@ -189,6 +207,14 @@ class Exploring(_Session):
                 yield
         finally:
             threading.excepthook = previous
+
+
+def _is_fixture_of_application(definition: Any) -> bool:
+    """Returns False for the fixtures of pytest, Orrery and installed plugins. `setup_class` belongs to its class."""
+    name = str(getattr(definition.func, "__module__", ""))
+    path = str(getattr(sys.modules.get(name), "__file__", ""))
+    is_installed = name.startswith(("_pytest.", "orrery.", "pytest_orrery.")) or "-packages/" in path
+    return not is_installed or "setup" in definition.argname.lower()
 
 
 def _is_thread_of_application(thread: threading.Thread) -> bool:

@@ -127,10 +127,26 @@ def test_a_wrapper_with_plugins_and_a_resource_made_at_import(project):
     assert (code, "assert 3 == 2" in output, "2 deselected" in output) == (1, True, True), output
 
 
-def test_orrerys_fixtures_attach_to_the_jobs_cluster(project):
-    project.write_tests("def test_a(clean_orrery): assert count_with_retry('a') == 1")
-    code, output, errors = project.run("explore", *LOST, "--jobs=1", "--", *PYTEST, "-p", "orrery.testing.plugin")
-    assert (code, list(findings_of(output))) == (1, ["test_a"]), errors
+def test_orrerys_fixtures_attach_and_reset_only_a_used_cluster(project):
+    project.copy("python")
+    with (project.path / "orrery.toml").open("a") as file:
+        file.write('[create]\ncommands = ["echo >> resets"]\n[env]\nCOLOR = "${SET_BY_TEST:-none}"')
+    (project.path / "conftest.py").write_text(
+        "from counter import call\n"
+        "def pytest_runtest_setup(item):\n"
+        "    if item.name == 'test_after_a_hook': call('SET a 5')"
+    )
+    pytest = (*PYTEST, "-p", "orrery.testing.plugin", "fixtures.py")
+    code, output, errors = project.run("explore", *LOST, "--jobs=1", "--", *pytest)
+    assert (code, list(findings_of(output)), json.loads(output)["runs"]) == (1, ["test_unused"], 4), errors
+    runs = [json.loads(line) for line in (project.path / "runs").read_text().splitlines()]
+    forked, resets = runs[4:], [run["resets"] for run in runs]
+    assert {(run["test"], resets[at + 4] - resets[at + 3], run["has_controller"]) for at, run in enumerate(forked)} == {
+        ("test_unused", 1, False),
+        ("test_after_a_hook", 2, False),
+        ("test_after_a_fixture", 2, False),
+        ("test_with_a_method", 1, True),
+    }
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
