@@ -335,6 +335,17 @@ BENCHMARKS = {
         "--rounds 3 --report-only",
         "--rounds 1 --report-only",
     ),
+    "explore": Benchmark(
+        "Exploration",
+        "bench.explore",
+        "`orrery explore` runs with one job on generated pytest suites of 1 and 7 tests, each of which sends one "
+        "request. The overhead per rerun is the difference of the times, divided by the difference of the runs. It "
+        "includes the reset of a cluster with the small profile and no seed steps, the fork, the rule and the request "
+        "log. The cases alternate for five rounds.",
+        "--report-only",
+        "--tests 1 --rounds 1 --report-only",
+        timeout_s=900,
+    ),
     "ids": Benchmark(
         "ID generation",
         "bench.ids",

@@ -4,6 +4,8 @@ A generated suite has tests that send one request each, so nearly all of a rerun
 reset, the fork, the rule and the request log. The suite is explored in two sizes with one job. The difference of the
 times is divided by the difference of the runs, which removes the start. Each test runs alone once without faults and
 once for each fault, and both kinds of run count.
+
+The goal is 0.6 s. The exit code is 1 if a median misses it.
 """
 
 import argparse
@@ -21,6 +23,9 @@ from bench.report import print_table
 ROOT = Path(__file__).resolve().parents[2]
 FAULTS = ("drop-request", "drop-response", "error")
 SERVICES = ("redis", "redis,dynamodb,sqs,kafka", "kv,lock,registry,broker,objects,cache,gateway")
+CASES = (*((each, False) for each in SERVICES), (SERVICES[0], True), (SERVICES[-1], True))
+"""The services of each case, and whether its tests use `clean_orrery`."""
+GOAL_S = 0.6
 SUITE = """
 import os, socket, urllib.parse
 import pytest
@@ -61,17 +66,25 @@ def overhead_s(services: str, tests: int, *, uses_fixture: bool) -> float:
     return (large_s - small_s) / (large_runs - small_runs)
 
 
-def main() -> None:
+def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--tests", type=int, default=6, help="the additional tests of the larger suite")
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--report-only", action="store_true", help="exit with 0 even if the goal is missed")
     arguments = parser.parse_args()
-    rows = []
-    for services, uses_fixture in (*((each, False) for each in SERVICES), (SERVICES[0], True)):
-        times = [overhead_s(services, arguments.tests, uses_fixture=uses_fixture) for _ in range(arguments.rounds)]
-        rows.append((services, "clean_orrery" if uses_fixture else "none", statistics.median(times), max(times)))
-    print_table(("services", "fixture", "median s per rerun", "maximum"), rows, text_columns=2)
+    explore(SERVICES[-1], 1, uses_fixture=True)  # Fills the bytecode cache and the page cache.
+    seconds: dict[tuple[str, bool], list[float]] = {case: [] for case in CASES}
+    for _ in range(arguments.rounds):
+        for (services, uses_fixture), values in seconds.items():
+            values.append(overhead_s(services, arguments.tests, uses_fixture=uses_fixture))
+    rows = [
+        (services, "`clean_orrery`" if uses_fixture else "none", statistics.median(values), min(values), max(values))
+        for (services, uses_fixture), values in seconds.items()
+    ]
+    header = ("services", "fixture", "median per rerun, s", "minimum, s", "maximum, s", "goal, s")
+    print_table(header, [(*row, GOAL_S) for row in rows], text_columns=2)
+    return int(max(map(statistics.median, seconds.values())) > GOAL_S and not arguments.report_only)
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())
