@@ -57,8 +57,12 @@ class _Session:
 
         def call_as_body(instance: object, method: object) -> None:
             __tracebackhide__ = True
-            with self._body(item):
+            body = self._body(item)  # `with` would assign `__traceback__`, which a frozen dataclass rejects.
+            body.__enter__()
+            try:
                 call_method(instance, method)
+            finally:
+                body.__exit__(None, None, None)
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(case, "_callTestMethod", call_as_body)
