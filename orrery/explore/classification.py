@@ -10,7 +10,7 @@ from cluster.pipeline.outcomes import REJECTED
 from orrery.explore.error_matching import is_caused_by_fault, mentions_error_of, mentions_fault
 from orrery.explore.fallback import is_logged_fallback
 from orrery.explore.observation import Failure, Observation
-from orrery.explore.planning import find_matches, hints_of, is_applied_write, is_same_request
+from orrery.explore.planning import find_matches, hints_of, is_applied_write, is_same_request, outlasts_expiry
 from orrery.explore.results import RunOutcome
 
 CLOCK_MARGIN_S = 0.05
@@ -95,9 +95,18 @@ def _depends_on_time(
     delay_end = faulted.time + rule.delay_s - CLOCK_MARGIN_S
     if run.ended < delay_end:
         return not was_retried  # The test has not waited for the request.
-    # If no client did anything during the delay, the fault was a mere pause, in which a key may have expired.
-    during = (entry for entry in run.requests if faulted.time + CLOCK_MARGIN_S < entry.time < delay_end)
-    return not any(hints_of(entry).worthwhile_kinds for entry in during)
+    during = [
+        entry
+        for entry in run.requests
+        if faulted.time + CLOCK_MARGIN_S < entry.time < delay_end and hints_of(entry).worthwhile_kinds
+    ]
+    if was_retried and any(is_same_request(entry, faulted) for entry in during):
+        return False
+    # Without a race, the fault was a mere pause, in which a key may have expired or a test may have stopped waiting.
+    expired = (each for each in run.requests if each.time <= faulted.time and outlasts_expiry([each], rule.delay_s))
+    contested = {name for entry in (faulted, *expired) for name in entry.resources}
+    touches = any(not contested or not entry.resources or contested.intersection(entry.resources) for entry in during)
+    return not (touches and any(map(is_applied_write, during)))
 
 
 def _find_repeats(

@@ -1,5 +1,6 @@
 """Groups an exploration's findings by their cause, for all reports."""
 
+import re
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -13,6 +14,9 @@ from orrery.explore.results import Exploration, Rerun
 from runtime.terminal import format_elapsed
 
 CLEAN, HAS_FINDINGS, NOT_EXPLORED = 0, 1, 2
+
+_BARE_ASSERTION = re.compile(r"assert (?:not )?\w+|AssertionError(?:: \w+ is not (?:true|false))?")
+"""A message without values, which different bugs share."""
 
 
 @dataclass(slots=True)
@@ -51,7 +55,7 @@ class _Traits(NamedTuple):
 
     def has_same_failure(self, other: "_Traits") -> bool:
         is_same = (self.test, self.location, self.message) == (other.test, other.location, other.message)
-        return is_same and bool(self.location)
+        return is_same and bool(self.location) and not _BARE_ASSERTION.fullmatch(self.message)
 
 
 class Summary:

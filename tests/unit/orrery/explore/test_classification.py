@@ -97,7 +97,7 @@ def test_only_an_assertion_makes_a_teardown_a_finding():
 
 
 def test_a_delay_is_a_finding_only_if_another_request_overtook_it():
-    late, other = write(fault="delay=2s"), request("redis:SET:lock", time=1.1)
+    late, other = write(fault="delay=2s"), request("dynamodb:PutItem:accounts", time=1.1)
     assert verdict("delay=2s", failing(late, other, errors=[ASSERTION], ended=2.1)).outcome == "wrong-result"
     assert verdict("delay=2s", failing(late, errors=[ASSERTION], ended=2.1)).outcome == "surfaced"
     timed = failing(late, other, errors=[ASSERTION], source="assert elapsed < 1", ended=2.1)
@@ -135,3 +135,20 @@ def test_a_retry_is_recognized_after_the_read_of_another_thread():
     run = failing(write(fault="error", is_applied=False), read, write(), other, errors=[ASSERTION])
     assert verdict("error", run, passing(write(), other, read, write())).was_retried
     assert not verdict("error", run, passing(write(), read, write(), other)).was_retried
+
+
+@pytest.mark.parametrize(
+    ("lock_s", "during", "outcome"),
+    [
+        (0, ["dynamodb:GetItem:accounts"], "surfaced"),
+        (0, ["redis:SET:heartbeat"], "surfaced"),
+        (60, ["redis:SET:lock"], "surfaced"),
+        (1, ["redis:SET:lock"], "wrong-result"),
+        (0, ["dynamodb:GetItem:accounts", "redis:SET:cached"], "wrong-result"),
+    ],
+)
+def test_polls_and_unrelated_writes_during_a_delay_are_no_race(lock_s, during, outcome):
+    others = [request(name, time=1.1, access="read" if "Get" in name else "write") for name in during]
+    lock = request("redis:SET:lock", expiry_s=lock_s)
+    run = failing(lock, write(fault="delay=2s"), *others, errors=[ASSERTION], ended=2.1)
+    assert verdict("delay=2s", run).outcome == outcome

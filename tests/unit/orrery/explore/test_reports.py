@@ -230,3 +230,8 @@ def test_findings_with_the_same_failure_or_request_are_grouped_without_chains():
 def test_only_the_replay_command_has_all_of_a_long_name(capsys):
     Reporter().finish(exploration(rerun(name := f"test_a[{'x' * 500}]")))
     assert [line.split()[0] for line in capsys.readouterr().out.splitlines() if name in line] == ["Replay:"]
+
+
+def test_an_assertion_without_values_groups_nothing():
+    reruns = [rerun(rule=f"redis:{name} error", location="t.py:1", message="assert None") for name in ("EXEC", "LMOVE")]
+    assert len(Summary(exploration(*reruns), lambda _: None).finding_groups) == 2
