@@ -24,21 +24,21 @@ class LoggedErrors:
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        self._last: object = None
+        self._inode = fstat(descriptor).st_ino
 
     def add(self, logger: logging.Logger, level: object, value: object) -> None:
         """Records `value` if it is an exception. Client libraries and debug messages also log what they pass on."""
-        if not issubclass(type(value), Exception) or value is self._last:
+        if not issubclass(type(value), Exception):
             return
         if isinstance(level, int) and level >= logging.INFO and logger.name.partition(".")[0] not in CLIENT_PACKAGES:
-            self._last = value
             with suppress(Exception):  # The application must not notice.
-                if fstat(self._descriptor).st_size < BYTES_MAX:
+                status = fstat(self._descriptor)  # A daemon may have closed the descriptor, and reused its number.
+                if status.st_ino == self._inode and status.st_size < BYTES_MAX:
                     write(self._descriptor, dumps(describe_errors([value])).encode() + b"\n")  # type: ignore[list-item]
 
     def close(self) -> None:
         """Ignores later calls. A thread may still be inside one."""
-        self._descriptor, self._last = -1, None
+        self._descriptor = -1
 
     def read(self) -> list[dict[str, object]]:
         """Returns the fields of each `orrery.explore.observation.ErrorText`."""

@@ -190,6 +190,25 @@ def test_a_suite_that_cannot_be_explored_is_not_clean(project, command, message)
     assert (code, message in output) == (2, True), output
 
 
+def test_a_logged_error_is_a_finding_only_for_a_write(project):
+    project.write_tests(
+        "import dataclasses, logging, unittest\n"
+        "def try_call(command):\n"
+        "    try: return call(command)\n"
+        "    except ConnectionError: logging.exception('skipped')\n"
+        "def test_read(): assert try_call('EXISTS a') == '0'\n"
+        "def test_write(): assert try_call('INCR a') == '1'\n"
+        "@dataclasses.dataclass(frozen=True)\n"
+        "class Frozen(Exception): pass\n"
+        "class TestCase(unittest.TestCase):\n"
+        "    def test_frozen(self):\n"
+        "        if count_with_retry('b') != 1: raise Frozen"
+    )
+    _, output, errors = project.run("explore", *LOST, "--jobs=1", "--", *PYTEST)
+    assert findings_of(output).keys() == {"test_write", "test_frozen"}, errors
+    assert ("1 surfaced" in errors, "Frozen    test_it.py:" in errors) == (True, True), errors
+
+
 def test_a_replay_counts_in_each_body_and_allows_for_its_delay(project):
     project.write_tests(
         "import pytest\n"
