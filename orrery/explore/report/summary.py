@@ -35,23 +35,26 @@ class _Traits(NamedTuple):
     location: str
     message: str
     operation: tuple[str, str, str]
-    """The protocol, the operation, and the fault if it is more than a failure or a delay of the request."""
+    """The protocol, the operation, and the fault, or the outcome if the request has only failed or been delayed."""
     resource: str
 
     @staticmethod
     def of(rerun: Rerun) -> "_Traits":
         rule = Rule.parse(rerun.rule)
-        kind = "" if rule.kind in NETWORK_KINDS or rule.kind in ERROR_KINDS else rule.kind
-        operation, resource = (rule.pattern.protocol, rule.pattern.operation, kind), rule.pattern.resource
+        is_failure = rule.kind in NETWORK_KINDS or rule.kind in ERROR_KINDS
+        kind = rerun.outcome if is_failure else rule.kind
+        operation = rule.pattern.protocol, rule.pattern.operation, kind
+        resource = _without_last_segment(without_numbers(rule.pattern.resource))
         message = without_generated_parts(rerun.message)
-        return _Traits(find_cause(rerun), rerun.test, rerun.location, message, operation, without_numbers(resource))
+        return _Traits(find_cause(rerun), rerun.test, rerun.location, message, operation, resource)
 
     def has_same_request(self, other: "_Traits") -> bool:
         if EXPIRED in (self.cause, other.cause):  # A lock can expire during any request of the test that holds it.
             return (self.cause, self.test) == (other.cause, other.test)
         one, two = self.resource, other.resource
         overlaps = "*" not in (one, two) and (fnmatchcase(one, two) or fnmatchcase(two, one))
-        return self.operation == other.operation and (one == two or overlaps)
+        is_same_line = bool(self.location) and self.location == other.location
+        return self.operation == other.operation and (one == two or overlaps or is_same_line)
 
     def has_same_failure(self, other: "_Traits") -> bool:
         is_same = (self.test, self.location, self.message) == (other.test, other.location, other.message)
@@ -113,6 +116,12 @@ class Summary:
         if self.problem:
             lines.append(f"The result is incomplete: {self.problem}.")
         return lines
+
+
+def _without_last_segment(name: str) -> str:
+    """Writes `*` for the last of three or more segments, which usually identifies one of many equal objects."""
+    end = max(name.rfind(":"), name.rfind("/"))
+    return name[: end + 1] + "*" if name.count(":") + name.count("/") > 1 else name
 
 
 def _group(reruns: Iterable[Rerun]) -> list[Group]:

@@ -235,3 +235,15 @@ def test_only_the_replay_command_has_all_of_a_long_name(capsys):
 def test_an_assertion_without_values_groups_nothing():
     reruns = [rerun(rule=f"redis:{name} error", location="t.py:1", message="assert None") for name in ("EXEC", "LMOVE")]
     assert len(Summary(exploration(*reruns), lambda _: None).finding_groups) == 2
+
+
+def test_keys_with_one_prefix_are_grouped_unless_only_one_hangs():
+    reruns = [rerun(rule=f"redis:EXEC:{key} error") for key in ("app:job:a", "app:job:b", "app:lock:a", "app:queue")]
+    reruns.append(rerun(rule="redis:EXEC:app:job:c error", outcome="hang"))
+    groups = Summary(exploration(*reruns), lambda _: None).finding_groups
+    assert [[reruns.index(each) for each in group.reruns] for group in groups] == [[0, 1], [4], [2], [3]]
+
+
+def test_one_operation_that_fails_on_one_line_is_one_group():
+    reruns = [rerun(name, f"s3:CreateBucket:{name} drop-response", location="storage.py:7") for name in "ab"]
+    assert len(Summary(exploration(*reruns), lambda _: None).finding_groups) == 1
