@@ -341,7 +341,8 @@ BENCHMARKS = {
         "`orrery explore` runs with one job on generated pytest suites of 1 and 7 tests, each of which sends one "
         "request. The overhead per rerun is the difference of the times, divided by the difference of the runs. It "
         "includes the reset of a cluster with the small profile and no seed steps, the fork, the rule and the request "
-        "log. The cases alternate for five rounds.",
+        "log. With `clean_orrery`, it also includes a quarter of another reset, because the suite's first run resets "
+        "the cluster for each test and is not counted as a run. The cases alternate for five rounds.",
         "--report-only",
         "--tests 1 --rounds 1 --report-only",
         timeout_s=900,
