@@ -1,6 +1,7 @@
 """The control run, which shows whether a failure is due only to the client's pause before its retry."""
 
 import math
+import re
 
 from cluster.pipeline.faults.rule import DELAY_KINDS, DELAY_RESPONSE, Rule
 from orrery.explore.classification import classify
@@ -11,6 +12,9 @@ from orrery.explore.planning import DELAY_S_MAX, find_matches, is_same_request, 
 PAUSE_S_MIN = 0.1
 PAUSE_FACTOR = 1.25
 """The ratio of the control's delay to the pause, so that a pause at the test's limit also fails in the control run."""
+
+_FRACTION = re.compile(r"(?<![0-9])[0-9]++\.[0-9]++")
+"""A number that is probably a measurement, such as an elapsed time, and differs between runs."""
 
 
 def choose_control(rule: Rule, run: Observation) -> Rule | None:
@@ -32,7 +36,10 @@ def is_explained_by_pause(control_rule: Rule, control: Observation, run: Observa
     """Returns whether the control run has the failure of `run`. A retry in the control run could be its real cause."""
     if not control.hits or control.failure is None or run.failure is None:
         return False
-    one, other = ((each.location, without_generated_parts(each.message)) for each in (control.failure, run.failure))
+    one, other = (
+        (each.location, without_generated_parts(_FRACTION.sub("*", each.message)))
+        for each in (control.failure, run.failure)
+    )
     verdict = classify(control_rule, control, baseline)
     position = next((position for position, entry in enumerate(control.requests) if entry.fault), 0)
     if verdict.outcome == "wrong-result" and outlasts_expiry(control.requests[: position + 1], control_rule.delay_s):

@@ -51,3 +51,9 @@ def test_a_lock_that_expires_during_the_pause_remains_a_finding():
     assert not is_explained_by_pause(
         choose_control(Rule.parse("redis:INCR:a#1 drop-response"), run), control, run, PASSES
     )
+
+
+@pytest.mark.parametrize(("message", "is_explained"), [("1 job after 1.04 s", True), ("0 job after 0.83 s", False)])
+def test_only_the_measurements_in_the_messages_may_differ(message, is_explained):
+    run, control = failed("drop-response", 0.8, "1 job after 0.83 s"), failed("delay-response", message=message)
+    assert is_explained_by_pause(Rule.parse("redis:INCR:a#1 delay-response=1s"), control, run, PASSES) == is_explained
