@@ -49,7 +49,8 @@ def _outcome(
     if any(is_caused_by_fault(error, rule.kind, faulted) for error in run.thread_errors):
         return "surfaced"
     if run.status == "hang":
-        return "hang"
+        is_late = rule.kind in DELAY_KINDS and faulted is not None and _has_missed_event(rule, run, faulted)
+        return "surfaced" if is_late and not was_retried else "hang"
     if _has_surfaced(rule, failure, run, baseline, faulted):
         return "surfaced"
     if failure.phase == "teardown" and not _is_assertion(failure):
@@ -92,21 +93,35 @@ def _depends_on_time(
     """Returns whether the test has failed only because it assumes that requests are fast."""
     if faulted is None or _ELAPSED_TIME.search(failure.source):
         return True
-    delay_end = faulted.time + rule.delay_s - CLOCK_MARGIN_S
-    if run.ended < delay_end:
+    if run.ended < faulted.time + rule.delay_s - CLOCK_MARGIN_S:
         return not was_retried  # The test has not waited for the request.
-    during = [
-        entry
-        for entry in run.requests
-        if faulted.time + CLOCK_MARGIN_S < entry.time < delay_end and hints_of(entry).worthwhile_kinds
-    ]
+    during = _list_during_delay(rule, run, faulted)
     if was_retried and any(is_same_request(entry, faulted) for entry in during):
         return False
     # Without a race, the fault was a mere pause, in which a key may have expired or a test may have stopped waiting.
+    return not _is_race(rule, run, faulted, during)
+
+
+def _has_missed_event(rule: Rule, run: Observation, faulted: LogEntry) -> bool:
+    """Returns whether a client has waited out a delay, during which an unrelated write arrived, such as a message
+    that the test publishes after a fixed sleep.
+    """
+    delay_end, during = faulted.time + rule.delay_s - CLOCK_MARGIN_S, _list_during_delay(rule, run, faulted)
+    has_waited = any(entry.connection == faulted.connection and entry.time > delay_end for entry in run.requests)
+    return has_waited and any(map(is_applied_write, during)) and not _is_race(rule, run, faulted, during)
+
+
+def _list_during_delay(rule: Rule, run: Observation, faulted: LogEntry) -> list[LogEntry]:
+    start, end = faulted.time + CLOCK_MARGIN_S, faulted.time + rule.delay_s - CLOCK_MARGIN_S
+    return [entry for entry in run.requests if start < entry.time < end and hints_of(entry).worthwhile_kinds]
+
+
+def _is_race(rule: Rule, run: Observation, faulted: LogEntry, during: Sequence[LogEntry]) -> bool:
+    """Returns whether the requests during a delay include a write, and one for a delayed or an expired resource."""
     expired = (each for each in run.requests if each.time <= faulted.time and outlasts_expiry([each], rule.delay_s))
     contested = {name for entry in (faulted, *expired) for name in entry.resources}
     touches = any(not contested or not entry.resources or contested.intersection(entry.resources) for entry in during)
-    return not (touches and any(map(is_applied_write, during)))
+    return touches and any(map(is_applied_write, during))
 
 
 def _find_repeats(

@@ -36,12 +36,17 @@ def is_explained_by_pause(control_rule: Rule, control: Observation, run: Observa
     """Returns whether the control run has the failure of `run`. A retry in the control run could be its real cause."""
     if not control.hits or control.failure is None or run.failure is None:
         return False
-    one, other = (
-        (each.location, without_generated_parts(_FRACTION.sub("*", each.message)))
-        for each in (control.failure, run.failure)
-    )
     verdict = classify(control_rule, control, baseline)
+    if "hang" in (run.status, control.status):  # A hang has no values, so the control run must itself be harmless.
+        is_same = (run.status, run.failure.location) == (control.status, control.failure.location)
+        return is_same and verdict.outcome == "surfaced"
+    one, other = ((each.location, _stable_part(each.message)) for each in (control.failure, run.failure))
     position = next((position for position, entry in enumerate(control.requests) if entry.fault), 0)
     if verdict.outcome == "wrong-result" and outlasts_expiry(control.requests[: position + 1], control_rule.delay_s):
         return False  # A lock has expired during the pause, which the application must survive.
     return one == other and not verdict.was_retried
+
+
+def _stable_part(message: str) -> str:
+    """Returns a message without measurements, and without the text, such as a log, in which a string is missing."""
+    return without_generated_parts(_FRACTION.sub("*", message.partition("' in '")[0]))

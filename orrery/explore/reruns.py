@@ -53,7 +53,7 @@ def run_trial(runner: Runner, settings: Settings, baseline: Baseline, trial: Tri
     limit_s = baseline.run.duration_s + trial.delay_s + settings.hang_after_s
     run = runner.run(target, trial.rule, limit_s, forks=baseline.forks)
     verdict = classify(rule, run, baseline.run)
-    if verdict.outcome == "wrong-result" and (control_rule := choose_control(rule, run)):
+    if verdict.outcome in FINDING_OUTCOMES and (control_rule := choose_control(rule, run)):
         control = runner.run(target, control_rule.text, limit_s + control_rule.delay_s, forks=baseline.forks)
         if is_explained_by_pause(control_rule, control, run, baseline.run):
             verdict = verdict._replace(outcome="surfaced")

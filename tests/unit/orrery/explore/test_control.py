@@ -57,3 +57,28 @@ def test_a_lock_that_expires_during_the_pause_remains_a_finding():
 def test_only_the_measurements_in_the_messages_may_differ(message, is_explained):
     run, control = failed("drop-response", 0.8, "1 job after 0.83 s"), failed("delay-response", message=message)
     assert is_explained_by_pause(Rule.parse("redis:INCR:a#1 delay-response=1s"), control, run, PASSES) == is_explained
+
+
+def test_the_text_in_which_a_string_is_missing_may_differ():
+    run = failed("drop-response", 0.8, "assert '0 s' in 'after 1 s'")
+    control = failed("delay-response", message="assert '0 s' in 'delayed, after 1 s'")
+    assert is_explained_by_pause(Rule.parse("redis:INCR:a#1 delay-response=1s"), control, run, PASSES)
+
+
+@pytest.mark.parametrize(
+    ("during", "connection", "outcome"),
+    [
+        ("redis:PUBLISH:commands", "", "surfaced"),
+        ("redis:SET:a", "", "hang"),
+        ("redis:PUBLISH:commands", "a new one", "hang"),
+        (None, "", "hang"),
+    ],
+)
+def test_a_hang_is_due_to_the_pause_only_if_it_has_missed_an_unrelated_write(during, connection, outcome):
+    run, control = failed("drop-response", 0.8), failed("delay-response")
+    run.status = control.status = "hang"
+    control.requests += [request(during, time=0.3)] if during else []
+    control.requests.append(request("redis:GET:b", time=1.0, connection=connection))
+    (trial,) = plan(TARGET.name, PASSES, PASSES, {"drop-response"})
+    runner = ScriptedRunner(run, control, PASSES, run)
+    assert run_trial(runner, SETTINGS, Baseline(TARGET, PASSES, forks=True), trial).outcome == outcome
