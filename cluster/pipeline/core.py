@@ -191,6 +191,12 @@ class ClientRequest(Caller):
         for hook in pipeline.admission_hooks:
             hook(self, subject)
 
+    def admit_again(self, subject: object = None) -> None:
+        """Repeats `admit` with the current users, for a request that has been held back. Raises AccessDenied."""
+        if self.principal is not None and self.principal.policy is None:
+            raise self.deny("the credentials were revoked or expired during the request", "access")
+        self.admit(subject)
+
     def require(self, action: str, resource: Resource = None, kind: str = "") -> None:
         """Records a resource, and raises AccessDenied unless the client may perform an action on it."""
         if self.operation.pipeline.is_active:

@@ -24,6 +24,7 @@ from net.rpc.in_process.context import InProcessContext
 from net.tracing import current_span
 
 if TYPE_CHECKING:
+    from cluster.pipeline.faults.injector import FaultInjector
     from cluster.users.access import Principal
 
 EXPIRY_CHECK_S_MAX = 60.0
@@ -110,10 +111,18 @@ class GrpcAdmission:
         if self._pipeline.is_active:
             injector, support = self._pipeline.fault_injector, operation.protocol.fault_support
             if injector is not None and isinstance(support, GrpcFaultSupport) and not request.is_internal:
-                return execute_with_fault(injector, request, message, context)
+                return self._execute_with_fault(injector, request, message, context)
             if is_long_lived(method, operation.permission):
                 describe_opening(request, None if method.streams_requests else message, context).finish(RECEIVED)
         return method.servicer(message, context)
+
+    async def _execute_with_fault(
+        self, injector: "FaultInjector", request: GrpcRequest, message: object, context: CallContext
+    ) -> object:
+        try:
+            return await execute_with_fault(injector, request, message, context)
+        except AccessDenied as error:
+            return await context.abort(*self._status_of(error))
 
     def _admit(self, request: GrpcRequest, message: object, context: CallContext) -> None:
         method, permission, principal = context.method, request.operation.permission, request.principal

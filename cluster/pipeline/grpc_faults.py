@@ -95,7 +95,10 @@ class _Result(NamedTuple):
 async def execute_with_fault(
     injector: "FaultInjector", request: GrpcRequest, message: object, context: CallContext
 ) -> object:
-    """Executes an admitted call, with the fault that a rule gives it. It writes the responses of a stream itself."""
+    """Executes an admitted call, with the fault that a rule gives it. It writes the responses of a stream itself.
+
+    Raises AccessDenied if the call has lost its permission during a delay.
+    """
     support, method = cast(GrpcFaultSupport, request.operation.protocol.fault_support), context.method
     if context.client_request is None:  # The call began while the pipeline was inactive.
         request.attach_to(context)
@@ -154,11 +157,16 @@ async def _execute_unary(
         return await _call_servicer(message, context)
     if fault.kind == DELAY:
         size = message.ByteSize() if isinstance(message, Message) else 0
-        return await _respond(await fault.run_late(partial(_call_detached, message, context, None), size), context)
+        return await _respond(await fault.run_late(partial(_admit_and_call, request, message, context), size), context)
     if fault.kind not in AFTER_EXECUTION:
         return await support.execute(request, fault, context)
     result = await _call_detached(message, context, context.time_remaining())
     return await _withhold(support, request, fault, result, context)
+
+
+async def _admit_and_call(request: GrpcRequest, message: object, context: CallContext) -> _Result:
+    request.admit_again(message)
+    return await _call_detached(message, context, None)
 
 
 async def _execute_poll(

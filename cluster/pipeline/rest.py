@@ -104,7 +104,8 @@ class RestDispatcher(HttpApi[HttpRequest]):
             await self.authenticate(request)
         request.admit(parameters)
         if (injector := operation.pipeline.fault_injector) is not None:
-            return await execute_with_fault(injector, request, partial(self.invoke, request, route.handler, parameters))
+            execute = partial(self.invoke, request, route.handler, parameters)
+            return await execute_with_fault(injector, request, execute, parameters)
         return await self.invoke(request, route.handler, parameters)
 
     async def serve_unrouted(self, request: HttpRequest, routes: Mapping[str, Route]) -> Response:

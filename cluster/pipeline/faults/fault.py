@@ -105,6 +105,7 @@ class Fault:
     def run_late(self, execute: Callable[[], Awaitable[T]], size: int = 0) -> "asyncio.Future[T]":
         """Calls `execute` after the rule's delay, and returns its result. Cancelling the result does not prevent it.
 
+        `execute` must authorize the request again, usually with `ClientRequest.admit_again`.
         `size` is the number of bytes that the request holds, unless the protocol limits them itself.
         """
         self.is_applied = True

@@ -2,6 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, TypeAlias
 
 from cluster.pipeline.faults.fault import Fault
@@ -33,8 +34,10 @@ class HttpFaultSupport(FaultSupport, ABC):
         return await execute()
 
 
-async def execute_with_fault(injector: "FaultInjector", request: HttpRequest, execute: Execute) -> Response:
-    """Executes an admitted request, with the fault that a rule gives it. Raises what `HttpApi.fail` handles."""
+async def execute_with_fault(
+    injector: "FaultInjector", request: HttpRequest, execute: Execute, subject: object = None
+) -> Response:
+    """Executes a request that was admitted with `subject`, with its fault. Raises what `HttpApi.fail` handles."""
     support = request.operation.protocol.fault_support
     if not isinstance(support, HttpFaultSupport) or (fault := await injector.choose(request)) is None:
         return await execute()
@@ -46,7 +49,7 @@ async def execute_with_fault(injector: "FaultInjector", request: HttpRequest, ex
     if fault.kind == ERROR:
         raise support.error(request, fault)
     if fault.kind == DELAY:
-        response = await fault.run_late(execute, len(request.http.body))
+        response = await fault.run_late(partial(_admit_and_execute, request, subject, execute), len(request.http.body))
         fault.is_applied = response.status < 400
         return response
     if fault.kind not in (DROP_RESPONSE, ERROR_AFTER, DELAY_RESPONSE):
@@ -69,6 +72,11 @@ async def execute_with_fault(injector: "FaultInjector", request: HttpRequest, ex
         raise ResponseDropped(result) if fault.kind == DROP_RESPONSE else support.error(request, fault)
     finally:
         del result  # An error's traceback references this frame, and the cycle would keep the request's body.
+
+
+async def _admit_and_execute(request: HttpRequest, subject: object, execute: Execute) -> Response:
+    request.admit_again(subject)
+    return await execute()
 
 
 async def _wait_or_discard(fault: Fault, result: Response | Exception) -> None:

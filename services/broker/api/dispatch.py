@@ -15,7 +15,7 @@ from services.broker.api.pacing import RequestPacer
 from services.broker.api.route import (
     ApiRoute,
     DeferredResponse,
-    HandlerWrapper,
+    FaultWrapper,
     KafkaSession,
     RequestContext,
 )
@@ -69,13 +69,13 @@ class Dispatcher:
     """The APIs of one listener."""
 
     def __init__(
-        self, routes: Iterable[ApiRoute], listener: str, pipeline: Pipeline, with_faults: HandlerWrapper
+        self, routes: Iterable[ApiRoute], listener: str, pipeline: Pipeline, with_faults: FaultWrapper
     ) -> None:
         self._pipeline = pipeline
         self._listener = listener
         self.routes = {route.request.api.key: route for route in routes}
         self._handlers_with_faults = {key: route.handler_with(with_faults) for key, route in self.routes.items()}
-        self._handlers_with_faults[API_VERSIONS] = with_faults(self._api_versions)
+        self._handlers_with_faults[API_VERSIONS] = with_faults(self._api_versions, self._api_versions)
         self._versions = ApiVersionsResponse(
             api_keys=[
                 ApiVersionsResponse.ApiKey(key, PRODUCE_VERSION_ADVERTISED if key == PRODUCE else first, last)

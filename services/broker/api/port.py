@@ -12,7 +12,7 @@ from services.broker.api.connection import KafkaConnection
 from services.broker.api.dispatch import Dispatcher
 from services.broker.api.route import (
     ApiRoute,
-    HandlerWrapper,
+    FaultWrapper,
     SessionFactory,
 )
 
@@ -37,7 +37,7 @@ class KafkaPort:
         connections_max: int,
         new_session: SessionFactory | None = None,
         published_address_file: str = "",
-        with_faults: HandlerWrapper = lambda handler: handler,
+        with_faults: FaultWrapper = lambda handler, _: handler,
     ) -> None:
         """Creates a listener. `frame_max` is the maximum request size in bytes. Connections are closed after
         `idle_s_max` idle seconds, or evicted when `connections_max` is reached. Without `new_session`, every client has

@@ -27,6 +27,8 @@ HandlerResult: TypeAlias = KafkaMessage | DeferredResponse | None
 Handler: TypeAlias = Callable[[Any, "RequestContext"], Awaitable[Any]]
 """A function that returns the `HandlerResult` of a decoded request."""
 HandlerWrapper: TypeAlias = Callable[[Handler], Handler]
+FaultWrapper: TypeAlias = Callable[[Handler, Handler], Handler]
+"""Wraps a handler. The second argument is the same handler with its permission checks, for delayed requests."""
 
 
 class UnackedRequestError(Exception):
@@ -117,11 +119,13 @@ class ApiRoute:
         self.request: type[KafkaRequest[Any]] = request
         self._checks = checks
         self._unchecked: Handler = handler
-        self.handler = self.handler_with(lambda unchanged: unchanged)
+        self.handler = self._with_checks(handler)
 
-    def handler_with(self, wrap: HandlerWrapper) -> Handler:
+    def handler_with(self, wrap: FaultWrapper) -> Handler:
         """Returns the handler with a wrapper that runs after the permission checks."""
-        handler = wrap(self._unchecked)
+        return self._with_checks(wrap(self._unchecked, self.handler))
+
+    def _with_checks(self, handler: Handler) -> Handler:
         for check in reversed(self._checks):
             handler = check(handler)
         return handler

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from hashlib import sha256
 
 import msgspec
@@ -152,15 +152,20 @@ class AuthFilter(Filter):
         name, key = found
         if key.expires is not None and key.expires.timestamp() <= self._clock.wall_s():
             return self._unauthorized_response("the API key has expired")
-        # The prefix distinguishes key names from user names.
-        claims = {"sub": f"key:{name}", "scope": " ".join(key.scopes)}
+        claims = _claims_of_key(name, key)
         refusal = self._check_scopes_and_claims(claims)
         if refusal is None:
             exchange.set_header(self._key_header, None)  # The upstream does not need it.
             exchange.principal = claims["sub"]
             exchange.credential_expiry_s = key.expires.timestamp() if key.expires is not None else 0.0
             exchange.lines += self.claim_header_lines(claims)
+            exchange.authorize_again = partial(self._authorize_api_key_again, credential)
         return refusal
+
+    def _authorize_api_key_again(self, credential: bytes, _: Exchange) -> GatewayResponse | None:
+        if (found := find_key(self._api_keys.value or {}, credential)) is None:
+            return self._unauthorized_response("the API key is unknown")
+        return self._check_scopes_and_claims(_claims_of_key(*found))
 
     def _authenticate_token(self, exchange: Exchange, credential: bytes, digest: bytes) -> GatewayResponse | None:
         try:
@@ -221,3 +226,8 @@ class AuthFilter(Filter):
         """Returns the header lines that forward claims to the upstream."""
         told = ((header, claim_header_value(get_claim(claims, name))) for header, name in self._claim_headers)
         return b"".join(b"%b: %b\r\n" % (header, value) for header, value in told if value is not None)
+
+
+def _claims_of_key(name: str, key: ApiKey) -> dict[str, str]:
+    # The prefix distinguishes key names from user names.
+    return {"sub": f"key:{name}", "scope": " ".join(key.scopes)}

@@ -2,7 +2,8 @@
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from cluster.oidc.issuers import Issuer
 from cluster.oidc.refreshed_document import RefreshedDocument
@@ -60,14 +61,14 @@ class UserFilter(AuthFilter):
             principal = users.access.find_token(authorization[7:].strip())
             if principal is None:
                 return GatewayResponse(401, str(users.access.failure("", peer, "token")), _CHALLENGES)
-            return self._admit(users, exchange, principal)
+            return self._admit(exchange, principal)
         # Browsers attach a saved password to requests from any site, as they do with cookies.
         if is_unsafe_cross_origin(exchange, self._trusted_origins):
             return _deny(
                 exchange, GatewayResponse(403, "password authentication is not allowed for cross-origin requests")
             )
         if (principal := users.logins.find_cached(*basic, peer)) is not None:
-            return self._admit(users, exchange, principal)
+            return self._admit(exchange, principal)
         return asyncio.ensure_future(self._login(users, exchange, basic, peer))
 
     def _admit_certificate(self, exchange: Exchange) -> GatewayResponse | None:
@@ -79,7 +80,7 @@ class UserFilter(AuthFilter):
         if is_unsafe_cross_origin(exchange, self._trusted_origins):
             reason = "certificate authentication is not allowed for cross-origin requests"
             return _deny(exchange, GatewayResponse(403, reason), principal.name)
-        return self._admit(users, exchange, principal)
+        return self._admit(exchange, principal)
 
     def _user_authorization(self, exchange: Exchange) -> str:
         """Returns the Authorization header if it is meant for the user store, otherwise an empty string."""
@@ -91,18 +92,15 @@ class UserFilter(AuthFilter):
         self, users: "ProcessUsers", exchange: Exchange, basic: tuple[str, bytes], peer: str
     ) -> GatewayResponse | None:
         try:
-            return self._admit(users, exchange, await users.logins.login(*basic, peer))
+            return self._admit(exchange, await users.logins.login(*basic, peer))
         except LoginThrottled as error:
             return GatewayResponse(429, str(error), [("retry-after", "2")])
         except LoginFailed as error:
             return GatewayResponse(401, str(error), _CHALLENGES)
 
-    def _admit(self, users: "ProcessUsers", exchange: Exchange, principal: Principal) -> GatewayResponse | None:
-        user = users.access.find_user(principal.name) if principal.user_id else None
-        roles = user.roles if user is not None else ("root",) if principal.holds_cluster_key else ()
-        claims = {"sub": principal.name, "roles": list(roles)}
-        rejection = (None if "root" in roles else self.check_roles(roles)) or self.check_claims(claims)
-        if rejection is not None:
+    def _admit(self, exchange: Exchange, principal: Principal) -> GatewayResponse | None:
+        claims = _claims_of(principal)
+        if (rejection := self._check_user(claims)) is not None:
             return _deny(exchange, rejection, principal.name)
         # The credentials are valid on every port of the cluster, so the upstream must not receive them.
         exchange.set_header(b"authorization", None)
@@ -110,7 +108,24 @@ class UserFilter(AuthFilter):
         exchange.credential_expiry_s = principal.expires_s
         exchange.has_session = True
         exchange.lines += self.claim_header_lines(claims)
+        exchange.authorize_again = partial(self._authorize_user_again, principal)
         return None
+
+    def _check_user(self, claims: dict[str, Any]) -> GatewayResponse | None:
+        roles = claims["roles"]
+        return (None if "root" in roles else self.check_roles(roles)) or self.check_claims(claims)
+
+    def _authorize_user_again(self, principal: Principal, exchange: Exchange) -> GatewayResponse | None:
+        if principal.policy is None:
+            return _deny(exchange, GatewayResponse(401, "the credentials were revoked", _CHALLENGES), principal.name)
+        rejection = self._check_user(_claims_of(principal))
+        return None if rejection is None else _deny(exchange, rejection, principal.name)
+
+
+def _claims_of(principal: Principal) -> dict[str, Any]:
+    user = principal.access.find_user(principal.name) if principal.user_id else None
+    roles = user.roles if user is not None else ("root",) if principal.holds_cluster_key else ()
+    return {"sub": principal.name, "roles": list(roles)}
 
 
 def _deny(exchange: Exchange, rejection: GatewayResponse, user: str = "") -> GatewayResponse:

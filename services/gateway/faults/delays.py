@@ -36,7 +36,18 @@ class LateRequest(Relay):
         self.on_request_body(self.exchange)
 
     async def _end_delay(self) -> None:
-        self._forward_buffered()
+        exchange = self.exchange
+        if self._body is None:
+            return
+        if exchange.authorize_again is None or (rejection := exchange.authorize_again(exchange)) is None:
+            self._forward_buffered()
+            return
+        self._body = None
+        self.fault.is_applied = False
+        self.on_forwarding_end()
+        if self.has_client:
+            self.has_client = False
+            exchange.respond(rejection)
 
     def _forward_buffered(self) -> None:
         body, self._body = self._body, None

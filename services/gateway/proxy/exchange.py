@@ -210,12 +210,13 @@ class Exchange:
 
     # Class attributes as defaults would be slower: CPython 3.11 does not specialize reading them from an instance.
     __slots__ = (
-        "admitted", "attempts", "begun_s", "body_bytes", "cached_original_client", "chain", "chunks", "client",
-        "cluster_credentials", "counted_bytes", "counted_s", "credential_expiry_s", "deadline_s", "error_code",
-        "error_reason", "has_body", "has_ended", "has_session", "head", "host", "is_best_effort", "is_disconnected",
-        "is_http_1_0", "is_upgrade", "keep_alive", "lines", "method", "paused_s", "principal", "protocol", "reply",
-        "reply_bytes", "reply_id", "reply_lines", "request_id", "responder", "server", "spans", "status",
-        "stripped_headers", "target", "timeout_s", "touched_s", "trailers", "tried", "upstream_target", "version",
+        "admitted", "attempts", "authorize_again", "begun_s", "body_bytes", "cached_original_client", "chain", "chunks",
+        "client", "cluster_credentials", "counted_bytes", "counted_s", "credential_expiry_s", "deadline_s",
+        "error_code", "error_reason", "has_body", "has_ended", "has_session", "head", "host", "is_best_effort",
+        "is_disconnected", "is_http_1_0", "is_upgrade", "keep_alive", "lines", "method", "paused_s", "principal",
+        "protocol", "reply", "reply_bytes", "reply_id", "reply_lines", "request_id", "responder", "server", "spans",
+        "status", "stripped_headers", "target", "timeout_s", "touched_s", "trailers", "tried", "upstream_target",
+        "version",
     )  # fmt: skip
 
     chain: MatchedRoute
@@ -262,6 +263,8 @@ class Exchange:
         """The client's headers with a token or password of the cluster, if an upstream must not receive them."""
         self.credential_expiry_s = 0.0
         """Wall-clock expiration time of the request's credential; 0 if it does not expire."""
+        self.authorize_again: Callable[[Exchange], GatewayResponse | None] | None = None
+        """Returns the rejection of a request whose revocable credential is no longer accepted, or None."""
         self.upstream_target = b""
         self.lines = b""
         """Header lines to send upstream (`name: value` with CRLF), without Host and framing headers."""

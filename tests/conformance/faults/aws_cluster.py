@@ -26,6 +26,7 @@ QUEUE_ARN = "arn:aws:sqs:us-east-1:000000000000:"
 class AwsCluster(OrreryCluster):
     def __init__(self, folder: Path, services: str, *options: str) -> None:
         super().__init__(folder, services=services, options=options)
+        self.folder = folder
         self.env: dict[str, str] = json.loads(self.command("env", "--json"))
         self._session = botocore.session.Session()
 

@@ -1,14 +1,20 @@
 """Fault rules and their log entries, for the tests of a cluster that `orrery up` started."""
 
-from collections.abc import Iterator
+import json
+import uuid
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, TypeVar
 
 from cluster.pipeline.faults.messages import NewRule
 from cluster.pipeline.log_entry import LogEntry
 from orrery.faults.client import FaultClient
 from orrery.requests.cluster_log import local_nodes
 from orrery.requests.node_log import Lease
+from tests.conformance.clusters import wait_for
+
+T = TypeVar("T")
 
 
 class AddedRule:
@@ -48,3 +54,25 @@ def fault_rule(data_dir: object, rule: str | None, **options: Any) -> Iterator[A
         yield added
     finally:
         added.close()
+
+
+def result_after_change(data_dir: object, target: str, send: Callable[[], T], change: Callable[[], object]) -> T:
+    """Delays the request of `send`, calls `change` while it is held back, and returns the result of `send`."""
+    with ThreadPoolExecutor(1) as pool:
+        with fault_rule(data_dir, f"{target}#1 delay=100s") as rule:
+            result = pool.submit(send)
+            wait_for("the request is delayed", lambda: rule.hits or result.done(), 30, 0.02)
+            assert rule.hits == 1, result.result()
+            change()
+        return result.result()
+
+
+def add_writer(command: Callable[..., str]) -> tuple[str, dict[str, str]]:
+    """Adds a user with the role `writer` through a cluster's `command`. Returns its name, access key and token."""
+    name = f"u{uuid.uuid4().hex[:8]}"
+    credentials = json.loads(command("users", "add", name, "--role", "writer", "--json"))
+    return name, credentials | json.loads(command("users", "tokens", "add", name, "--json"))
+
+
+REVOCATIONS = [("remove",), ("roles", "revoke", "writer")]
+"""The arguments of `orrery users`, without the user's name, that revoke its credentials or its grants."""

@@ -3,12 +3,14 @@
 import json
 import uuid
 from contextlib import closing
+from functools import partial
 
 import pytest
 from botocore.exceptions import ClientError, ReadTimeoutError, ResponseStreamingError
 
 from tests.conformance.clusters import orrery_nodes, wait_for
 from tests.conformance.faults.aws_cluster import CLOSED, WAIT_S, AwsCluster, Queue, failure_of, schedule
+from tests.conformance.faults.rules import REVOCATIONS, add_writer, result_after_change
 
 
 @pytest.fixture(scope="module")
@@ -90,3 +92,16 @@ def test_a_denied_request_gets_no_fault(aws, bucket):
         assert failure_of(s3.upload_part, **target, UploadId="a", PartNumber=1) == ("AccessDenied", 403)
         assert failure_of(scheduler.delete_schedule, Name="a") == ("AccessDeniedException", 403)
         assert rule.hits == 0
+
+
+@pytest.mark.parametrize("revocation", REVOCATIONS, ids=["user", "role"])
+@pytest.mark.parametrize("target", ["s3:PutObject", "scheduler:DeleteSchedule"])
+def test_a_delayed_request_is_authorized_again(aws, bucket, target, revocation):
+    name, user = add_writer(aws.command)
+    client = aws.client(target.partition(":")[0], keys=(user["access_key_id"], user["secret_access_key"]))
+    if target == "s3:PutObject":
+        send = partial(failure_of, client.put_object, Bucket=bucket, Key="late", Body=b"a")
+    else:
+        send = partial(failure_of, client.delete_schedule, Name="late")
+    _, status = result_after_change(aws.folder, target, send, lambda: aws.command("users", *revocation, name))
+    assert (status, aws.client("s3").list_objects_v2(Bucket=bucket)["KeyCount"]) == (403, 0)

@@ -16,7 +16,7 @@ from cluster.spec import TOKEN_VARIABLE
 from tests.conformance.clients import ROOT, clients_skip_reason, python_session
 from tests.conformance.clusters import OrreryCluster, orrery_nodes, orrery_skip_reason, wait_for
 from tests.conformance.faults.gateway_shop import Shop, running_shop
-from tests.conformance.faults.rules import fault_rule
+from tests.conformance.faults.rules import REVOCATIONS, add_writer, fault_rule, result_after_change
 
 TIMEOUT_S = 30
 PRIVATE_ROUTE = """
@@ -24,6 +24,11 @@ PRIVATE_ROUTE = """
 path = "/private/*"
 upstream = "shop"
 auth = {users = true}
+
+[[routes]]
+path = "/staff/*"
+upstream = "shop"
+auth = {users = true, roles = ["writer"]}
 """
 OBJECT = {"Bucket": "invoices", "Key": "7"}
 REPEATS = 20
@@ -168,3 +173,15 @@ def test_a_grpc_fault_reaches_the_client(cluster: SecureCluster, fault: str, ver
             assert (codes, rule.hits) == ([grpc.StatusCode.UNAVAILABLE] * REPEATS, REPEATS)
         assert sum(each.version for each in kv.Range(rpc_pb2.RangeRequest(key=key), **options).kvs) == version
     assert cluster.upstream_trouble() == trouble
+
+
+@pytest.mark.parametrize(("revocation", "status"), [(REVOCATIONS[0], 401), (REVOCATIONS[1], 403)], ids=["user", "role"])
+def test_a_delayed_request_is_authorized_again(cluster: SecureCluster, shop: Shop, revocation, status: int) -> None:
+    name, credentials = add_writer(cluster.command)
+    response = result_after_change(
+        cluster.folder,
+        "http:POST",
+        lambda: cluster.send("POST", f"{cluster.urls[0]}/staff/orders", token=credentials["token"], data=b"late"),
+        lambda: cluster.command("users", *revocation, name),
+    )
+    assert (response.status_code, b"late" in shop.orders) == (status, False)

@@ -11,6 +11,7 @@ from cluster.pb.etcd.etcdserverpb.rpc_pb2 import PutRequest, RangeRequest
 from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import KVStub
 from cluster.spec import CERTIFICATE_VARIABLES, TOKEN_VARIABLE
 from tests.conformance.clusters import addresses
+from tests.conformance.faults.rules import REVOCATIONS, add_writer, result_after_change
 from tests.conformance.faults.service_cluster import WAIT_S, cluster_fixture
 
 cluster = cluster_fixture("kv,lock,registry,search,tables", ("--secure", "--users"))
@@ -59,3 +60,23 @@ def test_the_user_store_and_the_services_get_no_faults(cluster):
         assert send(cluster, "PUT", cluster.address("registry"), "/v1/agent/service/register", {"Name": "web"}).ok
         assert {each["state"] for each in cluster.status()} == {"running"}
         assert rule.hits == 0
+
+
+@pytest.mark.parametrize("revocation", REVOCATIONS, ids=["user", "role"])
+@pytest.mark.parametrize(
+    ("service", "target", "method", "path", "body"),
+    [
+        ("kv", "etcd:Put", "POST", "/v3/kv/put", {"key": "bGF0ZQ=="}),
+        ("lock", "grpc:Locks/Acquire", "POST", "/v1/lock/locks/late/acquire", {}),
+        ("lock", "grpc:Locks/List", "GET", "/v1/lock/locks", None),
+        ("registry", "consul:*", "PUT", "/v1/agent/service/register", {"Name": "late"}),
+        ("search", "opensearch:*", "PUT", "/late/_doc/1", {}),
+        ("tables", "iceberg:*", "POST", "/v1/namespaces", {"namespace": ["late"]}),
+    ],
+)
+def test_a_delayed_request_is_authorized_again(cluster, service, target, method, path, body, revocation):
+    name, credentials = add_writer(cluster.command)
+    address = cluster.address(service, "iceberg" if service == "tables" else "client")
+    request = partial(send, cluster, method, address, path, body, credentials["token"])
+    response = result_after_change(cluster.folder, target, request, lambda: cluster.command("users", *revocation, name))
+    assert response.status_code in (401, 403), response.text

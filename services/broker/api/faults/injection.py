@@ -10,7 +10,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from cluster.pipeline import CANCELLED, OK
+from cluster.pipeline import CANCELLED, DENIED, OK, AccessDenied
 from cluster.pipeline import PARTIAL as PARTLY_FAILED
 from cluster.pipeline.faults.fault import Fault
 from cluster.pipeline.faults.rule import (
@@ -52,11 +52,11 @@ class KafkaFaults:
         self._produce = produce
         self._groups = groups
 
-    def wrap(self, handler: Handler) -> Handler:
+    def wrap(self, handler: Handler, checked: Handler) -> Handler:
         """Returns a handler that injects faults. It raises ConnectionDropped if the connection must close."""
-        return partial(self._handle, handler)
+        return partial(self._handle, handler, checked)
 
-    async def _handle(self, handler: Handler, message: Any, call: RequestContext) -> Any:
+    async def _handle(self, handler: Handler, checked: Handler, message: Any, call: RequestContext) -> Any:
         request, injector = call.client_request, self._pipeline.fault_injector
         if request is None or injector is None:
             return await handler(message, call)
@@ -71,6 +71,8 @@ class KafkaFaults:
         if (fault := await injector.choose(request)) is None:
             return await handler(message, call)
         try:
+            if fault.kind == DELAY:
+                return await _execute_late(checked, message, request, call, fault)
             return await self._inject(handler, message, request, call, fault)
         finally:
             request.may_have_errors = True
@@ -81,10 +83,6 @@ class KafkaFaults:
         if fault.kind == DROP_REQUEST:
             request.outcome = CANCELLED
             raise ConnectionDropped
-        if fault.kind == DELAY:
-            response = await fault.run_late(partial(final_response, handler, message, call), request.size_bytes)
-            fault.is_applied = False  # The client has waited, so the outcome shows the result.
-            return response
         if isinstance(message, ProduceRequest) and fault.kind in (ERROR, PARTIAL):
             return await reject_batches(self._produce, handler, message, call, fault)
         if fault.kind == ERROR or (fault.kind == ERROR_AFTER and not isinstance(message, ProduceRequest)):
@@ -109,6 +107,24 @@ class KafkaFaults:
             return self._groups.leave(message.group_id, [member]) == [ErrorCode.NONE]
         except KafkaApiError:
             return False
+
+
+async def _execute_late(
+    checked: Handler, message: Any, request: KafkaClientRequest, call: RequestContext, fault: Fault
+) -> KafkaMessage | None:
+    """Produces `delay`. The permission checks run a second time, when the request is executed."""
+
+    async def execute() -> KafkaMessage | None:
+        try:
+            request.admit_again()
+        except AccessDenied:
+            request.outcome = DENIED
+            raise ConnectionDropped from None
+        return await final_response(checked, message, call)
+
+    response = await fault.run_late(execute, request.size_bytes)
+    fault.is_applied = False  # The client has waited, so the outcome shows the result.
+    return response
 
 
 async def _inject_into_fetch(

@@ -51,6 +51,8 @@ class AuthenticatedUser(NamedTuple):
     user: User
     signer: ChunkSignatureVerifier | None
     """The verifier of the body's chunk signatures, or None if the request cannot have any."""
+    key_id: str = ""
+    """The ID of the access key, or empty if the signature was accepted without verification."""
 
 
 class RootSessionUser(User, frozen=True, kw_only=True):
@@ -94,14 +96,18 @@ async def authenticate(
     root: RootAccess | None = None,
 ) -> AuthenticatedUser | None:
     """Verifies the signature and returns the sender, or None for an unsigned request. Raises S3Error."""
-    query = sent.query
-    token = sent.headers.get(SESSION_TOKEN) or query.get("X-Amz-Security-Token") or query.get(SESSION_TOKEN, "")
+    token = session_token_of(sent.headers, sent.query)
     try:
         if root is not None and root.accepts_any_credentials and (sender := _accept_any(root, token, now_s, sent)):
             return sender
         return await _authenticate(partial(find_access_key, metadata, shared, token, root=root), now_s, sent)
     except SignatureError as error:
         raise S3Error(ErrorCode(error.code), error.message, **error.details) from error
+
+
+def session_token_of(headers: Mapping[str, str], query: Mapping[str, str]) -> str:
+    """Returns the session token in a request's headers or query, or an empty string."""
+    return headers.get(SESSION_TOKEN) or query.get("X-Amz-Security-Token") or query.get(SESSION_TOKEN, "")
 
 
 def _accept_any(root: RootAccess, token: str, now_s: float, sent: SignedRequest) -> AuthenticatedUser | None:
@@ -155,10 +161,9 @@ async def _authenticate(find_key: _KeyFinder, now_s: float, sent: SignedRequest)
     if api in _OTHER_APIS and sent.is_s3 and (not authorization or "Action" in query or api in (STS, "iam", SCHEDULER)):
         raise S3Error(ErrorCode.ACCESS_DENIED, f"The request is signed for {api}, not for s3.")
     if authorization is None:
-        return AuthenticatedUser(user, None)
-    return AuthenticatedUser(
-        user, ChunkSignatureVerifier(key, time, signed.scope, signed.signature, signed.access_key, request)
-    )
+        return AuthenticatedUser(user, None, access_key.id)
+    signer = ChunkSignatureVerifier(key, time, signed.scope, signed.signature, signed.access_key, request)
+    return AuthenticatedUser(user, signer, access_key.id)
 
 
 async def find_access_key(
@@ -222,7 +227,7 @@ async def _verify_v2(
     ]
     if not any(signatures_equal(signature_v2.sign(key.secret, text), signature) for text in texts):
         raise S3Error(ErrorCode.SIGNATURE_DOES_NOT_MATCH, **signature_mismatch_details(access_key, texts[0], signature))
-    return AuthenticatedUser(user, None)
+    return AuthenticatedUser(user, None, key.id)
 
 
 def headers_in_query(query: Mapping[str, str]) -> dict[str, str]:

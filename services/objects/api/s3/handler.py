@@ -27,7 +27,9 @@ from services.objects.api.s3.authentication import (
     RootSessionUser,
     SignedRequest,
     authenticate,
+    find_access_key,
     headers_from_presigned_query,
+    session_token_of,
 )
 from services.objects.api.s3.content import UPLOAD_BYTES_MAX
 from services.objects.api.s3.control import ACCOUNT_HEADER
@@ -204,6 +206,7 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         if sender is not None:
             request.set_requester(sender.user)
             request.signer = sender.signer
+            request.key_id = sender.key_id
             if "authorization" not in request.headers and (in_query := headers_from_presigned_query(request.query)):
                 request.headers = in_query | request.headers
                 if _COPY_SOURCE in in_query:
@@ -284,6 +287,8 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         """Executes a delayed request as if it had just arrived. Authorization also reads the requested version."""
         try:
             call.forget_lookups()
+            if call.key_id:
+                await self._identify_again(call)
             if route.action:
                 await call.authorize(route.action, call.bucket, call.key, call.version_id)
             if route.authorize is not None:
@@ -291,6 +296,14 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
             return await route.respond(call)
         finally:
             self._faults.release_body(call)
+
+    async def _identify_again(self, call: S3Request) -> None:
+        """Replaces the requester, which has the grants of the request's arrival. Raises S3Error for a revoked key."""
+        store, token = self._store, call.form_session_token
+        if token is None:
+            token = session_token_of(call.headers, call.query)
+        _, user = await find_access_key(store.metadata, store.shared_users, token, call.key_id, store.root_access)
+        call.set_requester(user)
 
     def fail(self, request: S3Request, error: Exception | asyncio.CancelledError) -> Response:
         if not isinstance(error, EmbeddedError):

@@ -112,6 +112,10 @@ class S3Request(AwsRequest):
     """The bucket name, or empty for a service-level request."""
     requester: User | None = None
     """The authenticated user, or None for an anonymous request."""
+    key_id = ""
+    """The ID of the access key whose signature was verified, or empty."""
+    form_session_token: str | None = None
+    """The session token of a signed POST form, which may be empty."""
     signer: ChunkSignatureVerifier | None = None
     """The verifier of chunk signatures. Set only if the request is signed in the Authorization header."""
     decoded: Any = None

@@ -101,6 +101,8 @@ async def _authenticate_form(call: S3Request, fields: dict[str, str]) -> User:
         given = fields["signature"]
     if not signatures_equal(expected, given):
         raise S3Error(ErrorCode.SIGNATURE_DOES_NOT_MATCH, AWSAccessKeyId=access_key.id)
+    call.key_id = access_key.id
+    call.form_session_token = fields.get(SESSION_TOKEN, "")
     return user
 
 

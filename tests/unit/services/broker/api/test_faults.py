@@ -378,3 +378,24 @@ async def test_a_request_that_fails_or_is_denied_keeps_its_error(broker: FaultyB
     for request in (produce("none"), cluster.DeleteTopicsRequest([cluster.DeleteTopicsRequest.Topic("none")])):
         assert set(error_codes(await broker.client.call(request))) == {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
     assert broker.hits == 0
+
+
+@with_broker
+async def test_a_delayed_request_is_authorized_again(broker: FaultyBroker) -> None:
+    broker.set_rule("kafka:Produce delay=5s")
+    pending = asyncio.ensure_future(broker.client.call(produce("t")))
+    await asyncio.sleep(1)
+    broker.users.set_user("ann", Grant("broker", ("read",)))
+    assert set(error_codes(await pending)) == {ErrorCode.TOPIC_AUTHORIZATION_FAILED}
+    assert (broker.hits, broker.log_end(), broker.requests[-1].outcome) == (1, 0, "denied")
+
+
+@with_broker
+async def test_a_delayed_request_of_a_removed_user_is_not_applied(broker: FaultyBroker) -> None:
+    broker.set_rule("kafka:Produce delay=5s")
+    pending = asyncio.ensure_future(broker.client.call(produce("t")))
+    await asyncio.sleep(1)
+    broker.users.commit(lambda change: change.remove_user("ann"))
+    assert await pending is None
+    await asyncio.sleep(10)
+    assert (broker.hits, broker.log_end()) == (1, 0)
