@@ -67,6 +67,11 @@ class GrpcFaultSupport(FaultSupport):
         # Such a code tells the method's client that the request had no effect.
         return [code for code in codes if code not in operation.permission.client_error_codes]
 
+    def has_resources(self, operation: Operation, kind: FaultKind) -> bool:
+        if operation.streams_requests or (permission := operation.permission) is None:
+            return False
+        return operation.name in self.polls or (permission.logged_resource or permission.resource) is not None
+
     def status(self, code: str) -> tuple[grpc.StatusCode, str]:
         """Returns the status and the message of one of the `error_codes`."""
         return grpc.StatusCode[code], _MESSAGES[code]

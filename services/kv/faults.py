@@ -66,6 +66,9 @@ class EtcdFaultSupport(GrpcFaultSupport):
             *(("TooManyRequests", *_TIMEOUTS) if proposes else ("Timeout",) if reads else ()),
         )
 
+    def has_resources(self, operation: Operation, kind: FaultKind) -> bool:
+        return kind == COMPACTED or super().has_resources(operation, kind)
+
     def status(self, code: str) -> tuple[StatusCode, str]:
         return _ERRORS[code].code, _ERRORS[code].message
 

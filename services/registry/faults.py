@@ -38,6 +38,11 @@ class ConsulFaultSupport(HttpFaultSupport):
     def kinds(self, operation: Operation) -> frozenset[FaultKind]:
         return frozenset() if operation.name in _NOT_IN_CONSUL else super().kinds(operation)
 
+    def has_resources(self, operation: Operation, kind: FaultKind) -> bool:
+        if operation.name in ("Health.State", "Agent.NodeMaintenance"):
+            return False
+        return operation.is_write or "{" in operation.route or operation.name == "Prometheus.Targets"
+
     def error_codes(self, operation: Operation, kind: FaultKind) -> Sequence[str]:
         if not _needs_leader(operation):
             return ("TooManyConnections",) if kind == ERROR else ()

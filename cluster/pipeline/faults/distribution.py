@@ -120,6 +120,10 @@ class ClusterFaults:
 
 
 def _covers(coverage: Coverage, rule: Rule) -> bool:
+    return _has_fault(coverage, rule) and not coverage.resource_error
+
+
+def _has_fault(coverage: Coverage, rule: Rule) -> bool:
     return rule.kind in coverage.kinds and (not rule.code or rule.code.lower() in map(str.lower, coverage.codes))
 
 
@@ -127,6 +131,8 @@ def _validate(rule: Rule, coverages: Collection[Coverage]) -> None:
     """Raises ValueError unless one of the nodes covers the rule."""
     if any(_covers(coverage, rule) for coverage in coverages):
         return
+    if errors := [coverage.resource_error for coverage in coverages if _has_fault(coverage, rule)]:
+        raise ValueError(f"no request can match the resource {rule.pattern.resource!r}: {min(errors)}")
     operations = defaultdict[str, set[str]](set)
     for coverage in coverages:
         for protocol, names in coverage.operations.items():

@@ -156,6 +156,7 @@ class FaultInjector(Interceptor):
         operations: dict[str, list[str]] = {}
         kinds: set[FaultKind] = set()
         codes: dict[str, None] = {}
+        resource, resource_errors = rule.pattern.resource, list[str]()
         for name, protocol in self._pipeline.protocols.items():
             if (support := protocol.fault_support) is None:
                 continue
@@ -166,9 +167,17 @@ class FaultInjector(Interceptor):
                 operations[name].append(operation.name)
                 if rule.pattern._replace(resource="*").matches(name, operation.name, ()):
                     kinds |= own_kinds
+                    if rule.kind in own_kinds and resource != "*":
+                        resource_errors.append(support.resource_error(operation, rule.kind, resource))
                     if rule.kind in ERROR_KINDS & own_kinds:
                         codes |= dict.fromkeys(support.error_codes(operation, rule.kind))
-        return Coverage(operations, [kind for kind in KINDS if kind in kinds], list(codes), self._is_forwarded(rule))
+        return Coverage(
+            operations,
+            [kind for kind in KINDS if kind in kinds],
+            list(codes),
+            self._is_forwarded(rule),
+            resource_errors[0] if resource_errors and all(resource_errors) else "",
+        )
 
     def operations(self) -> list[OperationFaults]:
         """Returns the operations that can get faults."""

@@ -65,6 +65,8 @@ class Coverage(msgspec.Struct):
     """The names of the matching operations' errors for the rule's fault."""
     is_forwarded: bool = False
     """Whether the node forwards requests of a matching protocol to other nodes."""
+    resource_error: str = ""
+    """The reason that the rule's resource fits none of the operations that have its fault, or empty."""
 
 
 class OperationFaults(msgspec.Struct):

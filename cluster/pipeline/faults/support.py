@@ -17,6 +17,9 @@ class FaultSupport:
     The methods must be cheap and must not raise. Those that take a request may use what the protocol has stored in it.
     """
 
+    operations_without_resources: frozenset[str] = frozenset()
+    """The names of the operations for which `has_resources` returns False by default."""
+
     def kinds(self, operation: "Operation") -> frozenset[FaultKind]:
         """Returns the faults that some requests of an operation can get. A rule for any other fault is rejected."""
         return NETWORK_KINDS | {kind for kind in ERROR_KINDS if self.error_codes(operation, kind)}
@@ -24,6 +27,16 @@ class FaultSupport:
     def error_codes(self, operation: "Operation", kind: FaultKind) -> Sequence[str]:
         """Returns the names of the errors of `error` or `error-after`. The first is the default."""
         return ()
+
+    def has_resources(self, operation: "Operation", kind: FaultKind) -> bool:
+        """Returns False if no request of an operation has a resource at the time when it can get a fault."""
+        return operation.name not in self.operations_without_resources
+
+    def resource_error(self, operation: "Operation", kind: FaultKind, resource: str) -> str:
+        """Returns the reason that no request can match a resource pattern other than `*`, or an empty string."""
+        if self.has_resources(operation, kind):
+            return ""
+        return f"{operation.name} has no resource when it gets the fault {kind}; remove the resource from the rule"
 
     def applies(self, request: "ClientRequest", kind: FaultKind) -> bool:
         """Returns whether an admitted request can get one of its operation's faults. Only then does `#NTH` count it."""

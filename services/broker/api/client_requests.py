@@ -120,7 +120,7 @@ class KafkaClientRequest(ClientRequest):
 
 def _find_names(value: object) -> Iterator[str | bytes | None]:
     if isinstance(value, KafkaMessage):
-        for field in _resource_fields(type(value)):
+        for field in resource_fields(type(value)):
             yield from _find_names(getattr(value, field))
     elif isinstance(value, list):
         for entry in value:
@@ -130,5 +130,6 @@ def _find_names(value: object) -> Iterator[str | bytes | None]:
 
 
 @cache
-def _resource_fields(kind: type[KafkaMessage]) -> list[str]:
+def resource_fields(kind: type[KafkaMessage]) -> list[str]:
+    """Returns the fields of a message that can name resources."""
     return [field for field in kind.__struct_fields__ if field in _RESOURCE_FIELDS]

@@ -68,8 +68,11 @@ class RedisFaultSupport(FaultSupport):
     def __init__(self) -> None:
         self._codes: dict[str, list[str]] = {}
         self._kinds: dict[str, frozenset[FaultKind]] = {}
+        self._with_resources = {"EXEC"}
         for command in iter_all_commands():
             name = command.name.upper()
+            if command.keys[0] or command.find_keys is not None or command.group == "pubsub":
+                self._with_resources.add(name)
             self._codes[name] = codes_of_command(command)
             self._kinds[name] = _kinds_of_command(command, has_errors=bool(self._codes[name]))
 
@@ -79,6 +82,9 @@ class RedisFaultSupport(FaultSupport):
             if operation.name.startswith("SENTINEL|")
             else self._kinds.get(operation.name, frozenset())
         )
+
+    def has_resources(self, operation: Operation, kind: FaultKind) -> bool:
+        return operation.name in self._with_resources
 
     def error_codes(self, operation: Operation, kind: FaultKind) -> Sequence[str]:
         return self._codes.get(operation.name, ()) if kind == rule.ERROR else ()

@@ -65,6 +65,8 @@ _REDUNDANT_WITHOUT_EFFECT = (DROP_REQUEST, ERROR_AFTER, DELAY)
 class DynamoDbFaults(HttpFaultSupport):
     """The faults of DynamoDB and DynamoDB Streams."""
 
+    operations_without_resources = frozenset({"DescribeEndpoints", "DescribeLimits", "ListTables"})
+
     def __init__(self, history: WriteHistory) -> None:
         self._history = history
 

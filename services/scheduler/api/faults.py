@@ -26,6 +26,8 @@ _LISTINGS = ("ListSchedules", "ListScheduleGroups")
 class SchedulerFaultSupport(HttpFaultSupport):
     """The faults of the protocol `scheduler`. The listings produce `partial` themselves."""
 
+    operations_without_resources = frozenset({"ListScheduleGroups"})
+
     def __init__(self, protocol: ClientProtocol) -> None:
         # A run is not a client request, so the request metrics must not count it.
         self._invoke = protocol.operation("Invoke", is_write=True, has_own_counts=True)

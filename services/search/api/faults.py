@@ -11,6 +11,7 @@ from cluster.pipeline.faults.rule import ERROR, ERROR_AFTER, PARTIAL, STALE, Fau
 from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.names import format_resource
 from net.http import Response
+from services.search.api.index_names import has_names
 from services.search.documents import UNAVAILABLE
 from services.search.errors import SearchError
 from services.search.faults import REJECTED, CallFaults, rejected_execution
@@ -88,6 +89,9 @@ class OpenSearchFaultSupport(HttpFaultSupport):
         if operation.name in (*_SEARCHES, "bulk"):
             kinds |= {PARTIAL}
         return kinds | {STALE} if operation.name in (*_SEARCHES, *_CHANGES_BY_QUERY) else kinds
+
+    def has_resources(self, operation: Operation, kind: FaultKind) -> bool:
+        return has_names(operation.name, operation.route)
 
     def error_codes(self, operation: Operation, kind: FaultKind) -> Sequence[str]:
         if kind == ERROR:

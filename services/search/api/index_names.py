@@ -34,6 +34,11 @@ def name_finder(operation: str) -> NameFinder:
     return find
 
 
+def has_names(operation: str, route: str) -> bool:
+    """Returns whether `name_finder` can find names in the requests for a path template."""
+    return "{index}" in route or operation in _BODY_FINDERS or ("{name}" in route and operation.endswith("_alias"))
+
+
 def _split(expressions: list[Any]) -> Iterator[str]:
     return (name for each in expressions if isinstance(each, str) for name in each.split(","))
 

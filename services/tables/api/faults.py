@@ -28,6 +28,8 @@ _MESSAGES = {
 class IcebergFaultSupport(HttpFaultSupport):
     """The errors of the REST catalog's specification, and short pages."""
 
+    operations_without_resources = frozenset({"getConfig"})
+
     def kinds(self, operation: Operation) -> frozenset[FaultKind]:
         kinds = super().kinds(operation)
         return kinds | {PARTIAL} if operation.name in _LISTINGS else kinds

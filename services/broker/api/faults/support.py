@@ -7,7 +7,7 @@ from cluster.pipeline.core import Operation
 from cluster.pipeline.faults import rule
 from cluster.pipeline.faults.rule import ERROR, REBALANCE, FaultKind
 from cluster.pipeline.faults.support import FaultSupport
-from services.broker.api.client_requests import KafkaClientRequest, KafkaOperations
+from services.broker.api.client_requests import KafkaClientRequest, KafkaOperations, resource_fields
 from services.broker.api.faults.errors import API_ERRORS
 from services.broker.api.faults.profile import MEMBER_REQUESTS, NO_FAULTS, FaultProfile
 from services.broker.wire.messages.records import FetchRequest, ProduceRequest
@@ -28,6 +28,9 @@ class KafkaFaultSupport(FaultSupport):
 
     def kinds(self, operation: Operation) -> frozenset[FaultKind]:
         return self._kinds.get(operation, frozenset())
+
+    def has_resources(self, operation: Operation, kind: FaultKind) -> bool:
+        return operation in self._requests and bool(resource_fields(self._requests[operation]))
 
     def error_codes(self, operation: Operation, kind: FaultKind) -> Sequence[str]:
         if operation not in self._requests or (errors := API_ERRORS.get(self._requests[operation])) is None:

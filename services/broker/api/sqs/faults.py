@@ -41,6 +41,8 @@ _GRANTS = {
 class SqsFaults(HttpFaultSupport):
     """The faults of SQS, in the JSON and Query protocols."""
 
+    operations_without_resources = frozenset({"CancelMessageMoveTask", "ListQueues"})
+
     def kinds(self, operation: Operation) -> frozenset[FaultKind]:
         kinds = super().kinds(operation)
         if operation.name == _RECEIVE:

@@ -15,8 +15,10 @@ from net.http import BodyStream, HttpError, Response
 from net.http.body import ConnectionDropped
 from net.http.body_budget import BodyBudget
 from net.http.outbound import close_body
-from services.objects.api.s3.operation import S3Request
+from services.objects.api.s3.operation import ResourceLevel, S3Request
+from services.objects.api.s3.operations import OPERATIONS
 from services.objects.errors import ErrorCode, S3Error
+from services.objects.metrics import SPECIFIED_NAMES
 from services.objects.notifications.configuration import SETTING, decode_rules
 from services.objects.records import Versioning
 
@@ -55,8 +57,14 @@ class EmbeddedError(Exception):
 class S3FaultSupport(HttpFaultSupport):
     """The faults of S3. The listings and DeleteObjects produce `partial` themselves."""
 
+    operations_without_resources = frozenset({"ListBuckets"})
+
     def __init__(self) -> None:
         self._delayed_bodies = BodyBudget(DELAYED_BYTES_MAX)
+        levels = [(SPECIFIED_NAMES.get(each.name, each.name), each.level) for each in OPERATIONS]
+        self._object_operations = {name for name, level in levels if level is ResourceLevel.OBJECT}
+        self._bucket_operations = {name for name, level in levels if level is ResourceLevel.BUCKET}
+        self._bucket_operations -= {"DeleteObjects", "PostObject"}  # Their bodies name keys.
 
     def kinds(self, operation: Operation) -> frozenset[FaultKind]:
         kinds = super().kinds(operation)
@@ -65,6 +73,14 @@ class S3FaultSupport(HttpFaultSupport):
         if operation.name in _EVENTS or operation.name in _DELETIONS:
             kinds |= {DUPLICATE}
         return kinds
+
+    def resource_error(self, operation: Operation, kind: FaultKind, resource: str) -> str:
+        name = operation.name
+        if name in self._object_operations and not any(each in resource for each in "/*?["):
+            return f"the resource of {name} is BUCKET/KEY; did you mean {resource}/*?"
+        if name in self._bucket_operations and "/" in resource and "[" not in resource:
+            return f"the resource of {name} is a bucket without a key; did you mean {resource.partition('/')[0]}?"
+        return super().resource_error(operation, kind, resource)
 
     def error_codes(self, operation: Operation, kind: FaultKind) -> Sequence[str]:
         codes = ["SlowDown", "InternalError", "ServiceUnavailable"] if kind == ERROR else ["InternalError"]

@@ -12,6 +12,7 @@ import pytest
 from cluster.pipeline import Interceptor
 from cluster.pipeline.config import RequestsSection
 from cluster.pipeline.faults.config import FaultsSection
+from cluster.pipeline.faults.distribution import ClusterFaults
 from cluster.pipeline.faults.http import HttpFaultSupport
 from cluster.pipeline.faults.pages import FaultPages
 from cluster.pipeline.permissions import PUBLIC
@@ -258,6 +259,22 @@ async def test_a_rule_that_can_never_match_is_rejected(nodes, body, message):
     assert error.startswith("400")
     assert message in error
     assert not (await nodes[0].call("GET"))["rules"]
+
+
+async def test_a_resource_is_rejected_if_no_matching_operation_has_one(nodes, monkeypatch):
+    monkeypatch.setattr(SeatFaults, "operations_without_resources", frozenset({"Book"}))
+    error = await nodes[0].call("POST", rule="seats:Book:1 error")
+    assert error.startswith("400")
+    assert "no request can match the resource '1': Book has no resource" in error
+    assert (await nodes[0].call("POST", rule="seats:Book:* error"))["rules"]
+
+
+async def test_a_node_of_a_release_without_rules_has_none_to_remove():
+    async def call(*_):
+        return 404, b"no such path"
+
+    cluster = ClusterFaults({"a": "a:1"}, call)
+    assert await cluster.clear() == await cluster.remove("1") == await cluster.read() == ([], {})
 
 
 async def test_rules_need_root_and_the_setting(nodes):
