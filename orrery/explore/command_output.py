@@ -10,23 +10,37 @@ LINE_CHARACTERS_MAX = 300
 
 _FAILURE_LINES = (
     re.compile(r"_test\.go:[0-9]{1,9}: |^panic: | !==? "),
+    re.compile(r"^[\w.]*(?:Error|Exception)(?: \[\w+\])?: "),
     re.compile(r"(?i)assert|expected"),
     re.compile(r"(?i)error|exception|fail"),
 )
 """The lines that describe a failure, the most specific first."""
+_COLOR = re.compile(r"\x1b\[[0-9;]{0,20}m")
+_PASSED = re.compile(r"[✓✔√]|ok\b|(?:--- )?PASS\b|=== (?:RUN|PAUSE|CONT|NAME)\b|# Subtest: ")
+"""The start of a line that reports a test's start or success."""
+_VARYING = re.compile(r"^(?:[✓✔√✗✖✕×●]|[0-9]+\)|(?:not )?ok [0-9]+ -) *| *\([0-9.]+ ?m?s\)$|:$")
+"""The mark before a test's title, and the duration after it."""
 _LOCATION = re.compile(r"(?<![\w./-])([\w./-]++:[0-9]{1,9}): ")
 _RUNNER_FRAME = re.compile(r"/(?:_pytest|pluggy|orrery_explore)/")
 _FRAME = re.compile(r'^  File "([^"\n]++)", line ([0-9]{1,9})', re.MULTILINE)
 
 
-def failure_of_command(output: str, fallback: str) -> Failure:
-    """Returns the failure that a command has printed. `fallback` is the message if no line describes one."""
-    lines = [line.strip()[:LINE_CHARACTERS_MAX] for line in output.splitlines()]
+def failure_of_command(output: str, fallback: str, usual_output: str = "") -> Failure:
+    """Returns the failure that a command has printed. `fallback` is the message if no line describes one.
+
+    The lines of `usual_output`, which is that of a run without faults, describe no failure.
+    """
+    usual = {_VARYING.sub("", line) for line in _lines_of(usual_output)}
+    lines = [line for line in _lines_of(output) if not _PASSED.match(line) and _VARYING.sub("", line) not in usual]
     message = next((line for pattern in _FAILURE_LINES for line in lines if pattern.search(line)), fallback)
     location = ""
     if found := _LOCATION.match(message):
         location, message = found[1], message[found.end() :]
     return Failure(message=message, location=location, output=output[-OUTPUT_CHARACTERS_MAX:])
+
+
+def _lines_of(output: str) -> list[str]:
+    return [line.strip()[:LINE_CHARACTERS_MAX] for line in _COLOR.sub("", output).splitlines()]
 
 
 def failure_of_hang(limit_s: float, output: str, root_dir: str = "") -> Failure:

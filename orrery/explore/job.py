@@ -193,7 +193,8 @@ class Job:
         if code is None:
             run.status, run.failure = "hang", failure_of_hang(limit_s, run.output)
         elif code:
-            run.status, run.failure = "failed", failure_of_command(run.output, f"the command {describe_exit(code)}")
+            run.exit_message = f"the command {describe_exit(code)}"
+            run.status, run.failure = "failed", failure_of_command(run.output, run.exit_message)
         return run
 
     def _end_forking(self) -> None:

@@ -70,3 +70,5 @@ class Observation:
     """The Unix time at which the body ended."""
     output: str = ""
     """The output of a command that is not pytest."""
+    exit_message: str = ""
+    """The description of such a command's exit, if it has failed."""

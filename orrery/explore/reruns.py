@@ -10,6 +10,7 @@ from cluster.pipeline.faults.rule import Rule
 from cluster.pipeline.log_entry import LogEntry
 from cluster.pipeline.outcomes import RECEIVED
 from orrery.explore.classification import classify
+from orrery.explore.command_output import failure_of_command
 from orrery.explore.control import choose_control, is_explained_by_pause
 from orrery.explore.observation import Observation, Target
 from orrery.explore.planning import Trial, hints_of
@@ -72,6 +73,8 @@ def run_trial(runner: Runner, settings: Settings, baseline: Baseline, trial: Tri
         was_applied_twice=verdict.was_applied_twice,
     )
     if failure := run.failure:
+        if run.exit_message:
+            failure = failure_of_command(run.output, run.exit_message, baseline.run.output)
         rerun.message, rerun.location = failure.message, failure.location
         rerun.output = failure.output if rerun.is_finding else ""
     if rerun.is_finding or (rerun.was_applied_twice and rerun.outcome == "tolerated"):
