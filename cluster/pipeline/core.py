@@ -55,8 +55,6 @@ class Operation:
         self.span_name = span_name
         self.route = route
         """The path template of a REST operation, or empty."""
-        self.streams_requests = False
-        """Whether the operation is a gRPC method that takes a stream of messages."""
         self.has_own_counts = False
         """Whether `ClientProtocol.own_counts` reports this operation, so that the pipeline does not count it again."""
         self.durations: dict[tuple[Outcome, int, str, bool], Distribution] = {}

@@ -110,7 +110,6 @@ class GrpcInterceptor:
 
     def _intercept(self, method: Method) -> None:
         operation = method.operation = self.operation_of(method.path)
-        operation.streams_requests = method.streams_requests
         names_resources = operation.permission is not None and operation.permission.resource is not None
         is_reported = self._pipeline.is_active and names_resources
         method.on_message = partial(report_message_without_fault, operation) if is_reported else None

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, cast
 
 import grpc
 import grpc.aio
+from google.protobuf import descriptor_pool
 from google.protobuf.message import Message
 
 from cluster.pipeline.core import ClientRequest, Operation
@@ -68,7 +69,7 @@ class GrpcFaultSupport(FaultSupport):
         return [code for code in codes if code not in operation.permission.client_error_codes]
 
     def has_resources(self, operation: Operation, kind: FaultKind) -> bool:
-        if operation.streams_requests or (permission := operation.permission) is None:
+        if _streams_requests(operation) or (permission := operation.permission) is None:
             return False
         return operation.name in self.polls or (permission.logged_resource or permission.resource) is not None
 
@@ -88,6 +89,14 @@ class GrpcFaultSupport(FaultSupport):
     def execute(self, request: GrpcRequest, fault: Fault, context: CallContext) -> Awaitable[object]:
         """Executes a unary call with a fault of the API's own, such as `stale`."""
         return _call_servicer(request.subject, context)
+
+
+def _streams_requests(operation: Operation) -> bool:
+    try:
+        method = descriptor_pool.Default().FindMethodByName(operation.span_name.replace("/", "."))
+    except KeyError:
+        return False
+    return bool(method.client_streaming)
 
 
 class _Result(NamedTuple):
