@@ -1,5 +1,6 @@
 """The temporary cluster of one job, with its request log and its rule."""
 
+import math
 import tempfile
 import time
 from collections.abc import Mapping
@@ -96,6 +97,17 @@ class JobCluster:
         """Reads the logs from time to time, so that the nodes overwrite no entries."""
         if time.monotonic() - self._read_s > READ_INTERVAL_S:
             self._read()
+
+    def read_log(self, *, ignores_requests: bool) -> None:
+        """Reads the logs before nodes exit, and makes new nodes record.
+
+        With `ignores_requests`, the requests until the next call are not the test's, such as those of `[create]`.
+        """
+        if self._started == math.inf:
+            self._started = time.time()
+        self._read()
+        if ignores_requests:
+            self._started = math.inf
 
     def stop_recording(self) -> tuple[list[LogEntry], int]:
         """Ends the rule and its delays. Returns the requests in the order of their arrival, and the rule's hits."""

@@ -113,7 +113,9 @@ class PytestProcess:
         except TimeoutError:
             self.is_usable = False
             if run.failure is None:
-                run.status, run.failure = "hang", failure_of_hang(limit_s, self._read_stacks(), self._root_dir)
+                if stacks := self._read_stacks():
+                    stacks = self._receive_tasks(run) + stacks
+                run.status, run.failure = "hang", failure_of_hang(limit_s, stacks, self._root_dir)
         except EOFError:
             self.is_usable = False
             code = self._process.wait(POLL_S)
@@ -163,6 +165,10 @@ class PytestProcess:
             case "reset":
                 (self._cluster.reset if message["may_be_used"] else self._cluster.reset_if_used)()
                 self._respond(ok=True)
+            case "read-log":
+                if is_recording:
+                    self._cluster.read_log(ignores_requests=message["ignores_requests"])
+                self._respond(ok=True)
             case "body-start":
                 self._cluster.start_recording(rule)
                 self._respond(ok=True)
@@ -171,7 +177,7 @@ class PytestProcess:
                 self._end_body(run, message["origins"])
                 self._respond(ok=True)
                 return False
-            case "thread-error":
+            case "thread-error" | "tasks":
                 for error in msgspec.convert(message["errors"], list[ErrorText]):
                     if len(run.thread_errors) < THREAD_ERRORS_MAX and error not in run.thread_errors:
                         run.thread_errors.append(error)
@@ -223,6 +229,19 @@ class PytestProcess:
                 break
             self._silent_s = now_s
         raise TimeoutError
+
+    def _receive_tasks(self, run: Observation) -> str:
+        """Records the errors of a hanging test's asyncio tasks, and returns their stacks.
+
+        The plugin sends them after `_read_stacks`, unless its main thread is blocked in native code.
+        """
+        self._set_time_limit(STACKS_S_MAX)
+        with suppress(EOFError, TimeoutError):
+            while (message := self._receive())["event"] != "tasks":
+                pass
+            self._handle(message, run, "", is_recording=False)
+            return str(message["stacks"])
+        return ""
 
     def _read_stacks(self) -> str:
         """Returns the stacks of the test's threads."""

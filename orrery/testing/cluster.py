@@ -13,7 +13,7 @@ import os
 import shutil
 import subprocess
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -80,6 +80,8 @@ class Cluster:
         self._deferred_environment: dict[str, str] | None = None
         """The environment of the controller that the first request starts, after `_attach_lazily`."""
         self._has_been_called = False
+        self._read_log: Callable[[bool], None] = lambda _: None
+        """Under `orrery explore`, the plugin's `read_log`. A node loses its request log when it exits."""
         """Whether a method has sent a request since the start."""
         self._owner_pid = 0
         self._lock = threading.Lock()
@@ -160,11 +162,13 @@ class Cluster:
 
     def kill(self, *nodes: str) -> None:
         """Kills nodes with SIGKILL. With the small profile, all nodes share one process."""
+        self._read_log(False)
         self._request("kill", nodes=nodes)
 
     def start(self, *nodes: str) -> None:
         """Starts killed nodes with their data, and waits until they are ready."""
         self._request("start", nodes=nodes)
+        self._read_log(False)
 
     def pause(self, *nodes: str) -> None:
         """Freezes nodes with SIGSTOP. Their connections stay open, and they do not respond."""
@@ -191,13 +195,18 @@ class Cluster:
     def heal(self) -> None:
         """Ends partitions and fault rules, resumes paused nodes, starts killed ones, and waits until all are ready."""
         self._request("heal")
+        self._read_log(False)
 
     def reset(self) -> None:
         """Deletes all data, ends all faults, and applies the project's `[create]` again.
 
         Addresses and credentials stay the same; connections are closed.
         """
-        self._request("reset")
+        self._read_log(True)
+        try:
+            self._request("reset")
+        finally:
+            self._read_log(False)
 
     def leader(self, service: str) -> str:
         """Returns the node that leads a replicated service, and waits for an election if necessary.

@@ -196,6 +196,9 @@ def _start_cluster(
     defaults["attach"] = not is_parallel and not options
     try:
         cluster = Cluster(**{**defaults, **options})
+        session: Any = config.pluginmanager.get_plugin("orrery-explore-session")
+        if cluster._attached_dir and getattr(session, "data_dir", None) == cluster._attached_dir:
+            cluster._read_log = session.read_log
         if (data_dir := cluster._attached_dir) and (explorer := _explorer_of(config, data_dir)):
             return cluster._attach_lazily(data_dir, explorer.describe_cluster())
         return cluster.__enter__()

@@ -16,34 +16,41 @@ STACKS_SIGNAL = signal.SIGVTALRM
 
 
 class Connection:
-    """Exchanges lines of JSON. It uses a bare descriptor, because tests replace parts of the module `socket`."""
+    """Exchanges lines of JSON.
+
+    Tests replace parts of `socket`, `os` and `json`, and pyfakefs replaces them in every module's globals. So it uses a
+    bare descriptor, and keeps the original functions as attributes.
+    """
 
     def __init__(self, path: str) -> None:
         with socket.socket(socket.AF_UNIX) as client:
             client.setblocking(True)
             client.connect(path)
             self._descriptor = client.detach()
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
+        self._read, self._write = os.read, os.write
+        self._encode, self._decode = json.JSONEncoder().encode, json.JSONDecoder().decode
 
     def send(self, event: str, **fields: object) -> None:
-        data = json.dumps({"event": event, **fields}).encode() + b"\n"
+        data = self._encode({"event": event, **fields}).encode() + b"\n"
         with self._lock:
             while data:
-                data = data[os.write(self._descriptor, data) :]
+                data = data[self._write(self._descriptor, data) :]
 
     def receive(self) -> dict[str, Any]:
         """Returns the next message, or an empty one if Orrery has closed the socket."""
         data = b""
         while not data.endswith(b"\n"):  # Orrery sends one message at a time.
-            part = os.read(self._descriptor, 1 << 16)
+            part = self._read(self._descriptor, 1 << 16)
             if not part:
                 return {}
             data += part
-        return dict(json.loads(data))
+        return dict(self._decode(data.decode()))
 
     def call(self, event: str, **fields: object) -> dict[str, Any]:
-        self.send(event, **fields)
-        return self.receive()
+        with self._lock:
+            self.send(event, **fields)
+            return self.receive()
 
 
 def take_socket_path() -> str:

@@ -33,7 +33,7 @@ def describe_failure(item: pytest.Item, report: pytest.TestReport, error: BaseEx
     location = source = ""
     if own:
         path, line = own[-1][0].f_code.co_filename, own[-1][1]
-        location = f"{Path(path).relative_to(item.config.rootpath)}:{line}"
+        location = f"{_relative_path(path, item.config.rootpath)}:{line}"
         source = linecache.getline(path, line).strip()
     # A test that collects its workers' exceptions, or inspects the result of `pytest.raises`, holds them in variables.
     files = files_of_test(item)
@@ -84,7 +84,11 @@ def _text_of(error: BaseException) -> str:
 
 
 def _is_in_project(frame: FrameType, root: Path) -> bool:
-    path = Path(frame.f_code.co_filename)
-    return root in path.parents and not {"site-packages", "dist-packages", "pytest_plugin", "orrery_explore"} & {
-        *path.relative_to(root).parts
-    }
+    path = _relative_path(frame.f_code.co_filename, root)
+    return bool(path) and not {"site-packages", "dist-packages", "pytest_plugin", "orrery_explore"} & {*path.split("/")}
+
+
+def _relative_path(path: str, root: Path) -> str:
+    """Returns a path relative to `root`, or an empty string. It creates no `Path`, a class that pyfakefs replaces."""
+    prefix = str(root).rstrip("/") + "/"
+    return path[len(prefix) :] if path.startswith(prefix) else ""

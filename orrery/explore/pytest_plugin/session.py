@@ -24,6 +24,7 @@ from .failures import describe_errors, describe_failure
 from .log_checks import mark_logger_mocks
 from .logged_errors import LoggedErrors, record_logged_errors
 from .origins import record_origins
+from .tasks import inspect_tasks, report_unhandled_task_errors
 
 _MODULES_WITH_IDLE_THREADS = ("_pytest.", "pytest_rerunfailures", "pytest_retry", "tqdm.")
 
@@ -104,7 +105,9 @@ class Exploring(_Session):
 
     def __init__(self, connection: Connection, stacks_path: str, data_dir: str) -> None:
         super().__init__(connection)
-        self._data_dir = data_dir
+        self.data_dir = data_dir
+        self._body_pid = 0
+        """The process in which a test's body is running, or 0."""
         self._may_have_used_cluster = False
         """Whether the application has run since the fork. Not every change of the cluster is in the request log."""
         self.served_data_dir: str | None = None
@@ -119,6 +122,11 @@ class Exploring(_Session):
     def reset_cluster(self) -> None:
         """Restores the starting state, which costs nothing if the cluster is unused since the reset before the fork."""
         self._connection.call("reset", may_be_used=self._may_have_used_cluster)
+
+    def read_log(self, ignores_requests: bool) -> None:
+        """Makes Orrery read the request log. `orrery.testing` calls it when a test ends or starts nodes."""
+        if getpid() == self._body_pid:
+            self._connection.call("read-log", ignores_requests=ignores_requests)
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_fixture_setup(self, fixturedef: Any) -> None:
@@ -143,7 +151,8 @@ class Exploring(_Session):
         config = session.config
         items = {item.nodeid: item for item in session.items}
         config.pluginmanager.set_blocked("lfplugin")  # `--last-failed` must not remember the reruns.
-        faulthandler.register(STACKS_SIGNAL, self._stacks, all_threads=True)
+        signal.signal(STACKS_SIGNAL, self._report_tasks)
+        faulthandler.register(STACKS_SIGNAL, self._stacks, all_threads=True, chain=True)
         instruction = self._connection.call(
             "collected",
             tests=[] if config.option.collectonly else [[name, str(item.path)] for name, item in items.items()],
@@ -175,7 +184,7 @@ class Exploring(_Session):
         if not pid:
             try:
                 os.setpgid(0, 0)
-                self.served_data_dir = self._data_dir
+                self.served_data_dir = self.data_dir
                 self._run_tests(items)
                 _flush_output()
                 os._exit(0)
@@ -195,21 +204,31 @@ class Exploring(_Session):
                 item.config.hook.pytest_runtest_protocol(item=item, nextitem=following)
             self._connection.send("test-end")
 
+    def _report_error(self, error: BaseException) -> None:
+        if getpid() == self._body_pid:
+            self._connection.send("thread-error", errors=describe_errors([error]))
+
+    def _report_tasks(self, *_: object) -> None:
+        errors, stacks = inspect_tasks()
+        self._connection.send("tasks", errors=describe_errors(errors), stacks=stacks)
+
     @contextmanager
     def _body(self, item: pytest.Item) -> Iterator[None]:
-        previous, pid = threading.excepthook, getpid()
+        previous = threading.excepthook
         self._may_have_used_cluster = True
 
         def report_thread_error(arguments: Any) -> None:
-            if arguments.exc_value is not None and getpid() == pid:
-                self._connection.send("thread-error", errors=describe_errors([arguments.exc_value]))
+            if arguments.exc_value is not None:
+                self._report_error(arguments.exc_value)
             previous(arguments)
 
         threading.excepthook = report_thread_error
+        self._body_pid = getpid()
         try:
-            with super()._body(item):
+            with report_unhandled_task_errors(self._report_error), super()._body(item):
                 yield
         finally:
+            self._body_pid = 0
             threading.excepthook = previous
 
 

@@ -291,3 +291,48 @@ def test_a_later_step_of_the_command_makes_the_result_incomplete(project, step, 
     code, output, errors = project.run("explore", "--faults=drop-response", "--jobs=1", "--", "sh", "-c", script)
     assert (code, message in output, "1 surfaced" in output, "No findings" in output) == (2, True, True, False), errors
     assert (project.path / "steps").read_text() == "ran\n"
+
+
+def test_a_test_keeps_its_requests_if_it_ends_nodes_or_patches_modules(project):
+    project.write_tests("""
+import json
+def test_reset(clean_orrery):
+    count = count_with_retry("a")
+    clean_orrery.reset()
+    assert count == 1
+def test_patches(monkeypatch):
+    for module, name in ((json, "dumps"), (json, "loads"), (os, "read"), (os, "write")):
+        monkeypatch.setattr(module, name, None)
+    assert count_with_retry("c") == 1
+def test_kill(clean_orrery):
+    count = count_with_retry("b")
+    clean_orrery.kill("cache-1")
+    assert count == 1
+""")
+    code, output, errors = project.run("explore", *LOST, "--jobs=1", "--", *PYTEST, "-p", "orrery.testing.plugin")
+    assert (code, set(findings_of(output))) == (1, {"test_reset", "test_kill", "test_patches"}), errors
+
+
+def test_an_error_that_ends_a_task_has_surfaced_and_a_hang_shows_the_tasks(project):
+    project.write_tests("""
+import asyncio
+async def produce(event):
+    call("SET a 1")
+    event.set()
+async def wait_for_producer(keeps_task):
+    event = asyncio.Event()
+    task = asyncio.ensure_future(produce(event))
+    if not keeps_task:
+        del task
+    await event.wait()
+def test_kept(): asyncio.run(wait_for_producer(True))
+def test_dropped(): asyncio.run(wait_for_producer(False))
+async def ignore_error_and_wait():
+    event = asyncio.Event()
+    await asyncio.gather(produce(event), return_exceptions=True)
+    await event.wait()
+def test_ignored(): asyncio.run(ignore_error_and_wait())
+""")
+    code, output, errors = project.run("explore", *LOST, "--jobs=2", "--hang-after=2s", "--html=r.html", "--", *PYTEST)
+    assert (code, list(findings_of(output)), "2 surfaced" in errors) == (1, ["test_ignored"], True), errors
+    assert "in ignore_error_and_wait" in (project.path / "r.html").read_text()
