@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from cluster.pipeline.faults.rule import DELAY_KINDS, Rule
+from cluster.pipeline.faults.rule import DELAY_KINDS, PARTIAL, Rule
 from cluster.pipeline.log_entry import LogEntry
 from cluster.pipeline.outcomes import REJECTED
 from orrery.explore.error_matching import is_caused_by_fault, mentions_error_of, mentions_fault
@@ -33,6 +33,7 @@ def classify(rule: Rule, run: Observation, baseline: Observation) -> Verdict:
     faulted = next((entry for entry in run.requests if entry.fault), None)
     repeats = [] if faulted is None else _find_repeats(rule, faulted, run.requests, baseline.requests)
     was_applied_twice = faulted is not None and _accumulates(faulted) and any(map(_accumulates, repeats))
+    was_applied_twice &= rule.kind != PARTIAL  # The log does not show which entries of a batch were repeated.
     return Verdict(_outcome(rule, run, baseline, faulted, bool(repeats)), bool(repeats), was_applied_twice)
 
 

@@ -32,6 +32,10 @@ def test_a_retried_write_is_applied_twice_unless_it_is_idempotent_or_usual():
     assert verdict("drop-response", passing(idempotent, write())) == ("tolerated", True, False)
 
 
+def test_repeating_the_failed_part_of_a_batch_applies_nothing_twice():
+    assert verdict("partial", passing(write(fault="partial"), write())) == ("tolerated", True, False)
+
+
 def test_a_retry_is_recognized_in_a_test_that_fails_before_its_later_requests():
     read = request("dynamodb:GetItem:accounts")
     run = failing(write(fault="drop-response"), write(), read, errors=[ASSERTION])
