@@ -106,6 +106,11 @@ def _parse_fault(text: str) -> tuple[FaultKind, str, float]:
     return kind, value, 0.0
 
 
+def unescape_resource(pattern: str) -> str:
+    """Returns a pattern for display, without the brackets of `escape_resource`."""
+    return re.sub(rf"\[({_GLOB_CHARACTER.pattern})\]", r"\1", pattern)
+
+
 def escape_resource(name: str) -> str:
     """Returns the pattern that matches only this name, also at the end of a rule's target."""
     return _GLOB_CHARACTER.sub(r"[\g<0>]", name)

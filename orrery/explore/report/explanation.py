@@ -3,7 +3,7 @@
 import shlex
 from typing import NamedTuple
 
-from cluster.pipeline.faults.rule import DELAY_KINDS, FaultKind, Rule
+from cluster.pipeline.faults.rule import DELAY_KINDS, FaultKind, Rule, unescape_resource
 from cluster.pipeline.log_entry import LogEntry
 from orrery.explore.planning import ACKNOWLEDGEMENTS, is_applied_write, is_same_request, outlasts_expiry
 from orrery.explore.results import Rerun
@@ -109,7 +109,7 @@ def name_request(rerun: Rerun) -> str:
     """Returns the operation and the resource pattern of a rerun's rule."""
     rule, entry = Rule.parse(rerun.rule), faulted_request(rerun)
     operation = f"{entry.protocol}:{entry.operation}" if entry else f"{rule.pattern.protocol}:{rule.pattern.operation}"
-    return operation if rule.pattern.resource == "*" else f"{operation} on {rule.pattern.resource}"
+    return operation if rule.pattern.resource == "*" else f"{operation} on {unescape_resource(rule.pattern.resource)}"
 
 
 def faulted_request(rerun: Rerun) -> LogEntry | None:

@@ -10,6 +10,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
+from cluster.pipeline.faults.rule import escape_resource
 from cluster.pipeline.log_entry import FaultHints, LogEntry
 from orrery.explore.report import explanation
 from orrery.explore.report.reporter import Reporter
@@ -247,3 +248,9 @@ def test_keys_with_one_prefix_are_grouped_unless_only_one_hangs():
 def test_one_operation_that_fails_on_one_line_is_one_group():
     reruns = [rerun(name, f"s3:CreateBucket:{name} drop-response", location="storage.py:7") for name in "ab"]
     assert len(Summary(exploration(*reruns), lambda _: None).finding_groups) == 1
+
+
+@pytest.mark.parametrize("name", ['it\'s "q" $(x)', "a::b[*]", "#1?"])
+def test_a_title_has_the_name_without_the_rules_escapes(name):
+    found = rerun(rule=f"dynamodb:UpdateItem:{escape_resource(name)}#1 drop-response")
+    assert f" on {name} is lost" in explanation.describe(found)
