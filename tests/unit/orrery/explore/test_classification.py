@@ -6,7 +6,7 @@ from orrery.explore.command_output import failure_of_command, failure_of_hang
 from orrery.explore.observation import Observation
 from tests.unit.orrery.explore.observations import error, failing, passing, request
 
-KINDS = ("drop-response", "error", "delay", "stale")
+KINDS = ("drop-response", "error", "delay", "stale", "partial")
 ASSERTION = "AssertionError: assert 20 == 10"
 
 
