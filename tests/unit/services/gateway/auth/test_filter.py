@@ -14,6 +14,7 @@ from services.gateway.auth.api_keys import make_key
 from services.gateway.auth.options import AuthOptions
 from services.gateway.routing.route import Route
 from tests.unit.services.gateway.auth.signing import ISSUER, public_key_set, sign_raw, token
+from tests.unit.services.gateway.faults.test_injection import hits, rule_at
 from tests.unit.services.gateway.proxy.local_proxy import LocalProxy, read_head, respond_with, running_proxy
 from tests.waiting import until
 
@@ -189,3 +190,21 @@ async def test_api_keys(issuer: FakeIssuer, tmp_path: Path) -> None:
 
 async def _is_refused(proxy: LocalProxy, key: str) -> bool:
     return status(await get(proxy, b"x-api-key: " + key.encode())) == 401
+
+
+async def test_a_delayed_request_with_a_revoked_api_key_is_not_forwarded(tmp_path: Path) -> None:
+    seen: list[bytes] = []
+    key, digest = make_key("ci", SystemRandomness())
+    (file := tmp_path / "keys.toml").write_text(f'[ci]\nsha256 = "{digest}"\n')
+    route = authenticated_route(issuers=(), api_keys="x-api-key")
+    async with (
+        running_proxy(respond_with(OK, seen), route, api_keys_file=str(file)) as proxy,
+        rule_at(proxy, "http:GET#1 delay=1h") as injector,
+    ):
+        pending = asyncio.ensure_future(get(proxy, b"x-api-key: " + key.encode()))
+        await until(lambda: hits(injector))
+        file.write_text("")
+        await until(lambda: _is_refused(proxy, key))
+        seen.clear()
+        injector.clear()
+        assert (status(await pending), seen) == (401, [])
