@@ -38,8 +38,7 @@ def add(directory: ClusterDirectory, *, service: str, wait: float, registry: str
         print(f"If all members share one configuration, add {name}={member:x}@{address} to {service}.added_members")
         return 0
     supervisor = Supervisor(directory)
-    with directory.locked():
-        state = directory.require_state()
+    with directory.locked_state() as state:
         service = service_name(service)
         name = _next_node_name(state, service)
         reject_foreign_data(directory.data_path(name))
@@ -54,8 +53,8 @@ def add(directory: ClusterDirectory, *, service: str, wait: float, registry: str
             state.member_ids[name] = f"{member:x}"
         directory.save(state)
         report = Progress([name]).update
-        state = supervisor.start(name, report)
-    supervisor.wait_ready(state, [name], report, within_s=wait)
+        started = supervisor.start(name, report)
+    supervisor.wait_ready(started, [name], report, within_s=wait)
     print(f"{name} is running. Run `orrery env` again to update the addresses in your shell.")
     return 0
 
@@ -87,8 +86,7 @@ def remove(directory: ClusterDirectory, *, node: str, registry: str | None) -> i
         require_running_cluster(directory, state)
         # Without the lock: moving data can take hours, and other commands must keep working.
         changes.remove(spec.name, node)
-    with directory.locked():
-        state = directory.require_state()
+    with directory.locked_state() as state:
         forced = supervisor.stop(state, [node])
         del state.nodes[node]
         if spec.has_members and state.member_ids.pop(node, None) is None:

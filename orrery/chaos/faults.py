@@ -28,8 +28,8 @@ PAUSE_TIMEOUT_S = 5.0
 
 def pause(directory: ClusterDirectory, names: Sequence[str]) -> None:
     """Suspends nodes with SIGSTOP. Their connections stay open, as on a hung machine."""
-    with directory.locked():
-        paused = _signal_nodes(directory.require_state(), names, signal.SIGSTOP)
+    with directory.locked_state() as state:
+        paused = _signal_nodes(state, names, signal.SIGSTOP)
         deadline_s = time.monotonic() + PAUSE_TIMEOUT_S
         while not all(is_process_suspended(pid) for pid in paused) and time.monotonic() < deadline_s:
             time.sleep(0.01)
@@ -37,8 +37,8 @@ def pause(directory: ClusterDirectory, names: Sequence[str]) -> None:
 
 def resume(directory: ClusterDirectory, names: Sequence[str]) -> None:
     """Resumes the processes of paused nodes."""
-    with directory.locked():
-        _signal_nodes(directory.require_state(), names, signal.SIGCONT)
+    with directory.locked_state() as state:
+        _signal_nodes(state, names, signal.SIGCONT)
 
 
 def _signal_nodes(state: ClusterState, names: Sequence[str], number: signal.Signals) -> list[int]:
@@ -56,8 +56,7 @@ def partition(directory: ClusterDirectory, sides: Sequence[Collection[str]], *, 
     If only one side is given, isolates it from all other nodes. With `one_way`, drops only traffic from the first side.
     Clients still reach every node. The partition persists across node restarts.
     """
-    with directory.locked():
-        state = directory.require_state()
+    with directory.locked_state() as state:
         for name in (name for side in sides for name in side):
             resolve_node(state, name)
         if len(sides) == 1:
@@ -72,8 +71,7 @@ def partition(directory: ClusterDirectory, sides: Sequence[Collection[str]], *, 
 
 def heal_partitions(directory: ClusterDirectory) -> bool:
     """Restores all links. Returns False if none was cut."""
-    with directory.locked():
-        state = directory.require_state()
+    with directory.locked_state() as state:
         was_cut = bool(state.cuts)
         state.cuts = []
         _publish_cut_links(directory, state)

@@ -339,6 +339,12 @@ def test_health_follows_readiness(cluster: Cluster, capsys: Capture) -> None:
     assert main(["health", "--admin", "nonsense"]) == 2
 
 
+@pytest.mark.parametrize("command", ["heal", "heal --all", "add kv", "remove kv-1"])
+def test_a_change_reports_a_missing_cluster(cluster: Cluster, capsys: Capture, command: str) -> None:
+    assert cluster.run(*command.split()) == 1
+    assert "there is no cluster" in capsys.readouterr().err
+
+
 def test_commands_without_existing_cluster(cluster: Cluster, capsys: Capture) -> None:
     assert cluster.run("down") == 0
     assert cluster.run("status") == 1
