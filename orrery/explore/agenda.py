@@ -16,6 +16,7 @@ FAILS = "it fails without faults"
 HANGS = "it hangs without faults"
 SKIPPED = "it is skipped, or expected to fail"
 NO_REQUESTS = "it sends no requests to the cluster"
+NOT_SELECTED = "it sends no requests to the cluster, or --test-command does not select it"
 NO_REQUESTS_ALONE = "it sends requests only in the first run; the runner may have cached its result"
 NO_FAULTS = "none of its requests can get the selected faults"
 NEEDS_OTHERS = "it passed in the suite, but not alone on a new cluster; it needs other tests, or is flaky"
@@ -100,7 +101,7 @@ class Agenda:
         if run.status != "passed":
             self._skip(target, {"missing": MISSING, "skipped": SKIPPED}.get(run.status, NEEDS_OTHERS))
         elif not run.requests:
-            self._skip(target, NO_REQUESTS if task.first_run is None else NO_REQUESTS_ALONE)
+            self._skip(target, NOT_SELECTED if task.first_run is None else NO_REQUESTS_ALONE)
         elif task.first_run is None:  # A second run reveals the generated names.
             self.add_test(target, run)
         elif trials := plan(target.name, run, task.first_run, self._kinds):

@@ -59,7 +59,7 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--test-command",
         metavar="TEMPLATE",
-        help="the command that runs one test of that file, with {name}, {name_regex}, {classname} or {file}",
+        help="the command that runs one test of that file, with a placeholder such as {name} or {name_regex}",
     )
     add_report_arguments(command)
     add_cluster_arguments(command)

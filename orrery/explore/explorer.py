@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from contextlib import closing
 
-from orrery.explore.agenda import NO_REQUESTS, Agenda, BaselineTask, TrialTask
+from orrery.explore.agenda import NO_REQUESTS, NOT_SELECTED, Agenda, BaselineTask, TrialTask
 from orrery.explore.job import Job
 from orrery.explore.progress import Progress
 from orrery.explore.reruns import run_baseline, run_trial
@@ -176,7 +176,7 @@ class Explorer:
             exploration.stop_reason = self._stop_reason
         elif exploration.unexplored:
             exploration.stop_reason = exploration.stop_reason or BUDGET_USED
-        elif not exploration.reruns and not exploration.failing_tests and NO_REQUESTS in reasons:
+        elif not exploration.reruns and not exploration.failing_tests and reasons & {NO_REQUESTS, NOT_SELECTED}:
             exploration.stop_reason = (
                 "the tests send no requests to the cluster; they must use the variables of `orrery env`"
             )

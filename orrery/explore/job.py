@@ -102,10 +102,10 @@ class Job:
             raise OperatorError(f"the command did not write the JUnit file {path}{_last_lines(run.output)}")
         tests = junit_targets(path, self._settings.test_command)
         on_count(len(tests))
-        if run.status == "failed" and all(status != "failed" for _, status in tests):
+        if run.status == "failed" and all(result.status != "failed" for _, result in tests):
             yield whole, run  # Some tests could not be built or loaded.
-        for target, status in tests:
-            yield target, None if status == "passed" else Observation(status=status)
+        for target, result in tests:
+            yield target, None if result.status == "passed" else result
 
     def _survey_pytest(
         self, first: PytestProcess, on_count: Callable[[int], None]

@@ -4,7 +4,7 @@ import shutil
 import sys
 import time
 
-from orrery.explore.observation import Failure, Observation, Target
+from orrery.explore.observation import Observation, Target
 from orrery.explore.results import Rerun
 from runtime.terminal import escape_unprintable, has_colour, show_status
 
@@ -34,8 +34,7 @@ class Progress:
 
     def failure_without_faults(self, target: Target, run: Observation, place: str = "") -> None:
         """Prints why a test cannot be explored, if it has failed."""
-        if run.status in ("failed", "hang"):
-            failure = run.failure or Failure(message="see the JUnit file")
+        if run.status in ("failed", "hang") and (failure := run.failure):
             self.line(f"{target.name} fails{place} without faults: {failure.message}    {failure.location}".rstrip())
             output = failure.output if run.status == "hang" else run.output
             for text in output.strip().splitlines()[-OUTPUT_LINES_MAX:]:

@@ -8,10 +8,11 @@ from xml.etree import ElementTree as ET
 
 import msgspec
 
-from orrery.explore.observation import Status, Target
+from orrery.explore.command_output import failure_of_command
+from orrery.explore.observation import Observation, Target
 from plugin.errors import OperatorError
 
-PLACEHOLDERS = ("name", "name_regex", "classname", "file")
+PLACEHOLDERS = ("name", "name_regex", "suite_regex", "classname", "file")
 
 _PLACEHOLDER = re.compile(rf"\{{({'|'.join(PLACEHOLDERS)})\}}")
 _REGEX_CHARACTER = re.compile(r"[\\.+*?()|\[\]{}^$]")
@@ -66,29 +67,44 @@ def validate_template(template: Sequence[str]) -> None:
         raise OperatorError(f"--test-command needs at least one of {names}", code=2)
 
 
-def junit_targets(path: Path, template: Sequence[str]) -> list[tuple[Target, Status]]:
-    """Returns the tests of a JUnit file with their results. Raises OperatorError."""
+def junit_targets(path: Path, template: Sequence[str]) -> list[tuple[Target, Observation]]:
+    """Returns the tests of a JUnit file with their results, which have no requests. Raises OperatorError."""
     try:
         root = ET.parse(path).getroot()  # noqa: S314 - the user's own test runner has written it
     except (OSError, ET.ParseError, LookupError, ValueError) as error:
         raise OperatorError(f"cannot read the JUnit file {path}: {error}", code=2) from error
-    found: dict[tuple[str, ...], tuple[Target, Status]] = {}
+    found: dict[tuple[str, ...], tuple[Target, Observation]] = {}
     names: set[str] = set()
-    for case in root.iter("testcase"):
-        values = {key: case.get(key, "") for key in PLACEHOLDERS}
-        values["name_regex"] = _REGEX_CHARACTER.sub(r"\\\g<0>", values["name"])
-        command = tuple(_expand(word, values) for word in template)
-        tags = {child.tag for child in case}
-        status: Status = "failed" if tags & {"failure", "error"} else "skipped" if "skipped" in tags else "passed"
-        if command in found:  # The template selects several tests at once.
-            if status == "failed" or found[command][1] == "skipped":
-                found[command] = found[command][0], status
-            continue
-        name = "::".join(filter(None, (values["classname"], values["name"])))
-        name = f"{name} ({len(found) + 1})" if name in names else name
-        names.add(name)
-        found[command] = Target(name, command), status
+    selects_suites = not any(f"{{{key}}}" in word for key in ("name", "name_regex") for word in template)
+    for outermost in (root,) if root.tag == "testsuite" else root:
+        for case in outermost.iter("testcase"):
+            values = {key: case.get(key, "") for key in PLACEHOLDERS}
+            suite = outermost.get("name") or values["name"]
+            values["name_regex"], values["suite_regex"] = _escape_regex(values["name"]), _escape_regex(suite)
+            command, result = tuple(_expand(word, values) for word in template), _result_of(case)
+            if command in found:  # The template selects several tests at once.
+                if result.status == "failed" or found[command][1].status == "skipped":
+                    found[command] = found[command][0], result
+                continue
+            name = "::".join(filter(None, (values["classname"], values["name"])))
+            name = suite if selects_suites else name
+            name = f"{name} ({len(found) + 1})" if name in names else name
+            names.add(name)
+            found[command] = Target(name, command), result
     return list(found.values())
+
+
+def _result_of(case: ET.Element) -> Observation:
+    for child in case:
+        if child.tag in ("failure", "error"):
+            text = child.text or ""
+            failure = failure_of_command(text, child.get("message") or "see the JUnit file")
+            return Observation(status="failed", failure=failure, output=text)
+    return Observation(status="passed" if case.find("skipped") is None else "skipped")
+
+
+def _escape_regex(text: str) -> str:
+    return _REGEX_CHARACTER.sub(r"\\\g<0>", text)
 
 
 def _expand(word: str, values: dict[str, str]) -> str:

@@ -80,9 +80,9 @@ class Cluster:
         self._deferred_environment: dict[str, str] | None = None
         """The environment of the controller that the first request starts, after `_attach_lazily`."""
         self._has_been_called = False
+        """Whether a method has sent a request since the start."""
         self._read_log: Callable[[bool], None] = lambda _: None
         """Under `orrery explore`, the plugin's `read_log`. A node loses its request log when it exits."""
-        """Whether a method has sent a request since the start."""
         self._owner_pid = 0
         self._lock = threading.Lock()
         self._request_id = 0

@@ -2,6 +2,7 @@
 
 import argparse
 import json as json_module
+import os
 import sys
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from orrery.explore.report.page import render_page
 from orrery.explore.report.summary import Summary, format_count
 from orrery.explore.report.text import print_report
 from orrery.explore.results import Exploration
+from plugin.errors import OperatorError
 
 
 def add_report_arguments(command: argparse.ArgumentParser) -> None:
@@ -41,6 +43,9 @@ class Reporter:
         self._accepts = accept
         self._accepted = AcceptedFindings(Path(accepted or DEFAULT_NAME), must_exist=bool(accepted) and not accept)
         self._files = [(Path(name), render) for name, render in ((html, render_page), (junit, render_junit)) if name]
+        paths = [os.path.realpath(path) for path, _ in self._files if not is_stream(path)]
+        if len({*paths, os.path.realpath(self._accepted.path)}) <= len(paths):
+            raise OperatorError("--html, --junit and the accepted findings each need a file of their own", code=2)
         self.save(Exploration(command=[], stop_reason="the exploration has not finished"))
 
     def save(self, exploration: Exploration) -> None:

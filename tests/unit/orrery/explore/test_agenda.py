@@ -77,6 +77,7 @@ def test_a_test_is_planned_again_from_its_run_alone():
         (FAILS, None, reasons.FAILS),
         (passing(), None, reasons.NO_REQUESTS),
         (passing(request("redis:PING", worthwhile=())), None, reasons.NO_FAULTS),
+        (None, passing(), reasons.NOT_SELECTED),
         (PASSES, FAILS, reasons.NEEDS_OTHERS),
         (PASSES, passing(), reasons.NO_REQUESTS_ALONE),
     ],

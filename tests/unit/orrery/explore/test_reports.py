@@ -143,6 +143,14 @@ def test_names_stay_text_in_every_report(capsys):
     assert suite[0].get("classname").startswith("<script>")
 
 
+@pytest.mark.parametrize("options", [{"html": "a", "junit": "./a"}, {"html": "a", "accepted": "a"}])
+def test_a_report_does_not_replace_another_file_of_the_exploration(options):
+    Path("a").write_text("# kept\n")
+    with pytest.raises(OperatorError, match="a file of their own"):
+        Reporter(**options)
+    assert Path("a").read_text() == "# kept\n"
+
+
 def test_an_earlier_report_is_replaced_at_the_start():
     Reporter(junit="report.xml").finish(exploration(rerun(outcome="tolerated")))
     Reporter(junit="report.xml")

@@ -36,7 +36,8 @@ def test_a_junit_name_stays_one_argument(tmp_path):
         '<testcase name="f"><failure/></testcase>'
         '<testcase name="f"/><testcase name="s"><skipped/></testcase></testsuite></testsuites>'
     )
-    assert junit_targets(path, ["run", "^{name_regex}$", "{name}"]) == [
+    tests = junit_targets(path, ["run", "^{name_regex}$", "{name}"])
+    assert [(target, result.status) for target, result in tests] == [
         (Target("p::a (b); $c {file}", ("run", r"^a \(b\); \$c \{file\}$", "a (b); $c {file}")), "passed"),
         (Target("f", ("run", "^f$", "f")), "failed"),
         (Target("s", ("run", "^s$", "s")), "skipped"),
@@ -44,6 +45,26 @@ def test_a_junit_name_stays_one_argument(tmp_path):
     path.write_text("<testsuites>")
     with pytest.raises(OperatorError, match="cannot read the JUnit file"):
         junit_targets(path, ["{name}"])
+
+
+def test_subtests_are_selected_by_their_outermost_suite(tmp_path):
+    path = tmp_path / "junit.xml"
+    path.write_text(
+        '<testsuites><testsuite name="a.b"><testsuite name="inner"><testcase name="c"/></testsuite>'
+        '<testcase name="d"/></testsuite><testcase name="e"/></testsuites>'
+    )
+    targets = [target for target, _ in junit_targets(path, ["^{suite_regex}$"])]
+    assert targets == [Target("a.b", (r"^a\.b$",)), Target("e", ("^e$",))]
+
+
+def test_a_junit_failure_has_its_reason(tmp_path):
+    path = tmp_path / "junit.xml"
+    path.write_text(
+        '<testsuite><testcase name="a"><failure message="Failed">a_test.go:7: too few brokers</failure></testcase>'
+        '<testcase name="b"><error message="no route"/></testcase></testsuite>'
+    )
+    messages = [result.failure.message for _, result in junit_targets(path, ["{name}"])]
+    assert messages == ["too few brokers", "no route"]
 
 
 def test_a_replay_has_the_clusters_options():
