@@ -81,10 +81,13 @@ async def recover_lsm(disk: SimDisk) -> Opened:
 
 async def exit_process(disk: SimDisk) -> None:
     disk.simulate_process_exit()
-    tasks = asyncio.all_tasks() - {asyncio.current_task()}
-    for task in tasks:
-        task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
+    while True:
+        await asyncio.sleep(0)  # The callback of a finished task may start another task.
+        if not (tasks := asyncio.all_tasks() - {asyncio.current_task()}):
+            return
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 @pytest.mark.slow
