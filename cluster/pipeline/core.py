@@ -1,11 +1,12 @@
 """The pipeline of one process, its protocols and operations, and the requests that pass it."""
 
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 
 from cluster.pipeline.caller import Caller
 from cluster.pipeline.counts import OperationCounts
+from cluster.pipeline.faults.rule import DELAY, DROP_REQUEST, ERROR_AFTER, ERROR_KINDS, NETWORK_KINDS, FaultKind
 from cluster.pipeline.names import clip_resource, format_resource
 from cluster.pipeline.outcomes import DENIED, OK, PARTIAL, REJECTED, Outcome
 from cluster.pipeline.permissions import PUBLIC, Permission, Resource, ResourceFinder
@@ -14,9 +15,6 @@ from runtime import Clock
 
 if TYPE_CHECKING:
     from cluster.pipeline.faults.fault import Fault
-    from cluster.pipeline.faults.injector import FaultInjector
-    from cluster.pipeline.faults.rule import FaultKind
-    from cluster.pipeline.faults.support import FaultSupport
     from cluster.pipeline.request_pattern import RequestPattern
     from cluster.telemetry.series import Distribution
     from cluster.users.authenticator import Authenticator
@@ -28,6 +26,8 @@ HEALTH = "health"
 """The protocol of health checks, which are not counted as load, and are logged only if they fail."""
 RESOURCES_MAX = 16
 """The number of resources that a request remembers, besides one for each fault rule that matches none of them."""
+
+_REDUNDANT_FOR_READS = (DROP_REQUEST, ERROR_AFTER, DELAY)
 
 _log = logging.getLogger(__name__)
 
@@ -117,7 +117,7 @@ class ClientRequest(Caller):
     message = ""
     """The error message. It may quote the request's values, but never credentials."""
     fault: "Fault | None" = None
-    fault_kinds: "Sequence[FaultKind]" = ()
+    fault_kinds: Sequence[FaultKind] = ()
     """The faults that the request could get. They are collected only while the request log records hints."""
     outcome: Outcome = OK
     status = 0
@@ -254,6 +254,86 @@ class Interceptor:
         """Called when a request's outcome is known. It must not raise."""
 
 
+class FaultSupport:
+    """The faults of one protocol. It may offer only behavior that the original system can show.
+
+    The methods must be cheap and must not raise. Those that take a request may use what the protocol has stored in it.
+    """
+
+    operations_without_resources: frozenset[str] = frozenset()
+    """The names of the operations for which `has_resources` returns False by default."""
+
+    def kinds(self, operation: Operation) -> frozenset[FaultKind]:
+        """Returns the faults that some requests of an operation can get. A rule for any other fault is rejected."""
+        return NETWORK_KINDS | {kind for kind in ERROR_KINDS if self.error_codes(operation, kind)}
+
+    def error_codes(self, operation: Operation, kind: FaultKind) -> Sequence[str]:
+        """Returns the names of the errors of `error` or `error-after`. The first is the default."""
+        return ()
+
+    def has_resources(self, operation: Operation, kind: FaultKind) -> bool:
+        """Returns False if no request of an operation has a resource at the time when it can get a fault."""
+        return operation.name not in self.operations_without_resources
+
+    def resource_error(self, operation: Operation, kind: FaultKind, resource: str) -> str:
+        """Returns the reason that no request can match a resource pattern other than `*`, or an empty string."""
+        if self.has_resources(operation, kind):
+            return ""
+        return f"{operation.name} has no resource when it gets the fault {kind}; remove the resource from the rule"
+
+    def applies(self, request: ClientRequest, kind: FaultKind) -> bool:
+        """Returns whether an admitted request can get one of its operation's faults. Only then does `#NTH` count it."""
+        return True
+
+    def error_applies(self, request: ClientRequest, code: str) -> bool:
+        """Returns whether a request can get one of its operation's errors. Its default is the first that it can get."""
+        return True
+
+    def applies_unnumbered(self, request: ClientRequest, kind: FaultKind) -> bool:
+        """Takes the place of `applies` for a rule without `#NTH` or a seed.
+
+        The number of empty polls depends on timing, so they are not numbered, but can get the fault of such a rule.
+        """
+        return self.applies(request, kind)
+
+    def is_worth_exploring(self, request: ClientRequest, kind: FaultKind) -> bool:
+        """Returns whether `orrery explore` should try a fault on a request that has finished without one.
+
+        Handshakes and heartbeats are not worth it, nor is a fault that the client cannot distinguish from another one.
+        """
+        return self.has_effects(request) or kind not in _REDUNDANT_FOR_READS
+
+    def has_effects(self, request: ClientRequest) -> bool:
+        """Returns whether a finished request is a write."""
+        return request.operation.is_write if request.is_write is None else request.is_write
+
+    def is_idempotent(self, request: ClientRequest) -> bool:
+        """Returns False if applying a request twice stores something else than applying it once, as INCR does."""
+        return True
+
+    def expiry_s(self, request: ClientRequest) -> float:
+        """Returns the TTL, lease or visibility timeout that a finished request has started, or 0."""
+        return 0.0
+
+
+class FaultChooser(Protocol):
+    """The part of `FaultInjector` that protocols use."""
+
+    @property
+    def longest_delay_s(self) -> float: ...
+
+    @property
+    def has_forwarded_rules(self) -> bool: ...
+
+    def has_rule_for(self, kind: FaultKind) -> bool: ...
+
+    def patterns_of(self, protocol: str) -> "list[RequestPattern]": ...
+
+    async def choose(self, request: ClientRequest) -> "Fault | None": ...
+
+    def choose_or_defer(self, request: ClientRequest) -> "Fault | Coroutine[Any, Any, Fault | None] | None": ...
+
+
 class Pipeline:
     """The protocols of a process, and the interceptors that their requests pass in the order of installation."""
 
@@ -269,7 +349,7 @@ class Pipeline:
         """The protocols whose requests this process passes on to other nodes. It gets their fault rules too."""
         self.is_active = False
         """Whether an interceptor needs every request, with its resources."""
-        self.fault_injector: FaultInjector | None = None
+        self.fault_injector: FaultChooser | None = None
         """The injector, while protocols must ask it for each request's fault. The pipeline is then active."""
         self.activity_observers: list[Callable[[], None]] = []
         """The callbacks through which fast paths learn that `is_active` has changed."""

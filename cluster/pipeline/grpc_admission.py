@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 import grpc
 
 from cluster.pipeline.caller import AccessDenied, DenialReason
-from cluster.pipeline.core import Operation, Pipeline
+from cluster.pipeline.core import FaultChooser, Operation, Pipeline
 from cluster.pipeline.grpc_faults import GrpcFaultSupport, execute_with_fault
 from cluster.pipeline.grpc_request import GrpcRequest, describe_opening, is_long_lived, write_responses
 from cluster.pipeline.outcomes import RECEIVED
@@ -24,7 +24,6 @@ from net.rpc.in_process.context import InProcessContext
 from net.tracing import current_span
 
 if TYPE_CHECKING:
-    from cluster.pipeline.faults.injector import FaultInjector
     from cluster.users.access import Principal
 
 EXPIRY_CHECK_S_MAX = 60.0
@@ -117,7 +116,7 @@ class GrpcAdmission:
         return method.servicer(message, context)
 
     async def _execute_with_fault(
-        self, injector: "FaultInjector", request: GrpcRequest, message: object, context: CallContext
+        self, injector: FaultChooser, request: GrpcRequest, message: object, context: CallContext
     ) -> object:
         try:
             return await execute_with_fault(injector, request, message, context)

@@ -7,14 +7,14 @@ act on its first response.
 import asyncio
 from collections.abc import Awaitable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, cast
+from typing import Any, NamedTuple, NoReturn, cast
 
 import grpc
 import grpc.aio
 from google.protobuf import descriptor_pool
 from google.protobuf.message import Message
 
-from cluster.pipeline.core import ClientRequest, Operation
+from cluster.pipeline.core import ClientRequest, FaultChooser, FaultSupport, Operation
 from cluster.pipeline.faults.fault import Fault
 from cluster.pipeline.faults.rule import (
     DELAY,
@@ -25,7 +25,6 @@ from cluster.pipeline.faults.rule import (
     ERROR_AFTER,
     FaultKind,
 )
-from cluster.pipeline.faults.support import FaultSupport
 from cluster.pipeline.grpc_request import (
     GrpcRequest,
     describe_opening,
@@ -38,9 +37,6 @@ from cluster.pipeline.outcomes import RECEIVED
 from net.http.body import ConnectionDropped
 from net.rpc.grpc.server.context import CallContext, NetworkCall
 from net.rpc.in_process.context import InProcessContext
-
-if TYPE_CHECKING:
-    from cluster.pipeline.faults.injector import FaultInjector
 
 AFTER_EXECUTION = (DROP_RESPONSE, ERROR_AFTER, DELAY_RESPONSE)
 _MESSAGES = {
@@ -107,7 +103,7 @@ class _Result(NamedTuple):
 
 
 async def execute_with_fault(
-    injector: "FaultInjector", request: GrpcRequest, message: object, context: CallContext
+    injector: FaultChooser, request: GrpcRequest, message: object, context: CallContext
 ) -> object:
     """Executes an admitted call, with the fault that a rule gives it. It writes the responses of a stream itself.
 
@@ -184,7 +180,7 @@ async def _admit_and_call(request: GrpcRequest, message: object, context: CallCo
 
 
 async def _execute_poll(
-    injector: "FaultInjector", support: GrpcFaultSupport, request: GrpcRequest, message: object, context: CallContext
+    injector: FaultChooser, support: GrpcFaultSupport, request: GrpcRequest, message: object, context: CallContext
 ) -> object:
     result = await _call_detached(message, context, context.time_remaining())
     request.response = result.response

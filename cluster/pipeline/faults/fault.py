@@ -2,17 +2,13 @@
 
 import asyncio
 import logging
-import weakref
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from cluster.pipeline.faults.rule import FaultKind, Rule
 from cluster.pipeline.names import format_resource
 from cluster.pipeline.permissions import Resource
 from runtime.tasks import wait_for_event
-
-if TYPE_CHECKING:
-    from cluster.pipeline.core import ClientRequest
 
 LATE_REQUESTS_MAX, LATE_BYTES_MAX = 256, 256 << 20
 """The number and size of requests held back for `delay` at which a process gives further requests no delay."""
@@ -69,7 +65,13 @@ class Fault:
     """The fault that a request gets. The protocol produces its effect."""
 
     def __init__(
-        self, rule: Rule, code: str, request: "ClientRequest", delays: Delays, on_withdrawal: Callable[[], None]
+        self,
+        rule: Rule,
+        code: str,
+        protocol: str,
+        operation: str,
+        delays: Delays,
+        on_withdrawal: Callable[["Fault"], None],
     ) -> None:
         self.kind: FaultKind = rule.kind
         self.code = code
@@ -78,8 +80,8 @@ class Fault:
         self.is_applied = False
         """Set by the protocol if the request takes effect although its outcome is not `ok` or `partial`."""
         self._pattern = rule.pattern
-        self._operation = request.operation
-        self._request = weakref.ref(request)  # A cycle would keep the request's body until the next collection.
+        self._protocol = protocol
+        self._operation = operation
         self._delays = delays
         self._released = delays.released
         self._on_withdrawal = on_withdrawal
@@ -95,8 +97,7 @@ class Fault:
 
     def selects(self, resource: Resource) -> bool:
         """Returns whether the rule matches one resource of the request, so that a fault can affect part of a batch."""
-        operation = self._operation
-        return self._pattern.matches(operation.protocol.name, operation.name, (format_resource(resource),))
+        return self._pattern.matches(self._protocol, self._operation, (format_resource(resource),))
 
     async def wait(self) -> None:
         """Waits for the rule's delay, or until all rules are cleared."""
@@ -122,6 +123,4 @@ class Fault:
 
     def withdraw(self) -> None:
         """Reports that the fault turned out to have no effect, such as `partial` on an empty result. It is no hit."""
-        if (request := self._request()) is not None and request.fault is self:
-            request.fault = None
-            self._on_withdrawal()
+        self._on_withdrawal(self)

@@ -3,18 +3,15 @@
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
+from cluster.pipeline.core import FaultChooser, FaultSupport
 from cluster.pipeline.faults.fault import Fault
 from cluster.pipeline.faults.rule import DELAY, DELAY_RESPONSE, DROP_REQUEST, DROP_RESPONSE, ERROR, ERROR_AFTER
-from cluster.pipeline.faults.support import FaultSupport
 from cluster.pipeline.http_api import HttpRequest, ResponseDropped
 from net.http import Response
 from net.http.body import ConnectionDropped, IncompleteBody
 from net.http.outbound import close_body
-
-if TYPE_CHECKING:
-    from cluster.pipeline.faults.injector import FaultInjector
 
 Execute: TypeAlias = Callable[[], Awaitable[Response]]
 
@@ -35,7 +32,7 @@ class HttpFaultSupport(FaultSupport, ABC):
 
 
 async def execute_with_fault(
-    injector: "FaultInjector", request: HttpRequest, execute: Execute, subject: object = None
+    injector: FaultChooser, request: HttpRequest, execute: Execute, subject: object = None
 ) -> Response:
     """Executes a request that was admitted with `subject`, with its fault. Raises what `HttpApi.fail` handles."""
     support = request.operation.protocol.fault_support

@@ -2,8 +2,10 @@
 
 import asyncio
 import logging
+import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
+from functools import partial
 from hashlib import blake2b
 from typing import Any, TypeAlias
 
@@ -47,8 +49,10 @@ class _ActiveRule:
             is_hit = int.from_bytes(draw) < self.new.probability * 2**64
         return Claim(is_hit, 0 < nth <= self._claims)
 
-    def withdraw_hit(self) -> None:
-        self.hits -= 1
+    def withdraw_hit(self, reference: weakref.ref[ClientRequest], fault: Fault) -> None:
+        if (request := reference()) is not None and request.fault is fault:
+            request.fault = None
+            self.hits -= 1
 
 
 class FaultInjector(Interceptor):
@@ -146,7 +150,11 @@ class FaultInjector(Interceptor):
             if claim.is_hit and request.fault is None and not (active.rule.kind == DELAY and self._delays.is_full):
                 active.hits += 1
                 code = _error_code(active.rule, request) or ""
-                request.fault = Fault(active.rule, code, request, self._delays, active.withdraw_hit)
+                # A cycle would keep the request's body until the next collection.
+                withdraw, operation = partial(active.withdraw_hit, weakref.ref(request)), request.operation
+                request.fault = Fault(
+                    active.rule, code, operation.protocol.name, operation.name, self._delays, withdraw
+                )
         return request.fault
 
     # ---- the admin port's interface

@@ -10,17 +10,18 @@ import logging
 import struct
 from collections import deque
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import Protocol, cast
 
 from cluster.pipeline import CANCELLED, DENIED, FAILED, REJECTED
 from net.http.address import join_address
 from net.http.body import ConnectionDropped
-from services.broker.api.client_requests import KafkaClientRequest
+from services.broker.api.client_requests import KafkaClientRequest, KafkaOperations
 from services.broker.api.dispatch import (
     LARGE_REQUEST_BYTES,
     PRODUCE,
     REQUEST_HEADER,
     Client,
+    Dispatcher,
     EncodedResult,
     UnsupportedVersion,
     read_client_id,
@@ -30,6 +31,7 @@ from services.broker.api.outcomes import outcome_of_response
 from services.broker.api.published_address import address_for_client
 from services.broker.api.route import (
     KafkaSession,
+    SessionFactory,
     UnackedRequestError,
 )
 from services.broker.errors import ErrorCode
@@ -38,9 +40,6 @@ from services.broker.wire.codec import (
     MalformedMessage,
 )
 from services.broker.wire.messages.connection import SaslAuthenticateRequest
-
-if TYPE_CHECKING:
-    from services.broker.api.port import KafkaPort
 
 log = logging.getLogger(__name__)
 
@@ -65,10 +64,27 @@ CANCELLED_BATCH_REQUESTS = 256
 _SIZE = struct.Struct(">i")
 
 
+class Listener(Protocol):
+    """The part of `KafkaPort` that its connections use."""
+
+    frame_max: int
+    new_session: SessionFactory | None
+    published_address_file: str
+    operations: KafkaOperations
+    dispatcher: Dispatcher
+    held_bytes: int
+    connections: "set[KafkaConnection]"
+    silent_connections: "dict[KafkaConnection, None]"
+
+    def remove_connection(self, connection: "KafkaConnection") -> None: ...
+
+    def evict_partial_requests(self, held_bytes_max: int) -> None: ...
+
+
 class KafkaConnection(asyncio.BufferedProtocol):
     """The server side of one Kafka client's connection."""
 
-    def __init__(self, port: "KafkaPort") -> None:
+    def __init__(self, port: Listener) -> None:
         self._port = port
         self._frames = FrameReader(port.frame_max)
         self._transport: asyncio.Transport | None = None

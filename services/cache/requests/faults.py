@@ -6,9 +6,9 @@ Redis has no error for an unknown outcome, so there is no `error-after`.
 from collections.abc import Sequence
 
 from cluster.pipeline import OK, PARTIAL, ClientRequest, Operation
+from cluster.pipeline.core import FaultSupport
 from cluster.pipeline.faults import rule
 from cluster.pipeline.faults.rule import FaultKind
-from cluster.pipeline.faults.support import FaultSupport
 from services.cache.commands.scans import EMPTY_PAGE_FLAG, SCAN_CURSOR_POSITIONS
 from services.cache.commands.table import SUBCOMMANDS, Argv, Command, iter_all_commands, lookup_command
 from services.cache.commands.transactions import calls_of

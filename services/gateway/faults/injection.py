@@ -3,8 +3,8 @@
 import asyncio
 from collections.abc import Awaitable
 
+from cluster.pipeline.core import FaultChooser
 from cluster.pipeline.faults.fault import Fault
-from cluster.pipeline.faults.injector import FaultInjector
 from cluster.pipeline.faults.rule import (
     DELAY,
     DELAY_RESPONSE,
@@ -36,7 +36,7 @@ class FaultInjection:
         self._choosing: set[asyncio.Task[None]] = set()
         """The tasks of the requests that another node is numbering."""
 
-    def handle(self, injector: FaultInjector, request: ProxiedRequest) -> None:
+    def handle(self, injector: FaultChooser, request: ProxiedRequest) -> None:
         choice = injector.choose_or_defer(request)
         if choice is None or isinstance(choice, Fault):
             _execute(request, choice)

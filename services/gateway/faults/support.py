@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 
 from cluster.pipeline import ClientRequest, Operation
+from cluster.pipeline.core import FaultSupport
 from cluster.pipeline.faults.rule import DELAY, ERROR, ERROR_AFTER, PARTIAL, FaultKind
-from cluster.pipeline.faults.support import FaultSupport
 from services.gateway.http2.grpc import CONTENT_TYPE
 from services.gateway.proxy.exchange import Exchange
 

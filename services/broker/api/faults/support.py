@@ -3,10 +3,9 @@
 from collections.abc import Sequence
 
 from cluster.pipeline import OK, PARTIAL, ClientRequest
-from cluster.pipeline.core import Operation
+from cluster.pipeline.core import FaultSupport, Operation
 from cluster.pipeline.faults import rule
 from cluster.pipeline.faults.rule import ERROR, REBALANCE, FaultKind
-from cluster.pipeline.faults.support import FaultSupport
 from services.broker.api.client_requests import KafkaClientRequest, KafkaOperations, resource_fields
 from services.broker.api.faults.errors import API_ERRORS
 from services.broker.api.faults.profile import MEMBER_REQUESTS, NO_FAULTS, FaultProfile
