@@ -180,4 +180,6 @@ class Explorer:
             exploration.stop_reason = (
                 "the tests send no requests to the cluster; they must use the variables of `orrery env`"
             )
+            if NOT_SELECTED in reasons:
+                exploration.stop_reason += ", and --test-command must select them"
         return exploration

@@ -8,7 +8,7 @@ from xml.etree import ElementTree as ET
 
 import msgspec
 
-from orrery.explore.command_output import failure_of_command
+from orrery.explore.command_output import LINE_CHARACTERS_MAX, failure_of_command
 from orrery.explore.observation import Observation, Target
 from plugin.errors import OperatorError
 
@@ -75,7 +75,8 @@ def junit_targets(path: Path, template: Sequence[str]) -> list[tuple[Target, Obs
         raise OperatorError(f"cannot read the JUnit file {path}: {error}", code=2) from error
     found: dict[tuple[str, ...], tuple[Target, Observation]] = {}
     names: set[str] = set()
-    selects_suites = not any(f"{{{key}}}" in word for key in ("name", "name_regex") for word in template)
+    used = {key for word in template for key in _PLACEHOLDER.findall(word)}
+    selects_suites = "suite_regex" in used and used.isdisjoint(("name", "name_regex"))
     for outermost in (root,) if root.tag == "testsuite" else root:
         for case in outermost.iter("testcase"):
             values = {key: case.get(key, "") for key in PLACEHOLDERS}
@@ -95,16 +96,19 @@ def junit_targets(path: Path, template: Sequence[str]) -> list[tuple[Target, Obs
 
 
 def _result_of(case: ET.Element) -> Observation:
+    if case.find("skipped[@type='todo']") is not None:  # Node also reports the failure of such a test.
+        return Observation(status="skipped")
     for child in case:
         if child.tag in ("failure", "error"):
             text = child.text or ""
-            failure = failure_of_command(text, child.get("message") or "see the JUnit file")
+            message = child.get("message", "").strip().partition("\n")[0][:LINE_CHARACTERS_MAX]
+            failure = failure_of_command(text, message or "see the JUnit file")
             return Observation(status="failed", failure=failure, output=text)
     return Observation(status="passed" if case.find("skipped") is None else "skipped")
 
 
 def _escape_regex(text: str) -> str:
-    return _REGEX_CHARACTER.sub(r"\\\g<0>", text)
+    return _REGEX_CHARACTER.sub(r"\\\g<0>", text).replace("&quot;", '(&quot;|")')  # Node 20 escapes a quote twice.
 
 
 def _expand(word: str, values: dict[str, str]) -> str:

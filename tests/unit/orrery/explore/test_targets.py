@@ -1,3 +1,4 @@
+import re
 from pathlib import Path
 
 import pytest
@@ -86,3 +87,30 @@ def test_go_keeps_its_flags_and_loses_its_cache(tmp_path):
     (tmp_path / "env").write_text("GOPROXY=off\nGOFLAGS=-mod=mod\n")
     assert cache_variables({"GOENV": str(tmp_path / "env")}) == {"GOFLAGS": "-mod=mod -count=1"}
     assert cache_variables({"GOENV": str(tmp_path / "env"), "GOFLAGS": "-v"}) == {"GOFLAGS": "-v -count=1"}
+
+
+def test_a_template_without_a_suite_keeps_the_tests_names(tmp_path):
+    path = tmp_path / "junit.xml"
+    path.write_text(
+        '<testsuite name="all"><testcase classname="A" name="a"/><testcase classname="B" name="b"/></testsuite>'
+    )
+    assert [target.name for target, _ in junit_targets(path, ["{classname}"])] == ["A::a", "B::b"]
+
+
+def test_a_quote_that_node_has_escaped_twice_is_selected(tmp_path):
+    path = tmp_path / "junit.xml"
+    path.write_text('<testsuites><testcase name="a &amp;quot;b&amp;quot;"/></testsuites>')
+    ((target, _),) = junit_targets(path, ["{name_regex}", "{suite_regex}"])
+    assert all(re.fullmatch(word, name) for word in target.command for name in ('a "b"', "a &quot;b&quot;"))
+
+
+def test_a_failing_todo_test_is_expected_to_fail(tmp_path):
+    path = tmp_path / "junit.xml"
+    path.write_text('<testsuite><testcase name="a"><skipped type="todo"/><failure/></testcase></testsuite>')
+    assert [result.status for _, result in junit_targets(path, ["{name}"])] == ["skipped"]
+
+
+def test_a_junit_failures_message_is_one_line(tmp_path):
+    path = tmp_path / "junit.xml"
+    path.write_text('<testsuite><testcase name="a"><error message="&#10;no route&#10;at b"/></testcase></testsuite>')
+    assert [result.failure.message for _, result in junit_targets(path, ["{name}"])] == ["no route"]
