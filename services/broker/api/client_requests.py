@@ -68,6 +68,8 @@ class KafkaClientRequest(ClientRequest):
     fault_profile: "FaultProfile | None" = None
     """Set only while the pipeline has a fault injector, as is `size_bytes`."""
     size_bytes = 0
+    outlasts_connection = False
+    """Set for an `acks=0` Produce that a fault rule may hold back. Its client disconnects without waiting for it."""
     _denials: frozenset[str] = frozenset()
 
     def __init__(self, operations: KafkaOperations, api_key: int, connection: str) -> None:

@@ -101,6 +101,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._is_finishing = False
         self._is_lost = False
         self._is_handling = False
+        self._request: KafkaClientRequest | None = None
+        """The request that is being handled."""
+        self._is_aborted = False
+        self._is_draining = False
+        """Whether the client has left while a fault rule held back its `acks=0` records, which are still appended."""
         self.connected_s = 0.0
         self._last_active_s = 0.0
         self._partial_since_s = 0.0
@@ -130,15 +135,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._task = loop.create_task(self._serve_requests(), name="kafka-connection")
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._port.remove_connection(self)
-        self._release_held_bytes()
         self._writable.set()
-        if self._session is not None:
-            self._session.close()
-        if self._task is not None:
-            self._task.cancel()
-            self._task = None  # Its frames would keep the connection and a response alive.
-        self._cancel_queued_requests()
+        self._drain_if_needed()
+        if not self._is_draining:
+            self._end()
 
     def pause_writing(self) -> None:
         self._writable.clear()
@@ -190,6 +190,23 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     # Internals
 
+    def _drain_if_needed(self) -> None:
+        """Called if the transport is closing."""
+        if self._request is not None and self._request.outlasts_connection and not self._is_aborted:
+            self._is_draining = True
+
+    def _end(self) -> None:
+        """Releases everything that the connection holds. It may be called more than once."""
+        self._is_draining = False
+        self._port.remove_connection(self)
+        self._release_held_bytes()
+        if self._session is not None:
+            self._session.close()
+        if self._task is not None:
+            self._task.cancel()
+            self._task = None  # Its frames would keep the connection and a response alive.
+        self._cancel_queued_requests()
+
     def _adjust_held_bytes(self, change: int) -> None:
         if not self._is_lost:
             self._held += change
@@ -220,7 +237,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         assert self._transport is not None
         loop = asyncio.get_running_loop()
         try:
-            while not self._transport.is_closing():
+            while self._is_draining or not self._transport.is_closing():
+                if self._is_draining and not (self._waiting and self._api_key(self._waiting[0]) == PRODUCE):
+                    await self._wait_for_responses()
+                    return
                 while not self._waiting:
                     if self._is_finishing:
                         await self._wait_for_responses()
@@ -231,7 +251,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 await self._writable.wait()
                 frame = self._waiting.popleft()
                 key = self._api_key(frame)
-                request = self._start_request(key)
+                request = self._request = self._start_request(key)
                 overlaps = key == PRODUCE
                 response: asyncio.Future[list[Buffer] | None]
                 try:
@@ -257,6 +277,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 except Exception as error:  # noqa: BLE001  # the error is reported in request order.
                     response = loop.create_future()
                     response.set_exception(error)
+                if request.outlasts_connection and self._transport.is_closing():
+                    self._drain_if_needed()  # `connection_lost` may still be pending.
+                self._request = None
                 self._in_flight.append(response)
                 if response.done():
                     self._on_response_ready(len(frame), request, response)
@@ -269,7 +292,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
         finally:
             for response in self._in_flight:
                 response.cancel()
-            self._transport.close()
+            self._request = None
+            if self._is_draining:
+                self._task = None
+                self._end()
+            else:
+                self._transport.close()
 
     def _api_key(self, frame: memoryview) -> int:
         if self._session is not None and self._session.expects_token:
@@ -334,6 +362,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if isinstance(error, UnackedRequestError):
             _, code, _ = outcome_of_response(error.response, 0)
             log.info("closing the connection to report an error to an acks=0 producer", extra={"reason": code})
+            self._is_aborted = True
             transport.close()
             return
         if isinstance(error, MalformedMessage):
@@ -376,6 +405,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.abort()
 
     def abort(self) -> None:
+        self._is_aborted = True
         self._port.remove_connection(self)
-        if self._transport is not None:
+        if self._is_draining:
+            self._end()
+        elif self._transport is not None:
             self._transport.abort()

@@ -67,6 +67,7 @@ class KafkaFaults:
             if (fault := await injector.choose(request)) is not None:
                 await _inject_into_fetch(request, response, call, fault)
             return response
+        request.outlasts_connection = isinstance(message, ProduceRequest) and not message.acks
         request.fault_profile = await profile_of(message, call.pacer)
         if (fault := await injector.choose(request)) is None:
             return await handler(message, call)

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from cluster.pipeline.faults.injector import FaultInjector
-from cluster.pipeline.faults.messages import NewRule, NodeRule
+from cluster.pipeline.faults.messages import Claim, NewRule, NodeRule
 from cluster.users.records import Grant
 from runtime.real import SystemRandomness
 from runtime.tasks import TaskScope
@@ -399,3 +399,37 @@ async def test_a_delayed_request_of_a_removed_user_is_not_applied(broker: Faulty
     assert await pending is None
     await asyncio.sleep(10)
     assert (broker.hits, broker.log_end()) == (1, 0)
+
+
+@pytest.mark.parametrize("counter", ["", "broker-2"], ids=["counted here", "counted elsewhere"])
+@pytest.mark.parametrize(
+    ("fault", "appended", "hits"), [("#9 error", 3, 0), ("#1 delay=1s", 3, 1), ("#2 delay=1s", 3, 1)]
+)
+def test_acks_0_records_outlast_their_connection(fault: str, appended: int, hits: int, counter: str) -> None:
+    async def test(broker: FaultyBroker) -> None:
+        async def claim(_: str, rule_id: str) -> Claim | None:
+            await asyncio.sleep(0.1)
+            return broker.injector.claim(rule_id)
+
+        broker.injector._claim_remotely = claim
+        broker.injector.add("1", NodeRule(NewRule(f"kafka:Produce{fault}"), counter))
+        send(broker.client, *[produce("t", acks=0)] * 3)
+        await asyncio.sleep(0.01)
+        broker.client.close()
+        await asyncio.sleep(3)
+        assert (broker.log_end(), broker.hits) == (appended, hits)
+        assert (broker.port.held_bytes, len(broker.port.connections)) == (0, 0)
+
+    run(test)
+
+
+@with_broker
+async def test_the_acks_0_records_of_a_closed_connection_end_with_its_user(broker: FaultyBroker) -> None:
+    broker.set_rule("kafka:Produce#1 delay=1s")
+    send(broker.client, *[produce("t", acks=0)] * 3)
+    await asyncio.sleep(0.01)
+    broker.client.close()
+    await asyncio.sleep(0.5)
+    broker.users.commit(lambda change: change.remove_user("ann"))
+    await asyncio.sleep(3)
+    assert (broker.log_end(), broker.port.held_bytes, len(broker.port.connections)) == (0, 0, 0)
