@@ -13,6 +13,7 @@ _TRANSPORT_NAME = (
     r"Connection(?:Closed|Reset|Aborted|Refused|Lost|Failed|Interrupted|Error|Exception|Failure)|BrokenPipe"
     r"|(?:Server|Remote)Disconnected|IncompleteRead|ResponseStreamingError|ChunkedEncodingError|ClientPayloadError"
     r"|RemoteProtocolError|Network(?:Error|Exception)|SocketException|SocketClosed|NoHttpResponseException"
+    r"|EndOfStream|BrokenResourceError|StreamClosedError|ResponseNeverReceived"
 )
 _TRANSPORT_TYPE = re.compile(rf"{_TRANSPORT_NAME}|^(?:EOFError|SSLEOFError|ClientOSError|HTTPClientError)$")
 _TRANSPORT_TEXT = re.compile(

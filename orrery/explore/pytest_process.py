@@ -19,7 +19,7 @@ from orrery.explore.command_output import failure_of_command, failure_of_hang
 from orrery.explore.command_process import CommandProcess, describe_exit
 from orrery.explore.job_cluster import JobCluster
 from orrery.explore.observation import ErrorText, Failure, Observation
-from orrery.explore.pytest_plugin.connection import STACKS_SIGNAL
+from orrery.explore.pytest_plugin.connection import STACKS_SIGNAL, read_clock
 from orrery.explore.targets import Collection
 
 POLL_S = 0.1
@@ -189,6 +189,8 @@ class PytestProcess:
 
     def _end_body(self, run: Observation, origins: Sequence[_Origin]) -> None:
         run.ended = time.time()
+        offset_s = run.ended - read_clock()
+        origins = [(port, changed + offset_s, is_own, is_direct) for port, changed, is_own, is_direct in origins]
         run.requests, run.hits = self._cluster.stop_recording()
         if all(abs(run.ended - changed) < 3600 for _, changed, *_ in origins):  # Otherwise the clock is fake.
             run.own_requests, run.direct_requests = find_senders(run.requests, origins)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import linecache
 import traceback
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 from types import FrameType
@@ -55,7 +56,10 @@ def describe_errors(errors: Iterable[BaseException]) -> list[dict[str, object]]:
     """Returns the types and messages of exceptions, followed by those of the exceptions that they wrap."""
     found = list(errors)[:ERRORS_MAX]
     for error in found:
-        parts = [error.__cause__, error.__context__, getattr(error, "exceptions", None), *error.args]
+        parts = [error.__cause__, error.__context__]
+        with suppress(Exception):  # The application's `__getattr__` may raise anything.
+            parts += error.args
+            parts.append(getattr(error, "exceptions", None))
         for inner in _errors_in([*parts, *vars(error).values()], 2):
             if len(found) < ERRORS_MAX and not any(inner is each for each in found):
                 found.append(inner)

@@ -8,10 +8,11 @@ import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType
-from typing import Any
 from unittest import mock
 
 import pytest
+
+from .patches import observe_calls
 
 _MARK = "_orrery_replaces_logger"
 
@@ -19,17 +20,13 @@ _MARK = "_orrery_replaces_logger"
 @contextmanager
 def mark_logger_mocks() -> Iterator[None]:
     """Marks the mocks that `mock.patch` puts in place of a logger or its method. The patch ends before the report."""
-    enter: Any = mock._patch.__enter__
 
-    def enter_and_mark(patcher: Any) -> Any:
-        new = enter(patcher)
+    def mark(patcher: object, new: object) -> None:
         replaced = (getattr(patcher, "target", None), getattr(patcher, "temp_original", None))
         if issubclass(type(new), mock.NonCallableMock) and any(issubclass(type(e), logging.Logger) for e in replaced):
             vars(new)[_MARK] = True
-        return new
 
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(mock._patch, "__enter__", enter_and_mark)
+    with observe_calls(mock._patch, "__enter__", after=mark):
         yield
 
 

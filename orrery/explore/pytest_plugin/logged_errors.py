@@ -6,17 +6,19 @@ import logging
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from json import dumps, loads
 from os import fstat, pread, write  # A test may replace these in `os`.
+from types import FrameType
 from typing import Any
-
-import pytest
 
 from .failures import describe_errors
 from .origins import CLIENT_PACKAGES
+from .patches import find_class, observe_calls, observe_lookups
 
 BYTES_MAX = 1 << 18
+_LIBRARY_METHODS = (("loguru._logger", "Logger", "_log"), ("structlog._base", "BoundLoggerBase", "_process_event"))
+"""The methods through which each message of loguru and of structlog passes."""
 
 
 class LoggedErrors:
@@ -26,11 +28,11 @@ class LoggedErrors:
         self._descriptor = descriptor
         self._inode = fstat(descriptor).st_ino
 
-    def add(self, logger: logging.Logger, level: object, value: object) -> None:
+    def add(self, logger_name: str, level: object, value: object) -> None:
         """Records `value` if it is an exception. Client libraries and debug messages also log what they pass on."""
         if not issubclass(type(value), Exception):
             return
-        if isinstance(level, int) and level >= logging.INFO and logger.name.partition(".")[0] not in CLIENT_PACKAGES:
+        if isinstance(level, int) and level >= logging.INFO and logger_name.partition(".")[0] not in CLIENT_PACKAGES:
             with suppress(Exception):  # The application must not notice.
                 status = fstat(self._descriptor)  # A daemon may have closed the descriptor, and reused its number.
                 if status.st_ino == self._inode and status.st_size < BYTES_MAX:
@@ -50,23 +52,54 @@ class LoggedErrors:
 @contextmanager
 def record_logged_errors() -> Iterator[LoggedErrors]:
     """Records the exceptions in log records, and those being handled during a logging call, even a disabled one."""
-    is_enabled_for, handle = logging.Logger.isEnabledFor, logging.Logger.handle
 
-    def record_and_check(logger: logging.Logger, level: int) -> bool:
-        errors.add(logger, level, sys.exc_info()[1])
-        return is_enabled_for(logger, level)
+    def record_check(logger: logging.Logger, level: int) -> None:
+        errors.add(logger.name, level, sys.exc_info()[1])
 
-    def record_and_handle(logger: logging.Logger, record: logging.LogRecord) -> Any:
+    def record_contents(record: logging.LogRecord, _: object) -> None:
         for values in (record.exc_info, record.args, (record.msg,)):
             for value in values if type(values) is tuple else ():
-                errors.add(logger, record.levelno, value)
-        return handle(logger, record)
+                errors.add(record.name, record.levelno, value)
 
-    with tempfile.TemporaryFile("a+b") as file, pytest.MonkeyPatch.context() as patch:
+    def record_library_call(logger: object, frame: FrameType) -> None:
+        level, values = _read_library_call(logger, frame)
+        found = [value for value in (sys.exc_info()[1], *values) if issubclass(type(value), Exception)]
+        if found and not _is_forwarded(frame):
+            for value in found:
+                errors.add("", level, value)
+
+    with tempfile.TemporaryFile("a+b") as file, ExitStack() as stack:
         errors = LoggedErrors(file.fileno())
-        patch.setattr(logging.Logger, "isEnabledFor", record_and_check)
-        patch.setattr(logging.Logger, "handle", record_and_handle)
+        stack.enter_context(observe_calls(logging.Logger, "isEnabledFor", record_check))
+        # Filters and handlers may look for the logger's caller, so no frame is added around them.
+        stack.enter_context(observe_calls(logging.LogRecord, "__init__", after=record_contents))
+        for module, owner, name in _LIBRARY_METHODS:
+            stack.enter_context(observe_lookups(find_class(module, owner), name, record_library_call))
         try:
             yield errors
         finally:
             errors.close()
+
+
+def _read_library_call(logger: object, frame: FrameType) -> tuple[int, list[object]]:
+    """Returns the level and the arguments of the call of loguru or structlog that is running in `frame`."""
+    variables = frame.f_locals
+    names = ("method_name", "_Logger__level", "level")  # The others of loguru's methods are named after their level.
+    level: Any = next((variables[name] for name in names if name in variables), frame.f_code.co_name)
+    if not isinstance(level, int):
+        level = logging.DEBUG if level.lower() in ("trace", "debug") else logging.INFO
+    values = [*variables.values(), *vars(logger).get("_options", ())[:1]]  # loguru's `opt(exception=...)` is the first.
+    for _ in range(2):  # A keyword argument may be the result of `sys.exc_info`.
+        values = [each for value in values for each in _items_of(value)]
+    return level, values
+
+
+def _items_of(value: Any) -> list[object]:
+    return list(value.values()) if type(value) is dict else list(value) if type(value) is tuple else [value]
+
+
+def _is_forwarded(frame: FrameType | None) -> bool:
+    """Returns whether a handler of `logging` is passing on a record, which may be that of a client library."""
+    while frame is not None and frame.f_globals.get("__name__") != "logging":
+        frame = frame.f_back
+    return frame is not None

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
+import _socket
 import inspect
-import socket
-import ssl
 import sys
-import time
 import weakref
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from asyncio import BaseEventLoop, current_task  # A test may replace these names in their modules.
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import islice
+from socket import socket
+from ssl import SSLSocket
 from types import CodeType, FrameType
 from typing import Any, NamedTuple
 
 import pytest
+
+from .connection import read_clock
+from .patches import find_class, observe_calls
 
 CHANGES_MAX = 10_000
 FRAMES_MAX = 100
@@ -23,7 +26,7 @@ FRAMES_MAX = 100
 _TRANSPORT_PACKAGES = frozenset(
     {
         *("asyncio", "contextlib", "functools", "http", "socket", "ssl", "urllib", "unittest", __package__),
-        *("aiohttp", "anyio", "httpcore", "httpx", "requests", "urllib3"),
+        *("aiohttp", "anyio", "eventlet", "gevent", "httpcore", "httpx", "requests", "urllib3"),
     }
 )
 CLIENT_PACKAGES = _TRANSPORT_PACKAGES | {
@@ -38,6 +41,7 @@ class Origin(NamedTuple):
 
     port: int
     time: float
+    """The value of `read_clock`."""
     is_own: bool
     """Whether the test's file or `conftest.py` sends through a known client library."""
     is_direct: bool
@@ -60,40 +64,35 @@ def record_origins(item: pytest.Item) -> Iterator[list[Origin]]:
     changes: list[Origin] = []
     senders: dict[int, tuple[bool, bool]] = {}
     creators: weakref.WeakKeyDictionary[Any, list[_Call]] = weakref.WeakKeyDictionary()
-    now_s, create_task, test_files = time.time, asyncio.BaseEventLoop.create_task, files_of_test(item)
+    test_files = files_of_test(item)
     function: Any = getattr(item, "function", None)
     test_code = set(_with_nested_code(getattr(inspect.unwrap(function), "__code__", None)))
 
-    def record_and_create_task(*arguments: Any, **options: Any) -> Any:
-        task = create_task(*arguments, **options)
+    def record_creator(_: object, task: object) -> None:
         creators[task] = list(islice(_list_calls(sys._getframe(), creators), FRAMES_MAX))
-        return task
 
-    def wrap(send: Callable[..., Any]) -> Callable[..., Any]:
-        def record_and_send(self: socket.socket, *arguments: Any, **options: Any) -> Any:
-            with suppress(OSError):
-                if self.family in (socket.AF_INET, socket.AF_INET6):
-                    port = self.getsockname()[1]
-                    is_direct = _find_caller_of_client(_list_calls(sys._getframe(), creators)) in test_code
-                    sender = _is_sent_by_test(sys._getframe(), test_files), is_direct
-                    if len(changes) >= CHANGES_MAX:
-                        sender = False, False
-                    if senders.get(port, (False, False)) != sender:
-                        senders[port] = sender
-                        changes.append(Origin(port, now_s(), *sender))
-            return send(self, *arguments, **options)
+    def record_sender(connection: Any, *_: object, **__: object) -> None:
+        if not isinstance(connection, _socket.socket):  # The sockets of gevent and eventlet wrap a native one.
+            connection = getattr(connection, "fd", None) or connection._sock
+        address = _socket.socket.getsockname(connection)
+        if not isinstance(address, tuple):  # A Unix socket has no port.
+            return
+        port = int(address[1])
+        is_direct = _find_caller_of_client(_list_calls(sys._getframe(), creators)) in test_code
+        sender = _is_sent_by_test(sys._getframe(), test_files), is_direct
+        if len(changes) >= CHANGES_MAX:
+            sender = False, False
+        if senders.get(port, (False, False)) != sender:
+            senders[port] = sender
+            changes.append(Origin(port, read_clock(), *sender))
 
-        return record_and_send
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(asyncio.BaseEventLoop, "create_task", record_and_create_task)
-        for owner, name in (
-            (socket.socket, "send"),
-            (socket.socket, "sendall"),
-            (socket.socket, "sendmsg"),
-            (ssl.SSLSocket, "send"),
-        ):
-            patch.setattr(owner, name, wrap(getattr(owner, name)))
+    with ExitStack() as stack:
+        stack.enter_context(observe_calls(BaseEventLoop, "create_task", after=record_creator))
+        for owner in (socket, find_class("gevent._socket3", "socket"), find_class("eventlet.greenio", "GreenSocket")):
+            for name in ("send", "sendall", "sendmsg"):
+                stack.enter_context(observe_calls(owner, name, record_sender))
+        for owner in (SSLSocket, find_class("gevent.ssl", "SSLSocket")):
+            stack.enter_context(observe_calls(owner, "send", record_sender))
         yield changes
 
 
@@ -118,7 +117,7 @@ def _list_calls(frame: FrameType | None, creators: weakref.WeakKeyDictionary[Any
     """Yields the stack from the innermost call. The stack of an asyncio task continues with that of its creator."""
     task = None
     with suppress(RuntimeError):  # This thread has no event loop.
-        task = asyncio.current_task()
+        task = current_task()
     root = getattr(task.get_coro(), "cr_frame", None) if task is not None and task in creators else None
     while frame is not None:
         yield _Call(str(frame.f_globals.get("__name__")).partition(".")[0], frame.f_code)

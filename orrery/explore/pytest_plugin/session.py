@@ -219,7 +219,8 @@ class Exploring(_Session):
 
         def report_thread_error(arguments: Any) -> None:
             if arguments.exc_value is not None:
-                self._report_error(arguments.exc_value)
+                with suppress(Exception):  # pytest's hook must still get the error.
+                    self._report_error(arguments.exc_value)
             previous(arguments)
 
         threading.excepthook = report_thread_error
@@ -229,7 +230,8 @@ class Exploring(_Session):
                 yield
         finally:
             self._body_pid = 0
-            threading.excepthook = previous
+            if threading.excepthook is report_thread_error:  # The test's own hook lasts until its teardown.
+                threading.excepthook = previous
 
 
 def _is_fixture_of_application(definition: Any) -> bool:

@@ -1,30 +1,39 @@
-"""Finds the errors that have ended a test's asyncio tasks, and the places at which its tasks wait."""
+"""Finds the errors that have ended a test's asyncio tasks and green threads, and the places at which its tasks wait."""
 
 from __future__ import annotations
 
 import asyncio
 import gc
+from asyncio import BaseEventLoop
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Any
 
-import pytest
+from .patches import find_class, observe_calls
 
 TASKS_MAX = 50
 
 
 @contextmanager
 def report_unhandled_task_errors(report: Callable[[BaseException], None]) -> Iterator[None]:
-    """Reports the error of each task that is destroyed before its exception was retrieved."""
-    handle = asyncio.BaseEventLoop.call_exception_handler
+    """Reports the error of each green thread, and of each task that is destroyed before its exception was retrieved."""
 
-    def report_and_handle(loop: asyncio.BaseEventLoop, context: dict[str, Any]) -> None:
+    def report_task(_: object, context: dict[str, Any]) -> None:
         if isinstance(context.get("future"), asyncio.Task) and (error := context.get("exception")) is not None:
             report(error)
-        handle(loop, context)
 
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(asyncio.BaseEventLoop, "call_exception_handler", report_and_handle)
+    def report_gevent(_hub: object, _context: object, _type: object, error: object, _traceback: object) -> None:
+        if isinstance(error, Exception):
+            report(error)
+
+    def report_eventlet(hub: object, source: object, exc_info: tuple[object, object, object]) -> None:
+        report_gevent(hub, source, *exc_info)
+
+    with ExitStack() as stack:
+        stack.enter_context(observe_calls(BaseEventLoop, "call_exception_handler", report_task))
+        stack.enter_context(observe_calls(find_class("gevent.hub", "Hub"), "handle_error", report_gevent))
+        for name in ("squelch_exception", "squelch_timer_exception"):
+            stack.enter_context(observe_calls(find_class("eventlet.hubs.hub", "BaseHub"), name, report_eventlet))
         yield
 
 

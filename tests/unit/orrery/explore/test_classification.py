@@ -57,6 +57,10 @@ def test_a_retry_is_recognized_in_a_test_that_fails_before_its_later_requests():
         (["Failed: DID NOT RAISE <class 'ConnectionError'>"], "wrong-result"),
         (["TimeoutError: the job did not finish"], "wrong-result"),
         (["KeyError: 'Item'"], "wrong-result"),
+        (["EndOfStream: "], "surfaced"),
+        (["BrokenResourceError: "], "surfaced"),
+        (["StreamClosedError,OSError: Stream is closed"], "surfaced"),
+        (["ClosedResourceError: "], "wrong-result"),
     ],
 )
 def test_a_transport_error_has_surfaced(errors, outcome):

@@ -2,6 +2,8 @@
 
 import asyncio
 import socket
+import time
+from unittest import mock
 
 import pytest
 
@@ -59,3 +61,11 @@ def test_an_unknown_client_counts_only_for_a_protocol_that_needs_one():
     requests = [observations.request(name, connection="127.0.0.1:7", time=2.0) for name in names]
     assert find_senders(requests, [(7, 1.0, False, True)]) == (set(), {0})
     assert find_senders(requests, [(7, 1.0, True, True), (7, 3.0, False, False)]) == ({0, 1}, {0, 1})
+
+
+def test_an_origin_has_the_real_time_under_a_fake_clock(request, send):
+    start_s = time.clock_gettime(time.CLOCK_MONOTONIC)
+    clocks = dict.fromkeys(("time", "monotonic", "perf_counter", "clock_gettime"), lambda *_: 0.0)
+    with mock.patch.multiple(time, **clocks), origins.record_origins(request.node) as changes:
+        send()
+    assert start_s <= changes[0].time <= time.clock_gettime(time.CLOCK_MONOTONIC)
