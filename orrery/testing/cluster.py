@@ -172,6 +172,7 @@ class Cluster:
 
     def pause(self, *nodes: str) -> None:
         """Freezes nodes with SIGSTOP. Their connections stay open, and they do not respond."""
+        self._read_log(False)
         self._request("pause", nodes=nodes)
 
     def resume(self, *nodes: str) -> None:
