@@ -3,12 +3,16 @@
 import math
 import tempfile
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+import msgspec
+
 from cluster.pipeline.faults.messages import NewRule
+from cluster.pipeline.faults.rule import Rule
 from cluster.pipeline.log_entry import RECORD_S_MAX, LogEntry
+from orrery.explore.planning import find_matches
 from orrery.faults.client import FaultClient
 from orrery.project.controller_process import ControllerProcess
 from orrery.requests.cluster_log import local_nodes
@@ -37,6 +41,7 @@ class JobCluster:
         self._is_fresh = True
         self._nodes: list[NodeLog] = []
         self._entries: list[LogEntry] = []
+        self._rule: Rule | None = None
         self._rule_id = ""
         self._started = 0.0
         self._read_s = 0.0
@@ -87,6 +92,7 @@ class JobCluster:
         for node in self._nodes:
             with suppress(Unreachable):  # A fixture may have killed it.
                 node.skip(_LEASE)
+        self._rule = Rule.parse(rule) if rule else None
         self._rule_id = ""
         if rule:
             with suppress(OperatorError):  # Without the nodes that it needs, the rule is not reached.
@@ -110,18 +116,26 @@ class JobCluster:
             self._started = math.inf
 
     def stop_recording(self) -> tuple[list[LogEntry], int]:
-        """Ends the rule and its delays. Returns the requests in the order of their arrival, and the rule's hits."""
+        """Ends the rule and its delays. Returns the requests in the order of their arrival, and the rule's hits.
+
+        Only the requests that got the rule's fault have `fault` set, although a test can add rules of its own.
+        """
         statuses = FaultClient(self._nodes).clear().rules if self._rule_id else []
         hits = sum(status.hits for status in statuses if status.id == self._rule_id)
         self._read()
         deadline_s = time.monotonic() + FAULTED_ENTRY_S_MAX
-        while hits and not any(entry.fault for entry in self._entries) and time.monotonic() < deadline_s:
+        while hits and not self._find_faulted(self._entries) and time.monotonic() < deadline_s:
             time.sleep(0.01)
             self._read()
-        # A test that resets the cluster also resets the rule's counts.
-        hits = hits or sum(bool(entry.fault) for entry in self._entries if self._rule_id)
+        entries = sorted(self._entries, key=lambda entry: entry.time)
+        faulted = self._find_faulted(entries)
+        if faulted or not hits:  # The log may lack the resource that the rule has matched.
+            entries = [
+                msgspec.structs.replace(entry, fault="") if entry.fault and position not in faulted else entry
+                for position, entry in enumerate(entries)
+            ]
         self._nodes, self._rule_id = [], ""
-        return sorted(self._entries, key=lambda entry: entry.time), hits
+        return entries, hits or len(faulted)  # A test that resets the cluster also resets the rule's counts.
 
     def interrupt(self) -> None:
         """Makes the current and all later requests to the controller fail. Any thread may call it."""
@@ -130,6 +144,19 @@ class JobCluster:
     def close(self) -> None:
         self._controller.close()
         self._log.close()
+
+    def _find_faulted(self, entries: Sequence[LogEntry]) -> set[int]:
+        """Returns the positions of the requests that got the rule's fault."""
+        if (rule := self._rule) is None or not self._rule_id:
+            return set()
+        found = {
+            position
+            for position, entry in enumerate(entries)
+            if entry.fault.partition("=")[0] == rule.kind
+            and rule.pattern.matches(entry.protocol, entry.operation, entry.resources)
+        }
+        nth = find_matches(rule.pattern, rule.kind, entries)[rule.nth - 1 : rule.nth]
+        return {position for position in found if position >= nth[0]} if found.intersection(nth) else found
 
     def _read(self) -> None:
         for node in self._nodes:
