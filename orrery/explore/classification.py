@@ -7,6 +7,7 @@ from typing import NamedTuple
 from cluster.pipeline.faults.rule import DELAY_KINDS, PARTIAL, Rule
 from cluster.pipeline.log_entry import LogEntry
 from cluster.pipeline.outcomes import REJECTED
+from orrery.explore.command_output import without_application_log
 from orrery.explore.error_matching import is_caused_by_fault, mentions_error_of, mentions_fault
 from orrery.explore.fallback import is_logged_fallback
 from orrery.explore.observation import Failure, Observation
@@ -70,9 +71,10 @@ def _has_surfaced(
 ) -> bool:
     if not failure.errors:
         usual = set(baseline.output.splitlines())
-        return mentions_fault(
-            "\n".join(each for each in run.output.splitlines() if each not in usual), rule.kind, faulted
-        )
+        output = "\n".join(each for each in run.output.splitlines() if each not in usual)
+        if faulted is not None and hints_of(faulted).has_effects:  # Logging a failed write does not handle it.
+            output = without_application_log(output)
+        return mentions_fault(output, rule.kind, faulted)
     # A retry inside an `except` block has the transport error as its context, but its own rejection is the result.
     if faulted is not None and not is_caused_by_fault(failure.errors[0], rule.kind, faulted):
         rejected = (entry for entry in run.requests if entry.time > faulted.time and entry.outcome == REJECTED)

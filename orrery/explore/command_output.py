@@ -15,6 +15,11 @@ _FAILURE_LINES = (
     re.compile(r"(?i)error|exception|fail"),
 )
 """The lines that describe a failure, the most specific first."""
+_ASSERTION = re.compile(r"Assertion(?:Failed)?Error|ComparisonFailure|Error: \s{0,16}Not equal")
+_GO_MESSAGE = re.compile(r"_test\.go:[0-9]{1,9}: ")
+_EXPECTATION = re.compile(r"\b(?:want|expected)\b")
+_UNHANDLED = re.compile(r"Exception in thread|above exception")
+_SERVER_STATUS = re.compile(r"(?<![\w.:])50[0234](?!\w|[.:][0-9])")
 _COLOR = re.compile(r"\x1b\[[0-9;]{0,20}m")
 _PASSED = re.compile(r"[✓✔√]|ok\b|(?:--- )?PASS\b|=== (?:RUN|PAUSE|CONT|NAME)\b|# Subtest: ")
 """The start of a line that reports a test's start or success."""
@@ -37,6 +42,20 @@ def failure_of_command(output: str, fallback: str, usual_output: str = "") -> Fa
     if found := _LOCATION.match(message):
         location, message = found[1], message[found.end() :]
     return Failure(message=message, location=location, output=output[-OUTPUT_CHARACTERS_MAX:])
+
+
+def without_application_log(output: str) -> str:
+    """Returns the output from the line of the first failure on, if an assertion has failed. Otherwise returns all.
+
+    All is also returned if the error may have reached the test in another way: as the end of a thread, as the context
+    of the assertion, or as an HTTP status.
+    """
+    lines = output.splitlines()
+    if not any(_ASSERTION.search(line) or (_GO_MESSAGE.search(line) and _EXPECTATION.search(line)) for line in lines):
+        return output
+    first = next(number for number, line in enumerate(lines) if _ASSERTION.search(line) or _GO_MESSAGE.search(line))
+    report = "\n".join(lines[first:])
+    return output if _UNHANDLED.search(output) or _SERVER_STATUS.search(report) else report
 
 
 def _lines_of(output: str) -> list[str]:

@@ -160,3 +160,27 @@ def test_polls_and_unrelated_writes_during_a_delay_are_no_race(lock_s, during, o
     lock = request("redis:SET:lock", expiry_s=lock_s)
     run = failing(lock, write(fault="delay=2s"), *others, errors=[ASSERTION], ended=2.1)
     assert verdict("delay=2s", run).outcome == outcome
+
+
+LOGGED = "10:16:22 ERROR polling has stopped\nJedisConnectionException: Unexpected end of stream.\n"
+
+
+@pytest.mark.parametrize(
+    ("output", "has_effects", "outcome"),
+    [
+        (LOGGED + "java.lang.AssertionError: Triggered tasks count", True, "wrong-result"),
+        (LOGGED + "org.opentest4j.AssertionFailedError: expected: <1> but was: <0>", True, "wrong-result"),
+        ("save: EOF\n--- FAIL: TestA\n    a_test.go:7: got 2, want 1", True, "wrong-result"),
+        (LOGGED + "java.lang.AssertionError: Triggered tasks count", False, "surfaced"),
+        (LOGGED + "java.lang.AssertionError: failed\nCaused by: JedisConnectionException", True, "surfaced"),
+        (LOGGED + "java.lang.AssertionError: expected:<200> but was:<500>", True, "surfaced"),
+        (LOGGED + "StorageException: cannot save", True, "surfaced"),
+        ('Exception in thread "a" JedisConnectionException\njava.lang.AssertionError: count', True, "surfaced"),
+        ("ConnectionError\nDuring handling of the above exception\nAssertionError: failed", True, "surfaced"),
+        ("save: EOF\n    a_test.go:7: unexpected error: cannot save", True, "surfaced"),
+        ("    a_test.go:5: save: EOF\n    a_test.go:7: got 0, want 1", True, "surfaced"),
+    ],
+)
+def test_a_write_that_a_command_has_only_logged_is_a_finding(output, has_effects, outcome):
+    run = failing(write(fault="drop-response", has_effects=has_effects), errors=[], output=output)
+    assert verdict("drop-response", run).outcome == outcome
