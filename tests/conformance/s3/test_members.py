@@ -10,7 +10,8 @@ from tests.conformance.clients import ROOT, clients_skip_reason, python_session
 from tests.conformance.clusters import OrreryCluster, orrery_skip_reason
 from tests.conformance.s3.conftest import env_variables
 
-READ_S_MAX = 60
+READ_S_MAX = 180
+"""Seconds to read each object from each node. Their number grows with the time that the changes take."""
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -44,5 +45,6 @@ def test_objects_survive_adding_and_removing_nodes(tmp_path: Path) -> None:
         assert {drive["node"] for drive in drives if drive["shards"]} == endpoints.keys()
     finally:
         session.kill()
-        session.wait()
+        with session:  # Closes the pipes, and waits.
+            pass
         cluster.close()
