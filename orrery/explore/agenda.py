@@ -51,6 +51,8 @@ class Agenda:
         self._surveyed: dict[str, BaselineTask] = {}
         self._unplanned: list[BaselineTask] = []
         """The tests that must run alone before anything can be planned for them."""
+        self._is_trial_due = False
+        """Those tests alternate with trials, so that they do not take the whole budget."""
         self._baselines: dict[str, Baseline] = {}
         self._confirmations = 1
         self._running: dict[tuple[str, str], int] = {}
@@ -82,15 +84,18 @@ class Agenda:
 
     def take(self) -> BaselineTask | TrialTask | None:
         """Returns the next task, whose result must be passed to `add_baseline` or `add_rerun`."""
-        if self._unplanned:
+        trial = self._schedule.peek()
+        if self._unplanned and (trial is None or not self._is_trial_due):
+            self._is_trial_due = True
             task = self._unplanned.pop(0)
             self._running[task.target.name, ""] = 1
             return task
-        if (trial := self._schedule.peek()) is None:
+        if trial is None:
             return None
         if trial.test in self._surveyed:
             self._running[trial.test, ""] = self._schedule.remove_test(trial.test)
             return self._surveyed.pop(trial.test)
+        self._is_trial_due = False
         self._schedule.start(trial)
         self._running[trial.test, trial.rule] = 1
         return TrialTask(self._baselines[trial.test], trial, self._confirmations)

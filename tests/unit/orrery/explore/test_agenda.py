@@ -96,3 +96,14 @@ def test_a_finding_lists_the_end_of_a_stream_after_its_messages():
     run, (trial,) = failing(*FAILS.requests, *stream, errors=["AssertionError: "]), plan(TARGET.name, PASSES, PASSES)
     rerun = run_trial(ScriptedRunner(run, PASSES, run), SETTINGS, Baseline(TARGET, PASSES, forks=True), trial)
     assert [(entry.outcome, entry.time) for entry in rerun.requests[1:]] == [("received", 1), ("ok", 2)]
+
+
+def test_a_trial_starts_before_all_tests_of_a_junit_file_have_run_alone():
+    agenda, tasks = Agenda(Exploration(command=[]), KINDS), []
+    for name in "abc":
+        agenda.add_test(Target(name, ()), None)
+    while task := agenda.take():
+        tasks.append(type(task))
+        if isinstance(task, BaselineTask):
+            agenda.add_baseline(task, Baseline(task.target, PASSES, forks=True))
+    assert tasks == [BaselineTask, BaselineTask, TrialTask] * 3
