@@ -123,7 +123,7 @@ class PytestProcess:
         if is_recording:
             self._end_body(run, [])
         run.duration_s = time.monotonic() - start_s
-        if self._forks and self.is_usable and run.failure is not None:  # The test has skipped its own cleanup.
+        if self._forks and self.is_usable:  # A daemon of the test would disturb the next runs.
             self._process.end_processes_except(self._lasting_processes)
         return run
 

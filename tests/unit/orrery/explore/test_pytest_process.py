@@ -86,3 +86,11 @@ def test_a_test_that_keeps_crashing_threads_hangs(observe, cluster):
     assert (run.status, len(run.thread_errors)) == ("hang", THREAD_ERRORS_MAX)
     assert run.duration_s < 2 * LIMIT_S
     assert cluster.polls > 0
+
+
+def test_the_daemons_of_a_passing_run_are_ended(cluster):
+    ended = []
+    command = SimpleNamespace(wait=lambda _: None, take_output=str, end_processes_except=ended.append)
+    process = PytestProcess(command, FakePlugin(["test-end", "exited"]), cluster, lambda: None)
+    process.start_tests(["test_a"], forks=True, records_origins=False)
+    assert (process.observe("", LIMIT_S).status, len(ended)) == ("passed", 1)
