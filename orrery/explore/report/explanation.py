@@ -34,6 +34,10 @@ HANG = Cause(
     "The application waits without a time limit for something that does not happen.",
     "Give the wait a timeout, and decide what to do when it expires.",
 )
+HANG_AFTER_WRITE = Cause(
+    "The write was applied, but the client did not get its result, and now waits for something that does not happen.",
+    "Read the state back to learn the outcome, and give the wait a timeout.",
+)
 APPLIED_TWICE = Cause(
     "The client retried, and the write was applied twice.",
     "Make the write idempotent, with a request token or a condition on an ID that the retry repeats.",
@@ -48,7 +52,7 @@ SLOW = Cause(
 )
 RETRY_SAW_FIRST_ATTEMPT = Cause(
     "The first attempt was applied, so the client's retry got another result.",
-    "Let the retry recognize its own first attempt, for example by storing a unique token with the write.",
+    "Let the retry recognize its own first attempt: read the state back, or store a unique token with the write.",
 )
 RETRY_WAS_NOT_ENOUGH = Cause(
     "The client repeated the request, but the failure or the pause before the retry had another effect.",
@@ -121,7 +125,8 @@ def find_cause(rerun: Rerun) -> Cause:
     """Returns the cause that a finding's or a warning's requests suggest."""
     rule, faulted = Rule.parse(rerun.rule), faulted_request(rerun)
     if rerun.outcome == "hang":
-        return HANG
+        has_lost_result = rule.kind in ("drop-response", "error-after") and faulted and is_applied_write(faulted)
+        return HANG_AFTER_WRITE if has_lost_result else HANG
     if rule.kind in _CAUSES:
         return _CAUSES[rule.kind]
     if rerun.was_applied_twice and rerun.was_retried:

@@ -92,7 +92,8 @@ def test_findings_with_one_cause_are_grouped(capsys):
             explanation.APPLIED_TWICE,
         ),
         ("drop-response", [], {}, explanation.UNKNOWN_OUTCOME),
-        ("drop-response", [], {"outcome": "hang"}, explanation.HANG),
+        ("drop-response", [], {"outcome": "hang"}, explanation.HANG_AFTER_WRITE),
+        ("error", [], {"outcome": "hang"}, explanation.HANG),
     ],
 )
 def test_the_cause_follows_from_the_requests(fault, earlier, fields, cause):
