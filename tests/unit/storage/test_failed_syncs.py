@@ -16,7 +16,7 @@ from runtime import SyncFailed
 from runtime.sim import SeededRandomness, SimDisk
 from storage.btree import BTreeEngine
 from storage.engine import DurableEngine
-from storage.lsm import LsmEngine
+from storage.lsm import LsmEngine, LsmOptions
 from tests.unit.storage.volume.stores import FrozenClock, key, open_store
 from tests.unit.storage.wal.test_wal import open_wal
 
@@ -76,7 +76,8 @@ async def recover_btree(disk: SimDisk) -> Opened:
 
 async def recover_lsm(disk: SimDisk) -> Opened:
     source = SeededRandomness(random.Random(disk.operations))
-    return read_engine(await LsmEngine.open(disk, "data/lsm", clock=FrozenClock(), random=source))
+    options = LsmOptions(quiet_s=3600)  # The timer of an abandoned engine must not start a compaction.
+    return read_engine(await LsmEngine.open(disk, "data/lsm", clock=FrozenClock(), random=source, options=options))
 
 
 async def exit_process(disk: SimDisk) -> None:
