@@ -59,7 +59,7 @@ def without_application_log(output: str) -> str:
 
 
 def _lines_of(output: str) -> list[str]:
-    return [line.strip()[:LINE_CHARACTERS_MAX] for line in _COLOR.sub("", output).splitlines()]
+    return [line.strip().replace("\t", " ")[:LINE_CHARACTERS_MAX] for line in _COLOR.sub("", output).splitlines()]
 
 
 def failure_of_hang(limit_s: float, output: str, root_dir: str = "") -> Failure:

@@ -18,7 +18,7 @@ _TRANSPORT_NAME = (
 _TRANSPORT_TYPE = re.compile(rf"{_TRANSPORT_NAME}|^(?:EOFError|SSLEOFError|ClientOSError|HTTPClientError)$")
 _TRANSPORT_TEXT = re.compile(
     rf"{_TRANSPORT_NAME}|\b(?:EOF|ECONNRESET|EPIPE|UND_ERR_SOCKET|_TRANSPORT)\b|code = Unavailable"
-    r"|\bUNAVAILABLE:|StatusCode\.UNAVAILABLE"
+    r"|\bUNAVAILABLE:|StatusCode\.UNAVAILABLE|\b(?:url\.Error|net\.OpError)\{"
     r"|(?i:connection (?:was |is |has been )?(?:closed|reset|aborted|lost|broken)|closed (?:the |idle )?connection"
     r"|broken pipe|socket hang up|socket closed|other side closed|server disconnected|empty reply from server)"
 )
