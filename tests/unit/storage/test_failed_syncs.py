@@ -16,7 +16,7 @@ from runtime import SyncFailed
 from runtime.sim import SeededRandomness, SimDisk
 from storage.btree import BTreeEngine
 from storage.engine import DurableEngine
-from storage.lsm import LsmEngine, LsmOptions
+from storage.lsm import LsmEngine
 from tests.unit.storage.volume.stores import FrozenClock, key, open_store
 from tests.unit.storage.wal.test_wal import open_wal
 
@@ -76,14 +76,15 @@ async def recover_btree(disk: SimDisk) -> Opened:
 
 async def recover_lsm(disk: SimDisk) -> Opened:
     source = SeededRandomness(random.Random(disk.operations))
-    options = LsmOptions(quiet_s=3600)  # The timer of an abandoned engine must not start a compaction.
-    return read_engine(await LsmEngine.open(disk, "data/lsm", clock=FrozenClock(), random=source, options=options))
+    return read_engine(await LsmEngine.open(disk, "data/lsm", clock=FrozenClock(), random=source))
 
 
 async def exit_process(disk: SimDisk) -> None:
     disk.simulate_process_exit()
     while True:
         await asyncio.sleep(0)  # The callback of a finished task may start another task.
+        for timer in asyncio.get_running_loop()._scheduled:  # So may the timer of an abandoned engine.
+            timer.cancel()
         if not (tasks := asyncio.all_tasks() - {asyncio.current_task()}):
             return
         for task in tasks:
