@@ -124,7 +124,7 @@ async def test_v2_authorization_header_is_verified() -> None:
     headers = {"date": "Fri, 24 May 2013 00:00:00 GMT", "content-type": "text/plain", "x-amz-acl": "private"}
     text = "PUT\n\ntext/plain\nFri, 24 May 2013 00:00:00 GMT\nx-amz-acl:private\n/examplebucket/a?acl"
     headers["authorization"] = f"AWS {KEY.id}:{signature_v2.sign(KEY.secret, text)}"
-    assert await sender_of("PUT", "/a?acl", headers) == AuthenticatedUser(USER, None)
+    assert await sender_of("PUT", "/a?acl", headers) == AuthenticatedUser(USER, None, KEY.id)
     for target in ("/a/?acl", "/?acl", "/b?acl"):
         with pytest.raises(S3Error, match="SignatureDoesNotMatch"):
             await sender_of("PUT", target, headers)
@@ -140,7 +140,7 @@ async def test_v2_signature_excludes_trailing_whitespace() -> None:
     sent = Headers.from_lines([b"Date: Fri, 24 May 2013 00:00:00 GMT ", b"Content-Type: text/plain\t"])
     signature = signature_v2.sign(KEY.secret, "PUT\n\ntext/plain\nFri, 24 May 2013 00:00:00 GMT\n/examplebucket/a")
     headers = {**sent.first_values, "authorization": f"AWS {KEY.id}:{signature}"}
-    assert await sender_of("PUT", "/a", headers) == AuthenticatedUser(USER, None)
+    assert await sender_of("PUT", "/a", headers) == AuthenticatedUser(USER, None, KEY.id)
 
 
 async def test_v2_signature_distinguishes_trailing_slash_in_key() -> None:
@@ -149,7 +149,7 @@ async def test_v2_signature_distinguishes_trailing_slash_in_key() -> None:
         text = f"GET\n\n\n{headers['date']}\n{signed_path}"
         sent = {**headers, "authorization": f"AWS {KEY.id}:{signature_v2.sign(KEY.secret, text)}"}
         if fits:
-            assert await sender_of("GET", path, sent) == AuthenticatedUser(USER, None)
+            assert await sender_of("GET", path, sent) == AuthenticatedUser(USER, None, KEY.id)
         else:
             with pytest.raises(S3Error, match="SignatureDoesNotMatch"):
                 await sender_of("GET", path, sent)
