@@ -10,6 +10,7 @@ LINE_CHARACTERS_MAX = 300
 
 _FAILURE_LINES = (
     re.compile(r"_test\.go:[0-9]{1,9}: |^panic: | !==? "),
+    re.compile(r"^[\w.]*(?:Assertion(?:Failed)?Error|ComparisonFailure)(?: \[\w+\])?: |^error: '"),
     re.compile(r"^[\w.]*(?:Error|Exception)(?: \[\w+\])?: "),
     re.compile(r"(?i)assert|expected"),
     re.compile(r"(?i)error|exception|fail"),

@@ -20,7 +20,8 @@ _TRANSPORT_TEXT = re.compile(
     rf"{_TRANSPORT_NAME}|\b(?:EOF|ECONNRESET|EPIPE|UND_ERR_SOCKET|_TRANSPORT)\b|code = Unavailable"
     r"|\bUNAVAILABLE:|StatusCode\.UNAVAILABLE|\b(?:url\.Error|net\.OpError)\{"
     r"|(?i:connection (?:was |is |has been )?(?:closed|reset|aborted|lost|broken)|closed (?:the |idle )?connection"
-    r"|broken pipe|socket hang up|socket closed|other side closed|server disconnected|empty reply from server)"
+    r"|broken pipe|socket hang up|\bfetch failed|socket closed|other side closed|server disconnected"
+    r"|empty reply from server)"
 )
 _TIMEOUT_TYPE = re.compile(r"Timeout|TimedOut|DeadlineExceeded|^(?:timeout|Empty)$")
 _TIMEOUT_TEXT = re.compile(r"Timeout(?:Error|Exception)|TIMED_?OUT|(?i:timed out|i/o timeout|deadline[ _]?exceeded)")
@@ -62,6 +63,7 @@ def mentions_error_of(text: str, entry: LogEntry) -> bool:
     return (
         _mentions_code(text, entry.code)
         or (len(message) >= DISTINCTIVE_MESSAGE_CHARACTERS_MIN and message in text)
+        or (bool(message) and re.search(rf"(?:Error|Exception): {re.escape(message)}$", text, re.MULTILINE) is not None)
         or (entry.status >= 400 and f"({entry.status})" in text)  # The response to HEAD has no code.
     )
 

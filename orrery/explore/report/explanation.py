@@ -36,7 +36,7 @@ HANG = Cause(
 )
 HANG_AFTER_WRITE = Cause(
     "The write was applied, but the client did not get its result, and now waits for something that does not happen.",
-    "Read the state back to learn the outcome, and give the wait a timeout.",
+    "Give the wait a timeout, and store the result where the client can read it again.",
 )
 APPLIED_TWICE = Cause(
     "The client retried, and the write was applied twice.",
@@ -125,6 +125,8 @@ def find_cause(rerun: Rerun) -> Cause:
     """Returns the cause that a finding's or a warning's requests suggest."""
     rule, faulted = Rule.parse(rerun.rule), faulted_request(rerun)
     if rerun.outcome == "hang":
+        if rerun.was_applied_twice:
+            return APPLIED_TWICE
         has_lost_result = rule.kind in ("drop-response", "error-after") and faulted and is_applied_write(faulted)
         return HANG_AFTER_WRITE if has_lost_result else HANG
     if rule.kind in _CAUSES:

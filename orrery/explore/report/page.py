@@ -25,7 +25,7 @@ p { margin: .4rem 0 } summary { cursor: pointer } details { margin: .3rem 0 } de
 table { border-collapse: collapse; width: 100%; margin: .5rem 0 }
 th { text-align: left; font-size: 13px } td, th { padding: .1rem .6rem .1rem 0; border-bottom: 1px solid var(--line) }
 td:first-child { white-space: nowrap } .skipped td:first-child, .reruns td:first-child { white-space: normal }
-td:nth-last-child(2) { overflow-wrap: normal } .skipped td { overflow-wrap: anywhere }
+td:nth-last-child(2) { min-width: 6em } @media (max-width: 800px) { .track { width: 10% !important } }
 .track { width: 30% } .bar { height: .7rem; min-width: 3px; background: var(--good) }
 .faulted { color: var(--bad); font-weight: bold } .faulted .bar { background: var(--bad) }
 .error .bar { background: var(--warn) } .wrong-result, .hang { color: var(--bad) }

@@ -22,3 +22,8 @@ def test_the_lines_of_the_run_without_faults_are_skipped():
     output = f"Error: no cache file\n  1) {TITLE}\n  {TITLE}:\n"
     assert failure_of_command(output, "exit 1", usual).message == "exit 1"
     assert failure_of_command(f"{output}{ERROR}\n", "exit 1", usual).message == ERROR
+
+
+def test_a_failed_assertion_precedes_a_logged_exception():
+    output = "redis.JedisConnectionException: Unexpected end of stream.\njava.lang.AssertionError: Triggered tasks"
+    assert failure_of_command(output, "").message == "java.lang.AssertionError: Triggered tasks"

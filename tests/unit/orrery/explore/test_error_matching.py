@@ -1,6 +1,9 @@
 """Tests the recognition of a fault's error in text."""
 
+from msgspec.structs import replace
+
 from orrery.explore.error_matching import mentions_fault
+from tests.unit.orrery.explore.observations import request
 
 
 def test_an_application_s_value_is_not_a_grpc_status():
@@ -12,3 +15,13 @@ def test_an_application_s_value_is_not_a_grpc_status():
 def test_a_go_transport_error_is_recognized_in_go_syntax():
     text = 'Expected nil, but got: &url.Error{Op:"Put", Err:(*errors.errorString)(0x134ae90)}'
     assert mentions_fault(text, "drop-response", None)
+
+
+def test_the_transport_error_of_node_s_fetch_is_recognized():
+    assert mentions_fault("error: 'fetch failed'", "drop-response", None)
+
+
+def test_a_short_injected_message_counts_only_as_that_of_an_exception():
+    faulted = replace(request("iceberg:loadTable"), fault="error", message="Slow down")
+    assert mentions_fault("IcebergError: Slow down\n  at load", "error", faulted)
+    assert not mentions_fault("expected 'Slow down' to be 'Stop'", "error", faulted)

@@ -93,6 +93,7 @@ def test_findings_with_one_cause_are_grouped(capsys):
         ),
         ("drop-response", [], {}, explanation.UNKNOWN_OUTCOME),
         ("drop-response", [], {"outcome": "hang"}, explanation.HANG_AFTER_WRITE),
+        ("drop-response", [], {"outcome": "hang", "was_applied_twice": True}, explanation.APPLIED_TWICE),
         ("error", [], {"outcome": "hang"}, explanation.HANG),
     ],
 )
