@@ -10,7 +10,8 @@ LINE_CHARACTERS_MAX = 300
 
 _FAILURE_LINES = (
     re.compile(r"_test\.go:[0-9]{1,9}: |^panic: | !==? "),
-    re.compile(r"^[\w.]*(?:Assertion(?:Failed)?Error|ComparisonFailure)(?: \[\w+\])?: |^error: '"),
+    re.compile(r"^[\w.]*(?:Assertion(?:Failed)?Error|ComparisonFailure)(?: \[\w+\])?: "),
+    re.compile(r"^error: '(?![0-9]{1,9} subtests? failed'|test failed')"),
     re.compile(r"^[\w.]*(?:Error|Exception)(?: \[\w+\])?: "),
     re.compile(r"(?i)assert|expected"),
     re.compile(r"(?i)error|exception|fail"),

@@ -19,8 +19,9 @@ _TRANSPORT_TYPE = re.compile(rf"{_TRANSPORT_NAME}|^(?:EOFError|SSLEOFError|Clien
 _TRANSPORT_TEXT = re.compile(
     rf"{_TRANSPORT_NAME}|\b(?:EOF|ECONNRESET|EPIPE|UND_ERR_SOCKET|_TRANSPORT)\b|code = Unavailable"
     r"|\bUNAVAILABLE:|StatusCode\.UNAVAILABLE|\b(?:url\.Error|net\.OpError)\{"
+    r"|TypeError: fetch failed|\berror: 'fetch failed'"
     r"|(?i:connection (?:was |is |has been )?(?:closed|reset|aborted|lost|broken)|closed (?:the |idle )?connection"
-    r"|broken pipe|socket hang up|\bfetch failed|socket closed|other side closed|server disconnected"
+    r"|broken pipe|socket hang up|socket closed|other side closed|server disconnected"
     r"|empty reply from server)"
 )
 _TIMEOUT_TYPE = re.compile(r"Timeout|TimedOut|DeadlineExceeded|^(?:timeout|Empty)$")

@@ -125,7 +125,8 @@ def find_cause(rerun: Rerun) -> Cause:
     """Returns the cause that a finding's or a warning's requests suggest."""
     rule, faulted = Rule.parse(rerun.rule), faulted_request(rerun)
     if rerun.outcome == "hang":
-        if rerun.was_applied_twice:
+        is_pop = faulted is not None and ("POP" in faulted.operation or "MOVE" in faulted.operation)
+        if rerun.was_applied_twice and not is_pop:  # A second pop takes another element, and the first stays lost.
             return APPLIED_TWICE
         has_lost_result = rule.kind in ("drop-response", "error-after") and faulted and is_applied_write(faulted)
         return HANG_AFTER_WRITE if has_lost_result else HANG

@@ -23,7 +23,8 @@ section { border: 1px solid var(--line); border-left: 4px solid var(--bad); padd
 section.warning { border-left-color: var(--warn) }
 p { margin: .4rem 0 } summary { cursor: pointer } details { margin: .3rem 0 } details details { margin-left: 1rem }
 table { border-collapse: collapse; width: 100%; margin: .5rem 0 }
-th { text-align: left; font-size: 13px } td, th { padding: .1rem .6rem .1rem 0; border-bottom: 1px solid var(--line) }
+th { text-align: left; white-space: nowrap; font-size: 13px }
+td, th { padding: .1rem .6rem .1rem 0; border-bottom: 1px solid var(--line) }
 td:first-child { white-space: nowrap } .skipped td:first-child, .reruns td:first-child { white-space: normal }
 td:nth-last-child(2) { min-width: 6em } @media (max-width: 800px) { .track { width: 10% !important } }
 .track { width: 30% } .bar { height: .7rem; min-width: 3px; background: var(--good) }

@@ -19,6 +19,7 @@ def test_a_go_transport_error_is_recognized_in_go_syntax():
 
 def test_the_transport_error_of_node_s_fetch_is_recognized():
     assert mentions_fault("error: 'fetch failed'", "drop-response", None)
+    assert not mentions_fault("assert 'fetch failed' == 'done'", "drop-response", None)
 
 
 def test_a_short_injected_message_counts_only_as_that_of_an_exception():
