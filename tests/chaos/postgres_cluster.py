@@ -7,6 +7,8 @@ import subprocess
 import sys
 import threading
 import time
+import urllib.request
+from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from importlib.util import find_spec
@@ -17,6 +19,7 @@ import asyncpg
 import pytest
 
 from services.postgres.server.installation import find_installation
+from services.postgres.spec import PATRONI_PREFIX
 from tests.conformance.clusters import OrreryCluster, orrery_nodes, wait_for
 
 MEMBERS = ("postgres-1", "postgres-2", "postgres-3")
@@ -67,6 +70,15 @@ class PostgresCluster(OrreryCluster):
         file = self.folder / "data" / node / "patronictl.yml"
         command = [str(Path(sys.executable).with_name("patronictl")), "-c", str(file), *arguments]
         return subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=60, check=True).stdout
+
+    def recorded_position(self, node: str) -> int:
+        """Returns the WAL position that a running node has recorded in kv, or 0."""
+        login = json.loads((self.folder / "data" / node / "patronictl.yml").read_text())["ctl"]["authentication"]
+        headers = {"authorization": "Basic " + b64encode("{username}:{password}".format(**login).encode()).decode()}
+        body = json.dumps({"key": b64encode(PATRONI_PREFIX + f"positions/{node}".encode()).decode()}).encode()
+        request = urllib.request.Request(f"http://{self.address(node, 'patroni')}/v3/kv/range", body, headers)
+        with urllib.request.urlopen(request, timeout=10) as response:
+            return next((int(b64decode(each["value"]).split()[1]) for each in json.load(response).get("kvs", [])), 0)
 
     def wait_for_members(self) -> str:
         """Waits until there are a primary and two synchronous replicas, and returns the primary."""

@@ -239,6 +239,58 @@ def test_a_backup_in_the_former_primarys_directory_follows_the_others(cluster, t
     assert cluster.sql("TABLE after_backup", primary) == [1]
 
 
+def copy_directories(cluster, members, destination):
+    """Copies the directories of stopped or paused members, and returns a function that puts the copies back."""
+
+    def restore():
+        for name in members:
+            shutil.rmtree(cluster.folder / "data" / name)
+            (destination / name).rename(cluster.folder / "data" / name)
+
+    subprocess.run(["cp", "-a", *(cluster.folder / "data" / name for name in members), destination], check=True)
+    return restore
+
+
+def commit_and_wait_for_positions(cluster, table, members):
+    """Creates a table, and waits until the members have recorded a later position."""
+    cluster.sql(f"CREATE TABLE {table} AS SELECT 1 AS number")
+    (position,) = cluster.sql("SELECT pg_current_wal_flush_lsn()")
+    wait_for("the positions", lambda: all(cluster.recorded_position(name) >= position for name in members), 30)
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_older_copies_of_the_primary_and_a_replica_lose_no_commit(cluster, tmp_path, count):
+    primary = cluster.wait_for_members()
+    members = [primary, *(each for each in MEMBERS if each != primary)][:count]
+    for name in members:
+        cluster.command("pause", name)
+    restore = copy_directories(cluster, members, tmp_path)
+    for name in members:
+        cluster.command("resume", name)
+    commit_and_wait_for_positions(cluster, table := f"after_copy_{count}", MEMBERS)
+    for name in MEMBERS:
+        cluster.command("kill", name)
+    restore()
+    cluster.command("start", primary, "--wait", "0")
+    wait_for("the reason", lambda: "older copy" in cluster.command("status"), 60)
+    cluster.command("up", "--detach")
+    assert cluster.wait_for_members() not in members
+    wait_for("the commit", lambda: all(cluster.has_result(f"TABLE {table}", [1], name) for name in MEMBERS), 30)
+
+
+def test_older_copies_of_all_members_start(cluster, tmp_path):
+    cluster.sql("CREATE TABLE before_copies AS SELECT 1 AS number")
+    cluster.command("down")
+    restore = copy_directories(cluster, MEMBERS, tmp_path)
+    cluster.command("up", "--detach")
+    commit_and_wait_for_positions(cluster, "after_copies", MEMBERS)
+    cluster.command("down")
+    restore()
+    cluster.command("up", "--detach")
+    cluster.wait_for_members()
+    assert cluster.sql("SELECT relname::text FROM pg_class WHERE relname LIKE '%copies'") == ["before_copies"]
+
+
 def test_an_interrupted_clone_starts_again(cluster):
     replica = max(set(MEMBERS) - {cluster.wait_for_members()})
     cluster.stop(replica)

@@ -58,6 +58,7 @@ class Links:
         self.local_address = ""
         """The loopback address of Patroni itself, or empty while it is not running."""
         self.is_stopping = False
+        self.is_older_copy: bool | None = None
         self.statuses: dict[str, MemberStatus] = {}
         """The status of each reachable member."""
         self._polled_s: dict[str, float] = {}
@@ -75,6 +76,7 @@ class Links:
         """Returns this member's status, including the fields that describe its data."""
         status, data = self.statuses.get(self._node, MemberStatus()), self._instance
         timeline = 0 if data.is_backup else data.wal_timeline  # A backup has confirmed no commit, so it does not vote.
+        status = replace(status, is_older_copy=self.is_older_copy)
         return replace(status, has_data=data.has_data, system_id=data.system_id, wal_timeline=timeline)
 
     async def apply_partitions(self, client: RelayEnd, parameters: dict[str, str]) -> None:

@@ -27,10 +27,12 @@ from runtime.tasks import TaskScope
 from services.postgres.config import PostgresConfig
 from services.postgres.replication import settings
 from services.postgres.replication.links import REQUEST_S_MAX, Links
+from services.postgres.replication.position import encode_position, is_older_than
 from services.postgres.replication.roles import (
     WAL_MISSING,
     MemberStatus,
     can_discard_data,
+    current_members,
     derive_roles,
     election_keys,
     replication_lag,
@@ -84,6 +86,7 @@ class PatroniServer:
         self._waiting_for = ""
         self._has_applied_settings = False
         self._needs_clone = False
+        self._position_key = f"positions/{self._node}"
 
     @property
     def unready_reason(self) -> str:
@@ -120,6 +123,7 @@ class PatroniServer:
                 scope.spawn(self._guard_parameters(), name="parameters")
                 scope.spawn(self._guard_keys(), name="keys")
                 scope.spawn(self._guard_directory(), name="directory")
+                scope.spawn(self._record_positions(), name="positions")
                 for member in self.links.peers:
                     scope.spawn(self._observe(member), name=member)
                 while await self._start_patroni():
@@ -148,6 +152,7 @@ class PatroniServer:
         await self._write(settings.INCLUDED_FILE, text := format_parameters(self._parameters))
         option = f"--config-file={await self._write('postgresql.conf', text)}"
         await instance.run("sh", "-c", PREPARE_FILES, instance.data, option, MEMBER_PARAMETERS)
+        links.is_older_copy = is_older_than(instance, (await self._read_key(self._position_key)).value)
         if (is_origin := await self._is_origin()) and not instance.has_data:
             await instance.initialize()
         if instance.has_data:
@@ -164,6 +169,8 @@ class PatroniServer:
         # If the keys name this member as the former primary, Patroni would promote a backup without a comparison.
         while not is_origin and instance.is_backup and not self._routing.roles.primary and self._has_started_peer():
             await self._wait_for("a primary to follow")
+        if not is_origin:
+            await self._hold_older_copy()
         # Patroni does not start if its own member key names an address that responds.
         await self._update_keys(f"members/{self._node}", *(CLUSTER_KEYS if is_origin else ()))
         if instance.system_id and not is_origin:
@@ -207,6 +214,38 @@ class PatroniServer:
             await self._wait_for(" and ".join(missing))
             waited_s += UNREADY_POLL_S
         return False
+
+    async def _hold_older_copy(self) -> None:
+        """Keeps an older copy out of the election, unless all data is such a copy.
+
+        Patroni would trust it to have every commit that this member has confirmed. Its position proves nothing either,
+        because crash recovery appends WAL.
+        """
+        while self.links.is_older_copy and not self._routing.roles.primary:
+            known = self.links.statuses | {self._node: self.links.own_status()}
+            if all(known.get(name, MemberStatus()).is_older_copy is not None for name in self._others):
+                keys = election_keys(self.instance.system_id, known)
+                if (await self._read_key("sync")).value != keys["sync"]:
+                    await self._write_keys("leader", 0, dict.fromkeys(CLUSTER_KEYS, b"") | keys)
+                elif not current_members(self.instance.system_id, known):
+                    return
+            await self._wait_for("a primary or all members, because the data is an older copy")
+
+    async def _record_positions(self) -> None:
+        recorded = 0
+        while True:
+            if self.links.is_older_copy and self._routing.roles.primary and self.links.local_address:
+                self.links.is_older_copy = False
+            xlog = self.links.statuses.get(self._node, MemberStatus()).xlog
+            position = xlog.get("location") or xlog.get("replayed_location")
+            if position and position != recorded and not self.links.is_older_copy:
+                key, value = PATRONI_PREFIX + self._position_key.encode(), encode_position(self.instance, position)
+                with suppress(KvError):
+                    await self._kv.txn(
+                        pb.TxnRequest(success=[pb.RequestOp(request_put=pb.PutRequest(key=key, value=value))])
+                    )
+                    recorded = position
+            await asyncio.sleep(UNREADY_POLL_S)
 
     async def _recreate_keys(self) -> None:
         """Recreates the keys if they are lost, or describe data that no member has, as after undoing an upgrade."""

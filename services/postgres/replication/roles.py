@@ -16,7 +16,7 @@ WAL_MISSING = re.compile(
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
-    """The fields of Patroni's `GET /primary` that the nodes use, and four that the member's node adds."""
+    """The fields of Patroni's `GET /primary` that the nodes use, and five that the member's node adds."""
 
     state: str = "stopped"
     role: str = ""
@@ -35,6 +35,8 @@ class MemberStatus(msgspec.Struct, frozen=True):
     has_data: bool = False
     system_id: str = ""
     wal_timeline: int = 0
+    is_older_copy: bool | None = None
+    """Whether the data ends before the position that the member recorded in kv. It is None until that is checked."""
 
 
 def derive_roles(members: Mapping[str, MemberStatus]) -> Roles:
@@ -61,13 +63,20 @@ def can_discard_data(node: str, members: Mapping[str, MemberStatus]) -> bool:
     return primary not in ("", node) and any(each[0] and each > own for each in positions.values())
 
 
+def current_members(system_id: str, members: Mapping[str, MemberStatus]) -> dict[str, MemberStatus]:
+    """Returns the members that have this cluster's data, and not just a backup or an older copy of it."""
+    own = {name: each for name, each in members.items() if each.system_id == system_id}
+    return {name: each for name, each in own.items() if each.wal_timeline and not each.is_older_copy}
+
+
 def election_keys(system_id: str, members: Mapping[str, MemberStatus]) -> dict[str, bytes]:
     """Returns the keys with which Patroni elects the member that has the most WAL on the newest timeline.
 
     That timeline includes all acknowledged commits of older ones, so a member that is behind or has diverged needs no
     vote. `sync` alone would still let it win. `history` prevents that, and the new primary rewrites it.
     """
-    timelines = {name: each.wal_timeline for name, each in members.items() if each.system_id == system_id}
+    candidates = current_members(system_id, members) or members
+    timelines = {name: each.wal_timeline for name, each in candidates.items() if each.system_id == system_id}
     newest = max(timelines.values())
     voters = sorted(name for name in timelines if timelines[name] == newest)
     sync = {"leader": "unknown", "sync_standby": ",".join(voters), "quorum": len(voters) - 1}

@@ -88,10 +88,10 @@ def data_major(data_dir: Path) -> int | None:
     return None
 
 
-def read_server_file(path: Path, size: int = 4096) -> bytes:
-    """Returns the beginning of a file that the server's user controls, or nothing if it is unreadable."""
+def read_server_file(path: Path, size: int = 4096, offset: int = 0) -> bytes:
+    """Returns a part of a file that the server's user controls, or nothing if it is unreadable."""
     with suppress(OSError), open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb", 0) as file:
-        return file.read(size) or b""
+        return os.pread(file.fileno(), size, offset)
     return b""
 
 
