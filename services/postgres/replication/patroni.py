@@ -149,7 +149,7 @@ class PatroniServer:
             await instance.run("sh", "-c", 'mv "$0" "$0.new" && rm -rf "$0.new"', instance.data)
             self._needs_clone = False
         await self._write("pg_ident.conf", "")
-        await self._write(settings.INCLUDED_FILE, text := format_parameters(self._parameters))
+        await self._write(settings.INCLUDED_FILE, text := format_parameters(self._parameters, instance.data))
         option = f"--config-file={await self._write('postgresql.conf', text)}"
         await instance.run("sh", "-c", PREPARE_FILES, instance.data, option, MEMBER_PARAMETERS)
         links.is_older_copy = is_older_than(instance, (await self._read_key(self._position_key)).value)
@@ -166,6 +166,8 @@ class PatroniServer:
             await instance.run("chmod", "a-w", f"{instance.data}/pg_tblspc")  # A clone inherits the mode.
         while not instance.has_data and not self._routing.roles.primary:  # A clone fails if its source is promoted.
             await self._wait_for("a primary to clone")
+        if not instance.has_data and (source := links.statuses.get(self._routing.roles.primary)):
+            instance.select_installation(source.server_version // 10000)
         # If the keys name this member as the former primary, Patroni would promote a backup without a comparison.
         while not is_origin and instance.is_backup and not self._routing.roles.primary and self._has_started_peer():
             await self._wait_for("a primary to follow")

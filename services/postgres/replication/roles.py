@@ -24,6 +24,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     replication_state: str = ""
     replication: tuple[dict[str, Any], ...] = ()
     """The rows of `pg_stat_replication`."""
+    server_version: int = 0
     xlog: dict[str, Any] = {}
     quorum_standby: bool = False
     """Whether kv records this replica as synchronous, which a failover to it requires."""
@@ -56,11 +57,15 @@ def replication_lag(members: Mapping[str, MemberStatus]) -> dict[str, int]:
 
 
 def can_discard_data(node: str, members: Mapping[str, MemberStatus]) -> bool:
-    """Returns whether a primary and a replica with more WAL remain. Of two equal replicas, only one qualifies."""
+    """Returns whether a primary and a replica with more WAL remain. Of two equal replicas, only one qualifies.
+
+    A server that cannot finish its start reports no position, and counts as having the least WAL.
+    """
+    if (status := members.get(node, MemberStatus())).state != "starting" and not status.xlog.get("replayed_location"):
+        return False
     primary = derive_roles(members).primary
     positions = {name: (each.xlog.get("replayed_location") or 0, name) for name, each in members.items()}
-    own = positions.get(node, (0, node))
-    return primary not in ("", node) and any(each[0] and each > own for each in positions.values())
+    return primary not in ("", node) and any(each[0] and each > positions[node] for each in positions.values())
 
 
 def current_members(system_id: str, members: Mapping[str, MemberStatus]) -> dict[str, MemberStatus]:

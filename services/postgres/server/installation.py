@@ -52,10 +52,10 @@ class Installation(NamedTuple):
 def find_installation(bin_dir: str = "", data_dir: Path | None = None, major: int | None = None) -> Installation:
     """Returns the installation in `bin_dir`, or else the first on PATH, or else the newest in the usual directories.
 
-    If the node's `data_dir` has data, only its major version qualifies; without `data_dir`, only `major` does.
+    If the node's `data_dir` has data, only its major version qualifies; otherwise only `major` does.
     Raises ValueError with the remedy.
     """
-    major = major if data_dir is None else data_major(data_dir)
+    major = (data_dir and data_major(data_dir)) or major
     found = []
     conda = [f"{prefix}/bin" for prefix in (os.environ.get("CONDA_PREFIX"), sys.prefix, sys.base_prefix) if prefix]
     usual = sorted((path for each in USUAL_DIRECTORIES for path in glob(each)), key=_numbers_in, reverse=True)

@@ -23,7 +23,7 @@ from runtime.real.keeper import Account, Keeper, unprivileged_account
 from services.postgres.config import PostgresSection
 from services.postgres.server.initial_cache import archive_path, store_archive
 from services.postgres.server.installation import DATA, HOME, INITIAL_DATA, find_installation, read_server_file
-from services.postgres.server.parameters import UNRECORDED_SESSION, default_locale
+from services.postgres.server.parameters import INITDB_FILE, UNRECORDED_SESSION, default_locale
 from services.postgres.server.progress import Progress
 
 QUERY_S_MAX = 5.0
@@ -32,8 +32,9 @@ _INHERITED_VARIABLES = ("LD_LIBRARY_PATH", "LOCALE_ARCHIVE", "LOCPATH")
 _LOG_LINE = re.compile(r"(?:\[(\d{1,10})\] )?([A-Z]{3,9})\d?: ")
 _LOG_LEVELS = {"WARNING": logging.WARNING, "ERROR": logging.WARNING, "FATAL": logging.WARNING, "PANIC": logging.ERROR}
 """The log level of each severity. ERROR and FATAL end only a client's statement or session."""
-_FATAL_LINE = re.compile(r"(?:FATAL|PANIC):  (?!the database system is|terminating ).*|^postgres: .*")
-"""A reason for a failed start, after any `log_line_prefix`. The exceptions end sessions in a normal start or stop."""
+_FIRST_SEVERITY = re.compile(r"^postgres: .*|[A-Z]{3,9}\d?:  .*")
+_FATAL_ERROR = re.compile(r"(?:FATAL|PANIC):  (?!the database system is|terminating )|postgres: ")
+"""A reason for a failed start. The exceptions end sessions in a normal start or stop."""
 _PASSWORD_SETTINGS = ("password_encryption=scram-sha-256", "default_transaction_read_only=off", *UNRECORDED_SESSION)
 SESSION_SETTINGS = {
     **dict.fromkeys(("statement_timeout", "lock_timeout"), "0"),
@@ -45,6 +46,10 @@ SESSION_SETTINGS = {
     "role": "none",
 }
 """The settings of Orrery's own sessions, which override those of ALTER DATABASE, ALTER ROLE ALL and ALTER SYSTEM."""
+_FINISH_INITDB = """set -e; mv "$0/postgresql.conf" "$0/$2"; cp "$0/$2" "$0/postgresql.conf"
+[ ! -e "$1" ] || rmdir "$1"; mv "$0" "$1"
+"""
+"""Keeps the file that initdb has synced. Unlike mv alone, this replaces an empty directory and rejects any other."""
 
 _log = logging.getLogger(__name__)
 
@@ -75,12 +80,13 @@ class Instance:
         """Starts the keeper, and adopts INITIAL_DATA. `keeper.path` gives commands access to `shared_directories`."""
         if not self.section.superuser_password:
             raise ServerError("the superuser needs a password; set postgres.password or postgres.password_file")
-        self.installation = find_installation(self.section.bin_dir, self.node_dir)
+        self.environment = {name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ}
+        self.select_installation()
         home = self.node_dir / HOME
         home.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._initdb_options = ["--encoding=UTF8", f"--locale={default_locale()}", f"--username={self.section.user}"]
-        self._initdb_options += ["--auth=reject", "--data-checksums", *(["--no-sync"] if is_fsync_disabled() else [])]
-        self._initdb_options += self.section.initdb_options
+        self._initdb_options += ["--data-checksums", *(["--no-sync"] if is_fsync_disabled() else [])]
+        self._initdb_options += [*self.section.initdb_options, "--auth=reject"]
         self._archive = archive_path(self.installation, self._initdb_options) if is_fsync_disabled() else None
         cache = [] if self._archive is None else [str(self._archive.parent)]
         await self.keeper.start(str(self.node_dir / "lock"), [str(home), *cache, *shared_directories])
@@ -95,9 +101,7 @@ class Instance:
         self.data = f"{self.home}/data"
         self.socket_dir = self.keeper.temporary_directory
         self.socket_path = f"{self.socket_dir}/.s.PGSQL.{self.port}"
-        self.environment = {name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ}
-        path = os.pathsep.join([str(self.installation.bin_dir), os.defpath, *os.get_exec_path()])
-        self.environment |= {"PATH": path, "HOME": self.home, "TMPDIR": self.socket_dir, "LC_ALL": "C", "TZ": "UTC"}
+        self.environment |= {"HOME": self.home, "TMPDIR": self.socket_dir, "LC_ALL": "C", "TZ": "UTC"}
         self.environment |= {"PGHOST": self.socket_dir, "PGPORT": str(self.port)}  # The default of dblink.
         # The lock proves that no server uses this directory. The file may name any process, as in a copied directory.
         await self.run("rm", "-rf", f"{self.data}/postmaster.pid", f"{self.data}.new")
@@ -109,6 +113,14 @@ class Instance:
             if file:
                 text = await asyncio.to_thread(Path(file).read_text, encoding="utf-8")
                 self.tls_parameters[name] = await self.write_file(name, text)
+
+    def select_installation(self, major: int | None = None) -> None:
+        """Selects the programs of the data's major version, or without data those of `major`. Raises ServerError."""
+        try:
+            self.installation = find_installation(self.section.bin_dir, self.node_dir, major)
+        except ValueError as error:
+            raise ServerError(str(error)) from None
+        self.environment["PATH"] = os.pathsep.join([str(self.installation.bin_dir), os.defpath, *os.get_exec_path()])
 
     @property
     def has_data(self) -> bool:
@@ -170,8 +182,8 @@ class Instance:
                     await self.run("tar", "-cf", f"{new}.tar", "-C", self.home, "data.new")
                     await asyncio.to_thread(store_archive, self.node_dir / f"{DATA}.new.tar", self._archive)
                 await self.run("rm", "-f", f"{new}.tar")
-        # Unlike mv alone, this replaces an empty directory and rejects one with unknown files.
-        await self.run("sh", "-c", '{ [ ! -e "$1" ] || rmdir "$1"; } && mv "$0" "$1"', new, self.data)
+        await self.run("sh", "-c", _FINISH_INITDB, new, self.data, INITDB_FILE)
+        sync_directory(self.node_dir / DATA)
         self._sync_directories()
 
     async def set_superuser(self, *options: str) -> None:
@@ -247,9 +259,14 @@ class Instance:
         if text := line.removeprefix(f"[{pid}] ").removeprefix("LOG: ").strip():
             self._last_lines.append(text)
             self.progress.observe_output(text)
-            if fatal := _FATAL_LINE.search(text):
-                self.fatal_line = fatal[0]
+            self.fatal_line = find_fatal_error(line) or self.fatal_line
             _log.log(_LOG_LEVELS.get(severity, logging.INFO), "%s", text, extra={"pid": int(pid)} if pid else None)
+
+
+def find_fatal_error(line: str) -> str:
+    """Returns the fatal error after any `log_line_prefix`, or "". Text that another message quotes is ignored."""
+    found = None if line.startswith("\t") else _FIRST_SEVERITY.search(line)
+    return found[0].strip() if found and _FATAL_ERROR.match(found[0]) else ""
 
 
 def _quote_identifier(name: str) -> str:

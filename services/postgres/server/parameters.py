@@ -20,6 +20,8 @@ UNRECORDED_SESSION = (
     *("pg_stat_monitor.pgsm_track=none", "pgaudit.log=none"),
 )
 """The settings that keep a session's statements, which can contain passwords, out of the log and the statistics."""
+INITDB_FILE = "initdb.conf"
+"""A copy, in the data directory, of the parameters that initdb chose, such as those that depend on the locale."""
 
 
 @cache
@@ -44,8 +46,6 @@ def server_parameters(section: PostgresSection) -> dict[str, str]:
         "dynamic_shared_memory_type": "mmap",
         "timezone": "UTC",
         "log_timezone": "UTC",
-        "default_text_search_config": "pg_catalog.english",
-        **dict.fromkeys(("lc_monetary", "lc_numeric", "lc_time"), default_locale()),
         "lc_messages": "C",
         "log_line_prefix": "[%p] ",
         "log_checkpoints": "off",
@@ -55,7 +55,8 @@ def server_parameters(section: PostgresSection) -> dict[str, str]:
     }
 
 
-def format_parameters(parameters: Mapping[str, str]) -> str:
-    """Returns the parameters in the syntax of postgresql.conf."""
+def format_parameters(parameters: Mapping[str, str], data_dir: str) -> str:
+    """Returns a configuration file in which the parameters override those of initdb."""
+    parameters = {"include_if_exists": f"{data_dir}/{INITDB_FILE}", **parameters}
     escapes = str.maketrans({"\\": "\\\\", "'": "''", "\n": "\\n"})
     return "".join(f"{name} = '{value.translate(escapes)}'\n" for name, value in parameters.items())

@@ -45,7 +45,8 @@ class StandaloneServer:
         }
         # The file in the data directory may have been written for another server. ALTER SYSTEM overrides this file,
         # but not the command line.
-        file = await instance.write_file("postgresql.conf", format_parameters(server_parameters(instance.section)))
+        text = format_parameters(server_parameters(instance.section), instance.data)
+        file = await instance.write_file("postgresql.conf", text)
         self._options = [f"--config-file={file}", *(f"--{name}={value}" for name, value in managed.items())]
         if not instance.has_data:
             await instance.initialize()

@@ -86,6 +86,8 @@ def test_defaults(node, psql):
     names = ("server_encoding", "timezone", "wal_level", "fsync", "synchronous_commit", "listen_addresses")
     found = psql(node.variables(), *(f"SHOW {name}" for name in names), "SELECT upper('é')")
     assert found.split() == ["UTF8", "UTC", "logical", "on", "on", "127.0.0.1", "É"]
+    from_initdb = psql(node.variables(), "SHOW shared_buffers", "SHOW default_text_search_config")
+    assert from_initdb.split() == ["128MB", "pg_catalog.english"]
     assert [(row["node"], row["role"]) for row in node.status()] == [("postgres-1", "leader")]
     data = Path(node.status()[0]["data_dir"])
     assert (data / DATA).stat().st_uid != 0

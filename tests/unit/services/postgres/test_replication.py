@@ -15,6 +15,7 @@ from services.postgres.replication.roles import (
 )
 from services.postgres.replication.settings import derive_password, shared_configuration
 from services.postgres.routing import Roles
+from services.postgres.server.instance import find_fatal_error
 
 STANDBY = {"application_name": "b", "sync_state": "quorum"}
 PRIMARY = MemberStatus("running", "primary", 2, replication=(STANDBY,), is_leader=True)
@@ -65,6 +66,7 @@ def replica_at(position):
         ({"a": PRIMARY, "b": replica_at(5), "c": replica_at(5)}, ["b"]),
         ({"a": PRIMARY, "b": replica_at(5), "c": MemberStatus("starting", "replica")}, ["c"]),
         ({"a": PRIMARY, "b": MemberStatus("starting", "replica"), "c": MemberStatus("creating replica")}, []),
+        ({"a": PRIMARY, "b": replica_at(5), "c": MemberStatus("unknown", "replica")}, []),
         ({"a": PRIMARY, "b": replica_at(5)}, []),
         ({"b": replica_at(5), "c": replica_at(9)}, []),
     ],
@@ -83,10 +85,16 @@ def test_only_a_replica_whose_wal_two_members_have_can_discard_its_data(members,
 )
 def test_only_the_wal_receivers_error_shows_that_wal_is_missing(error):
     members = {"a": PRIMARY, "b": REPLICA, "c": DETACHED}
-    assert "lacks WAL" in unready_reason(
-        "c", members, f"FATAL:  could not receive data from WAL stream: ERROR:  {error}"
-    )
-    assert "lacks WAL" not in unready_reason("c", members, f'FATAL:  database "{error}" does not exist')
+    fatal = f"FATAL:  could not receive data from WAL stream: ERROR:  {error}"
+    lines = [f"[7] {fatal}", f'[7] FATAL:  database "{fatal}"', f'[7] ERROR:  invalid input: "{fatal}"', f"\t{fatal}"]
+    reasons = [unready_reason("c", members, find_fatal_error(line)) for line in lines]
+    assert ["lacks WAL" in reason for reason in reasons] == [True, False, False, False]
+
+
+@pytest.mark.parametrize(("older", "voters"), [("a", "b,c"), ("ab", "c"), ("abc", "a,b,c")])
+def test_older_copies_vote_only_if_there_is_no_other_data(older, voters):
+    members = {name: MemberStatus(system_id="1", wal_timeline=2, is_older_copy=name in older) for name in "abc"}
+    assert msgspec.json.decode(election_keys("1", members)["sync"])["sync_standby"] == voters
 
 
 def test_only_members_on_the_newest_timeline_of_the_same_cluster_vote():

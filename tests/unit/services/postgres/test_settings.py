@@ -16,7 +16,7 @@ from services.postgres.server.parameters import format_parameters, server_parame
 def test_a_parameter_can_contain_commas_and_quotes():
     parsed = parse_settings(["postgres.parameters=search_path=a,b,TimeZone=it's"])["postgres"]["postgres.parameters"]
     section = PostgresSection(parameters=tuple(parsed))
-    assert format_parameters(section.parameter_values) == "search_path = 'a,b'\ntimezone = 'it''s'\n"
+    assert format_parameters(section.parameter_values, "/data").endswith("search_path = 'a,b'\ntimezone = 'it''s'\n")
     assert server_parameters(section)["timezone"] == "it's"
 
 
