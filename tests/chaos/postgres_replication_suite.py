@@ -144,9 +144,9 @@ def test_a_replica_that_is_replaying_its_wal_does_not_vote_for_a_stale_one(tmp_p
         cluster.command("kill", stale)
         cluster.sql("CREATE TABLE confirmed AS SELECT 1 AS number")
         cluster.command("kill", primary, current)
-        cluster.command("start", stale, "--wait", "0")
         log = tmp_path / "logs" / f"{stale}.log"
         start = log.stat().st_size
+        cluster.command("start", stale, "--wait", "0")
         wait_for("an election", lambda: b"i am not the healthiest node" in log.read_bytes()[start:], 60)
         cluster.command("start", current, "--wait", "90")
         assert cluster.sql("TABLE confirmed") == [1]
@@ -321,10 +321,12 @@ def test_the_error_of_a_member_that_cannot_start_has_the_servers_reason(cluster)
     (file := cluster.folder / "data" / replica / DATA / "postgresql.auto.conf").write_text(
         "logging_collector = 'on'\nlog_directory = '/dev/null'\n"
     )
-    with pytest.raises(ClusterFailed, match=f"{replica} was not ready .* after FATAL:  could not open log file"):
-        cluster.command("up", "--detach", "--timeout", "15")
-    assert "/dev/null" in file.read_text()
-    file.write_text("")
+    try:
+        with pytest.raises(ClusterFailed, match=f"{replica} was not ready .* after FATAL:  could not open log file"):
+            cluster.command("up", "--detach", "--timeout", "15")
+        assert "/dev/null" in file.read_text()
+    finally:
+        file.write_text("")
 
 
 def test_a_new_cluster_ignores_stale_keys(cluster):
@@ -336,7 +338,7 @@ def test_a_new_cluster_ignores_stale_keys(cluster):
     assert cluster.sql(identifier) != before
 
 
-def test_the_data_of_an_earlier_cluster_can_be_put_back(cluster, tmp_path):
+def test_the_data_of_an_earlier_cluster_can_be_restored(cluster, tmp_path):
     def exchange(*nodes):
         for node in nodes:
             (cluster.folder / "data" / node).rename(tmp_path / "other")
@@ -476,6 +478,19 @@ def test_other_versions(tmp_path, bin_dir):
         with Writer(cluster).running() as writer:
             switch_over(cluster, writer)
             crash_and_rejoin(cluster, writer)
+
+
+@pytest.mark.parametrize("bin_dir", BIN_DIRS)
+def test_a_clone_has_the_primarys_version_and_the_parameters_of_initdb(tmp_path, bin_dir, monkeypatch):
+    options = "--set", "postgres.initdb_options=--wal-segsize=64,--text-search-config=german,--auth=md5"
+    with closing(PostgresCluster(tmp_path, *options)) as cluster:
+        replica = max(set(MEMBERS) - {cluster.wait_for_members()})
+        cluster.command("kill", replica)
+        shutil.rmtree(tmp_path / "data" / replica)
+        monkeypatch.setenv("PATH", bin_dir, prepend=os.pathsep)
+        cluster.command("start", replica, "--wait", "60")
+        assert cluster.sql("SHOW server_version", replica) == cluster.sql("SHOW server_version")
+        assert cluster.sql("SHOW default_text_search_config", replica) == ["pg_catalog.german"]
 
 
 def write_script(path, text):

@@ -86,12 +86,14 @@ def test_without_a_free_slot_a_clone_works_and_a_backup_names_the_limit(cluster,
     replica = max(set(MEMBERS) - {cluster.wait_for_members()})
     free = "current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots)"
     cluster.sql(f"SELECT pg_create_logical_replication_slot('s' || n, 'pgoutput') FROM generate_series(1, {free}) n")
-    with pytest.raises(ClusterFailed, match=r"cannot back up postgres: .* raise max_replication_slots"):
-        cluster.command("backup", str(tmp_path / "backups"))
-    cluster.command("kill", replica)
-    shutil.rmtree(cluster.folder / "data" / replica)
-    cluster.command("start", replica, "--wait", "60")
-    cluster.sql("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_type = 'logical'")
+    try:
+        with pytest.raises(ClusterFailed, match=r"cannot back up postgres: .* raise max_replication_slots"):
+            cluster.command("backup", str(tmp_path / "backups"))
+        cluster.command("kill", replica)
+        shutil.rmtree(cluster.folder / "data" / replica)
+        cluster.command("start", replica, "--wait", "60")
+    finally:
+        cluster.sql("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_type = 'logical'")
 
 
 def test_the_cluster_starts_after_harmful_statements(cluster):
@@ -137,9 +139,9 @@ def test_passwords_stay_out_of_the_statistics_and_the_log(tmp_path, monkeypatch,
         assert cluster.sql("SELECT count(rolpassword) FROM pg_authid WHERE rolname IN ('app', 'other')") == [2]
         cluster.sql("CREATE EXTENSION pg_stat_statements")
         assert cluster.sql("SELECT query FROM pg_stat_statements WHERE query ~ 'PASSWORD'") == []
-        logs = "".join(path.read_text() for path in cluster.folder.glob("logs/*"))
-        assert "CREATE EXTENSION" in logs
-        assert not re.search("of-root|of-the-role|PASSWORD E?'", logs)
+        logs = list(cluster.folder.glob("logs/*"))
+        wait_for("the last statement", lambda: any("CREATE EXTENSION" in path.read_text() for path in logs), 20)
+        assert not re.search("of-root|of-the-role|PASSWORD E?'", "".join(path.read_text() for path in logs))
 
 
 @pytest.mark.parametrize("profile", ["small", "standard"])

@@ -45,6 +45,7 @@ SELECT rolname FROM pg_roles ORDER BY 1; SELECT datname FROM pg_database ORDER B
 SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'; SELECT last_value FROM t_id_seq;"""
 CHANGES = """INSERT INTO t (name) VALUES ('test'); CREATE ROLE extra; DROP ROLE reader; CREATE DATABASE extra;
 SELECT pg_create_logical_replication_slot('extra', 'pgoutput'); ALTER SYSTEM SET work_mem = '9MB'; CHECKPOINT;"""
+UP = ("up", "-d", "--profile=small", "--port-base=auto")
 SHADOW_FORMAT = """CREATE FUNCTION public.format(text, name, text) RETURNS text
 LANGUAGE plpgsql AS 'BEGIN RAISE ''a function outside pg_catalog ran''; END'"""
 
@@ -120,33 +121,43 @@ def test_a_failed_script_names_its_line(tmp_path):
         Cluster(project_dir=tmp_path).__enter__()
 
 
-def test_a_failed_file_is_neither_skipped_nor_repeated(tmp_path):
-    def orrery(*arguments):
-        return subprocess.run(
-            [sys.executable, "-m", "orrery.main", *arguments], cwd=tmp_path, capture_output=True, text=True
-        )
+@pytest.fixture
+def orrery(tmp_path):
+    def run(*arguments):
+        command = [sys.executable, "-m", "orrery.main", *arguments]
+        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
 
-    up = ("up", "-d", "--profile=small", "--port-base=auto")
+    yield run
+    run("down")
+
+
+def test_a_later_start_neither_unlocks_a_role_nor_runs_a_users_function(tmp_path, orrery):
+    write_project(tmp_path, {"a.sql": b"SELECT 1"})
+    assert orrery(*UP).returncode == 0
+    variables = json.loads(orrery("env", "--json").stdout)
+    variables.pop("PGSERVICE", None)
+    sql = [find_installation().program("psql"), "-XAtqc"]
+    subprocess.run([*sql, "CREATE ROLE locked LOGIN; DROP ROLE reader"], env=variables, check=True)
+    subprocess.run([*sql, SHADOW_FORMAT, "template1"], env=variables, check=True)
+    project = tmp_path / "orrery.toml"
+    text = project.read_text(encoding="utf-8").replace(
+        "databases = [", 'databases = [{ name = "new", init = ["init"] }, '
+    )
+    project.write_text(text, encoding="utf-8")
+    assert orrery(*UP).returncode == 0
+    locked = "SELECT rolname FROM pg_authid WHERE rolcanlogin AND rolpassword IS NULL"
+    assert subprocess.check_output([*sql, locked, "new"], env=variables) == b"locked\n"
+
+
+def test_a_failed_file_is_neither_skipped_nor_repeated(tmp_path, orrery):
     write_project(tmp_path, {"a.sh": b"echo init >> $LOG", "b.sql": b"CREATE TABLE t ();\nCREATE EXTENSION missing;"})
-    try:
-        first = orrery(*up)
-        assert first.returncode == 1
-        for expected in ("line 5: ", "psql:b.sql:2: ERROR", "install its package for PostgreSQL", "run `orrery reset`"):
-            assert expected in first.stderr
-        write_project(tmp_path, {"b.sql": b"CREATE TABLE t ();"})
-        second = orrery(*up)
-        assert second.returncode == 1
-        assert "b.sql did not finish at an earlier start" in second.stderr
-        assert [orrery(*each).returncode for each in (("reset", "--yes"), up, up)] == [0, 0, 0]
-        assert (tmp_path / "log").read_text().split() == ["init", "init", "command"]
-        variables = json.loads(orrery("env", "--json").stdout)
-        variables.pop("PGSERVICE", None)
-        sql = [find_installation().program("psql"), "-XAtqc"]
-        subprocess.run([*sql, "CREATE ROLE locked LOGIN"], env=variables, check=True)
-        subprocess.run([*sql, SHADOW_FORMAT, "template1"], env=variables, check=True)
-        subprocess.run([*sql, "DROP ROLE reader"], env=variables, check=True)
-        assert orrery(*up).returncode == 0
-        locked = "SELECT rolname FROM pg_authid WHERE rolcanlogin AND rolpassword IS NULL"
-        assert subprocess.check_output([*sql, locked], env=variables) == b"locked\n"
-    finally:
-        orrery("down")
+    first = orrery(*UP)
+    assert first.returncode == 1
+    for expected in ("line 5: ", "psql:b.sql:2: ERROR", "install its package for PostgreSQL", "run `orrery reset`"):
+        assert expected in first.stderr
+    write_project(tmp_path, {"b.sql": b"CREATE TABLE t ();"})
+    second = orrery(*UP)
+    assert second.returncode == 1
+    assert "b.sql did not finish at an earlier start" in second.stderr
+    assert [orrery(*each).returncode for each in (("reset", "--yes"), UP, UP)] == [0, 0, 0]
+    assert (tmp_path / "log").read_text().split() == ["init", "init", "command"]

@@ -5,7 +5,7 @@
 It listens on its client, peer and admin ports, serves `/readyz` and `/info`, and exits on SIGTERM. Its
 behavior is read at startup from `mood-<node>` in the cluster directory: `crash` prints two lines and exits with 3;
 `unready` always reports no leader; `stubborn` ignores SIGTERM; `early` sets its clock an hour ahead.
-`slow` reports progress for three seconds before it is ready, and `looping` repeats a step forever.
+`slow` reports progress for five seconds before it is ready, and `looping` repeats a step forever.
 
 A fake registry serves `/v1/health/service/NAME` from `health-NAME.json` in the same directory, or 503 if that is
 missing. It reports the time since its last contact with kv from `kv-silence-ms`.
@@ -77,7 +77,7 @@ def admin_response(node: str, mood: str, path: str) -> Response:
     if mood == "unready":
         return 503 if path == "/readyz" else 200, headers, "[-] leader known: none yet\nnot ready\n"
     tenths = int((time.monotonic() - STARTED_S) * 10)
-    if mood == "looping" or (mood == "slow" and tenths < 30):
+    if mood == "looping" or (mood == "slow" and tenths < 50):
         return 503, headers, f"[-] started: replaying: entry {(tenths if mood == 'slow' else tenths % 5) * 500:,}\n"
     return 200, headers, "ready\n"
 

@@ -103,9 +103,12 @@ def test_readiness_timeout_names_node_and_check(cluster: Cluster, capsys: Captur
 
 
 @pytest.mark.parametrize(("mood", "code"), [("slow", 0), ("looping", 1)])
-def test_the_timeout_starts_again_while_a_node_advances(cluster: Cluster, mood: str, code: int) -> None:
+def test_the_timeout_starts_again_while_a_node_advances(
+    cluster: Cluster, mood: str, code: int, capsys: Capture
+) -> None:
     cluster.mood("kv-2", mood)
-    assert cluster.up("--timeout", "2") == code
+    assert cluster.up("--timeout", "4") == code
+    assert ("kv-2 was not ready" in capsys.readouterr().err) == (mood == "looping")
 
 
 def test_up_recovers_after_external_kill(cluster: Cluster, capsys: Capture) -> None:

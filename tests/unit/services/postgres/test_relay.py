@@ -184,7 +184,7 @@ async def test_counted_transactions_keep_the_session_current() -> None:
 
 
 @pytest.mark.parametrize("last", [b"BEGIN", b"COMMIT"])
-async def test_the_fast_path_follows_the_transaction_and_the_portal(last: bytes) -> None:
+async def test_counted_round_trips_follow_the_transaction_and_the_portal(last: bytes) -> None:
     connection = Connection(0)
     connection.pipeline.install(connection.recorder)
     await connection.exchange(b"", READY)
@@ -207,6 +207,16 @@ async def test_the_error_of_an_idle_session_belongs_to_no_statement() -> None:
     await connection.exchange(*PREPARE)
     await connection.exchange(b"", encode_error("FATAL", "57P01", "terminating connection"))
     assert connection.recorder.lines == []
+    await connection.close()
+
+
+async def test_a_response_that_fills_the_servers_buffer_is_not_counted() -> None:
+    connection, query = Connection(0), (True, message(b"Q", b"SELECT 1\0"), 0.0)
+    await connection.exchange(b"", READY)
+    connection.pipeline.install(connection.recorder)
+    await connection.exchange(*PREPARE)
+    responses = [message(b"D", bytes(size) + DONE + READY) for size in (0, SERVER_BLOCK_BYTES)]
+    assert [connection.session.count_round_trips([query, (False, each, 0.0), query], 0) for each in responses] == [2, 0]
     await connection.close()
 
 
