@@ -254,6 +254,7 @@ def copy_directories(cluster, members, destination):
 def commit_and_wait_for_positions(cluster, table, members):
     """Creates a table, and waits until the members have recorded a later position."""
     cluster.sql(f"CREATE TABLE {table} AS SELECT 1 AS number")
+    cluster.sql("SELECT pg_logical_emit_message(true, 'test', repeat('x', 20000000))::text")
     (position,) = cluster.sql("SELECT pg_current_wal_flush_lsn()")
     wait_for("the positions", lambda: all(cluster.recorded_position(name) >= position for name in members), 30)
 
@@ -278,17 +279,24 @@ def test_older_copies_of_the_primary_and_a_replica_lose_no_commit(cluster, tmp_p
     wait_for("the commit", lambda: all(cluster.has_result(f"TABLE {table}", [1], name) for name in MEMBERS), 30)
 
 
-def test_older_copies_of_all_members_start(cluster, tmp_path):
-    cluster.sql("CREATE TABLE before_copies AS SELECT 1 AS number")
-    cluster.command("down")
+@pytest.mark.parametrize("count", [3, 2], ids=["all running", "one stale"])
+def test_older_copies_of_all_members_start_with_their_commits(cluster, tmp_path, count):
+    primary = cluster.wait_for_members()
+    running = [primary, *(each for each in MEMBERS if each != primary)][:count]
+    for name in set(MEMBERS) - set(running):
+        cluster.stop(name)
+    cluster.sql("DROP TABLE IF EXISTS before_copies")
+    cluster.sql(f"CREATE TABLE before_copies AS SELECT {count} AS number")
+    cluster.command("stop", *running)
     restore = copy_directories(cluster, MEMBERS, tmp_path)
-    cluster.command("up", "--detach")
-    commit_and_wait_for_positions(cluster, "after_copies", MEMBERS)
+    cluster.command("start", *running, "--wait", "90")
+    commit_and_wait_for_positions(cluster, "after_copies", running)
     cluster.command("down")
     restore()
     cluster.command("up", "--detach")
     cluster.wait_for_members()
     assert cluster.sql("SELECT relname::text FROM pg_class WHERE relname LIKE '%copies'") == ["before_copies"]
+    assert cluster.sql("TABLE before_copies") == [count]
 
 
 def test_an_interrupted_clone_starts_again(cluster):

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from cluster.clients.kv.client import KvClient
 from cluster.clients.kv.errors import KvError
@@ -27,7 +28,7 @@ from runtime.tasks import TaskScope
 from services.postgres.config import PostgresConfig
 from services.postgres.replication import settings
 from services.postgres.replication.links import REQUEST_S_MAX, Links
-from services.postgres.replication.position import encode_position, is_older_than
+from services.postgres.replication.position import is_older_than, position_key, record_positions
 from services.postgres.replication.roles import (
     WAL_MISSING,
     MemberStatus,
@@ -86,7 +87,6 @@ class PatroniServer:
         self._waiting_for = ""
         self._has_applied_settings = False
         self._needs_clone = False
-        self._position_key = f"positions/{self._node}"
 
     @property
     def unready_reason(self) -> str:
@@ -123,7 +123,7 @@ class PatroniServer:
                 scope.spawn(self._guard_parameters(), name="parameters")
                 scope.spawn(self._guard_keys(), name="keys")
                 scope.spawn(self._guard_directory(), name="directory")
-                scope.spawn(self._record_positions(), name="positions")
+                scope.spawn(record_positions(self._node, self.instance, self.links, self._kv), name="positions")
                 for member in self.links.peers:
                     scope.spawn(self._observe(member), name=member)
                 while await self._start_patroni():
@@ -145,14 +145,13 @@ class PatroniServer:
         """Prepares the files and the keys, and starts Patroni. Returns False if the node is stopping."""
         instance, links = self.instance, self.links
         links.local_address = ""
-        if self._needs_clone:  # Patroni's own reinitialization would leave partial data if it were interrupted.
-            await instance.run("sh", "-c", 'mv "$0" "$0.new" && rm -rf "$0.new"', instance.data)
-            self._needs_clone = False
+        if self._needs_clone:
+            await self._discard_data()
         await self._write("pg_ident.conf", "")
         await self._write(settings.INCLUDED_FILE, text := format_parameters(self._parameters, instance.data))
         option = f"--config-file={await self._write('postgresql.conf', text)}"
         await instance.run("sh", "-c", PREPARE_FILES, instance.data, option, MEMBER_PARAMETERS)
-        links.is_older_copy = is_older_than(instance, (await self._read_key(self._position_key)).value)
+        links.is_older_copy = await self._ends_before(self._node)
         if (is_origin := await self._is_origin()) and not instance.has_data:
             await instance.initialize()
         if instance.has_data:
@@ -218,36 +217,38 @@ class PatroniServer:
         return False
 
     async def _hold_older_copy(self) -> None:
-        """Keeps an older copy out of the election, unless all data is such a copy.
+        """Keeps an older copy out of the election, unless no member has newer data.
 
-        Patroni would trust it to have every commit that this member has confirmed. Its position proves nothing either,
-        because crash recovery appends WAL.
+        Patroni would trust it to have every commit that this member has confirmed. The position that its server would
+        report proves nothing either, because crash recovery appends WAL.
         """
-        while self.links.is_older_copy and not self._routing.roles.primary:
-            known = self.links.statuses | {self._node: self.links.own_status()}
-            if all(known.get(name, MemberStatus()).is_older_copy is not None for name in self._others):
-                keys = election_keys(self.instance.system_id, known)
+        links, system_id = self.links, self.instance.system_id
+        while links.is_older_copy and not self._routing.roles.primary:
+            others = {name: links.statuses.get(name, MemberStatus()) for name in self._others}
+            if all(each.is_older_copy is not None for each in others.values()):
+                current = current_members(system_id, others)
+                is_newest = not any([await self._ends_before(name) for name in current])
+                own = replace(links.own_status(), is_older_copy=not (current and is_newest))
+                keys = election_keys(system_id, others | {self._node: own})
                 if (await self._read_key("sync")).value != keys["sync"]:
                     await self._write_keys("leader", 0, dict.fromkeys(CLUSTER_KEYS, b"") | keys)
-                elif not current_members(self.instance.system_id, known):
+                elif is_newest:
+                    links.is_older_copy = own.is_older_copy
                     return
             await self._wait_for("a primary or all members, because the data is an older copy")
+        # pg_rewind would miss what crash recovery appends before the point at which the primary's timeline begins.
+        if links.is_older_copy and not (self.instance.node_dir / DATA / "standby.signal").exists():
+            _log.error("the data is an older copy of a former primary; deleting it to clone the primary")
+            await self._discard_data()
 
-    async def _record_positions(self) -> None:
-        recorded = 0
-        while True:
-            if self.links.is_older_copy and self._routing.roles.primary and self.links.local_address:
-                self.links.is_older_copy = False
-            xlog = self.links.statuses.get(self._node, MemberStatus()).xlog
-            position = xlog.get("location") or xlog.get("replayed_location")
-            if position and position != recorded and not self.links.is_older_copy:
-                key, value = PATRONI_PREFIX + self._position_key.encode(), encode_position(self.instance, position)
-                with suppress(KvError):
-                    await self._kv.txn(
-                        pb.TxnRequest(success=[pb.RequestOp(request_put=pb.PutRequest(key=key, value=value))])
-                    )
-                    recorded = position
-            await asyncio.sleep(UNREADY_POLL_S)
+    async def _ends_before(self, member: str) -> bool:
+        """Returns whether the data ends before the position that a member has recorded."""
+        return is_older_than(self.instance, (await self._read_key(position_key(member))).value)
+
+    async def _discard_data(self) -> None:
+        """Deletes the data atomically. Patroni's own reinitialization would leave a part if it were interrupted."""
+        await self.instance.run("sh", "-c", 'mv "$0" "$0.new" && rm -rf "$0.new"', self.instance.data)
+        self._needs_clone = False
 
     async def _recreate_keys(self) -> None:
         """Recreates the keys if they are lost, or describe data that no member has, as after undoing an upgrade."""
