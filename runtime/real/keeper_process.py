@@ -6,6 +6,7 @@ The keeper then sends SIGQUIT to its descendants, later SIGKILL, and exits last,
 """
 
 import ctypes
+import fcntl
 import json
 import os
 import resource
@@ -21,6 +22,7 @@ from typing import Any
 QUIT_S_MAX = 2.0
 """Seconds between SIGQUIT and SIGKILL."""
 POLL_S = 0.01
+TOUCH_INTERVAL_S = 3600.0
 _PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_SET_CHILD_SUBREAPER = 1, 4, 36
 _prctl = getattr(ctypes.CDLL(None), "prctl", None)
 
@@ -56,9 +58,18 @@ def _send(pid: int, number: int) -> bool:
     return True
 
 
+def touch_files(directory: str) -> None:
+    """Updates the times of a directory's files, because cleaners of /tmp remove those that are a few days old."""
+    with suppress(OSError):
+        for name in os.listdir(directory):
+            with suppress(OSError):
+                os.utime(os.path.join(directory, name), follow_symlinks=False)
+
+
 class _Keeper:
-    def __init__(self, lock: int) -> None:
+    def __init__(self, lock: int, temporary_directory: str) -> None:
         self._lock = lock
+        self._temporary_directory = temporary_directory
         self._child: subprocess.Popen[bytes] | None = None
         self._request: dict[str, Any] = {}
 
@@ -73,7 +84,9 @@ class _Keeper:
         os.write(1, b"0\n")
         pending = b""
         while True:
-            if 0 in select.select([0, wakeups], [], [])[0]:
+            if not (readable := select.select([0, wakeups], [], [], TOUCH_INTERVAL_S)[0]):
+                touch_files(self._temporary_directory)
+            elif 0 in readable:
                 if not (data := os.read(0, 1 << 16)):
                     return
                 *lines, pending = (pending + data).split(b"\n")
@@ -157,7 +170,9 @@ def main(lock: int, uid: int, gid: int, temporary_directory: str) -> None:
     _set_option(_PR_SET_CHILD_SUBREAPER, 1)
     os.umask(0o077)
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # SIGQUIT dumps core by default.
-    keeper = _Keeper(lock)
+    with suppress(OSError):  # systemd-tmpfiles skips a locked directory, even after the machine has slept for days.
+        fcntl.flock(os.open(temporary_directory, os.O_RDONLY), fcntl.LOCK_SH | fcntl.LOCK_NB)
+    keeper = _Keeper(lock, temporary_directory)
     try:
         with suppress(ConnectionError):
             keeper.serve()

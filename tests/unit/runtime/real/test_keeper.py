@@ -1,6 +1,7 @@
 """The keeper runs commands, and leaves no process behind."""
 
 import asyncio
+import fcntl
 import os
 import signal
 from contextlib import asynccontextmanager
@@ -60,6 +61,17 @@ async def test_a_shared_directory_is_accessible_below_a_private_one(tmp_path):
     async with started(tmp_path, [str(shared)]) as (keeper, _):
         keeper.spawn(["ls", keeper.path(str(shared)) + "/"], ENVIRONMENT)
         assert await keeper.wait() == 0
+
+
+async def test_the_temporary_directory_is_protected_from_cleaners(tmp_path):
+    async with started(tmp_path) as (keeper, _):
+        descriptor = os.open(keeper.temporary_directory, os.O_RDONLY)
+        with pytest.raises(BlockingIOError):
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        os.close(descriptor)
+    os.utime(tmp_path / "lock", (0, 0))
+    keeper_process.touch_files(str(tmp_path))
+    assert (tmp_path / "lock").stat().st_atime > 0
 
 
 async def test_a_second_keeper_is_rejected(tmp_path, monkeypatch):
