@@ -152,6 +152,15 @@ def test_a_replica_that_is_replaying_its_wal_does_not_vote_for_a_stale_one(tmp_p
         assert cluster.sql("TABLE confirmed") == [1]
 
 
+def test_a_replica_requires_a_synchronous_standby_before_any_reload(cluster):
+    """Otherwise an error in a configuration file would make it a primary that does not wait for a replica."""
+    primary = cluster.wait_for_members()
+    assert [cluster.sql("SHOW synchronous_standby_names", name) for name in MEMBERS if name != primary] == [["*"]] * 2
+    cluster.stop(primary)
+    cluster.command("start", primary, "--wait", "60")
+    assert cluster.sql("SHOW synchronous_standby_names", primary) == ["*"]
+
+
 def test_no_commit_returns_without_a_replica(cluster):
     replicas = set(MEMBERS) - {primary := cluster.wait_for_members()}
     cluster.command("pause", *replicas)

@@ -99,7 +99,7 @@ class PatroniServer:
 
     async def start(self) -> None:
         instance, tls = self.instance, self._config.tls
-        await asyncio.gather(instance.open(python_directories()), cache_bytecode("patroni.ha", "patroni.dcs.etcd3"))
+        await asyncio.gather(instance.open(python_directories()), cache_bytecode(*settings.PATRONI_MODULES))
         if any(instance.node_dir.glob(f"{DATA}/pg_tblspc/*")):
             raise ServerError(
                 "the data has tablespaces, which several members would share; start it with one member, move their "
@@ -148,7 +148,8 @@ class PatroniServer:
         if self._needs_clone:
             await self._discard_data()
         await self._write("pg_ident.conf", "")
-        await self._write(settings.INCLUDED_FILE, text := format_parameters(self._parameters, instance.data))
+        text = format_parameters(self._parameters, instance.data)
+        await self._write(settings.INCLUDED_FILE, text + settings.SYNCHRONOUS_DEFAULT)
         option = f"--config-file={await self._write('postgresql.conf', text)}"
         await instance.run("sh", "-c", PREPARE_FILES, instance.data, option, MEMBER_PARAMETERS)
         links.is_older_copy = await self._ends_before(self._node)

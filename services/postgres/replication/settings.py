@@ -19,6 +19,10 @@ PARAMETERS = {"wal_log_hints": "on", "max_slot_wal_keep_size": "4GB", "wal_recei
 """The defaults that only a replicated server needs."""
 INCLUDED_FILE = "parameters.conf"
 """A copy of the parameters, which Patroni includes unchanged. Its own file omits valid values such as `jit=f`."""
+SYNCHRONOUS_DEFAULT = "synchronous_standby_names = '*'\n"
+"""The end of that file. Patroni sets this parameter by a reload before a promotion, and continues if that fails."""
+PATRONI_MODULES = ("patroni.postgresql", "patroni.ha", "patroni.dcs.etcd3")
+"""Patroni's main modules, in an order that avoids its circular import."""
 SHARED_SETTINGS = {
     "ttl": 20,
     "loop_wait": 1,

@@ -1,5 +1,8 @@
 """Tests of the roles and the readiness that follow from Patroni's reports, and of its configuration."""
 
+import subprocess
+import sys
+
 import msgspec
 import pytest
 from msgspec.structs import replace
@@ -13,7 +16,7 @@ from services.postgres.replication.roles import (
     election_keys,
     unready_reason,
 )
-from services.postgres.replication.settings import derive_password, shared_configuration
+from services.postgres.replication.settings import PATRONI_MODULES, derive_password, shared_configuration
 from services.postgres.routing import Roles
 from services.postgres.server.instance import find_fatal_error
 
@@ -126,3 +129,8 @@ def test_the_members_passwords_do_not_depend_on_the_superusers():
 
 def test_a_restore_drops_only_patronis_keys():
     assert obsolete_keys({b"/orrery/postgres/sync": b"", b"/orrery/moved": b""}) == [b"/orrery/postgres/sync"]
+
+
+def test_the_modules_of_patroni_can_be_imported_in_their_order():
+    pytest.importorskip("patroni")
+    subprocess.run([sys.executable, "-I", "-c", f"import {', '.join(PATRONI_MODULES)}"], check=True)
