@@ -270,6 +270,8 @@ def _compare_installation(image: str, extensions: Sequence[str]) -> Iterator[str
         installed = import_service_module(SERVICE, "server.installation").find_installation()
         if major and int(major[1]) != installed.major:
             yield f"its image has PostgreSQL {major[1]}, but Orrery will run the installed {installed.version}"
+        elif not major:
+            yield f"its image names no version of PostgreSQL; Orrery will run the installed {installed.version}"
     except ValueError as error:
         yield str(error)
     yield from (f"its image has the extension {name}, which must be installed on this machine" for name in extensions)

@@ -161,3 +161,8 @@ def test_a_failed_file_is_neither_skipped_nor_repeated(tmp_path, orrery):
     assert "b.sql did not finish at an earlier start" in second.stderr
     assert [orrery(*each).returncode for each in (("reset", "--yes"), UP, UP)] == [0, 0, 0]
     assert (tmp_path / "log").read_text().split() == ["init", "init", "command"]
+    drop = [find_installation().program("dropdb"), "--", DATABASE]
+    variables = json.loads(orrery("env", "--json").stdout)
+    subprocess.run(drop, env={name: value for name, value in variables.items() if name != "PGSERVICE"}, check=True)
+    assert orrery(*UP).returncode == 0
+    assert (tmp_path / "log").read_text().split()[3:] == ["init"]
