@@ -13,7 +13,7 @@ from plugin.local.liveness import is_alive
 from plugin.local.state import ClusterDirectory
 from runtime.terminal import print_error
 
-LIBPQ_OVERRIDES = ("PGHOSTADDR", "PGSERVICE")
+LIBPQ_OVERRIDES = ("PGHOSTADDR", "PGSERVICE", "PGSSLMODE", "PGSSLROOTCERT", "PGSSLCERT", "PGSSLKEY")
 
 
 def env(directory: ClusterDirectory, *, as_json: bool = False) -> int:
@@ -26,7 +26,7 @@ def env(directory: ClusterDirectory, *, as_json: bool = False) -> int:
         if os.environ.get(name, "").lower() not in ("", "false", found["AWS_ENDPOINT_URL"]):
             print_error(f"{name} is set, so S3 clients will not use this cluster; run `unset {name}`")
     for name in LIBPQ_OVERRIDES if "PGHOST" in found else ():
-        if os.environ.get(name):
+        if os.environ.get(name, "") not in ("", "allow", "prefer", "disable") and name not in found:
             print_error(f"{name} is set, so PostgreSQL clients may not use this cluster; run `unset {name}`")
     added = project_variables(directory, state, project := project_of_cluster(directory), found)
     found |= added

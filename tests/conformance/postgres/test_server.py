@@ -12,7 +12,9 @@ from urllib.request import urlopen
 
 import pytest
 
+from orrery.env_command import env
 from plugin.local.liveness import is_alive, is_process_suspended, process_start_time
+from plugin.local.state import ClusterDirectory
 from runtime.real.keeper_process import descendants
 from services.postgres.server.installation import DATA, HOME, INITIAL_DATA
 from tests.conformance.clusters import ClusterFailed, OrreryCluster, wait_for
@@ -92,6 +94,12 @@ def test_defaults(node, psql):
     data = Path(node.status()[0]["data_dir"])
     assert (data / DATA).stat().st_uid != 0
     assert data.parents[2].stat().st_mode & 0o777 == 0o700
+
+
+def test_env_warns_of_the_variables_of_an_earlier_secure_cluster(node, monkeypatch, capsys):
+    monkeypatch.setenv("PGSSLMODE", "verify-full")
+    assert env(ClusterDirectory(Path(node.status()[0]["data_dir"]).parents[1])) == 0
+    assert "run `unset PGSSLMODE`" in capsys.readouterr().err
 
 
 def test_the_servers_own_connections_default_to_itself(node, psql):
