@@ -27,10 +27,11 @@ FROM pg_authid WHERE rolcanlogin AND rolpassword IS NULL AND {} \gexec
 _CREATE_EXTENSION = 'RESET search_path; CREATE EXTENSION IF NOT EXISTS :"name" CASCADE;'
 """The database's own path selects the extension's schema."""
 _LIST_ROLES = "SELECT array_agg(oid) FROM pg_authid;"
-# The record's keys are OIDs, so a database that is dropped and created again is new.
-# Backups and templates include it. No session reads template0's settings, and no dump contains them.
+# Backups and templates include this record. No session reads template0's settings, and no dump contains them.
 _READ_PROGRESS = """SELECT substr(each, 13) FROM pg_db_role_setting, unnest(setconfig) each
 WHERE each LIKE 'orrery.init=%';"""
+_WAS_DROPPED = f"""SELECT true FROM ({_READ_PROGRESS.removesuffix(";")}) progress (names)
+WHERE names::jsonb ? :'name' AND :'name' NOT IN (SELECT datname FROM pg_database);"""  # noqa: S608
 _WRITE_PROGRESS = "ALTER DATABASE template0 SET orrery.init = :'progress';"
 _RELOAD = "SELECT pg_reload_conf();"
 """Applies an init file's ALTER SYSTEM, as the restart in the official image does."""
@@ -113,6 +114,8 @@ async def connect(directory: ClusterDirectory, variables: Mapping[str, str]) -> 
         if isinstance(resource, Role):
             _create_role(psql, resource)
         elif isinstance(resource, Database):
+            if resource.init and psql.run(_WAS_DROPPED, name=resource.name):
+                print_error(f"warning: the database {resource.name} was dropped; its init files run only after a reset")
             script = _CREATE.format("DATABASE", "datname", "pg_database")
             script += '\nALTER DATABASE :"name" OWNER TO :"owner";' if resource.owner else ""
             psql.run(script, name=resource.name, owner=resource.owner)
@@ -144,10 +147,9 @@ def initialize(
     """Runs a database's init files as its owner, unless they have run. Raises OperatorError."""
     psql = Psql(directory, variables)
     progress: dict[str, str] = json.loads(psql.run(_READ_PROGRESS) or "{}")
-    oid = psql.run("SELECT oid FROM pg_database WHERE datname = :'name';", name=database.name)
-    if file := progress.get(oid):
+    if file := progress.get(database.name):
         raise PartlyAppliedError(f"{file} did not finish at an earlier start; to keep the data as it is, remove `init`")
-    if oid in progress:
+    if database.name in progress:
         return
     if psql.run(_FIND_TABLE, database.name):
         print_error(
@@ -165,11 +167,11 @@ def initialize(
     environment |= {"PGDATABASE": database.name, "POSTGRES_DB": database.name}
     existing_roles = psql.run(_LIST_ROLES)
     for step in copy_init_files(database.init, psql.installation.bin_dir, environment, passwords, scratch):
-        psql.run(_WRITE_PROGRESS, progress=json.dumps(progress | {oid: step.name}))
+        psql.run(_WRITE_PROGRESS, progress=json.dumps(progress | {database.name: step.name}))
         if problem := run(step):
             raise PartlyAppliedError(psql.explain(problem))
         try:
             psql.run(_SET_MISSING_PASSWORDS.format("oid <> ALL (:'existing')"), existing=existing_roles)
         except OperatorError as error:
             raise PartlyAppliedError(f"after {step.name}: {error}") from error
-    psql.run(_RELOAD + _WRITE_PROGRESS, progress=json.dumps(progress | {oid: ""}))
+    psql.run(_RELOAD + _WRITE_PROGRESS, progress=json.dumps(progress | {database.name: ""}))

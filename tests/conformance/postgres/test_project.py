@@ -164,5 +164,12 @@ def test_a_failed_file_is_neither_skipped_nor_repeated(tmp_path, orrery):
     drop = [find_installation().program("dropdb"), "--", DATABASE]
     variables = json.loads(orrery("env", "--json").stdout)
     subprocess.run(drop, env={name: value for name, value in variables.items() if name != "PGSERVICE"}, check=True)
-    assert orrery(*UP).returncode == 0
-    assert (tmp_path / "log").read_text().split()[3:] == ["init"]
+    assert "was dropped; its init files run only after a reset" in orrery(*UP).stderr
+    assert (tmp_path / "log").read_text().split()[3:] == []
+
+
+def test_a_file_that_recreates_its_database_runs_once(tmp_path, orrery):
+    script = b'echo init >> $LOG; dropdb -- "$POSTGRES_DB"; createdb -- "$POSTGRES_DB"'
+    write_project(tmp_path, {"a.sh": script})
+    assert [(done.returncode, "warning" in done.stderr) for done in (orrery(*UP), orrery(*UP))] == [(0, False)] * 2
+    assert (tmp_path / "log").read_text().split() == ["init", "command"]
