@@ -268,6 +268,20 @@ def commit_and_wait_for_positions(cluster, table, members):
     wait_for("the positions", lambda: all(cluster.recorded_position(name) >= position for name in members), 30)
 
 
+def test_an_older_copy_of_the_primary_loses_the_election_after_kv_lost_its_data(cluster, tmp_path):
+    cluster.command("pause", primary := cluster.wait_for_members())
+    restore = copy_directories(cluster, [primary], tmp_path)
+    cluster.command("resume", primary)
+    cluster.sql("CREATE TABLE without_kv AS SELECT 1 AS number")
+    cluster.command("down")
+    restore()
+    for name in NODES:
+        shutil.rmtree(cluster.folder / "data" / name)
+    cluster.command("up", "--detach")
+    assert cluster.wait_for_members() != primary
+    wait_for("the commit", lambda: all(cluster.has_result("TABLE without_kv", [1], name) for name in MEMBERS), 30)
+
+
 @pytest.mark.parametrize("count", [1, 2])
 def test_older_copies_of_the_primary_and_a_replica_lose_no_commit(cluster, tmp_path, count):
     primary = cluster.wait_for_members()

@@ -30,6 +30,7 @@ from services.postgres.replication import settings
 from services.postgres.replication.links import REQUEST_S_MAX, Links
 from services.postgres.replication.position import is_older_than, position_key, record_positions
 from services.postgres.replication.roles import (
+    UNKNOWN_LEADER,
     WAL_MISSING,
     MemberStatus,
     can_discard_data,
@@ -57,7 +58,8 @@ RUN_S_MIN = 5.0
 CLUSTER_KEYS = ("initialize", "leader", "sync", "failsafe", "failover", "status", "history")
 PREPARE_FILES = """set -e; data=$0
 if [ -e "$data/global/pg_control" ]; then
-    rm -f "$data/postmaster.pid"; echo "postgres \\"-D\\" \\"$data\\" \\"$1\\"" > "$data/postmaster.opts"
+    rm -f "$data/postmaster.pid" "$data/recovery.signal"
+    echo "postgres \\"-D\\" \\"$data\\" \\"$1\\"" > "$data/postmaster.opts"
     auto=$data/postgresql.auto.conf
     if grep -Eqs "^($2) =" "$auto"; then sed -E "/^($2) =/d" "$auto" > "$auto.new"; mv "$auto.new" "$auto"; fi
 elif [ -e "$data/backup_label" ] || { [ -d "$data/pg_wal" ] && [ ! -e "$data/PG_VERSION" ]; }; then
@@ -65,6 +67,11 @@ elif [ -e "$data/backup_label" ] || { [ -d "$data/pg_wal" ] && [ ! -e "$data/PG_
 fi"""
 """Replaces the previous run's options, which Patroni reuses for crash recovery, and removes MEMBER_PARAMETERS from
 those of ALTER SYSTEM. Alternatively, it removes an interrupted clone."""
+REPLAY_OPTIONS = (
+    *("--restore_command=false", "--recovery_target_name=none", "--hot_standby=off", "--listen_addresses="),
+    *("--logging_collector=off", "--log_destination=stderr"),
+)
+"""With recovery.signal, these make a server exit at the end of its WAL, because that lacks the target."""
 
 _log = logging.getLogger(__name__)
 
@@ -160,7 +167,7 @@ class PatroniServer:
             major = instance.installation.major
             check = "-C", "shared_memory_size" if major >= 15 else "port", option
             await start_with_fallback(instance, check, instance.run)
-            if is_origin and not (instance.node_dir / DATA / "standby.signal").exists():
+            if is_origin and not self._is_replica:
                 await instance.run_single_user(settings.setup_script(instance.login[1], major), option)
             # The members would share a tablespace's directory, and Patroni deletes it with any member's data.
             await instance.run("chmod", "a-w", f"{instance.data}/pg_tblspc")  # A clone inherits the mode.
@@ -177,6 +184,9 @@ class PatroniServer:
         await self._update_keys(f"members/{self._node}", *(CLUSTER_KEYS if is_origin else ()))
         if instance.system_id and not is_origin:
             await self._recreate_keys()
+            is_open_election = UNKNOWN_LEADER.encode() in (await self._read_key("sync")).value
+            if is_open_election and not (self._is_replica or instance.is_backup):
+                await self._replay_as_replica(option)
         with socket.create_server(("127.0.0.1", 0)) as unused:
             address = f"127.0.0.1:{unused.getsockname()[1]}"
         document = self._client_configuration(self._node, self._tls)
@@ -195,6 +205,10 @@ class PatroniServer:
             instance.keeper.spawn(command, variables, abort_signal=signal.SIGKILL, pid_file=pid_file)
             links.local_address, self._waiting_for = address, ""
         return not links.is_stopping
+
+    @property
+    def _is_replica(self) -> bool:
+        return (self.instance.node_dir / DATA / "standby.signal").exists()
 
     def _has_started_peer(self) -> bool:
         """Returns whether another member has, or may have, data with which a server has run."""
@@ -238,9 +252,21 @@ class PatroniServer:
                     return
             await self._wait_for("a primary or all members, because the data is an older copy")
         # pg_rewind would miss what crash recovery appends before the point at which the primary's timeline begins.
-        if links.is_older_copy and not (self.instance.node_dir / DATA / "standby.signal").exists():
+        if links.is_older_copy and not self._is_replica:
             _log.error("the data is an older copy of a former primary; deleting it to clone the primary")
             await self._discard_data()
+
+    async def _replay_as_replica(self, option: str) -> None:
+        """Turns a former primary into a replica. Patroni's crash recovery would append WAL, which wins elections."""
+        instance = self.instance
+        await instance.run("touch", signal_file := f"{instance.data}/recovery.signal")
+        command = instance.installation.program("postgres"), option, "-D", instance.data, "-k", instance.socket_dir
+        try:
+            await instance.run(*command, *REPLAY_OPTIONS)
+        except ServerError:
+            if "recovery ended before" not in instance.fatal_line:
+                raise
+        await instance.run("mv", signal_file, f"{instance.data}/standby.signal")
 
     async def _ends_before(self, member: str) -> bool:
         """Returns whether the data ends before the position that a member has recorded."""

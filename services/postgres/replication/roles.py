@@ -8,6 +8,7 @@ import msgspec
 
 from services.postgres.routing import Roles
 
+UNKNOWN_LEADER = "unknown"
 WAL_MISSING = re.compile(
     r"FATAL:  could not (receive data from WAL stream|start WAL streaming): ERROR:  requested "
     r"(WAL segment \w+ has already been removed|starting point \S+ (is ahead of|on timeline \d+ is not in))"
@@ -84,7 +85,7 @@ def election_keys(system_id: str, members: Mapping[str, MemberStatus]) -> dict[s
     timelines = {name: each.wal_timeline for name, each in candidates.items() if each.system_id == system_id}
     newest = max(timelines.values())
     voters = sorted(name for name in timelines if timelines[name] == newest)
-    sync = {"leader": "unknown", "sync_standby": ",".join(voters), "quorum": len(voters) - 1}
+    sync = {"leader": UNKNOWN_LEADER, "sync_standby": ",".join(voters), "quorum": len(voters) - 1}
     history = [[newest - 1, 1 << 62, ""]]  # With this switch point, no voter that is still replaying has diverged.
     return {
         "initialize": system_id.encode(),
