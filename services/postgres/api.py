@@ -17,11 +17,12 @@ from services.postgres.server.instance import CONNECTION_ERRORS, Instance
 PERMISSIONS = {"Postgres/ListMembers": READ, "Postgres/ListDatabases": READ}
 SAMPLE_INTERVAL_S = 10.0
 _DATABASES = """
-    SELECT d.datname AS name, pg_get_userbyid(datdba) AS owner, pg_database_size(d.oid) AS size_bytes,
+    SELECT namesend(d.datname) AS name, namesend(pg_get_userbyid(datdba)) AS owner,
+        pg_database_size(d.oid) AS size_bytes,
         (SELECT count(*) FROM pg_stat_activity
             WHERE datid = d.oid AND backend_type = 'client backend' AND pid <> pg_backend_pid()) AS connections,
         xact_commit AS commits, xact_rollback AS rollbacks, deadlocks
-    FROM pg_database d JOIN pg_stat_database s ON s.datid = d.oid WHERE NOT datistemplate ORDER BY 1
+    FROM pg_database d JOIN pg_stat_database s ON s.datid = d.oid WHERE NOT datistemplate ORDER BY d.datname
 """
 _DATABASE_METRICS = (
     (GaugeMetricFamily, "connections", "connections", "Client connections to the local server, by database."),
@@ -88,8 +89,12 @@ class PostgresApi(PostgresServicer):
         """Reads the statistics of the databases. Returns the error, or an empty string."""
         try:
             async with self._querying, self._instance.connect() as connection:
-                self._databases = await connection.fetch(_DATABASES)
+                rows = await connection.fetch(_DATABASES)
         except CONNECTION_ERRORS as error:
             self._databases = []
             return str(error) or type(error).__name__
+        # A name has the encoding of the session that created it.
+        self._databases = [
+            dict(row) | {key: row[key].decode(errors="backslashreplace") for key in ("name", "owner")} for row in rows
+        ]
         return ""

@@ -17,7 +17,7 @@ from plugin.local.liveness import is_alive, is_process_suspended, process_start_
 from plugin.local.state import ClusterDirectory
 from runtime.real.keeper_process import descendants
 from services.postgres.server.installation import DATA, HOME, INITIAL_DATA
-from tests.conformance.clusters import ClusterFailed, OrreryCluster, wait_for
+from tests.conformance.clusters import ClusterFailed, OrreryCluster, orrery_nodes, wait_for
 
 WAIT_S = 20.0
 HOSTILE = {"PGPORT": "1", "PGSERVICE": "absent", "PGOPTIONS": "--absent=1", "PGSSLNEGOTIATION": "direct"}
@@ -133,6 +133,16 @@ def test_api_and_metrics(postgres_cluster):
     assert metrics["orrery_postgres_up"] == metrics["orrery_postgres_primary"] == "1.0"
     assert float(metrics['orrery_postgres_database_size_bytes{database="postgres"}']) > 1e6
     assert postgres_cluster.leader("postgres") == "postgres-1"
+
+
+def test_the_api_lists_a_database_whose_name_is_not_utf8(node, psql):
+    variables = node.variables()
+    create = "SELECT 'CREATE DATABASE b' || chr(252) \\gexec"
+    latin = "CREATE DATABASE latin ENCODING LATIN1 LOCALE 'C' TEMPLATE template0"
+    assert psql(variables, latin, f"\n\\connect latin\n{create}") == ""
+    spec = orrery_nodes(node.port_base, "postgres")[0]
+    with urlopen(f"http://{spec.address('api')}/v1/postgres/databases") as response:
+        assert "b\\xfc" in [each["name"] for each in json.load(response)["databases"]]
 
 
 def test_committed_rows_survive_a_kill(node, psql):
