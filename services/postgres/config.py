@@ -87,6 +87,8 @@ class PostgresSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 raise ValueError(f"postgres.parameters: with several members, Patroni manages {name}; remove it")
         if max(len(self.user.encode()), len(self.database.encode())) > 63:
             raise ValueError("postgres.user and postgres.database can have at most 63 bytes")
+        if len(self.members) > 1 and any(each.startswith(("-c", "--set")) for each in self.initdb_options):
+            raise ValueError("postgres.initdb_options: with several members, use postgres.parameters instead of --set")
         for option in filter(re.compile("-[DX]|--(pg|wald)").match, self.initdb_options):
             raise ValueError(f"postgres.initdb_options cannot have {option}: all files are in the node's directory")
 

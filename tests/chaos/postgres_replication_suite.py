@@ -322,6 +322,24 @@ def test_older_copies_of_all_members_start_with_their_commits(cluster, tmp_path,
     assert cluster.sql("TABLE before_copies") == [count]
 
 
+def test_a_copy_from_an_abandoned_history_is_replaced_by_a_clone(cluster, tmp_path_factory):
+    replica = max(set(MEMBERS) - {cluster.wait_for_members()})
+    cluster.command("down")
+    restore_all = copy_directories(cluster, MEMBERS, tmp_path_factory.mktemp("copies"))
+    cluster.command("up", "--detach")
+    commit_and_wait_for_positions(cluster, "abandoned", MEMBERS)
+    cluster.command("down")
+    restore_replica = copy_directories(cluster, [replica], tmp_path_factory.mktemp("copies"))
+    restore_all()
+    cluster.command("up", "--detach")
+    cluster.sql("CREATE TABLE continued AS SELECT 1 AS number")
+    cluster.stop(replica)
+    restore_replica()
+    cluster.command("start", replica, "--wait", "90")
+    tables = "SELECT relname::text FROM pg_class WHERE relname IN ('abandoned', 'continued')"
+    wait_for("the clone", lambda: cluster.has_result(tables, ["continued"], replica), 30)
+
+
 def test_an_interrupted_clone_starts_again(cluster):
     replica = max(set(MEMBERS) - {cluster.wait_for_members()})
     cluster.stop(replica)

@@ -28,7 +28,7 @@ from runtime.tasks import TaskScope
 from services.postgres.config import PostgresConfig
 from services.postgres.replication import settings
 from services.postgres.replication.links import REQUEST_S_MAX, Links
-from services.postgres.replication.position import is_older_than, position_key, record_positions
+from services.postgres.replication.position import lacks_position, position_key, record_positions
 from services.postgres.replication.roles import (
     UNKNOWN_LEADER,
     WAL_MISSING,
@@ -159,7 +159,7 @@ class PatroniServer:
         await self._write(settings.INCLUDED_FILE, text + settings.SYNCHRONOUS_DEFAULT)
         option = f"--config-file={await self._write('postgresql.conf', text)}"
         await instance.run("sh", "-c", PREPARE_FILES, instance.data, option, MEMBER_PARAMETERS)
-        links.is_older_copy = await self._ends_before(self._node)
+        links.is_older_copy = lacks_position(instance, (await self._read_key(position_key(self._node))).value)
         if (is_origin := await self._is_origin()) and not instance.has_data:
             await instance.initialize()
         if instance.has_data:
@@ -242,7 +242,10 @@ class PatroniServer:
             others = {name: links.statuses.get(name, MemberStatus()) for name in self._others}
             if all(each.is_older_copy is not None for each in others.values()):
                 current = current_members(system_id, others)
-                is_newest = not any([await self._ends_before(name) for name in current])
+                # Two current members have every acknowledged commit, but a single one can be stale.
+                records = [(await self._read_key(position_key(name))).value for name in current]
+                is_behind = any(lacks_position(self.instance, each, trusts_checkpoint=True) for each in records)
+                is_newest = len(current) < 2 and not is_behind
                 own = replace(links.own_status(), is_older_copy=not (current and is_newest))
                 keys = election_keys(system_id, others | {self._node: own})
                 if (await self._read_key("sync")).value != keys["sync"]:
@@ -251,9 +254,8 @@ class PatroniServer:
                     links.is_older_copy = own.is_older_copy
                     return
             await self._wait_for("a primary or all members, because the data is an older copy")
-        # pg_rewind would miss what crash recovery appends before the point at which the primary's timeline begins.
-        if links.is_older_copy and not self._is_replica:
-            _log.error("the data is an older copy of a former primary; deleting it to clone the primary")
+        if links.is_older_copy:  # pg_rewind sees only a divergence at which a timeline begins.
+            _log.error("the data is an older copy; deleting it to clone the primary")
             await self._discard_data()
 
     async def _replay_as_replica(self, option: str) -> None:
@@ -267,10 +269,6 @@ class PatroniServer:
             if "recovery ended before" not in instance.fatal_line:
                 raise
         await instance.run("mv", signal_file, f"{instance.data}/standby.signal")
-
-    async def _ends_before(self, member: str) -> bool:
-        """Returns whether the data ends before the position that a member has recorded."""
-        return is_older_than(self.instance, (await self._read_key(position_key(member))).value)
 
     async def _discard_data(self) -> None:
         """Deletes the data atomically. Patroni's own reinitialization would leave a part if it were interrupted."""

@@ -47,14 +47,18 @@ def encode_position(instance: Instance, position: int) -> bytes:
     return f"{instance.system_id} {position} {_digest(instance.node_dir / DATA / 'pg_wal', position)}".encode()
 
 
-def is_older_than(instance: Instance, recorded: bytes) -> bool:
-    """Returns whether the data ends before the position in a result of `encode_position` for the same cluster."""
+def lacks_position(instance: Instance, recorded: bytes, *, trusts_checkpoint: bool = False) -> bool:
+    """Returns whether the data lacks the WAL that a result of `encode_position` for the same cluster describes.
+
+    A later checkpoint explains why that WAL is gone, but can also be part of a history that the cluster abandoned.
+    """
     if not recorded.startswith(f"{instance.system_id} ".encode()):
         return False
     position = int(recorded.split()[1])
     field = read_server_file(instance.node_dir / DATA / "global" / "pg_control", 8, CHECKPOINT_OFFSET)
-    # The server removes WAL only after a later checkpoint.
-    return int.from_bytes(field, sys.byteorder) < position and encode_position(instance, position) != recorded
+    if trusts_checkpoint and int.from_bytes(field, sys.byteorder) >= position:
+        return False
+    return encode_position(instance, position) != recorded
 
 
 def _digest(wal_dir: Path, position: int) -> str:

@@ -38,7 +38,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     system_id: str = ""
     wal_timeline: int = 0
     is_older_copy: bool | None = None
-    """Whether the data ends before the position that the member recorded in kv. It is None until that is checked."""
+    """Whether the data lacks the WAL whose position the member recorded in kv. It is None until that is checked."""
 
 
 def derive_roles(members: Mapping[str, MemberStatus]) -> Roles:

@@ -49,6 +49,12 @@ def test_values_that_patroni_would_replace_are_rejected(text):
         PostgresSection(parameters=(text,), members=members)
 
 
+def test_several_members_cannot_get_parameters_from_initdb():
+    assert PostgresSection(initdb_options=("--set=max_connections=150",))
+    with pytest.raises(ValueError, match="instead of --set"):
+        PostgresSection(initdb_options=("--set=max_connections=150",), members=("a=127.0.0.1:1", "b=127.0.0.1:2"))
+
+
 @pytest.mark.parametrize("setting", ["user", "database"])
 def test_the_length_of_a_name_is_counted_in_bytes(setting):
     assert PostgresSection(**{setting: 31 * "é" + "e"})
