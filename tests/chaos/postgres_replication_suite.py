@@ -322,6 +322,27 @@ def test_older_copies_of_all_members_start_with_their_commits(cluster, tmp_path,
     assert cluster.sql("TABLE before_copies") == [count]
 
 
+def test_older_copies_on_a_newer_timeline_win_against_a_diverged_primary(cluster, tmp_path, monkeypatch):
+    replicas = sorted(set(MEMBERS) - {primary := cluster.wait_for_members()})
+    cluster.command("partition", primary, ",".join(replicas))
+    cluster.sql("SELECT pg_logical_emit_message(false, 'test', repeat('x', 60000000))", primary)
+    (position,) = cluster.sql("SELECT pg_current_wal_flush_lsn()", primary)
+    wait_for("the position", lambda: cluster.recorded_position(primary) >= position, 30)
+    cluster.command("kill", primary)
+    cluster.command("heal")
+    monkeypatch.setattr(cluster, "url", cluster.url_of(replicas[0], "client"))
+    wait_for("a failover", lambda: cluster.has_result("SELECT count(*) FROM pg_stat_replication", [1]), 60)
+    cluster.sql("CREATE TABLE after_divergence AS SELECT 1 AS number")
+    cluster.command("stop", *replicas)
+    restore = copy_directories(cluster, replicas, tmp_path)
+    cluster.command("start", *replicas, "--wait", "90")
+    commit_and_wait_for_positions(cluster, "after_both_copies", replicas)
+    cluster.command("down")
+    restore()
+    cluster.command("up", "--detach")
+    assert cluster.sql("TABLE after_divergence") == [1]
+
+
 def test_a_copy_from_an_abandoned_history_is_replaced_by_a_clone(cluster, tmp_path_factory):
     replica = max(set(MEMBERS) - {cluster.wait_for_members()})
     cluster.command("down")

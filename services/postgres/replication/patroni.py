@@ -69,7 +69,7 @@ fi"""
 those of ALTER SYSTEM. Alternatively, it removes an interrupted clone."""
 REPLAY_OPTIONS = (
     *("--restore_command=false", "--recovery_target_name=none", "--hot_standby=off", "--listen_addresses="),
-    *("--logging_collector=off", "--log_destination=stderr"),
+    *("--logging_collector=off", "--log_destination=stderr", "--log_min_messages=warning", "--lc_messages=C"),
 )
 """With recovery.signal, these make a server exit at the end of its WAL, because that lacks the target."""
 
@@ -237,26 +237,33 @@ class PatroniServer:
         Patroni would trust it to have every commit that this member has confirmed. The position that its server would
         report proves nothing either, because crash recovery appends WAL.
         """
-        links, system_id = self.links, self.instance.system_id
-        while links.is_older_copy and not self._routing.roles.primary:
+        links, instance = self.links, self.instance
+        while links.is_older_copy:
+            primary = self._routing.roles.primary  # A status can be several seconds old, unlike the key.
+            if primary in self._others and (await self._read_key("leader")).value == primary.encode():
+                _log.error("the data is an older copy; deleting it to clone the primary")
+                await self._discard_data()  # pg_rewind sees only a divergence at which a timeline begins.
+                return
             others = {name: links.statuses.get(name, MemberStatus()) for name in self._others}
-            if all(each.is_older_copy is not None for each in others.values()):
-                current = current_members(system_id, others)
-                # Two current members have every acknowledged commit, but a single one can be stale.
-                records = [(await self._read_key(position_key(name))).value for name in current]
-                is_behind = any(lacks_position(self.instance, each, trusts_checkpoint=True) for each in records)
-                is_newest = len(current) < 2 and not is_behind
+            if not primary and all(each.is_older_copy is not None for each in others.values()):
+                current = current_members(instance.system_id, others)
+                is_newest = await self._has_newest_data(current)
                 own = replace(links.own_status(), is_older_copy=not (current and is_newest))
-                keys = election_keys(system_id, others | {self._node: own})
-                if (await self._read_key("sync")).value != keys["sync"]:
-                    await self._write_keys("leader", 0, dict.fromkeys(CLUSTER_KEYS, b"") | keys)
-                elif is_newest:
+                keys = dict.fromkeys(CLUSTER_KEYS, b"") | election_keys(instance.system_id, others | {self._node: own})
+                is_stored = (await self._read_key("sync")).value == keys["sync"]
+                if (is_stored or await self._write_keys("leader", 0, keys)) and is_newest:
                     links.is_older_copy = own.is_older_copy
                     return
             await self._wait_for("a primary or all members, because the data is an older copy")
-        if links.is_older_copy:  # pg_rewind sees only a divergence at which a timeline begins.
-            _log.error("the data is an older copy; deleting it to clone the primary")
-            await self._discard_data()
+
+    async def _has_newest_data(self, current: dict[str, MemberStatus]) -> bool:
+        """Returns whether an older copy may have commits that the current members lack. Two of them lack none."""
+        for name, status in current.items():
+            record = (await self._read_key(position_key(name))).value
+            is_comparable = status.wal_timeline >= self.instance.wal_timeline
+            if is_comparable and lacks_position(self.instance, record, trusts_checkpoint=True):
+                return False
+        return len(current) < 2
 
     async def _replay_as_replica(self, option: str) -> None:
         """Turns a former primary into a replica. Patroni's crash recovery would append WAL, which wins elections."""
