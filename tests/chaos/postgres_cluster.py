@@ -78,7 +78,9 @@ class PostgresCluster(OrreryCluster):
         body = json.dumps({"key": b64encode(PATRONI_PREFIX + f"positions/{node}".encode()).decode()}).encode()
         request = urllib.request.Request(f"http://{self.address(node, 'patroni')}/v3/kv/range", body, headers)
         with urllib.request.urlopen(request, timeout=10) as response:
-            return next((int(b64decode(each["value"]).split()[1]) for each in json.load(response).get("kvs", [])), 0)
+            return next(
+                (json.loads(b64decode(each["value"]))["position"] for each in json.load(response).get("kvs", [])), 0
+            )
 
     def wait_for_members(self) -> str:
         """Waits until there are a primary and two synchronous replicas, and returns the primary."""

@@ -343,6 +343,18 @@ def test_older_copies_on_a_newer_timeline_win_against_a_diverged_primary(cluster
     assert cluster.sql("TABLE after_divergence") == [1]
 
 
+def test_data_is_not_taken_for_a_copy_after_a_long_outage_of_kv(cluster):
+    cluster.wait_for_members()
+    logs = {path: path.stat().st_size for path in cluster.folder.glob("logs/postgres-*.log")}
+    cluster.command("kill", *NODES)
+    for _ in range(12):  # More than wal_keep_size.
+        cluster.sql("SELECT pg_logical_emit_message(true, 'test', ''), pg_switch_wal()")
+    cluster.sql("CHECKPOINT")
+    cluster.command("down")
+    cluster.command("up", "--detach")
+    assert [path.name for path, start in logs.items() if b"older copy" in path.read_bytes()[start:]] == []
+
+
 def test_a_copy_from_an_abandoned_history_is_replaced_by_a_clone(cluster, tmp_path_factory):
     replica = max(set(MEMBERS) - {cluster.wait_for_members()})
     cluster.command("down")

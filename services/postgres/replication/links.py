@@ -14,7 +14,9 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster.clients.kv.client import KvClient
+from cluster.clients.kv.errors import KvError
 from cluster.clients.kv.json_gateway import VERSION, JsonGateway
+from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from cluster.service import Process
 from cluster.users.authenticator import parse_basic
 from net.http import HttpError, HttpLimits, HttpServer, Request, Response, parse_url
@@ -24,7 +26,7 @@ from net.relay import RelayEnd
 from runtime.real import EventLoopNet
 from runtime.real.cut_links import PartitionableNet
 from services.postgres.config import PostgresConfig
-from services.postgres.replication.roles import MemberStatus
+from services.postgres.replication.roles import MemberStatus, newest_timeline
 from services.postgres.replication.settings import derive_password
 from services.postgres.server.instance import CONNECTION_ERRORS, Instance
 from services.postgres.spec import PATRONI_PREFIX
@@ -61,6 +63,7 @@ class Links:
         self.is_older_copy: bool | None = None
         self.statuses: dict[str, MemberStatus] = {}
         """The status of each reachable member."""
+        self._timeline_in_history = 0
         self._polled_s: dict[str, float] = {}
         self._replayed: asyncpg.Connection[asyncpg.Record] | None = None
         """A session that saw the end of the replay. Every restart of the server closes it, even that after a crash."""
@@ -107,10 +110,18 @@ class Links:
             else:
                 status = msgspec.json.decode(response.body, type=MemberStatus)
                 if member == self._node:
-                    status = replace(status, is_leader=response.status == 200)
+                    status = replace(status, is_leader=response.status == 200 and await self._is_in_history(status))
                 self.statuses[member], self._polled_s[member] = status, self._process.runtime.clock.monotonic_s()
         if self._process.runtime.clock.monotonic_s() - self._polled_s.get(member, 0.0) > STATUS_AGE_S_MAX:
             self.statuses.pop(member, None)
+
+    async def _is_in_history(self, primary: MemberStatus) -> bool:
+        """Returns whether kv has the primary's timeline. Until then the former primary could still win an election."""
+        if primary.timeline != self._timeline_in_history:
+            with suppress(KvError):
+                found = await self._kv.range(pb.RangeRequest(key=PATRONI_PREFIX + b"history"))
+                self._timeline_in_history = newest_timeline(found.kvs[0].value if found.kvs else b"")
+        return primary.timeline == self._timeline_in_history
 
     async def observe_replay(self) -> None:
         """Detects, after each start of the server as a replica, that it has replayed all of its own WAL."""

@@ -28,7 +28,7 @@ from runtime.tasks import TaskScope
 from services.postgres.config import PostgresConfig
 from services.postgres.replication import settings
 from services.postgres.replication.links import REQUEST_S_MAX, Links
-from services.postgres.replication.position import lacks_position, position_key, record_positions
+from services.postgres.replication.position import begin_run, ends_before, position_key, record_positions
 from services.postgres.replication.roles import (
     UNKNOWN_LEADER,
     WAL_MISSING,
@@ -159,7 +159,7 @@ class PatroniServer:
         await self._write(settings.INCLUDED_FILE, text + settings.SYNCHRONOUS_DEFAULT)
         option = f"--config-file={await self._write('postgresql.conf', text)}"
         await instance.run("sh", "-c", PREPARE_FILES, instance.data, option, MEMBER_PARAMETERS)
-        links.is_older_copy = lacks_position(instance, (await self._read_key(position_key(self._node))).value)
+        links.is_older_copy = begin_run(instance, (await self._read_key(position_key(self._node))).value)
         if (is_origin := await self._is_origin()) and not instance.has_data:
             await instance.initialize()
         if instance.has_data:
@@ -258,12 +258,8 @@ class PatroniServer:
 
     async def _has_newest_data(self, current: dict[str, MemberStatus]) -> bool:
         """Returns whether an older copy may have commits that the current members lack. Two of them lack none."""
-        for name, status in current.items():
-            record = (await self._read_key(position_key(name))).value
-            is_comparable = status.wal_timeline >= self.instance.wal_timeline
-            if is_comparable and lacks_position(self.instance, record, trusts_checkpoint=True):
-                return False
-        return len(current) < 2
+        records = [(await self._read_key(position_key(name))).value for name in current]
+        return len(current) < 2 and not any(ends_before(self.instance, each) for each in records)
 
     async def _replay_as_replica(self, option: str) -> None:
         """Turns a former primary into a replica. Patroni's crash recovery would append WAL, which wins elections."""

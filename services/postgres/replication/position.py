@@ -2,13 +2,16 @@
 
 import asyncio
 import hashlib
+import secrets
 import sys
 from contextlib import suppress
-from pathlib import Path
+
+import msgspec
 
 from cluster.clients.kv.client import KvClient
 from cluster.clients.kv.errors import KvError
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
+from runtime.platform import sync_directory, sync_file
 from services.postgres.replication.links import Links
 from services.postgres.replication.roles import MemberStatus, unready_reason
 from services.postgres.server.installation import DATA, read_server_file
@@ -16,9 +19,21 @@ from services.postgres.server.instance import Instance
 from services.postgres.spec import PATRONI_PREFIX
 
 POLL_S = 0.2
+RUN_FILE = "runs"
+"""A file in the node's directory, with random identifiers of the latest starts of Patroni."""
 SAMPLE_BYTES = 64
 CHECKPOINT_OFFSET = 32
 """The offset in `pg_control` of the latest checkpoint's position."""
+
+
+class Record(msgspec.Struct, frozen=True):
+    """The run identifies a copy of a stopped member, and the other fields one from the same run."""
+
+    system_id: str
+    run: str
+    timeline: int
+    position: int
+    digest: str
 
 
 def position_key(member: str) -> str:
@@ -28,49 +43,70 @@ def position_key(member: str) -> str:
 
 async def record_positions(node: str, instance: Instance, links: Links, kv: KvClient) -> None:
     """Records each position that the server reports. An older copy keeps its record until it has caught up."""
-    key, recorded = PATRONI_PREFIX + position_key(node).encode(), 0
+    key, recorded = PATRONI_PREFIX + position_key(node).encode(), (0, "")
     while True:
         if links.is_older_copy and not unready_reason(node, links.statuses):
             links.is_older_copy = False
         xlog = links.statuses.get(node, MemberStatus()).xlog
-        position = max(xlog.get(name) or 0 for name in ("location", "received_location", "replayed_location"))
-        if position not in (0, recorded) and not links.is_older_copy:
-            put = pb.PutRequest(key=key, value=encode_position(instance, position))
+        position = xlog.get("location") or xlog.get("replayed_location")
+        if position and links.local_address and (position, links.local_address) != recorded and not links.is_older_copy:
+            put = pb.PutRequest(key=key, value=encode_record(instance, position))
             with suppress(KvError):
                 await kv.txn(pb.TxnRequest(success=[pb.RequestOp(request_put=put)]))
-                recorded = position
+                recorded = position, links.local_address  # Each run has another address.
         await asyncio.sleep(POLL_S)
 
 
-def encode_position(instance: Instance, position: int) -> bytes:
-    """Returns the data's identifier, a position that the server has written, and a digest of the WAL before it."""
-    return f"{instance.system_id} {position} {_digest(instance.node_dir / DATA / 'pg_wal', position)}".encode()
+def begin_run(instance: Instance, stored: bytes) -> bool:
+    """Returns whether the directory is an older copy, given the member's record, and adds a run identifier to it."""
+    record, file = _decode(instance, stored), instance.node_dir / RUN_FILE
+    is_copy = record is not None and (record.run not in _runs(instance) or ends_before(instance, stored))
+    # The recorded run stays valid until the next record, and a record of the previous run may still be on its way.
+    kept = () if record is None or is_copy else (record.run, _runs(instance)[-1])
+    with (new := file.with_suffix(".new")).open("w") as output:
+        print(*kept, secrets.token_hex(8), file=output, flush=True)
+        sync_file(output.fileno())
+    new.replace(file)
+    sync_directory(instance.node_dir)
+    return is_copy
 
 
-def lacks_position(instance: Instance, recorded: bytes, *, trusts_checkpoint: bool = False) -> bool:
-    """Returns whether the data lacks the WAL that a result of `encode_position` for the same cluster describes.
-
-    A later checkpoint explains why that WAL is gone, but can also be part of a history that the cluster abandoned.
-    """
-    if not recorded.startswith(f"{instance.system_id} ".encode()):
+def ends_before(instance: Instance, stored: bytes) -> bool:
+    """Returns whether the data ends before a record of the same cluster."""
+    if (record := _decode(instance, stored)) is None:
         return False
-    position = int(recorded.split()[1])
     field = read_server_file(instance.node_dir / DATA / "global" / "pg_control", 8, CHECKPOINT_OFFSET)
-    if trusts_checkpoint and int.from_bytes(field, sys.byteorder) >= position:
+    # A later checkpoint removes WAL, and a later timeline can replace it.
+    if int.from_bytes(field, sys.byteorder) >= record.position or instance.wal_timeline > record.timeline:
         return False
-    return encode_position(instance, position) != recorded
+    return _digest(instance, record.position) != record.digest
 
 
-def _digest(wal_dir: Path, position: int) -> str:
-    """Returns a digest of the bytes before a position, on the newest timeline that has their segment."""
+def encode_record(instance: Instance, position: int) -> bytes:
+    """Returns the record of a position that the server has reported."""
+    run, digest = _runs(instance)[-1], _digest(instance, position)
+    return msgspec.json.encode(Record(instance.system_id, run, instance.wal_timeline, position, digest))
+
+
+def _decode(instance: Instance, stored: bytes) -> Record | None:
+    with suppress(msgspec.DecodeError):
+        if (record := msgspec.json.decode(stored, type=Record)).system_id == instance.system_id:
+            return record
+    return None
+
+
+def _runs(instance: Instance) -> list[str]:
+    return read_server_file(instance.node_dir / RUN_FILE).decode(errors="replace").split() or [""]
+
+
+def _digest(instance: Instance, position: int) -> str:
+    """Returns a digest of the WAL before a position, on the newest timeline that has its segment."""
     sample = b""
     with suppress(OSError, ValueError, ZeroDivisionError):
-        segments = list(wal_dir.glob(24 * "[0-9A-F]"))
+        segments = list((instance.node_dir / DATA / "pg_wal").glob(24 * "[0-9A-F]"))
         size = max(segments).lstat().st_size
         high, low = divmod(position - 1, 1 << 32)
         path = max(each for each in segments if each.name.endswith(f"{high:08X}{low // size:08X}"))
         count = min(SAMPLE_BYTES, end := low % size + 1)
         sample = read_server_file(path, count, end - count)
-        if not any(sample):  # The padding after pg_switch_wal() equals unused space.
-            sample = read_server_file(path, end)
     return hashlib.sha256(sample).hexdigest()

@@ -33,12 +33,12 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """Whether Patroni knows of no leader key, as during an outage of kv."""
     pending_restart: bool = False
     is_leader: bool = False
-    """Whether Patroni holds the leader key, or continues as the leader in failsafe mode."""
+    """Whether Patroni holds the leader key, or continues in failsafe mode, and has recorded its timeline in kv."""
     has_data: bool = False
     system_id: str = ""
     wal_timeline: int = 0
     is_older_copy: bool | None = None
-    """Whether the data lacks the WAL whose position the member recorded in kv. It is None until that is checked."""
+    """Whether the data is older than the position that the member recorded in kv. It is None until that is checked."""
 
 
 def derive_roles(members: Mapping[str, MemberStatus]) -> Roles:
@@ -92,6 +92,11 @@ def election_keys(system_id: str, members: Mapping[str, MemberStatus]) -> dict[s
         "sync": msgspec.json.encode(sync),
         "history": msgspec.json.encode(history),
     }
+
+
+def newest_timeline(history: bytes) -> int:
+    """Returns the timeline that follows the last one in Patroni's key `history`."""
+    return int(max((line[0] for line in msgspec.json.decode(history or b"[]")), default=0)) + 1
 
 
 def unready_reason(node: str, members: Mapping[str, MemberStatus], fatal_line: str = "") -> str:

@@ -1,0 +1,82 @@
+"""The detection of an older copy of a member's directory, and the condition for routing to a new primary."""
+
+import sys
+from types import SimpleNamespace
+
+import grpc
+import msgspec
+import pytest
+
+from cluster.clients.kv.errors import KvError
+from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
+from net.security.tls import TlsSection
+from services.postgres.config import PostgresConfig, PostgresSection
+from services.postgres.replication.links import Links
+from services.postgres.replication.position import CHECKPOINT_OFFSET, RUN_FILE, begin_run, encode_record
+from services.postgres.replication.roles import derive_roles
+from services.postgres.server.installation import DATA
+from services.postgres.server.instance import Instance
+
+SEGMENT_BYTES = 4096
+
+
+def write_data(instance, wal, timeline=2, checkpoint=0):
+    for name in ("global", "pg_wal"):
+        (instance.node_dir / DATA / name).mkdir(parents=True, exist_ok=True)
+    control = b"\1".ljust(CHECKPOINT_OFFSET, b"\0") + checkpoint.to_bytes(8, sys.byteorder)
+    (instance.node_dir / DATA / "global" / "pg_control").write_bytes(control)
+    (instance.node_dir / DATA / "pg_wal" / f"{timeline:08X}{0:016X}").write_bytes(wal.ljust(SEGMENT_BYTES, b"\0"))
+
+
+@pytest.fixture
+def instance(tmp_path):
+    instance = Instance(PostgresSection(), str(tmp_path), TlsSection())
+    write_data(instance, b"a" * 200)
+    assert not begin_run(instance, b"")
+    return instance
+
+
+@pytest.mark.parametrize(
+    ("change", "is_copy"),
+    [
+        ({"wal": b"a" * 300}, False),
+        ({"wal": b"a" * 100}, True),
+        ({"wal": b"", "checkpoint": 9000}, False),
+        ({"wal": b"a" * 150 + b"b" * 20, "timeline": 3}, False),
+    ],
+    ids=["grown", "shorter", "recycled", "promoted within a partial record"],
+)
+def test_data_of_the_recorded_run_is_a_copy_only_if_it_is_shorter(instance, change, is_copy):
+    record = encode_record(instance, 200)
+    write_data(instance, **change)
+    assert [begin_run(instance, record) for _ in range(3)] == [is_copy] * 3
+
+
+def test_a_directory_of_another_run_is_a_copy_even_with_more_wal(instance):
+    earlier = (instance.node_dir / RUN_FILE).read_text()
+    begin_run(instance, encode_record(instance, 100))
+    record = encode_record(instance, 200)
+    (instance.node_dir / RUN_FILE).write_text(earlier)
+    write_data(instance, b"a" * 300, timeline=3, checkpoint=250)
+    assert begin_run(instance, record)
+
+
+@pytest.mark.parametrize(("history", "primary"), [(None, ""), (b"[[1,5]]", ""), (b"[[1,5],[2,9]]", "postgres-1")])
+async def test_a_primary_gets_clients_only_after_kv_has_its_timeline(instance, history, primary):
+    async def read_history(request):
+        if history is None:
+            raise KvError(grpc.StatusCode.UNAVAILABLE, "unavailable")
+        return pb.RangeResponse(kvs=[{"value": history}])
+
+    async def request(*arguments):
+        return SimpleNamespace(
+            status=200, body=msgspec.json.encode({"state": "running", "role": "primary", "timeline": 3})
+        )
+
+    clock = SimpleNamespace(monotonic_s=lambda: 0.0)
+    process = SimpleNamespace(tls=None, net=None, runtime=SimpleNamespace(clock=clock))
+    config = PostgresConfig(postgres=PostgresSection(members=("postgres-1=127.0.0.1:1",), generated_password="a"))
+    links = Links(process, config, instance, SimpleNamespace(range=read_history))
+    links.request = request
+    await links.poll("postgres-1")
+    assert derive_roles(links.statuses).primary == primary
