@@ -65,7 +65,7 @@ def test_a_directory_of_another_run_is_a_copy_even_with_more_wal(instance):
 async def test_a_primary_gets_clients_only_after_kv_has_its_timeline(instance, history, primary):
     async def read_history(request):
         if history is None:
-            raise KvError(grpc.StatusCode.UNAVAILABLE, "unavailable")
+            raise KvError(grpc.StatusCode.UNAVAILABLE, "unavailable", definite=True)
         return pb.RangeResponse(kvs=[{"value": history}])
 
     async def request(*arguments):
