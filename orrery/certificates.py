@@ -73,12 +73,12 @@ class CertificateAuthority:
         )
         write_atomically(self.certificate, builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
 
-    def issue(self, name: str, hosts: Iterable[str] = ()) -> Certificate:
+    def issue(self, name: str, hosts: Iterable[str] = (), dns_names: Iterable[str] = ()) -> Certificate:
         """Returns a certificate for `name` that covers `hosts` (names or addresses), reusing one that is
-        still valid.
+        still valid. `dns_names` are listed as names even if they are addresses.
         """
         made = Certificate(self.directory / f"{name}.crt", self.directory / f"{name}.key")
-        wanted = _subject_alt_names(hosts)
+        wanted = [*_subject_alt_names(hosts), *map(x509.DNSName, dns_names)]
         if made.certificate.exists() and made.key.exists() and _is_certificate_reusable(made.certificate, wanted):
             return made
         self._write(made, name, [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH], wanted)

@@ -282,7 +282,8 @@ class Supervisor:
             authority.issue("client")
             shared = node.service.shared_certificate
             hosts = [node.host, node.service.name if shared else node.name, "localhost", "127.0.0.1", "::1"]
-            authority.issue(shared or node.name, hosts)
+            # Before version 15, libpq compares an address only with the names in a certificate.
+            authority.issue(shared or node.name, hosts, ["127.0.0.1"] if shared else [])
         write_atomically(self.directory.config_path(node.name), layout.render_config(self.directory, state, node))
 
     def start(self, name: str, report: ProgressCallback) -> ClusterState:

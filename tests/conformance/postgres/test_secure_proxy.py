@@ -9,6 +9,7 @@ from contextlib import closing
 
 import asyncpg
 import pytest
+from cryptography import x509
 
 from services.postgres.proxy.messages import CANCEL_REQUEST, SSL_REQUEST, encode_message
 from tests.conformance.clusters import OrreryCluster, orrery_nodes, wait_for
@@ -38,6 +39,12 @@ class Members(OrreryCluster):
 def members(tmp_path_factory, installation):
     with closing(Members(tmp_path_factory.mktemp("secure"))) as started:
         yield started
+
+
+def test_the_certificate_names_the_address_for_libpq_14(members):
+    certificate = x509.load_pem_x509_certificate(next(members.folder.rglob("postgres-server.crt")).read_bytes())
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert members.variables["PGHOST"] in names.get_values_for_type(x509.DNSName)
 
 
 def test_channel_binding_through_every_node(members):
