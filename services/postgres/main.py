@@ -51,7 +51,7 @@ class PostgresService(Service[PostgresConfig]):
         self.process.ports.extend(ports)
         self.process.internal_ports.append(peer)  # A primary replicates until it has stopped.
         if isinstance(self.server, PatroniServer):
-            peer.on_startup = self.server.links.apply_partitions
+            peer.on_startup = self.server.links.admit_member
 
     def start_tasks(self, scope: TaskScope) -> None:
         scope.spawn(self.server.run(), name="server")

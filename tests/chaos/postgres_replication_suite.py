@@ -161,6 +161,18 @@ def test_a_replica_requires_a_synchronous_standby_before_any_reload(cluster):
     assert cluster.sql("SHOW synchronous_standby_names", primary) == ["*"]
 
 
+def test_a_member_can_replicate_only_from_the_leader(cluster):
+    first, second = sorted(set(MEMBERS) - {primary := cluster.wait_for_members()})
+
+    def identify(node):
+        url = f"{cluster.url_of(node, 'peer')}?replication=true&application_name={second}"
+        command = [find_installation().program("psql"), "-Xc", "IDENTIFY_SYSTEM", url]
+        return subprocess.run(command, capture_output=True, text=True, check=False).stderr
+
+    assert identify(primary) == ""
+    assert f"{first} is not the primary yet" in identify(first)
+
+
 def test_no_commit_returns_without_a_replica(cluster):
     replicas = set(MEMBERS) - {primary := cluster.wait_for_members()}
     cluster.command("pause", *replicas)

@@ -26,8 +26,10 @@ from net.relay import RelayEnd
 from runtime.real import EventLoopNet
 from runtime.real.cut_links import PartitionableNet
 from services.postgres.config import PostgresConfig
-from services.postgres.replication.roles import MemberStatus, newest_timeline
+from services.postgres.proxy.ports import ConnectionRejected
+from services.postgres.replication.roles import MemberStatus, has_same_parent
 from services.postgres.replication.settings import derive_password
+from services.postgres.server.installation import DATA, read_server_file
 from services.postgres.server.instance import CONNECTION_ERRORS, Instance
 from services.postgres.spec import PATRONI_PREFIX
 
@@ -82,10 +84,20 @@ class Links:
         status = replace(status, is_older_copy=self.is_older_copy)
         return replace(status, has_data=data.has_data, system_id=data.system_id, wal_timeline=timeline)
 
-    async def apply_partitions(self, client: RelayEnd, parameters: dict[str, str]) -> None:
-        """Makes a connection to the `peer` port subject to partitions, if it comes from a member's server."""
-        if self._partitions is not None and (address := self.peers.get(parameters.get("application_name", ""))):
+    async def admit_member(self, client: RelayEnd, parameters: dict[str, str]) -> None:
+        """Applies partitions to a member's connection to the `peer` port, and lets it replicate only from a leader.
+
+        No replica can then confirm a commit on a timeline that kv does not have. Raises ConnectionRejected.
+        """
+        if not (address := self.peers.get(parameters.get("application_name", ""))):
+            return
+        if self._partitions is not None:
             client.transport = await self._partitions.adopt(client.transport, split_address(address)[1])
+        deadline_s = (clock := self._process.runtime.clock).monotonic_s() + STATUS_S_MAX
+        while "replication" in parameters and not self.statuses.get(self._node, MemberStatus()).is_leader:
+            if clock.monotonic_s() > deadline_s:
+                raise ConnectionRejected("57P03", f"{self._node} is not the primary yet")
+            await asyncio.sleep(REPLAY_POLL_S)
 
     async def request(self, member: str, method: str, target: str, body: bytes, within_s: float) -> FetchResponse:
         """Sends a request to another node, or to the local Patroni if `member` is this node. Raises FetchFailed."""
@@ -117,10 +129,12 @@ class Links:
 
     async def _is_in_history(self, primary: MemberStatus) -> bool:
         """Returns whether kv has the primary's timeline. Until then the former primary could still win an election."""
-        if primary.timeline != self._timeline_in_history:
+        if primary.timeline and primary.timeline != self._timeline_in_history:
+            file = read_server_file(self._instance.node_dir / DATA / f"pg_wal/{primary.timeline:08X}.history", 1 << 24)
             with suppress(KvError):
                 found = await self._kv.range(pb.RangeRequest(key=PATRONI_PREFIX + b"history"))
-                self._timeline_in_history = newest_timeline(found.kvs[0].value if found.kvs else b"")
+                if has_same_parent(found.kvs[0].value if found.kvs else b"", file):
+                    self._timeline_in_history = primary.timeline
         return primary.timeline == self._timeline_in_history
 
     async def observe_replay(self) -> None:

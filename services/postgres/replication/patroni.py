@@ -243,6 +243,7 @@ class PatroniServer:
             if primary in self._others and (await self._read_key("leader")).value == primary.encode():
                 _log.error("the data is an older copy; deleting it to clone the primary")
                 await self._discard_data()  # pg_rewind sees only a divergence at which a timeline begins.
+                links.is_older_copy = begin_run(instance, (await self._read_key(position_key(self._node))).value)
                 return
             others = {name: links.statuses.get(name, MemberStatus()) for name in self._others}
             if not primary and all(each.is_older_copy is not None for each in others.values()):

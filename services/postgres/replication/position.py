@@ -60,7 +60,9 @@ async def record_positions(node: str, instance: Instance, links: Links, kv: KvCl
 def begin_run(instance: Instance, stored: bytes) -> bool:
     """Returns whether the directory is an older copy, given the member's record, and adds a run identifier to it."""
     record, file = _decode(instance, stored), instance.node_dir / RUN_FILE
-    is_copy = record is not None and (record.run not in _runs(instance) or ends_before(instance, stored))
+    is_copy = bool(
+        record and instance.system_id and (record.run not in _runs(instance) or ends_before(instance, stored))
+    )
     # The recorded run stays valid until the next record, and a record of the previous run may still be on its way.
     kept = () if record is None or is_copy else (record.run, _runs(instance)[-1])
     with (new := file.with_suffix(".new")).open("w") as output:
@@ -73,7 +75,7 @@ def begin_run(instance: Instance, stored: bytes) -> bool:
 
 def ends_before(instance: Instance, stored: bytes) -> bool:
     """Returns whether the data ends before a record of the same cluster."""
-    if (record := _decode(instance, stored)) is None:
+    if (record := _decode(instance, stored)) is None or not instance.system_id:
         return False
     field = read_server_file(instance.node_dir / DATA / "global" / "pg_control", 8, CHECKPOINT_OFFSET)
     # A later checkpoint removes WAL, and a later timeline can replace it.
@@ -89,8 +91,10 @@ def encode_record(instance: Instance, position: int) -> bytes:
 
 
 def _decode(instance: Instance, stored: bytes) -> Record | None:
+    """Returns a record, unless the data belongs to another cluster. A member without data will clone this one."""
     with suppress(msgspec.DecodeError):
-        if (record := msgspec.json.decode(stored, type=Record)).system_id == instance.system_id:
+        record = msgspec.json.decode(stored, type=Record)
+        if instance.system_id in ("", record.system_id):
             return record
     return None
 

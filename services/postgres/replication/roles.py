@@ -94,9 +94,10 @@ def election_keys(system_id: str, members: Mapping[str, MemberStatus]) -> dict[s
     }
 
 
-def newest_timeline(history: bytes) -> int:
-    """Returns the timeline that follows the last one in Patroni's key `history`."""
-    return int(max((line[0] for line in msgspec.json.decode(history or b"[]")), default=0)) + 1
+def has_same_parent(history_key: bytes, history_file: bytes) -> bool:
+    """Returns whether Patroni's key `history` ends with the same timeline as a timeline's history file."""
+    stored = [line[0] for line in msgspec.json.decode(history_key or b"[]")]
+    return stored[-1:] == [int(each) for each in re.findall(rb"(?m)^(\d+)\t", history_file)[-1:]]
 
 
 def unready_reason(node: str, members: Mapping[str, MemberStatus], fatal_line: str = "") -> str:

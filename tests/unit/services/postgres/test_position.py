@@ -1,5 +1,6 @@
 """The detection of an older copy of a member's directory, and the condition for routing to a new primary."""
 
+import shutil
 import sys
 from types import SimpleNamespace
 
@@ -61,6 +62,15 @@ def test_a_directory_of_another_run_is_a_copy_even_with_more_wal(instance):
     assert begin_run(instance, record)
 
 
+def test_a_new_clone_is_not_a_copy_before_its_first_record(instance):
+    record = encode_record(instance, 200)
+    shutil.rmtree(instance.node_dir / DATA)
+    (instance.node_dir / RUN_FILE).unlink()
+    assert not begin_run(instance, record)
+    write_data(instance, b"", checkpoint=9000)
+    assert not begin_run(instance, record)
+
+
 @pytest.mark.parametrize(("history", "primary"), [(None, ""), (b"[[1,5]]", ""), (b"[[1,5],[2,9]]", "postgres-1")])
 async def test_a_primary_gets_clients_only_after_kv_has_its_timeline(instance, history, primary):
     async def read_history(request):
@@ -74,6 +84,7 @@ async def test_a_primary_gets_clients_only_after_kv_has_its_timeline(instance, h
         )
 
     clock = SimpleNamespace(monotonic_s=lambda: 0.0)
+    (instance.node_dir / DATA / "pg_wal" / "00000003.history").write_text("1\t0/5\treason\n\n2\t0/9\treason\n")
     process = SimpleNamespace(tls=None, net=None, runtime=SimpleNamespace(clock=clock))
     config = PostgresConfig(postgres=PostgresSection(members=("postgres-1=127.0.0.1:1",), generated_password="a"))
     links = Links(process, config, instance, SimpleNamespace(range=read_history))
