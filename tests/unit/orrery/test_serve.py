@@ -78,7 +78,8 @@ def test_serve_imports_no_other_commands() -> None:
 def test_exported_client_variables_are_not_settings() -> None:
     """Otherwise no server could start in a shell that has these variables."""
     exported = {variable.name: "x" for spec in SERVICES.values() for variable in spec.environment} | {
-        CONSOLE_VARIABLE: "x"
+        CONSOLE_VARIABLE: "x",
+        "ORRERY_TOKEN": "x",
     }
     for spec in SERVICES.values():
         config = config_class(spec)
