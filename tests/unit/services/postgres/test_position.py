@@ -14,7 +14,7 @@ from net.security.tls import TlsSection
 from services.postgres.config import PostgresConfig, PostgresSection
 from services.postgres.replication.links import Links
 from services.postgres.replication.position import CHECKPOINT_OFFSET, RUN_FILE, begin_run, encode_record
-from services.postgres.replication.roles import derive_roles
+from services.postgres.replication.roles import derive_roles, has_same_parent
 from services.postgres.server.installation import DATA
 from services.postgres.server.instance import Instance
 
@@ -69,6 +69,11 @@ def test_a_new_clone_is_not_a_copy_before_its_first_record(instance):
     assert not begin_run(instance, record)
     write_data(instance, b"", checkpoint=9000)
     assert not begin_run(instance, record)
+
+
+def test_a_timeline_that_skips_a_number_is_found_by_its_parent():
+    assert has_same_parent(b"[[1,5]]", b"1\t0/5\treason\n")
+    assert not has_same_parent(b"[[1,5],[2,9]]", b"1\t0/5\treason\n")
 
 
 @pytest.mark.parametrize(("history", "primary"), [(None, ""), (b"[[1,5]]", ""), (b"[[1,5],[2,9]]", "postgres-1")])
