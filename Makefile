@@ -206,7 +206,7 @@ postgres-operations scheduler-operations tables-operations: %-operations: setup
 	@$(PYTEST) tests/chaos/$*_operations_suite.py
 
 postgres-tests: setup ## test three PostgreSQL members through switchovers, lost data and changed settings, with TLS and as other users, and with Debezium (POSTGRES_BIN_DIRS=DIR:DIR adds versions; needs java, mvn)
-	@$(PYTEST) -raP tests/chaos/postgres_replication_suite.py tests/chaos/postgres_statements_suite.py tests/conformance/postgres/debezium_suite.py
+	@$(PYTEST) -raP tests/chaos/postgres_replication_suite.py tests/chaos/postgres_directories_suite.py tests/chaos/postgres_statements_suite.py tests/conformance/postgres/debezium_suite.py
 
 postgres-chaos: DURATION_S = 600
 postgres-chaos: setup ## check PostgreSQL's transactions through failovers and an outage of kv, on a temporary cluster (DURATION_S=600)

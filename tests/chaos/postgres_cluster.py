@@ -10,7 +10,7 @@ import time
 import urllib.request
 from base64 import b64decode, b64encode
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -24,6 +24,8 @@ from tests.conformance.clusters import OrreryCluster, orrery_nodes, wait_for
 
 MEMBERS = ("postgres-1", "postgres-2", "postgres-3")
 ERRORS = (OSError, asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError)
+HANDOVER_S_MAX = 15.0
+"""Less than the lease, so that a test fails if the leader key had to expire."""
 
 
 class PostgresCluster(OrreryCluster):
@@ -155,3 +157,23 @@ class Writer:
                     connection.terminate()
             self.errors += 1
             await asyncio.sleep(0.1)
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    with closing(PostgresCluster(tmp_path_factory.mktemp("cluster"))) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared):
+    shared.command("heal")
+    shared.command("up", "--detach")
+    return shared
+
+
+def switch_over(cluster, writer):
+    primary = cluster.wait_for_members()
+    started_s = time.monotonic()
+    cluster.patronictl("switchover", "--force", "--candidate", next(each for each in MEMBERS if each != primary))
+    assert writer.seconds_to_commit(started_s, except_on=primary) < HANDOVER_S_MAX
