@@ -1,4 +1,4 @@
-"""A cluster with three postgres members, and a client that records its acknowledged commits."""
+"""A cluster with three postgres members, its fixtures, and a client that records its acknowledged commits."""
 
 import asyncio
 import itertools

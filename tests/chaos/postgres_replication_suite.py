@@ -113,10 +113,10 @@ def test_a_one_way_partition_of_the_primary_causes_a_failover(cluster, direction
         assert delay_s < 30
 
 
-def test_the_former_primary_loses_the_election_if_its_successor_dies_after_one_commit(cluster):
+def test_the_former_primary_loses_the_election_if_its_successor_dies_just_after_its_first_commit(cluster):
     """The former primary has more WAL, on the older timeline."""
     former = cluster.wait_for_members()
-    processes = {name: psutil.Process(cluster.pid(name)) for name in MEMBERS}
+    processes = {name: psutil.Process(cluster.pid(name)) for name in MEMBERS}  # `orrery kill` would be too slow.
     with Writer(cluster).running() as writer:
         cluster.command("partition", former)
         cluster.sql("SELECT pg_logical_emit_message(false, 'test', repeat('x', 60000000))::text", former)
@@ -124,10 +124,16 @@ def test_the_former_primary_loses_the_election_if_its_successor_dies_after_one_c
         cluster.command("heal")
         writer.seconds_to_commit(time.monotonic(), except_on=former)
         processes[successor := writer.primary].kill()
-        started_s = time.monotonic()
+        start = (log := cluster.folder / "logs" / f"{former}.log").stat().st_size
         cluster.command("start", former, "--wait", "0")
-        writer.seconds_to_commit(started_s, except_on=successor)
-        assert writer.primary != former
+
+        def has_election_ended():
+            """No member wins if the successor had not recorded its synchronous replica."""
+            return writer.primary != successor or b"not the healthiest node" in log.read_bytes()[start:]
+
+        wait_for("an election", has_election_ended, 60)
+        cluster.command("start", successor, "--wait", "90")
+        assert cluster.wait_for_members() != former
 
 
 def test_a_replica_that_is_replaying_its_wal_does_not_vote_for_a_stale_one(tmp_path):

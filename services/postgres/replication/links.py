@@ -36,6 +36,8 @@ from services.postgres.spec import PATRONI_PREFIX
 STATUS_S_MAX = 2.0
 STATUS_AGE_S_MAX = 6.0
 """Seconds for which the status of a member that does not respond stays valid. It is far below the leader key's TTL."""
+PROMOTION_S_MAX = 10.0
+"""Seconds for which a replica's connection waits for this member's promotion. A rejected one retries only after 5."""
 REQUEST_S_MAX = 120.0
 STOPPING_KV_S_MAX = 1.0
 JSON = "application/json"
@@ -93,7 +95,7 @@ class Links:
             return
         if self._partitions is not None:
             client.transport = await self._partitions.adopt(client.transport, split_address(address)[1])
-        deadline_s = (clock := self._process.runtime.clock).monotonic_s() + STATUS_S_MAX
+        deadline_s = (clock := self._process.runtime.clock).monotonic_s() + PROMOTION_S_MAX
         while "replication" in parameters and not self.statuses.get(self._node, MemberStatus()).is_leader:
             if clock.monotonic_s() > deadline_s:
                 raise ConnectionRejected("57P03", f"{self._node} is not the primary yet")
@@ -122,7 +124,8 @@ class Links:
             else:
                 status = msgspec.json.decode(response.body, type=MemberStatus)
                 if member == self._node:
-                    status = replace(status, is_leader=response.status == 200 and await self._is_in_history(status))
+                    is_promoted = response.status == 200 and status.role == "primary"  # 200 precedes the promotion.
+                    status = replace(status, is_leader=is_promoted and await self._is_in_history(status))
                 self.statuses[member], self._polled_s[member] = status, self._process.runtime.clock.monotonic_s()
         if self._process.runtime.clock.monotonic_s() - self._polled_s.get(member, 0.0) > STATUS_AGE_S_MAX:
             self.statuses.pop(member, None)

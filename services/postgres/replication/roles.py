@@ -33,7 +33,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """Whether Patroni knows of no leader key, as during an outage of kv."""
     pending_restart: bool = False
     is_leader: bool = False
-    """Whether Patroni holds the leader key, or continues in failsafe mode, and has recorded its timeline in kv."""
+    """Whether this is a primary that holds the leader key, or continues in failsafe mode, and kv has its timeline."""
     has_data: bool = False
     system_id: str = ""
     wal_timeline: int = 0

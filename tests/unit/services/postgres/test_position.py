@@ -14,7 +14,7 @@ from net.security.tls import TlsSection
 from services.postgres.config import PostgresConfig, PostgresSection
 from services.postgres.replication.links import Links
 from services.postgres.replication.position import CHECKPOINT_OFFSET, RUN_FILE, begin_run, encode_record
-from services.postgres.replication.roles import derive_roles, has_same_parent
+from services.postgres.replication.roles import derive_roles
 from services.postgres.server.installation import DATA
 from services.postgres.server.instance import Instance
 
@@ -71,28 +71,37 @@ def test_a_new_clone_is_not_a_copy_before_its_first_record(instance):
     assert not begin_run(instance, record)
 
 
-def test_a_timeline_that_skips_a_number_is_found_by_its_parent():
-    assert has_same_parent(b"[[1,5]]", b"1\t0/5\treason\n")
-    assert not has_same_parent(b"[[1,5],[2,9]]", b"1\t0/5\treason\n")
-
-
-@pytest.mark.parametrize(("history", "primary"), [(None, ""), (b"[[1,5]]", ""), (b"[[1,5],[2,9]]", "postgres-1")])
-async def test_a_primary_gets_clients_only_after_kv_has_its_timeline(instance, history, primary):
+@pytest.mark.parametrize(
+    ("role", "parents", "history", "is_leader"),
+    [
+        ("primary", [1, 2], None, False),
+        ("primary", [1, 2], b"[[1,5]]", False),
+        ("primary", [1, 2], b"[[1,5],[2,9]]", True),
+        ("primary", [1], b"[[1,5]]", True),
+        ("primary", [1], b"[[1,5],[2,9]]", False),
+        ("replica", [1, 2], b"[[1,5],[2,9]]", False),
+    ],
+    ids=["no kv", "not recorded", "recorded", "skipped number", "other parent", "not promoted yet"],
+)
+async def test_a_primary_gets_clients_and_replicas_only_after_kv_has_its_timeline(
+    instance, role, parents, history, is_leader
+):
     async def read_history(request):
         if history is None:
             raise KvError(grpc.StatusCode.UNAVAILABLE, "unavailable", definite=True)
         return pb.RangeResponse(kvs=[{"value": history}])
 
     async def request(*arguments):
-        return SimpleNamespace(
-            status=200, body=msgspec.json.encode({"state": "running", "role": "primary", "timeline": 3})
-        )
+        return SimpleNamespace(status=200, body=msgspec.json.encode({"state": "running", "role": role, "timeline": 3}))
 
     clock = SimpleNamespace(monotonic_s=lambda: 0.0)
-    (instance.node_dir / DATA / "pg_wal" / "00000003.history").write_text("1\t0/5\treason\n\n2\t0/9\treason\n")
+    (instance.node_dir / DATA / "pg_wal" / "00000003.history").write_text(
+        "\n".join(f"{each}\t0/5\treason\n" for each in parents)
+    )
     process = SimpleNamespace(tls=None, net=None, runtime=SimpleNamespace(clock=clock))
     config = PostgresConfig(postgres=PostgresSection(members=("postgres-1=127.0.0.1:1",), generated_password="a"))
     links = Links(process, config, instance, SimpleNamespace(range=read_history))
     links.request = request
     await links.poll("postgres-1")
-    assert derive_roles(links.statuses).primary == primary
+    assert links.statuses["postgres-1"].is_leader == is_leader
+    assert derive_roles(links.statuses).primary == ("postgres-1" if is_leader else "")
