@@ -20,8 +20,9 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
     import asyncio
     from datetime import datetime
 
-    from cluster.raft.driver.quorum_loss import counts_in_any_quorum, force_single_voter
+    from cluster.raft.driver.quorum_loss import counts_in_any_quorum
     from cluster.service.members import member_id
+    from orrery.backup.service import service_backup
     from orrery.commands import confirm
     from orrery.supervisor import Supervisor, unready_reason
     from plugin.errors import OperatorError
@@ -64,7 +65,7 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
         supervisor.stop(directory.require_state(), nodes)
         runtime = real_runtime(str(directory.data_path(node)))
         added_as = int(state.member_ids.get(node, "0"), 16)
-        asyncio.run(force_single_voter(runtime, "raft", added_as or member_id(state.cluster_token, node)))
+        asyncio.run(service_backup(service).recover_member(runtime, added_as or member_id(state.cluster_token, node)))
         report = Progress(nodes).update
         for name in nodes:
             state = supervisor.start(name, report)

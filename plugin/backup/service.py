@@ -13,8 +13,10 @@ from typing import NamedTuple
 from cluster.pb.orrery.replica.v1 import snapshots_pb2 as pb
 from cluster.pb.orrery.replica.v1.snapshots_pb2_grpc import SnapshotsStub
 from cluster.raft.core.types import Configuration, SnapshotMeta
+from cluster.raft.driver.quorum_loss import force_single_voter
 from cluster.raft.driver.snapshots import SnapshotStore
 from cluster.replica.bootstrap import DIRECTORY, BootstrapState, write_bootstrap_log
+from cluster.replica.sessions import ENVELOPE, ENVELOPE_VERSION
 from plugin.backup.files import BackupReader, BackupWriter, GroupRecord
 from plugin.backup.source import PeerClient, PeerReplicaHost
 from runtime import Disk, Runtime
@@ -122,6 +124,20 @@ class ServiceBackup:
         seeds = await self.transform_snapshots_for_restore(seeds, max(record.taken_ms[1] for record in groups.values()))
         await self.restore_external_data(backup, members, seeds)
         await self.bootstrap_members(members, seeds)
+
+    def recovery_commands(self, group: int) -> Sequence[bytes]:
+        """Returns the commands that a Raft group applies first after `orrery recover`, which can lose writes."""
+        return ()
+
+    async def recover_member(self, runtime: Runtime, member: int) -> None:
+        """Makes a stopped member the only voter. Raises ReplicaCorrupted, InvalidWalRecord, OSError."""
+
+        def entries(group: int, term: int) -> list[bytes]:
+            # No member has the ID 0, and the term distinguishes this recovery from earlier ones.
+            commands = enumerate(self.recovery_commands(group), 1)
+            return [ENVELOPE.pack(ENVELOPE_VERSION, 0, term, number, 1) + command for number, command in commands]
+
+        await force_single_voter(runtime, DIRECTORY, member, entries)
 
     def required_settings(self, groups: Mapping[int, GroupRecord]) -> dict[str, int]:
         """Returns the settings, such as the shard count, that a cluster needs to read these Raft group snapshots."""

@@ -1,4 +1,4 @@
-"""The keys in kv's system group that describe a cluster, and that a restore therefore deletes."""
+"""The keys in kv's system group that a restore or a recovery deletes, because older values would be wrong."""
 
 from collections.abc import Mapping
 
@@ -20,3 +20,10 @@ def obsolete_system_keys(stored: Mapping[bytes, bytes]) -> list[bytes]:
         for key in import_service_module(service, part).obsolete_keys(stored)
     ]
     return [*keys, IDENTITY_KEY] if IDENTITY_KEY in stored else keys
+
+
+def prefixes_deleted_by_recovery() -> list[bytes]:
+    """Returns the prefixes that `orrery recover` deletes: `DELETED_BY_RECOVERY` of each `operations/restore.py`."""
+    part = "operations.restore"
+    modules = (import_service_module(service, part) for service in services_with_module(part))
+    return [prefix for module in modules for prefix in getattr(module, "DELETED_BY_RECOVERY", ())]

@@ -265,3 +265,18 @@ def test_a_member_on_an_older_timeline_neither_wins_nor_blocks_after_the_keys_ar
             shutil.rmtree(cluster.folder / "data" / node)
         cluster.command("up", "--detach")
         assert cluster.wait_for_members() != older
+
+
+def test_a_recovery_of_kv_from_a_member_that_missed_a_failover_loses_no_commit(cluster):
+    former = cluster.wait_for_members()
+    *lost, survivor = NODES
+    with Writer(cluster).running() as writer:
+        cluster.command("kill", survivor)
+        cluster.stop(former)
+        writer.seconds_to_commit(time.monotonic(), except_on=former)
+        cluster.command("kill", *lost)
+        for node in lost:
+            shutil.rmtree(cluster.folder / "data" / node)
+        cluster.command("recover", survivor, "--yes")
+        cluster.command("start", former, "--wait", "90")
+        assert cluster.wait_for_members() != former

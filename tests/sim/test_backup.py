@@ -13,7 +13,6 @@ import pytest
 from cluster.membership.internal_net import wrap_with_cluster_auth
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest
 from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import KVStub, LeaseStub
-from cluster.raft.driver.quorum_loss import force_single_voter
 from cluster.service.members import cluster_id, member_id
 from lab.checkers.backup_restore import history_after_restore
 from lab.checkers.check import check_history
@@ -34,6 +33,7 @@ from services.broker.simulation.workload import BrokerWorkload
 from services.cache.protocol.client import Client, NoReply
 from services.cache.simulation import scenarios as cache
 from services.cache.simulation.workload import CacheWorkload, run_client
+from services.kv import commands
 from services.kv.simulation.cluster import KvCluster, connect
 from tests.sim import test_objects_lifecycle as objects
 from tests.unit.orrery.backup.memory_storage import MemoryStorage
@@ -255,6 +255,10 @@ def test_cluster_recovers_from_one_surviving_disk() -> None:
     async def scenario(world: World) -> None:
         cluster = KvCluster(world)
         client = world.host("client-1")
+        system_keys = b"/orrery/postgres/leader", b"/orrery/other"
+
+        def system_group(member: str):
+            return cluster.services[member]._groups[1]
 
         async def put(runtime: Runtime, key: bytes, member: str) -> None:
             async with connect(runtime, member) as channel:
@@ -268,14 +272,15 @@ def test_cluster_recovers_from_one_surviving_disk() -> None:
         cluster.boot_all()
         await cluster.wait_until_recovered()
         await client.boot(partial(put, key=b"before", member="kv-2"))
+        for key in system_keys:
+            await cluster.members[0].spawn(system_group("kv-1").propose(commands.PUT, PutRequest(key=key)), name="put")
         for member in cluster.members:
             member.kill()
         survivor = cluster.members[0]
         for lost in cluster.members[1:]:
             lost.wipe()
-        assert (
-            await force_single_voter(await boot_idle_runtime(survivor), "raft", member_id(CLUSTER, survivor.name)) == 2
-        )
+        runtime = await boot_idle_runtime(survivor)
+        await service_backup("kv").recover_member(runtime, member_id(CLUSTER, survivor.name))
         survivor.kill()
         cluster.boot(survivor)
         await cluster.wait_for_leader()
@@ -286,5 +291,7 @@ def test_cluster_recovers_from_one_surviving_disk() -> None:
         survivor.kill()
         await cluster.wait_for_leader()
         await client.boot(verify)
+        store = system_group("kv-2").machine.store
+        assert [store.live_record(key) is not None for key in system_keys] == [False, True]
 
     run(1, scenario, options=SwarmOptions())

@@ -5,6 +5,8 @@ not have acknowledged, since that can no longer be determined. The other members
 disks and are promoted when they have caught up. See `HostLoop`.
 """
 
+from collections.abc import Callable, Sequence
+
 from cluster.raft.core import ChangeKind, ConfigurationChange, MemberChange, Transition
 from cluster.raft.core.configuration import encode
 from cluster.raft.core.progress_tracker import all_members
@@ -27,9 +29,12 @@ async def counts_in_any_quorum(runtime: Runtime, directory: str) -> bool:
     return any(group.recovery_state.stage is RecoveryStage.SETTLED for group in opened.groups.values())
 
 
-async def force_single_voter(runtime: Runtime, directory: str, member: int) -> int:
+async def force_single_voter(
+    runtime: Runtime, directory: str, member: int, commands: Callable[[int, int], Sequence[bytes]] = lambda *_: ()
+) -> int:
     """Makes a stopped member the only voter of all its groups. Returns the number of groups.
 
+    `commands(group, term)` returns the entries that a group applies before any new one.
     Raises ReplicaCorrupted, InvalidWalRecord, OSError.
     """
     opened = await open_log(runtime, directory, HostOptions(), None, lambda done, total: None)
@@ -41,12 +46,10 @@ async def force_single_voter(runtime: Runtime, directory: str, member: int) -> i
             # Use a new term: in the old one, another member may have different entries at these indexes.
             term = max(hard_state.term, log.term(last)) + 1
             changes = tuple(MemberChange(ChangeKind.ADD_LEARNER, other) for other in sorted(others))
-            entries = [
-                LogEntry(last + offset, term, EntryKind.CONFIGURATION, encode(change))
-                for offset, change in enumerate(
-                    (ConfigurationChange(changes, Transition.JOINT_EXPLICIT), ConfigurationChange()), 1
-                )
-            ]
+            steps = ConfigurationChange(changes, Transition.JOINT_EXPLICIT), ConfigurationChange()
+            contents = [(EntryKind.COMMAND, each) for each in commands(number, term)]
+            contents += [(EntryKind.CONFIGURATION, encode(each)) for each in steps]
+            entries = [LogEntry(index, term, kind, data) for index, (kind, data) in enumerate(contents, last + 1)]
             known = {**dict.fromkeys(others, LOST_LOG), **dict(group.recovery_state.known)}
             standing = group.recovery_state._replace(stage=RecoveryStage.SETTLED, known=tuple(sorted(known.items())))
             opened.wal.append(

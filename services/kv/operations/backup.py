@@ -10,6 +10,7 @@ from contextlib import aclosing
 from functools import partial
 from pathlib import Path
 
+from cluster.clients.kv.ranges import prefix_end
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import CompactionRequest, DeleteRangeRequest, PutRequest
 from cluster.pb.etcd.mvccpb.kv_pb2 import KeyValue
 from cluster.raft.core.types import Configuration, SnapshotMeta
@@ -19,7 +20,7 @@ from cluster.users.records import Record, encode_record, record_key
 from cluster.users.store import PREFIX
 from plugin.backup.files import DamagedBackup
 from plugin.backup.service import RestoredMember, ServiceBackup, StateChunks
-from plugin.backup.system_keys import obsolete_system_keys
+from plugin.backup.system_keys import obsolete_system_keys, prefixes_deleted_by_recovery
 from services.kv import commands
 from services.kv.api.peer import USERS_GROUP
 from services.kv.auth.snapshot_buckets import read_auth_buckets
@@ -38,6 +39,11 @@ class KvBackup(ServiceBackup):
 
     async def transform_snapshots_for_restore(self, seeds: list[BootstrapState], taken_ms: int) -> list[BootstrapState]:
         return [await _add_cleanup_commands(await self._restored_state(seed)) for seed in seeds]
+
+    def recovery_commands(self, group: int) -> Sequence[bytes]:
+        prefixes = prefixes_deleted_by_recovery() if group == SystemGroup.group_id else []
+        deletes = (DeleteRangeRequest(key=prefix, range_end=prefix_end(prefix)) for prefix in prefixes)
+        return [commands.encode(commands.DELETE_RANGE, each) for each in deletes]
 
     def read_foreign_snapshot(self, path: Path, members: Sequence[RestoredMember]) -> list[BootstrapState]:
         with path.open("rb") as file:
