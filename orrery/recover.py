@@ -1,6 +1,7 @@
 """`orrery recover`: rebuilds a service from one member after a majority has permanently lost its disks."""
 
 import argparse
+from pathlib import Path
 
 from plugin.arguments import add_data_dir
 
@@ -63,6 +64,9 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
         return 1
     with directory.locked():
         supervisor.stop(directory.require_state(), nodes)
+        for name in nodes:
+            if name != node and (moved := _move_log_aside(directory.data_path(name))):
+                print(f"moved the log of {name} to {moved}; delete it when you no longer need it")
         runtime = real_runtime(str(directory.data_path(node)))
         added_as = int(state.member_ids.get(node, "0"), 16)
         asyncio.run(service_backup(service).recover_member(runtime, added_as or member_id(state.cluster_token, node)))
@@ -71,3 +75,17 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
             state = supervisor.start(name, report)
     supervisor.wait_ready(state, nodes, report, within_s=wait)
     return 0
+
+
+def _move_log_aside(data: Path) -> Path | None:
+    """Makes a member start without its log, which can have other committed entries than the recovered one."""
+    from itertools import count
+
+    from runtime.platform import sync_directory
+
+    if not (data / "raft").exists():
+        return None
+    target = next(path for number in count(1) if not (path := data / f"raft.before-recovery-{number}").exists())
+    (data / "raft").rename(target)
+    sync_directory(data)
+    return target

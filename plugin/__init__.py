@@ -11,7 +11,7 @@ The command finds these optional modules of `services/NAME/operations/` through 
     panels.py         dashboard panels    plugin.panels
     traffic.py        TRAFFIC             plugin.chaos.traffic, plugin.chaos.registers
     backup.py         BACKUP              plugin.backup.service
-    restore.py        obsolete_keys       plugin.backup.system_keys
+    restore.py        keys to delete      plugin.backup.system_keys
     restore_check.py  RESTORE_CHECK       plugin.chaos.restore_check
     resources.py      validate, connect   plugin.resources
     template.py       save_template       orrery.testing.template

@@ -6,9 +6,13 @@ needs the recovered member for a quorum.
 """
 
 import asyncio
+import json
 import shutil
 import time
+import urllib.request
+from base64 import b64decode, b64encode
 from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
@@ -87,3 +91,29 @@ async def test_corrupt_log_is_quarantined_and_rebuilt(orrery: Cluster, tmp_path:
     assert isinstance(orrery, OrreryCluster)
     kept = [orrery.data_folder(node) / "raft" / "quarantined-1" / "reason" for node in NODES]
     assert sum(path.exists() for path in kept) == 1, "the damaged log is kept for the operator"
+
+
+def test_a_recovery_rebuilds_a_second_survivor_that_has_a_longer_log(tmp_path: Path) -> None:
+    def put(node: str, key: str) -> None:
+        call(node, "put", {"key": b64encode(key.encode()).decode()})
+
+    def call(node: str, method: str, body: dict) -> dict:
+        url = f"http://{addresses[node]}/v3/kv/{method}"
+        with urllib.request.urlopen(url, json.dumps(body).encode(), 10) as response:
+            return json.load(response)
+
+    with closing(OrreryCluster(tmp_path)) as cluster:
+        cluster.command("add", "kv")
+        status = json.loads(cluster.command("status", "--json"))
+        addresses = {each["node"]: each["endpoints"]["etcd"].removeprefix("http://") for each in status}
+        cluster.command("stop", "kv-1")
+        for number in range(20):
+            put("kv-2", f"lost-{number}")
+        cluster.command("down")
+        for node in ("kv-3", "kv-4"):
+            shutil.rmtree(tmp_path / "data" / node)
+        assert "moved the log of kv-2" in cluster.command("recover", "kv-1", "--yes")
+        put("kv-1", "kept")
+        for node in addresses:
+            found = call(node, "range", {"key": "AA==", "range_end": "AA=="})
+            assert [b64decode(each["key"]) for each in found["kvs"]] == [b"kept"]

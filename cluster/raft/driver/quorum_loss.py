@@ -1,16 +1,19 @@
 """Recovery from permanent quorum loss: rewrites a surviving member's log to make it the only voter.
 
-Two membership changes are appended, and the entire log is marked as committed, including entries that the others may
-not have acknowledged, since that can no longer be determined. The other members become learners. They rejoin with empty
-disks and are promoted when they have caught up. See `HostLoop`.
+The service's own commands and two membership changes are appended, and the entire log is marked as committed, including
+entries that the others may not have acknowledged, since that can no longer be determined. The other members become
+learners. They must rejoin without a log, and are promoted when they have caught up. See `HostLoop`.
 """
 
+import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
-from cluster.raft.core import ChangeKind, ConfigurationChange, MemberChange, Transition
-from cluster.raft.core.configuration import encode
+from cluster.raft.core import ChangeKind, ConfigurationChange, MemberChange, Transition, membership
+from cluster.raft.core.configuration import decode, encode
 from cluster.raft.core.progress_tracker import all_members
-from cluster.raft.core.types import EntryKind, HardState, LogEntry, RecoveryStage
+from cluster.raft.core.storage import MemoryLog
+from cluster.raft.core.types import Configuration, EntryKind, HardState, LogEntry, RecoveryStage
 from cluster.raft.driver.options import HostOptions
 from cluster.raft.driver.records import encode_entries, encode_hard_state, encode_recovery_state
 from cluster.raft.driver.startup import open_log
@@ -30,9 +33,9 @@ async def counts_in_any_quorum(runtime: Runtime, directory: str) -> bool:
 
 
 async def force_single_voter(
-    runtime: Runtime, directory: str, member: int, commands: Callable[[int, int], Sequence[bytes]] = lambda *_: ()
-) -> int:
-    """Makes a stopped member the only voter of all its groups. Returns the number of groups.
+    runtime: Runtime, directory: str, member: int, commands: Callable[[int, int], Sequence[bytes]]
+) -> None:
+    """Makes a stopped member the only voter of all its groups.
 
     `commands(group, term)` returns the entries that a group applies before any new one.
     Raises ReplicaCorrupted, InvalidWalRecord, OSError.
@@ -41,12 +44,15 @@ async def force_single_voter(
     try:
         for number, group in opened.groups.items():
             log = group.build_log()
-            others = all_members(log.snapshot().configuration) - {member}
+            configuration = _latest_configuration(log)
+            others = all_members(configuration) - {member}
             last, hard_state = log.last_index(), group.hard_state
             # Use a new term: in the old one, another member may have different entries at these indexes.
             term = max(hard_state.term, log.term(last)) + 1
             changes = tuple(MemberChange(ChangeKind.ADD_LEARNER, other) for other in sorted(others))
-            steps = ConfigurationChange(changes, Transition.JOINT_EXPLICIT), ConfigurationChange()
+            leave_joint = ConfigurationChange()
+            steps = [leave_joint] if configuration.voters_outgoing else []
+            steps += [ConfigurationChange(changes, Transition.JOINT_EXPLICIT), leave_joint]
             contents = [(EntryKind.COMMAND, each) for each in commands(number, term)]
             contents += [(EntryKind.CONFIGURATION, encode(each)) for each in steps]
             entries = [LogEntry(index, term, kind, data) for index, (kind, data) in enumerate(contents, last + 1)]
@@ -62,4 +68,14 @@ async def force_single_voter(
         await opened.wal.append([])
     finally:
         await opened.wal.close()
-    return len(opened.groups)
+
+
+def _latest_configuration(log: MemoryLog) -> Configuration:
+    """Returns the configuration after the last entry. Like a running member, it skips invalid changes."""
+    snapshot = log.snapshot()
+    configuration = snapshot.configuration
+    for entry in log.entries(snapshot.index + 1, log.last_index() + 1, sys.maxsize):
+        if entry.kind == EntryKind.CONFIGURATION:
+            with suppress(ValueError, membership.InvalidConfigurationChange):
+                configuration = membership.apply(configuration, decode(entry.data))
+    return configuration
