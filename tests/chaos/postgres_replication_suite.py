@@ -15,7 +15,9 @@ import tempfile
 import time
 import urllib.error
 import urllib.request
-from contextlib import ExitStack, closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
@@ -134,6 +136,50 @@ def test_the_former_primary_loses_the_election_if_its_successor_dies_just_after_
         wait_for("an election", has_election_ended, 60)
         cluster.command("start", successor, "--wait", "90")
         assert cluster.wait_for_members() != former
+
+
+@pytest.mark.parametrize(("fault", "repair"), [("kill", "start"), ("pause", "resume")])
+def test_a_member_whose_promotion_was_not_recorded_is_cloned(cluster, fault, repair):
+    """The next primary selects the same timeline number, so Patroni would see no divergence."""
+    promoted = max(set(MEMBERS) - {former := cluster.wait_for_members()})
+    patroni = patroni_process(cluster, promoted)
+    (timeline,) = cluster.sql("SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)")
+    history = cluster.folder / "data" / promoted / DATA / f"pg_wal/{int(timeline, 16) + 1:08X}.history"
+    with ThreadPoolExecutor() as threads:
+        threads.submit(cluster.patronictl, "switchover", "--force", "--candidate", promoted, node=former)
+        wait_for("the promotion", history.exists, 60, every=0.01)
+        patroni.suspend()
+        local_commit = f"DO 'BEGIN SET LOCAL synchronous_commit = local; CREATE TABLE {fault}_before (); END'"
+        wait_for("a local commit", lambda: cluster.has_result(local_commit, [], promoted), 30)
+        cluster.command(fault, promoted)
+    wait_for("a commit", lambda: cluster.has_result(f"CREATE TABLE IF NOT EXISTS {fault}_after ()", []), 60)
+    cluster.command(repair, promoted)
+    tables = f"SELECT relname::text FROM pg_class WHERE relname IN ('{fault}_before', '{fault}_after')"
+    wait_for("the clone", lambda: cluster.has_result(tables, [f"{fault}_after"], promoted), 60)
+    cluster.wait_for_members()
+
+
+@pytest.mark.parametrize("is_scheduled", [True, False], ids=["scheduled", "immediate"])
+def test_the_candidate_of_a_switchover_does_not_win_without_all_commits(cluster, is_scheduled):
+    candidate = max(set(MEMBERS) - {primary := cluster.wait_for_members()})
+    switchover = partial(cluster.patronictl, "switchover", "--force", "--candidate", candidate, node=primary)
+    receiver = next(each for each in children(cluster, candidate) if "walreceiver" in " ".join(each.cmdline()))
+    with Writer(cluster).running() as writer, ThreadPoolExecutor() as threads:
+        if is_scheduled:
+            switchover("--scheduled", "2099-01-01T00:00+00:00")
+        receiver.suspend()
+        try:
+            for _ in range(2):  # The second statement exceeds the socket buffers of the suspended receiver.
+                cluster.sql("SELECT pg_logical_emit_message(true, 'test', repeat('x', 30000000))::text")
+            writer.seconds_to_commit(started_s := time.monotonic())
+            threads.submit(partial(cluster.command, "kill", primary) if is_scheduled else switchover)
+            log = cluster.folder / "logs" / f"{candidate}.log"
+            start = log.stat().st_size
+            wait_for("the cancellation", lambda: b"cancelling the switchover" in log.read_bytes()[start:], 60)
+        finally:
+            with suppress(psutil.NoSuchProcess):
+                receiver.resume()
+        writer.seconds_to_commit(started_s, except_on=primary if is_scheduled else "")
 
 
 def test_a_replica_that_is_replaying_its_wal_does_not_vote_for_a_stale_one(tmp_path):

@@ -61,6 +61,8 @@ class JsonGateway:
         self._required_key = required_key
         self.key_is_missing = asyncio.Event()
         """Set whenever a request fails for that reason."""
+        self.admit: Callable[[pb.TxnRequest], Awaitable[bool]] | None = None
+        """A check of each conditional transaction. A rejected one reports a failed comparison."""
         unary, stream = grpc.unary_unary_rpc_method_handler, grpc.stream_stream_rpc_method_handler
         methods: dict[str, dict[str, grpc.RpcMethodHandler[Any, Any]]] = {
             "KV": {
@@ -98,6 +100,8 @@ class JsonGateway:
 
     async def _transaction(self, request: pb.TxnRequest, context: Any) -> pb.TxnResponse:
         await self._authorize(request, context)
+        if request.compare and self.admit is not None and not await _abort_on_error(self.admit(request), context):
+            return pb.TxnResponse(succeeded=False)
         guarded = pb.TxnRequest(success=[pb.RequestOp(request_txn=request)])
         guarded.compare.add(key=self._required_key, target=pb.Compare.VERSION, result=pb.Compare.GREATER, version=0)
         result = (await _abort_on_error(self._kv.txn(guarded, repeat=False), context)).response

@@ -23,13 +23,14 @@ from net.http import HttpError, HttpLimits, HttpServer, Request, Response, parse
 from net.http.address import join_address, split_address
 from net.http.fetch import FetchFailed, FetchLimits, FetchResponse, fetch, prepare_request
 from net.relay import RelayEnd
+from runtime.platform import sync_directory
 from runtime.real import EventLoopNet
 from runtime.real.cut_links import PartitionableNet
 from services.postgres.config import PostgresConfig
 from services.postgres.proxy.ports import ConnectionRejected
 from services.postgres.replication.roles import MemberStatus, has_same_parent
-from services.postgres.replication.settings import derive_password
-from services.postgres.server.installation import DATA, read_server_file
+from services.postgres.replication.settings import PROMOTION_FILE, derive_password
+from services.postgres.server.installation import DATA, HOME, read_server_file
 from services.postgres.server.instance import CONNECTION_ERRORS, Instance
 from services.postgres.spec import PATRONI_PREFIX
 
@@ -37,7 +38,7 @@ STATUS_S_MAX = 2.0
 STATUS_AGE_S_MAX = 6.0
 """Seconds for which the status of a member that does not respond stays valid. It is far below the leader key's TTL."""
 PROMOTION_S_MAX = 10.0
-"""Seconds for which a replica's connection waits for this member's promotion. A rejected one retries only after 5."""
+"""Seconds for which a replica's connection waits for this member's promotion. After a rejection it would wait 5 s."""
 REQUEST_S_MAX = 120.0
 STOPPING_KV_S_MAX = 1.0
 JSON = "application/json"
@@ -65,6 +66,8 @@ class Links:
         """The loopback address of Patroni itself, or empty while it is not running."""
         self.is_stopping = False
         self.is_older_copy: bool | None = None
+        self.has_failed_promotion = False
+        """Whether Patroni lost the leader key before kv had its timeline. The observer resets it."""
         self.statuses: dict[str, MemberStatus] = {}
         """The status of each reachable member."""
         self._timeline_in_history = 0
@@ -85,6 +88,17 @@ class Links:
         timeline = 0 if data.is_backup else data.wal_timeline  # A backup has confirmed no commit, so it does not vote.
         status = replace(status, is_older_copy=self.is_older_copy)
         return replace(status, has_data=data.has_data, system_id=data.system_id, wal_timeline=timeline)
+
+    @property
+    def is_promoting(self) -> bool:
+        """Whether the data may be on a timeline that kv does not have."""
+        return (self._instance.node_dir / HOME / PROMOTION_FILE).exists()
+
+    def end_promotion(self) -> None:
+        """Durably removes PROMOTION_FILE, if it exists."""
+        with suppress(FileNotFoundError):
+            (self._instance.node_dir / HOME / PROMOTION_FILE).unlink()
+            sync_directory(self._instance.node_dir / HOME)
 
     async def admit_member(self, client: RelayEnd, parameters: dict[str, str]) -> None:
         """Applies partitions to a member's connection to the `peer` port, and lets it replicate only from a leader.
@@ -114,6 +128,7 @@ class Links:
 
     async def poll(self, member: str) -> None:
         """Updates a member's status. A refused connection invalidates it at once, and any other failure eventually."""
+        was_promoting = member == self._node and self.is_promoting
         with suppress(msgspec.DecodeError):
             try:
                 target = "/primary" if member == self._node else "/member"
@@ -126,6 +141,9 @@ class Links:
                 if member == self._node:
                     is_promoted = response.status == 200 and status.role == "primary"  # 200 precedes the promotion.
                     status = replace(status, is_leader=is_promoted and await self._is_in_history(status))
+                    self.has_failed_promotion = was_promoting and response.status != 200
+                    if status.is_leader:
+                        self.end_promotion()
                 self.statuses[member], self._polled_s[member] = status, self._process.runtime.clock.monotonic_s()
         if self._process.runtime.clock.monotonic_s() - self._polled_s.get(member, 0.0) > STATUS_AGE_S_MAX:
             self.statuses.pop(member, None)

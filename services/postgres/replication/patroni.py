@@ -40,6 +40,7 @@ from services.postgres.replication.roles import (
     replication_lag,
     unready_reason,
 )
+from services.postgres.replication.switchover import SwitchoverGuard
 from services.postgres.routing import Routing
 from services.postgres.server.installation import DATA, HOME
 from services.postgres.server.instance import CONNECTION_ERRORS, Instance, ServerError
@@ -88,6 +89,7 @@ class PatroniServer:
         peers = KvPeerSource(config.postgres.kv_peers, net=net, random=runtime.random)
         self._kv = KvClient(peers, net=net, random=runtime.random, clock=runtime.clock, within_s=KV_S_MAX)
         self.links = Links(process, config, instance, self._kv)
+        self.links.gateway.admit = SwitchoverGuard(self._node, self.links, self._kv, runtime.clock).admit
         self._others = [name for name in self.links.peers if name != self._node]
         process.internal_ports.append(self.links.port)
         self._parameters = settings.PARAMETERS | server_parameters(config.postgres)
@@ -159,7 +161,8 @@ class PatroniServer:
         await self._write(settings.INCLUDED_FILE, text + settings.SYNCHRONOUS_DEFAULT)
         option = f"--config-file={await self._write('postgresql.conf', text)}"
         await instance.run("sh", "-c", PREPARE_FILES, instance.data, option, MEMBER_PARAMETERS)
-        links.is_older_copy = begin_run(instance, (await self._read_key(position_key(self._node))).value)
+        is_copy = begin_run(instance, (await self._read_key(position_key(self._node))).value)
+        links.is_older_copy = is_copy or (links.is_promoting and instance.has_data)
         if (is_origin := await self._is_origin()) and not instance.has_data:
             await instance.initialize()
         if instance.has_data:
@@ -180,6 +183,7 @@ class PatroniServer:
             await self._wait_for("a primary to follow")
         if not is_origin:
             await self._hold_older_copy()
+        links.end_promotion()
         # Patroni does not start if its own member key names an address that responds.
         await self._update_keys(f"members/{self._node}", *(CLUSTER_KEYS if is_origin else ()))
         if instance.system_id and not is_origin:
@@ -235,13 +239,15 @@ class PatroniServer:
         """Keeps an older copy out of the election, unless no member has newer data.
 
         Patroni would trust it to have every commit that this member has confirmed. The position that its server would
-        report proves nothing either, because crash recovery appends WAL.
+        report proves nothing either, because crash recovery appends WAL. Data on a timeline that kv never recorded is
+        treated alike.
         """
         links, instance = self.links, self.instance
+        reason = "this member's promotion was interrupted" if links.is_promoting else "this member is an older copy"
         while links.is_older_copy:
             primary = self._routing.roles.primary  # A status can be several seconds old, unlike the key.
             if primary in self._others and (await self._read_key("leader")).value == primary.encode():
-                _log.error("the data is an older copy; deleting it to clone the primary")
+                _log.error("%s; deleting its data to clone the primary", reason)
                 await self._discard_data()  # pg_rewind sees only a divergence at which a timeline begins.
                 links.is_older_copy = begin_run(instance, (await self._read_key(position_key(self._node))).value)
                 return
@@ -255,7 +261,7 @@ class PatroniServer:
                 if (is_stored or await self._write_keys("leader", 0, keys)) and is_newest:
                     links.is_older_copy = own.is_older_copy
                     return
-            await self._wait_for("a primary or all members, because the data is an older copy")
+            await self._wait_for(f"a primary or all members, because {reason}")
 
     async def _has_newest_data(self, current: dict[str, MemberStatus]) -> bool:
         """Returns whether an older copy may have commits that the current members lack. Two of them lack none."""
@@ -339,6 +345,10 @@ class PatroniServer:
             if member == self._node and member in self.links.statuses:
                 await self._handle_fatal_line(self.links.statuses[member])
             self._routing.update(derive_roles(self.links.statuses))
+            if member == self._node and self.links.has_failed_promotion and not self.links.is_stopping:
+                self.links.has_failed_promotion = False
+                _log.error("Patroni lost the leader key during its promotion")
+                await self.instance.keeper.stop(signal.SIGKILL, STOP_S_MAX)
             self._routing.lag_bytes = replication_lag(self.links.statuses)
             await asyncio.sleep(UNREADY_POLL_S if self.unready_reason else POLL_S)
 

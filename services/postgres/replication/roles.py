@@ -38,7 +38,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     system_id: str = ""
     wal_timeline: int = 0
     is_older_copy: bool | None = None
-    """Whether the data is older than the position that the member recorded in kv. It is None until that is checked."""
+    """Whether the data is older than the member's record in kv, or its promotion was interrupted. None: not checked."""
 
 
 def derive_roles(members: Mapping[str, MemberStatus]) -> Roles:

@@ -1,6 +1,7 @@
 """Patroni's configuration: the part that the members share in kv, and each member's own."""
 
 import hmac
+import shlex
 from collections.abc import Mapping
 from typing import Any
 
@@ -21,6 +22,9 @@ INCLUDED_FILE = "parameters.conf"
 """A copy of the parameters, which Patroni includes unchanged. Its own file omits valid values such as `jit=f`."""
 SYNCHRONOUS_DEFAULT = "synchronous_standby_names = '*'\n"
 """The end of that file. Patroni sets this parameter by a reload before a promotion, and continues if that fails."""
+PROMOTION_FILE = "promoting"
+"""A file in HOME that exists from before a promotion until kv has the new timeline. Until then, another member would
+select the same timeline number, and neither Patroni nor pg_rewind could tell the two apart."""
 PATRONI_MODULES = ("patroni.postgresql", "patroni.ha", "patroni.dcs.etcd3")
 """Patroni's main modules, in an order that avoids its circular import."""
 SHARED_SETTINGS = {
@@ -105,6 +109,7 @@ def postgresql_section(
         "authentication": {"superuser": login, "replication": login},
         "use_unix_socket": True,
         "use_unix_socket_repl": True,
+        "pre_promote": shlex.join(("sh", "-c", 'touch "$0/$1" && sync "$0/$1" "$0"', instance.home, PROMOTION_FILE)),
         "use_pg_rewind": True,
         "remove_data_directory_on_rewind_failure": True,
         # The member's own slot retains the WAL, and there may be no free one.

@@ -15,7 +15,8 @@ from services.postgres.config import PostgresConfig, PostgresSection
 from services.postgres.replication.links import Links
 from services.postgres.replication.position import CHECKPOINT_OFFSET, RUN_FILE, begin_run, encode_record
 from services.postgres.replication.roles import derive_roles
-from services.postgres.server.installation import DATA
+from services.postgres.replication.settings import PROMOTION_FILE
+from services.postgres.server.installation import DATA, HOME
 from services.postgres.server.instance import Instance
 
 SEGMENT_BYTES = 4096
@@ -102,6 +103,8 @@ async def test_a_primary_gets_clients_and_replicas_only_after_kv_has_its_timelin
     config = PostgresConfig(postgres=PostgresSection(members=("postgres-1=127.0.0.1:1",), generated_password="a"))
     links = Links(process, config, instance, SimpleNamespace(range=read_history))
     links.request = request
+    (instance.node_dir / HOME / PROMOTION_FILE).touch()
     await links.poll("postgres-1")
+    assert (links.is_promoting, links.has_failed_promotion) == (not is_leader, False)
     assert links.statuses["postgres-1"].is_leader == is_leader
     assert derive_roles(links.statuses).primary == ("postgres-1" if is_leader else "")
