@@ -1,9 +1,10 @@
 """`orrery recover`: rebuilds a service from one member after a majority has permanently lost its disks."""
 
 import argparse
-from pathlib import Path
 
 from plugin.arguments import add_data_dir
+
+JOIN_S_MAX = 60.0
 
 
 def add_arguments(command: argparse.ArgumentParser) -> None:
@@ -54,38 +55,33 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
         raise OperatorError(f"{node} has no data; processes with data: {', '.join(left) or 'no process'}", code=2)
     if 2 * len(left) > len(nodes):
         raise OperatorError(f"a majority of {service} has its data: `orrery start {' '.join(left)}` is enough", code=2)
-    logs = (directory.data_path(node) / "raft/wal").iterdir()
-    last = datetime.fromtimestamp(max(log.stat().st_mtime for log in logs)).astimezone()
+
+    def last_write(name: str) -> str:
+        logs = (directory.data_path(name) / "raft/wal").iterdir()
+        return f"{datetime.fromtimestamp(max(log.stat().st_mtime for log in logs)).astimezone():%F %T}"
+
+    if len(left) > 1:  # Another log can have other committed entries than the recovered one.
+        times = ", ".join(f"{name} (last written at {last_write(name)})" for name in left)
+        raise OperatorError(
+            f"several members have data: {times}. Keep the newest, stop the others and move their data directories "
+            "elsewhere, and run this command again",
+            code=2,
+        )
     if not confirm(
-        f"{service} will be rebuilt from the data of {node}, last written at {last:%F %T}."
+        f"{service} will be rebuilt from the data of {node}, last written at {last_write(node)}."
         " Writes that it did not receive are lost, as is data stored only on the lost disks.",
         yes=yes,
     ):
         return 1
     with directory.locked():
         supervisor.stop(directory.require_state(), nodes)
-        for name in nodes:
-            if name != node and (moved := _move_log_aside(directory.data_path(name))):
-                print(f"moved the log of {name} to {moved}; delete it when you no longer need it")
         runtime = real_runtime(str(directory.data_path(node)))
         added_as = int(state.member_ids.get(node, "0"), 16)
         asyncio.run(service_backup(service).recover_member(runtime, added_as or member_id(state.cluster_token, node)))
         report = Progress(nodes).update
-        for name in nodes:
+        for name in sorted(nodes, key=lambda each: each != node):
             state = supervisor.start(name, report)
+            if added_as:  # The initial members are all empty, and would form a new cluster if they started together.
+                supervisor.wait_ready(state, [name], report, within_s=min(wait, JOIN_S_MAX), give_up=False)
     supervisor.wait_ready(state, nodes, report, within_s=wait)
     return 0
-
-
-def _move_log_aside(data: Path) -> Path | None:
-    """Makes a member start without its log, which can have other committed entries than the recovered one."""
-    from itertools import count
-
-    from runtime.platform import sync_directory
-
-    if not (data / "raft").exists():
-        return None
-    target = next(path for number in count(1) if not (path := data / f"raft.before-recovery-{number}").exists())
-    (data / "raft").rename(target)
-    sync_directory(data)
-    return target

@@ -20,7 +20,7 @@ import pytest
 
 from tests.chaos.fault_harness import FaultContext, run_with_fault
 from tests.chaos.test_chaos import GAP_SECONDS_MAX
-from tests.conformance.clusters import NODES, Cluster, OrreryCluster
+from tests.conformance.clusters import NODES, Cluster, ClusterFailed, OrreryCluster
 
 SETTLED_SECONDS_MAX = 30.0
 DAMAGED_BYTES = 64
@@ -93,7 +93,8 @@ async def test_corrupt_log_is_quarantined_and_rebuilt(orrery: Cluster, tmp_path:
     assert sum(path.exists() for path in kept) == 1, "the damaged log is kept for the operator"
 
 
-def test_a_recovery_rebuilds_a_second_survivor_that_has_a_longer_log(tmp_path: Path) -> None:
+@pytest.mark.parametrize("survivor", ["kv-1", "kv-4"], ids=["initial member", "added member"])
+def test_recovery_of_four_members_needs_a_single_survivor(tmp_path: Path, survivor: str) -> None:
     def put(node: str, key: str) -> None:
         call(node, "put", {"key": b64encode(key.encode()).decode()})
 
@@ -106,14 +107,15 @@ def test_a_recovery_rebuilds_a_second_survivor_that_has_a_longer_log(tmp_path: P
         cluster.command("add", "kv")
         status = json.loads(cluster.command("status", "--json"))
         addresses = {each["node"]: each["endpoints"]["etcd"].removeprefix("http://") for each in status}
-        cluster.command("stop", "kv-1")
-        for number in range(20):
-            put("kv-2", f"lost-{number}")
+        put(survivor, "before")
         cluster.command("down")
-        for node in ("kv-3", "kv-4"):
+        for node in addresses.keys() - {survivor, "kv-2"}:
             shutil.rmtree(tmp_path / "data" / node)
-        assert "moved the log of kv-2" in cluster.command("recover", "kv-1", "--yes")
-        put("kv-1", "kept")
+        with pytest.raises(ClusterFailed, match="several members have data"):
+            cluster.command("recover", survivor, "--yes")
+        shutil.rmtree(tmp_path / "data" / "kv-2")
+        cluster.command("recover", survivor, "--yes")
+        put("kv-2", "after")
         for node in addresses:
             found = call(node, "range", {"key": "AA==", "range_end": "AA=="})
-            assert [b64decode(each["key"]) for each in found["kvs"]] == [b"kept"]
+            assert [b64decode(each["key"]) for each in found["kvs"]] == [b"after", b"before"]

@@ -49,7 +49,8 @@ async def force_single_voter(
             last, hard_state = log.last_index(), group.hard_state
             # Use a new term: in the old one, another member may have different entries at these indexes.
             term = max(hard_state.term, log.term(last)) + 1
-            changes = tuple(MemberChange(ChangeKind.ADD_LEARNER, other) for other in sorted(others))
+            demotions = (MemberChange(ChangeKind.ADD_LEARNER, other) for other in sorted(others))
+            changes = MemberChange(ChangeKind.ADD_VOTER, member), *demotions
             leave_joint = ConfigurationChange()
             steps = [leave_joint] if configuration.voters_outgoing else []
             steps += [ConfigurationChange(changes, Transition.JOINT_EXPLICIT), leave_joint]
