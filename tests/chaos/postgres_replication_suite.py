@@ -172,14 +172,36 @@ def test_the_candidate_of_a_switchover_does_not_win_without_all_commits(cluster,
             for _ in range(2):  # The second statement exceeds the socket buffers of the suspended receiver.
                 cluster.sql("SELECT pg_logical_emit_message(true, 'test', repeat('x', 30000000))::text")
             writer.seconds_to_commit(started_s := time.monotonic())
+            start = (log := cluster.folder / "logs" / f"{candidate}.log").stat().st_size
             threads.submit(partial(cluster.command, "kill", primary) if is_scheduled else switchover)
-            log = cluster.folder / "logs" / f"{candidate}.log"
-            start = log.stat().st_size
             wait_for("the cancellation", lambda: b"cancelling the switchover" in log.read_bytes()[start:], 60)
         finally:
             with suppress(psutil.NoSuchProcess):
                 receiver.resume()
         writer.seconds_to_commit(started_s, except_on=primary if is_scheduled else "")
+
+
+def test_a_scheduled_switchover_to_an_asynchronous_replica_does_not_block_a_failover(cluster):
+    candidate = max(set(MEMBERS) - {primary := cluster.wait_for_members()})
+    cluster.patronictl("switchover", "--force", "--candidate", candidate, "--scheduled", "2099-01-01T00:00+00:00")
+    with Writer(cluster).running() as writer:
+        cluster.stop(candidate)
+        wait_for("one voter", lambda: candidate not in cluster.sql("SHOW synchronous_standby_names", primary)[0], 30)
+        writer.seconds_to_commit(time.monotonic() + 2)  # Patroni has then updated `sync` too.
+        cluster.command("kill", primary)
+        cluster.command("start", candidate, "--wait", "0")
+        writer.seconds_to_commit(time.monotonic(), except_on=primary)
+
+
+def test_a_paused_primary_does_not_resume_after_its_successor_has_stopped(cluster):
+    others = set(MEMBERS) - {former := cluster.wait_for_members()}
+    with Writer(cluster).running() as writer:
+        cluster.command("pause", former)
+        writer.seconds_to_commit(time.monotonic(), except_on=former)
+        cluster.command("stop", *others)
+        cluster.command("resume", former)
+        wait_for("the demotion", lambda: cluster.has_result("SELECT pg_is_in_recovery()", [True], former), 60)
+        cluster.command("start", *others, "--wait", "90")
 
 
 def test_a_replica_that_is_replaying_its_wal_does_not_vote_for_a_stale_one(tmp_path):

@@ -1,6 +1,7 @@
-"""Keeps the candidate of a switchover from taking the leader key while it may lack acknowledged commits.
+"""Keeps Patroni from taking the leader key in the two cases in which it makes no comparison of WAL.
 
-Patroni elects the candidate without a comparison of WAL, even if the primary fails before a scheduled switchover.
+It elects the candidate of a switchover, even if the primary fails before the scheduled time. And a primary that has
+lost its lease creates the key again if it is free, although another member may have been the primary meanwhile.
 """
 
 import asyncio
@@ -11,6 +12,7 @@ from contextlib import suppress
 import msgspec
 
 from cluster.clients.kv.client import KvClient
+from cluster.clients.kv.errors import KvError
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from net.http.fetch import FetchFailed
 from runtime import Clock
@@ -18,6 +20,7 @@ from services.postgres.replication.links import REPLAY_POLL_S, Links
 from services.postgres.replication.roles import MemberStatus
 from services.postgres.spec import PATRONI_PREFIX
 
+POLL_S = 1.0
 COMPARISON_S_MAX = 2.0
 """Seconds in which the candidate must catch up with the other replica. Patroni waits for its request for 3."""
 REJECTION_S = 10.0
@@ -26,7 +29,7 @@ REJECTION_S = 10.0
 _log = logging.getLogger(__name__)
 
 
-class SwitchoverGuard:
+class LeaderGuard:
     """Checks the transactions with which this member's Patroni takes the leader key."""
 
     def __init__(self, node: str, links: Links, kv: KvClient, clock: Clock) -> None:
@@ -35,21 +38,39 @@ class SwitchoverGuard:
 
     async def admit(self, request: pb.TxnRequest) -> bool:
         """Returns whether a transaction may be executed, and cancels an unsafe switchover. Raises KvError."""
-        if (request.compare[0].key, request.compare[0].target) != (PATRONI_PREFIX + b"leader", pb.Compare.CREATE):
+        if request.compare[0].key != PATRONI_PREFIX + b"leader":
             return True
-        failover = await self._read("failover")
-        is_candidate = failover.get("leader") and failover.get("member") == self._node  # A failover names no leader.
-        if is_candidate and not await self._has_all_commits(await self._read("sync")):
-            _log.error("cancelling the switchover, because this member may lack commits")
-            self._rejected_s = self._clock.monotonic_s()
-            delete = pb.DeleteRangeRequest(key=PATRONI_PREFIX + b"failover")
-            await self._kv.txn(pb.TxnRequest(success=[pb.RequestOp(request_delete_range=delete)]))
+        if request.failure:  # It renews the key with a new lease, or else creates it.
+            return (await self._read("sync")).get("leader") in (None, self._node)
+        if request.compare[0].target != pb.Compare.CREATE:
+            return True
+        if await self._is_candidate() and not await self._has_all_commits(await self._read("sync")):
+            await self._cancel_switchover()
         return self._clock.monotonic_s() - self._rejected_s > REJECTION_S
+
+    async def run(self) -> None:
+        """Cancels a switchover to an asynchronous replica. It would never compete, and the others would wait for it."""
+        while True:
+            await asyncio.sleep(POLL_S)
+            with suppress(KvError):
+                if self._links.statuses.get(self._node, MemberStatus()).cluster_unlocked and await self._is_candidate():
+                    sync = await self._read("sync")
+                    if self._node not in (sync.get("leader"), *_voters(sync)):
+                        await self._cancel_switchover()
+
+    async def _is_candidate(self) -> bool:
+        failover = await self._read("failover")
+        return bool(failover.get("leader")) and failover.get("member") == self._node  # A failover names no leader.
+
+    async def _cancel_switchover(self) -> None:
+        _log.error("cancelling the switchover, because this member may lack commits")
+        self._rejected_s = self._clock.monotonic_s()
+        delete = pb.DeleteRangeRequest(key=PATRONI_PREFIX + b"failover")
+        await self._kv.txn(pb.TxnRequest(success=[pb.RequestOp(request_delete_range=delete)]))
 
     async def _has_all_commits(self, sync: dict[str, object]) -> bool:
         """Returns whether this member is a synchronous replica, and has the WAL of any other that `sync` requires."""
-        voters = str(sync.get("sync_standby") or "").split(",")
-        if self._node not in voters:
+        if self._node not in (voters := _voters(sync)):
             return self._node == sync.get("leader")
         with suppress(TimeoutError):
             async with asyncio.timeout(COMPARISON_S_MAX):
@@ -75,3 +96,7 @@ class SwitchoverGuard:
         with suppress(IndexError, msgspec.DecodeError):
             return msgspec.json.decode(found.kvs[0].value, type=dict[str, object])
         return {}
+
+
+def _voters(sync: dict[str, object]) -> list[str]:
+    return str(sync.get("sync_standby") or "").split(",")

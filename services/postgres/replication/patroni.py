@@ -27,6 +27,7 @@ from runtime.real.shared_python import cache_bytecode, python_command, python_di
 from runtime.tasks import TaskScope
 from services.postgres.config import PostgresConfig
 from services.postgres.replication import settings
+from services.postgres.replication.leader_guard import LeaderGuard
 from services.postgres.replication.links import REQUEST_S_MAX, Links
 from services.postgres.replication.position import begin_run, ends_before, position_key, record_positions
 from services.postgres.replication.roles import (
@@ -40,7 +41,6 @@ from services.postgres.replication.roles import (
     replication_lag,
     unready_reason,
 )
-from services.postgres.replication.switchover import SwitchoverGuard
 from services.postgres.routing import Routing
 from services.postgres.server.installation import DATA, HOME
 from services.postgres.server.instance import CONNECTION_ERRORS, Instance, ServerError
@@ -89,7 +89,8 @@ class PatroniServer:
         peers = KvPeerSource(config.postgres.kv_peers, net=net, random=runtime.random)
         self._kv = KvClient(peers, net=net, random=runtime.random, clock=runtime.clock, within_s=KV_S_MAX)
         self.links = Links(process, config, instance, self._kv)
-        self.links.gateway.admit = SwitchoverGuard(self._node, self.links, self._kv, runtime.clock).admit
+        self._leader_guard = LeaderGuard(self._node, self.links, self._kv, runtime.clock)
+        self.links.gateway.admit = self._leader_guard.admit
         self._others = [name for name in self.links.peers if name != self._node]
         process.internal_ports.append(self.links.port)
         self._parameters = settings.PARAMETERS | server_parameters(config.postgres)
@@ -130,6 +131,7 @@ class PatroniServer:
                 scope.spawn(self.links.observe_replay(), name="replay")
                 scope.spawn(self._apply_settings(), name="settings")
                 scope.spawn(self._guard_parameters(), name="parameters")
+                scope.spawn(self._leader_guard.run(), name="switchover")
                 scope.spawn(self._guard_keys(), name="keys")
                 scope.spawn(self._guard_directory(), name="directory")
                 scope.spawn(record_positions(self._node, self.instance, self.links, self._kv), name="positions")

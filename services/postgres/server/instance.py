@@ -1,6 +1,6 @@
 """A node's PostgreSQL instance: its directories, and the programs that run in them.
 
-Only the keeper's commands write below HOME, because that directory belongs to an unprivileged user if the node is root.
+Only the keeper's commands write files below HOME, because it belongs to an unprivileged user if the node is root.
 """
 
 import asyncio
