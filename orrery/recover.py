@@ -22,7 +22,7 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
     import asyncio
     from datetime import datetime
 
-    from cluster.raft.driver.quorum_loss import counts_in_any_quorum
+    from cluster.raft.driver.quorum_loss import counts_in_any_quorum, has_log_entries
     from cluster.service.members import member_id
     from orrery.backup.service import service_backup
     from orrery.commands import confirm
@@ -57,16 +57,24 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
         raise OperatorError(f"a majority of {service} has its data: `orrery start {' '.join(left)}` is enough", code=2)
 
     def last_write(name: str) -> str:
-        logs = (directory.data_path(name) / "raft/wal").iterdir()
-        return f"{datetime.fromtimestamp(max(log.stat().st_mtime for log in logs)).astimezone():%F %T}"
+        times = [log.stat().st_mtime for log in directory.data_path(name).glob("raft/wal/*")]
+        return f"{datetime.fromtimestamp(max(times)).astimezone():%F %T}" if times else "an unknown time"
 
-    if len(left) > 1:  # Another log can have other committed entries than the recovered one.
-        times = ", ".join(f"{name} (last written at {last_write(name)})" for name in left)
-        raise OperatorError(
-            f"several members have data: {times}. Keep the newest, stop the others and move their data directories "
-            "elsewhere, and run this command again",
-            code=2,
-        )
+    def has_entries(name: str) -> bool:
+        data = directory.data_path(name)
+        return (data / "raft/wal").exists() and asyncio.run(has_log_entries(real_runtime(str(data)), "raft"))
+
+    def require_single_survivor(names: list[str]) -> None:
+        """Another log, even one that was still being rebuilt, can have other committed entries than the survivor's."""
+        if others := [name for name in names if name != node]:
+            times = ", ".join(f"{name} (last written at {last_write(name)})" for name in (node, *others))
+            raise OperatorError(
+                f"several members have data: {times}. Keep one, stop the others and move their data directories "
+                "elsewhere, and run this command again",
+                code=2,
+            )
+
+    require_single_survivor(left)
     if not confirm(
         f"{service} will be rebuilt from the data of {node}, last written at {last_write(node)}."
         " Writes that it did not receive are lost, as is data stored only on the lost disks.",
@@ -75,6 +83,7 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
         return 1
     with directory.locked():
         supervisor.stop(directory.require_state(), nodes)
+        require_single_survivor([*filter(has_entries, nodes)])
         runtime = real_runtime(str(directory.data_path(node)))
         added_as = int(state.member_ids.get(node, "0"), 16)
         asyncio.run(service_backup(service).recover_member(runtime, added_as or member_id(state.cluster_token, node)))
@@ -82,6 +91,6 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
         for name in sorted(nodes, key=lambda each: each != node):
             state = supervisor.start(name, report)
             if added_as:  # The initial members are all empty, and would form a new cluster if they started together.
-                supervisor.wait_ready(state, [name], report, within_s=min(wait, JOIN_S_MAX), give_up=False)
+                supervisor.wait_ready(state, [name], report, within_s=JOIN_S_MAX, give_up=False)
     supervisor.wait_ready(state, nodes, report, within_s=wait)
     return 0

@@ -20,7 +20,7 @@ import pytest
 
 from tests.chaos.fault_harness import FaultContext, run_with_fault
 from tests.chaos.test_chaos import GAP_SECONDS_MAX
-from tests.conformance.clusters import NODES, Cluster, ClusterFailed, OrreryCluster
+from tests.conformance.clusters import NODES, Cluster, ClusterFailed, OrreryCluster, wait_for
 
 SETTLED_SECONDS_MAX = 30.0
 DAMAGED_BYTES = 64
@@ -114,6 +114,8 @@ def test_recovery_of_four_members_needs_a_single_survivor(tmp_path: Path, surviv
         with pytest.raises(ClusterFailed, match="several members have data"):
             cluster.command("recover", survivor, "--yes")
         shutil.rmtree(tmp_path / "data" / "kv-2")
+        cluster.command("start", "kv-2", "--wait", "0")  # An empty log is no obstacle.
+        wait_for("an empty log", (tmp_path / "data" / "kv-2" / "raft" / "incarnation").exists, 30)
         cluster.command("recover", survivor, "--yes")
         put("kv-2", "after")
         for node in addresses:

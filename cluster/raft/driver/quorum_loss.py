@@ -32,6 +32,13 @@ async def counts_in_any_quorum(runtime: Runtime, directory: str) -> bool:
     return any(group.recovery_state.stage is RecoveryStage.SETTLED for group in opened.groups.values())
 
 
+async def has_log_entries(runtime: Runtime, directory: str) -> bool:
+    """Returns whether a stopped member has entries or a snapshot. Raises like `counts_in_any_quorum`."""
+    opened = await open_log(runtime, directory, HostOptions(), None, lambda done, total: None)
+    await opened.wal.close()
+    return any(group.build_log().last_index() for group in opened.groups.values())
+
+
 async def force_single_voter(
     runtime: Runtime, directory: str, member: int, commands: Callable[[int, int], Sequence[bytes]]
 ) -> None:
