@@ -40,10 +40,11 @@ class LeaderGuard:
         """Returns whether a transaction may be executed, and cancels an unsafe switchover. Raises KvError."""
         if request.compare[0].key != PATRONI_PREFIX + b"leader":
             return True
-        if request.failure:  # It renews the key with a new lease, or else creates it.
-            return (await self._read("sync")).get("leader") in (None, self._node)
-        if request.compare[0].target != pb.Compare.CREATE:
+        # A transaction with a failure branch renews the key with a new lease, or else creates it.
+        if not request.failure and request.compare[0].target != pb.Compare.CREATE:
             return True
+        if request.failure or self._status.role == "primary":
+            return await self._is_latest_primary()
         if await self._is_candidate() and not await self._has_all_commits(await self._read("sync")):
             await self._cancel_switchover()
         return self._clock.monotonic_s() - self._rejected_s > REJECTION_S
@@ -53,10 +54,23 @@ class LeaderGuard:
         while True:
             await asyncio.sleep(POLL_S)
             with suppress(KvError):
-                if self._links.statuses.get(self._node, MemberStatus()).cluster_unlocked and await self._is_candidate():
+                if self._status.cluster_unlocked and await self._is_candidate() and not await self._value("leader"):
                     sync = await self._read("sync")
                     if self._node not in (sync.get("leader"), *_voters(sync)):
                         await self._cancel_switchover()
+
+    @property
+    def _status(self) -> MemberStatus:
+        return self._links.statuses.get(self._node, MemberStatus())
+
+    async def _is_latest_primary(self) -> bool:
+        """Returns whether this member holds the leader key, or no other has been the primary since it did."""
+        if await self._value("leader") == self._node.encode():
+            return True
+        if (latest := (await self._read("sync")).get("leader")) in (None, self._node):
+            return True
+        _log.error("not creating the leader key again, because the latest primary is %s", latest)
+        return False
 
     async def _is_candidate(self) -> bool:
         failover = await self._read("failover")
@@ -92,10 +106,13 @@ class LeaderGuard:
         return max(xlog.get("received_location") or 0, xlog.get("replayed_location") or 0)
 
     async def _read(self, name: str) -> dict[str, object]:
-        found = await self._kv.range(pb.RangeRequest(key=PATRONI_PREFIX + name.encode()))
-        with suppress(IndexError, msgspec.DecodeError):
-            return msgspec.json.decode(found.kvs[0].value, type=dict[str, object])
+        with suppress(msgspec.DecodeError):
+            return msgspec.json.decode(await self._value(name), type=dict[str, object])
         return {}
+
+    async def _value(self, name: str) -> bytes:
+        found = await self._kv.range(pb.RangeRequest(key=PATRONI_PREFIX + name.encode()))
+        return found.kvs[0].value if found.kvs else b""
 
 
 def _voters(sync: dict[str, object]) -> list[str]:

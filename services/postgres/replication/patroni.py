@@ -131,7 +131,7 @@ class PatroniServer:
                 scope.spawn(self.links.observe_replay(), name="replay")
                 scope.spawn(self._apply_settings(), name="settings")
                 scope.spawn(self._guard_parameters(), name="parameters")
-                scope.spawn(self._leader_guard.run(), name="switchover")
+                scope.spawn(self._leader_guard.run(), name="leader guard")
                 scope.spawn(self._guard_keys(), name="keys")
                 scope.spawn(self._guard_directory(), name="directory")
                 scope.spawn(record_positions(self._node, self.instance, self.links, self._kv), name="positions")

@@ -8,6 +8,7 @@ import pytest
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from net.http.fetch import FetchFailed
 from services.postgres.replication import leader_guard
+from services.postgres.replication.roles import MemberStatus
 from services.postgres.spec import PATRONI_PREFIX
 
 LEADER = PATRONI_PREFIX + b"leader"
@@ -17,10 +18,11 @@ SWITCHOVER = {"leader": "a", "member": "b"}
 BOTH = {"leader": "a", "sync_standby": "b,c", "quorum": 1}
 
 
-def make_guard(keys, positions):
+def make_guard(keys, positions, role="replica"):
     async def read(request):
         value = keys.get(request.key.removeprefix(PATRONI_PREFIX).decode())
-        return pb.RangeResponse(kvs=[] if value is None else [{"value": json.dumps(value).encode()}])
+        text = value if isinstance(value, str) else json.dumps(value)
+        return pb.RangeResponse(kvs=[] if value is None else [{"value": text.encode()}])
 
     async def delete(request):
         del keys[request.success[0].request_delete_range.key.removeprefix(PATRONI_PREFIX).decode()]
@@ -31,7 +33,8 @@ def make_guard(keys, positions):
         return SimpleNamespace(body=json.dumps({"xlog": {"received_location": positions[member]}}))
 
     kv, clock = SimpleNamespace(range=read, txn=delete), SimpleNamespace(monotonic_s=lambda: 0.0)
-    return leader_guard.LeaderGuard("b", SimpleNamespace(request=request), kv, clock)
+    links = SimpleNamespace(request=request, statuses={"b": MemberStatus("running", role)})
+    return leader_guard.LeaderGuard("b", links, kv, clock)
 
 
 @pytest.mark.parametrize(
@@ -53,6 +56,15 @@ async def test_a_candidate_needs_the_wal_of_the_other_voter(monkeypatch, failove
     assert ("failover" in keys) == is_admitted
 
 
-@pytest.mark.parametrize(("sync", "is_admitted"), [(None, True), ({"leader": "b"}, True), ({"leader": "c"}, False)])
-async def test_only_the_latest_primary_can_create_its_key_again(sync, is_admitted):
-    assert await make_guard({"sync": sync}, {}).admit(RENEW) == is_admitted
+@pytest.mark.parametrize("request_", [RENEW, ACQUIRE], ids=["renew", "acquire"])
+@pytest.mark.parametrize(
+    ("keys", "is_admitted"),
+    [
+        ({}, True),
+        ({"sync": {"leader": "b"}}, True),
+        ({"sync": {"leader": "c"}}, False),
+        ({"sync": {"leader": "c"}, "leader": "b"}, True),
+    ],
+)
+async def test_only_the_latest_primary_can_create_its_key_again(request_, keys, is_admitted):
+    assert await make_guard(keys, {}, "primary").admit(request_) == is_admitted
