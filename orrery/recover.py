@@ -5,6 +5,7 @@ import argparse
 from plugin.arguments import add_data_dir
 
 JOIN_S_MAX = 60.0
+MOVE = "move the data directories elsewhere, except for any `drives` in them. Then run this command again"
 
 
 def add_arguments(command: argparse.ArgumentParser) -> None:
@@ -22,7 +23,7 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
     import asyncio
     from datetime import datetime
 
-    from cluster.raft.driver.quorum_loss import counts_in_any_quorum, has_log_entries
+    from cluster.raft.driver.quorum_loss import counts_in_any_quorum, has_other_commits
     from cluster.service.members import member_id
     from orrery.backup.service import service_backup
     from orrery.commands import confirm
@@ -60,21 +61,15 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
         times = [log.stat().st_mtime for log in directory.data_path(name).glob("raft/wal/*")]
         return f"{datetime.fromtimestamp(max(times)).astimezone():%F %T}" if times else "an unknown time"
 
-    def has_entries(name: str) -> bool:
-        data = directory.data_path(name)
-        return (data / "raft/wal").exists() and asyncio.run(has_log_entries(real_runtime(str(data)), "raft"))
+    def would_diverge(name: str) -> bool:
+        if name == node or not (directory.data_path(name) / "raft/wal").exists():
+            return False
+        other, survivor = (real_runtime(str(directory.data_path(each))) for each in (name, node))
+        return asyncio.run(has_other_commits(other, survivor, "raft"))
 
-    def require_single_survivor(names: list[str]) -> None:
-        """Another log, even one that was still being rebuilt, can have other committed entries than the survivor's."""
-        if others := [name for name in names if name != node]:
-            times = ", ".join(f"{name} (last written at {last_write(name)})" for name in (node, *others))
-            raise OperatorError(
-                f"several members have data: {times}. Keep one, stop the others and move their data directories "
-                "elsewhere, and run this command again",
-                code=2,
-            )
-
-    require_single_survivor(left)
+    if len(left) > 1:
+        times = ", ".join(f"{name} (last written at {last_write(name)})" for name in left)
+        raise OperatorError(f"several members have data: {times}. Keep the newest, stop the others, and {MOVE}", code=2)
     if not confirm(
         f"{service} will be rebuilt from the data of {node}, last written at {last_write(node)}."
         " Writes that it did not receive are lost, as is data stored only on the lost disks.",
@@ -83,7 +78,10 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
         return 1
     with directory.locked():
         supervisor.stop(directory.require_state(), nodes)
-        require_single_survivor([*filter(has_entries, nodes)])
+        if ahead := ", ".join(filter(would_diverge, nodes)):
+            raise OperatorError(
+                f"{service} is now stopped. Incomplete logs conflict with {node}'s; for {ahead}, {MOVE}", code=2
+            )
         runtime = real_runtime(str(directory.data_path(node)))
         added_as = int(state.member_ids.get(node, "0"), 16)
         asyncio.run(service_backup(service).recover_member(runtime, added_as or member_id(state.cluster_token, node)))

@@ -114,7 +114,7 @@ def test_recovery_of_four_members_needs_a_single_survivor(tmp_path: Path, surviv
         with pytest.raises(ClusterFailed, match="several members have data"):
             cluster.command("recover", survivor, "--yes")
         shutil.rmtree(tmp_path / "data" / "kv-2")
-        cluster.command("start", "kv-2", "--wait", "0")  # An empty log is no obstacle.
+        cluster.command("start", "kv-2", "--wait", "0")  # An empty log does not prevent the recovery.
         wait_for("an empty log", (tmp_path / "data" / "kv-2" / "raft" / "incarnation").exists, 30)
         cluster.command("recover", survivor, "--yes")
         put("kv-2", "after")

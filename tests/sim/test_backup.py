@@ -13,6 +13,7 @@ import pytest
 from cluster.membership.internal_net import wrap_with_cluster_auth
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest
 from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import KVStub, LeaseStub
+from cluster.raft.driver.quorum_loss import has_other_commits
 from cluster.service.members import cluster_id, member_id
 from lab.checkers.backup_restore import history_after_restore
 from lab.checkers.check import check_history
@@ -293,5 +294,28 @@ def test_cluster_recovers_from_one_surviving_disk() -> None:
         await client.boot(verify)
         store = system_group("kv-2").machine.store
         assert [store.live_record(key) is not None for key in system_keys] == [False, True]
+
+    run(1, scenario, options=SwarmOptions())
+
+
+def test_a_log_conflicts_with_the_survivors_only_if_it_has_further_commits():
+    async def scenario(world: World) -> None:
+        async def put(runtime: Runtime) -> None:
+            async with connect(runtime, "kv-2") as channel:
+                await KVStub(channel).Put(PutRequest(key=b"later"))
+
+        cluster = KvCluster(world)
+        cluster.boot_all()
+        await cluster.wait_until_recovered()
+        cluster.members[0].kill()
+        await cluster.wait_for_leader()
+        for _ in range(3):
+            await world.host("client-1").boot(put)
+        for member in cluster.members[1:]:
+            member.kill()
+        cluster.members[2].wipe()
+        stale, current, empty = [await boot_idle_runtime(member) for member in cluster.members]
+        pairs = (current, stale), (stale, current), (empty, stale)
+        assert [await has_other_commits(*pair, "raft") for pair in pairs] == [True, False, False]
 
     run(1, scenario, options=SwarmOptions())

@@ -16,6 +16,7 @@ from cluster.raft.core.storage import MemoryLog
 from cluster.raft.core.types import Configuration, EntryKind, HardState, LogEntry, RecoveryStage
 from cluster.raft.driver.options import HostOptions
 from cluster.raft.driver.records import encode_entries, encode_hard_state, encode_recovery_state
+from cluster.raft.driver.recovery import RecoveredGroup
 from cluster.raft.driver.startup import open_log
 from runtime import Runtime
 
@@ -27,16 +28,25 @@ async def counts_in_any_quorum(runtime: Runtime, directory: str) -> bool:
     """Returns whether a stopped member counts in any Raft quorum. Raises ReplicaCorrupted, InvalidWalRecord,
     OSError.
     """
-    opened = await open_log(runtime, directory, HostOptions(), None, lambda done, total: None)
-    await opened.wal.close()
-    return any(group.recovery_state.stage is RecoveryStage.SETTLED for group in opened.groups.values())
+    groups = await _read_groups(runtime, directory)
+    return any(group.recovery_state.stage is RecoveryStage.SETTLED for group in groups.values())
 
 
-async def has_log_entries(runtime: Runtime, directory: str) -> bool:
-    """Returns whether a stopped member has entries or a snapshot. Raises like `counts_in_any_quorum`."""
-    opened = await open_log(runtime, directory, HostOptions(), None, lambda done, total: None)
-    await opened.wal.close()
-    return any(group.build_log().last_index() for group in opened.groups.values())
+async def has_other_commits(other: Runtime, survivor: Runtime, directory: str) -> bool:
+    """Returns whether a stopped member has committed entries that the survivor lacks, so that it would diverge.
+
+    Raises ReplicaCorrupted, InvalidWalRecord, OSError.
+    """
+    groups = await _read_groups(other, directory)
+    if not (commits := {number: each.hard_state.commit for number, each in groups.items() if each.hard_state.commit}):
+        return False
+    logs = {number: each.build_log() for number, each in (await _read_groups(survivor, directory)).items()}
+    for number, index in commits.items():
+        if number not in logs or index > (log := logs[number]).last_index():
+            return True
+        if index >= log.first_index() and log.term(index) != groups[number].build_log().term(index):
+            return True
+    return False
 
 
 async def force_single_voter(
@@ -87,3 +97,9 @@ def _latest_configuration(log: MemoryLog) -> Configuration:
             with suppress(ValueError, membership.InvalidConfigurationChange):
                 configuration = membership.apply(configuration, decode(entry.data))
     return configuration
+
+
+async def _read_groups(runtime: Runtime, directory: str) -> dict[int, RecoveredGroup]:
+    opened = await open_log(runtime, directory, HostOptions(), None, lambda done, total: None)
+    await opened.wal.close()
+    return opened.groups
