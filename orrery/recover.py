@@ -79,9 +79,8 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
     with directory.locked():
         supervisor.stop(directory.require_state(), nodes)
         if ahead := ", ".join(filter(would_diverge, nodes)):
-            raise OperatorError(
-                f"{service} is now stopped. Incomplete logs conflict with {node}'s; for {ahead}, {MOVE}", code=2
-            )
+            conflict = f"the incomplete logs of {ahead} have commits that {node} lacks"
+            raise OperatorError(f"{service} is stopped, but {conflict}. For those members, {MOVE}", code=2)
         runtime = real_runtime(str(directory.data_path(node)))
         added_as = int(state.member_ids.get(node, "0"), 16)
         asyncio.run(service_backup(service).recover_member(runtime, added_as or member_id(state.cluster_token, node)))

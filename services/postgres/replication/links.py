@@ -28,7 +28,7 @@ from runtime.real import EventLoopNet
 from runtime.real.cut_links import PartitionableNet
 from services.postgres.config import PostgresConfig
 from services.postgres.proxy.ports import ConnectionRejected
-from services.postgres.replication.roles import MemberStatus, has_same_parent
+from services.postgres.replication.roles import MemberStatus, derive_roles, has_same_parent
 from services.postgres.replication.settings import PROMOTION_FILE, derive_password
 from services.postgres.server.installation import DATA, HOME, read_server_file
 from services.postgres.server.instance import CONNECTION_ERRORS, Instance
@@ -67,7 +67,9 @@ class Links:
         self.is_stopping = False
         self.is_older_copy: bool | None = None
         self.has_failed_promotion = False
-        """Whether Patroni lost the leader key before kv had its timeline. The observer resets it."""
+        """Whether the data has a timeline that kv lacks, and another member may take over. The observer resets it."""
+        self.is_retrying_promotion = False
+        """Whether such data was admitted to an election, which has not ended yet."""
         self.statuses: dict[str, MemberStatus] = {}
         """The status of each reachable member."""
         self._timeline_in_history = 0
@@ -141,7 +143,10 @@ class Links:
                 if member == self._node:
                     is_promoted = response.status == 200 and status.role == "primary"  # 200 precedes the promotion.
                     status = replace(status, is_leader=is_promoted and await self._is_in_history(status))
-                    self.has_failed_promotion = was_promoting and response.status != 200
+                    if response.status == 200 or derive_roles(self.statuses).primary not in ("", member):
+                        self.is_retrying_promotion = False
+                    has_lost = response.status != 200 and not self.is_retrying_promotion
+                    self.has_failed_promotion = was_promoting and has_lost
                     if status.is_leader:
                         self.end_promotion()
                 self.statuses[member], self._polled_s[member] = status, self._process.runtime.clock.monotonic_s()

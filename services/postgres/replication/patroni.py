@@ -185,7 +185,9 @@ class PatroniServer:
             await self._wait_for("a primary to follow")
         if not is_origin:
             await self._hold_older_copy()
-        links.end_promotion()
+        if not instance.has_data:
+            links.end_promotion()
+        links.is_retrying_promotion = links.is_promoting
         # Patroni does not start if its own member key names an address that responds.
         await self._update_keys(f"members/{self._node}", *(CLUSTER_KEYS if is_origin else ()))
         if instance.system_id and not is_origin:
@@ -349,7 +351,7 @@ class PatroniServer:
             self._routing.update(derive_roles(self.links.statuses))
             if member == self._node and self.links.has_failed_promotion and not self.links.is_stopping:
                 self.links.has_failed_promotion = False
-                _log.error("Patroni lost the leader key during its promotion")
+                _log.error("the promotion was interrupted, and Patroni does not hold the leader key")
                 await self.instance.keeper.stop(signal.SIGKILL, STOP_S_MAX)
             self._routing.lag_bytes = replication_lag(self.links.statuses)
             await asyncio.sleep(UNREADY_POLL_S if self.unready_reason else POLL_S)

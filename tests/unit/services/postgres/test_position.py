@@ -14,7 +14,7 @@ from net.security.tls import TlsSection
 from services.postgres.config import PostgresConfig, PostgresSection
 from services.postgres.replication.links import Links
 from services.postgres.replication.position import CHECKPOINT_OFFSET, RUN_FILE, begin_run, encode_record
-from services.postgres.replication.roles import derive_roles
+from services.postgres.replication.roles import MemberStatus, derive_roles
 from services.postgres.replication.settings import PROMOTION_FILE
 from services.postgres.server.installation import DATA, HOME
 from services.postgres.server.instance import Instance
@@ -92,19 +92,37 @@ async def test_a_primary_gets_clients_and_replicas_only_after_kv_has_its_timelin
             raise KvError(grpc.StatusCode.UNAVAILABLE, "unavailable", definite=True)
         return pb.RangeResponse(kvs=[{"value": history}])
 
-    async def request(*arguments):
-        return SimpleNamespace(status=200, body=msgspec.json.encode({"state": "running", "role": role, "timeline": 3}))
-
-    clock = SimpleNamespace(monotonic_s=lambda: 0.0)
-    (instance.node_dir / DATA / "pg_wal" / "00000003.history").write_text(
-        "\n".join(f"{each}\t0/5\treason\n" for each in parents)
-    )
-    process = SimpleNamespace(tls=None, net=None, runtime=SimpleNamespace(clock=clock))
-    config = PostgresConfig(postgres=PostgresSection(members=("postgres-1=127.0.0.1:1",), generated_password="a"))
-    links = Links(process, config, instance, SimpleNamespace(range=read_history))
-    links.request = request
-    (instance.node_dir / HOME / PROMOTION_FILE).touch()
+    history_file = instance.node_dir / DATA / "pg_wal" / "00000003.history"
+    history_file.write_text("\n".join(f"{each}\t0/5\treason\n" for each in parents))
+    links = promoting_member(instance, 200, role, SimpleNamespace(range=read_history))
     await links.poll("postgres-1")
     assert (links.is_promoting, links.has_failed_promotion) == (not is_leader, False)
     assert links.statuses["postgres-1"].is_leader == is_leader
     assert derive_roles(links.statuses).primary == ("postgres-1" if is_leader else "")
+
+
+@pytest.mark.parametrize(
+    ("is_retrying", "has_other_primary", "has_failed"), [(False, False, True), (True, False, False), (True, True, True)]
+)
+async def test_an_interrupted_promotion_fails_unless_an_election_is_open(
+    instance, is_retrying, has_other_primary, has_failed
+):
+    links = promoting_member(instance, 503, "replica", None)
+    links.is_retrying_promotion = is_retrying
+    links.statuses["postgres-2"] = MemberStatus("running", "primary", is_leader=has_other_primary)
+    await links.poll("postgres-1")
+    assert (links.is_promoting, links.has_failed_promotion) == (True, has_failed)
+
+
+def promoting_member(instance, status, role, kv):
+    async def request(*arguments):
+        body = msgspec.json.encode({"state": "running", "role": role, "timeline": 3})
+        return SimpleNamespace(status=status, body=body)
+
+    clock = SimpleNamespace(monotonic_s=lambda: 0.0)
+    process = SimpleNamespace(tls=None, net=None, runtime=SimpleNamespace(clock=clock))
+    config = PostgresConfig(postgres=PostgresSection(members=("postgres-1=127.0.0.1:1",), generated_password="a"))
+    links = Links(process, config, instance, kv)
+    links.request = request
+    (instance.node_dir / HOME / PROMOTION_FILE).touch()
+    return links
