@@ -33,18 +33,22 @@ async def counts_in_any_quorum(runtime: Runtime, directory: str) -> bool:
 
 
 async def has_other_commits(other: Runtime, survivor: Runtime, directory: str) -> bool:
-    """Returns whether a stopped member has committed entries that the survivor lacks, so that it would diverge.
+    """Returns whether a stopped member has commits or a term that the survivor lacks, so that it would diverge.
 
     Raises ReplicaCorrupted, InvalidWalRecord, OSError.
     """
-    groups = await _read_groups(other, directory)
-    if not (commits := {number: each.hard_state.commit for number, each in groups.items() if each.hard_state.commit}):
+    logs = {number: (each.build_log(), each) for number, each in (await _read_groups(other, directory)).items()}
+    if not (logs := {number: each for number, each in logs.items() if each[0].last_index()}):
         return False
-    logs = {number: each.build_log() for number, each in (await _read_groups(survivor, directory)).items()}
-    for number, index in commits.items():
-        if number not in logs or index > (log := logs[number]).last_index():
+    kept = await _read_groups(survivor, directory)
+    for number, (log, group) in logs.items():
+        # The recovery appends entries in the survivor's next term, which no other entry may have.
+        if number not in kept or log.term(log.last_index()) > kept[number].hard_state.term:
             return True
-        if index >= log.first_index() and log.term(index) != groups[number].build_log().term(index):
+        kept_log, index = kept[number].build_log(), group.hard_state.commit
+        if index > kept_log.last_index():
+            return True
+        if index >= max(kept_log.first_index(), log.first_index() - 1) and kept_log.term(index) != log.term(index):
             return True
     return False
 
