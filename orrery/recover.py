@@ -79,7 +79,7 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
     with directory.locked():
         supervisor.stop(directory.require_state(), nodes)
         if ahead := ", ".join(filter(would_diverge, nodes)):
-            conflict = f"the incomplete logs of {ahead} have commits that {node} lacks"
+            conflict = f"the incomplete logs of {ahead} have entries that {node} lacks"
             raise OperatorError(f"{service} is stopped, but {conflict}. For those members, {MOVE}", code=2)
         runtime = real_runtime(str(directory.data_path(node)))
         added_as = int(state.member_ids.get(node, "0"), 16)

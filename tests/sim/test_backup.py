@@ -298,7 +298,7 @@ def test_cluster_recovers_from_one_surviving_disk() -> None:
     run(1, scenario, options=SwarmOptions())
 
 
-def test_a_log_conflicts_with_the_survivors_only_if_it_has_further_commits():
+def test_a_log_conflicts_with_the_survivors_if_it_has_further_commits():
     async def scenario(world: World) -> None:
         async def put(runtime: Runtime) -> None:
             async with connect(runtime, "kv-2") as channel:

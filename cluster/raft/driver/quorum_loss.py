@@ -33,7 +33,7 @@ async def counts_in_any_quorum(runtime: Runtime, directory: str) -> bool:
 
 
 async def has_other_commits(other: Runtime, survivor: Runtime, directory: str) -> bool:
-    """Returns whether a stopped member has commits or a term that the survivor lacks, so that it would diverge.
+    """Returns whether a stopped member has commits that the survivor lacks, or entries of a later term.
 
     Raises ReplicaCorrupted, InvalidWalRecord, OSError.
     """
