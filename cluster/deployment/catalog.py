@@ -22,6 +22,7 @@ NAMES = (
     "search",
     "documents",
     "tables",
+    "notifications",
     "postgres",
 )
 
@@ -41,6 +42,10 @@ ALIASES = {
     "elasticsearch": "search",
     "dynamodb": "documents",
     "iceberg": "tables",
+    "sns": "notifications",
+    "ses": "notifications",
+    "mail": "notifications",
+    "smtp": "notifications",
     "postgresql": "postgres",
 }
 """The names of the original systems, which commands and project files accept in place of the services' names."""

@@ -1,0 +1,1 @@
+"""SNS topics, and an inbox for mail from SMTP and SES."""

@@ -1,0 +1,1 @@
+"""The SNS API and the gRPC API."""

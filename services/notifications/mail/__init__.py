@@ -1,0 +1,1 @@
+"""The inbox, the SMTP server, and the Mailpit API."""

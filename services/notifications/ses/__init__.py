@@ -1,0 +1,1 @@
+"""The send operations of Amazon SES."""

@@ -1,0 +1,1 @@
+"""Simulator scenarios of the notifications service."""
