@@ -3,7 +3,7 @@
 `TargetSender.send` makes one attempt. The caller stores the message durably, and retries it under the same ID.
 """
 
-from cluster.delivery.sender import DeliveryFailed, TargetSender
+from cluster.delivery.sender import DeliveryFailed, SqsMessage, TargetSender
 from cluster.delivery.targets import HttpTarget, QueueTarget, Target, TopicTarget
 
-__all__ = ["DeliveryFailed", "HttpTarget", "QueueTarget", "Target", "TargetSender", "TopicTarget"]
+__all__ = ["DeliveryFailed", "HttpTarget", "QueueTarget", "SqsMessage", "Target", "TargetSender", "TopicTarget"]

@@ -4,8 +4,9 @@ import asyncio
 import hashlib
 import hmac
 import ssl
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from typing import NamedTuple
 from urllib.parse import urljoin
 
 import grpc
@@ -34,6 +35,21 @@ DEDUPLICATION_ID_CHARACTERS_MAX = 128
 _LIMITS = ClientLimits(connections_max=4096, idle_max=64, idle_s_max=4.0, reply_s_max=TIMEOUT_S_MAX)
 """The caller limits concurrency. Idle connections are closed before the common server timeout of 5 seconds."""
 _PERMANENT_CODES = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.NOT_FOUND, grpc.StatusCode.PERMISSION_DENIED)
+_EMPTY_REQUEST_ERROR = "0 messages;"
+"""The start of the error of a release 0.4 broker, which does not know `sqs_messages` and so stores nothing."""
+
+
+class SqsMessage(NamedTuple):
+    """A message with the parameters of SQS's SendMessage."""
+
+    body: str
+    attributes: Mapping[str, tuple[str, str | bytes]]
+    """The data type, such as `String.Array` or `Binary`, and the value of each attribute."""
+    group: str = ""
+    """Required by a FIFO queue. A standard queue only reports it to receivers."""
+    deduplication_id: str = ""
+    """Required by a FIFO queue without content-based deduplication. A standard queue ignores it."""
+    trace_header: str = ""
 
 
 class DeliveryFailed(Exception):
@@ -93,21 +109,27 @@ class TargetSender:
         not be secret. With `sqs_rules`, a queue treats the message like one from SQS's SendMessage.
         """
         headers = [(ID_HEADER, message_id), *headers]
-        try:
-            async with asyncio.timeout(timeout_s) as timeout:
-                if isinstance(target, HttpTarget):
-                    await self._call_webhook(target, message_id, body, headers, timeout)
-                else:
-                    await self._send_to_broker(target, deduplication_id or message_id, body, headers, sqs_rules)
-        except TimeoutError as error:
-            raise DeliveryFailed(f"no response within {timeout_s:g} s", retryable=True) from error
-        except grpc.aio.AioRpcError as error:
-            reason = f"{error.code().name}: {error.details()}"
-            retryable, is_missing = error.code() not in _PERMANENT_CODES, error.code() is grpc.StatusCode.NOT_FOUND
-            raise DeliveryFailed(reason, retryable=retryable, is_target_missing=is_missing) from error
-        except (OSError, ValueError) as error:
-            retryable = isinstance(error, OSError) and not isinstance(error, PermissionError)
-            raise DeliveryFailed(f"request failed: {error}", retryable=retryable) from error
+        async with _attempt(timeout_s) as timeout:
+            if isinstance(target, HttpTarget):
+                await self._call_webhook(target, message_id, body, headers, timeout)
+            else:
+                await self._send_to_broker(target, deduplication_id or message_id, body, headers, sqs_rules)
+
+    async def send_to_sqs(self, queue: str, messages: Sequence[SqsMessage], timeout_s: float) -> None:
+        """Sends messages in order, in one request, as SQS's SendMessage would. Raises DeliveryFailed.
+
+        If a message is invalid, none is stored and the error is not retryable.
+        """
+        if not messages:
+            return
+        async with _attempt(timeout_s):
+            request = pb.SendRequest(queue=queue, sqs_messages=map(_encode_sqs_message, messages))
+            try:
+                await QueuesStub(self._broker_channel()).Send(request)
+            except grpc.aio.AioRpcError as error:
+                if (error.details() or "").startswith(_EMPTY_REQUEST_ERROR):
+                    raise DeliveryFailed("the broker must be upgraded for SNS deliveries", retryable=True) from error
+                raise
 
     async def close(self) -> None:
         for client in self._http_clients.values():
@@ -148,6 +170,16 @@ class TargetSender:
             self._http_clients[scheme] = HttpClient(self._webhook_net, _LIMITS, tls=tls)
         return self._http_clients[scheme]
 
+    def _broker_channel(self) -> BalancedChannel:
+        if not self._brokers:
+            raise DeliveryFailed("no broker address is configured", retryable=True)
+        if self._channel is None:
+            random, source = self._runtime.random, as_endpoint_source(self._brokers)
+            self._channel = balanced_channel(
+                source, RoundRobin(random), net=self._broker_net, random=random, clock=self._runtime.clock
+            )
+        return self._channel
+
     async def _send_to_broker(
         self,
         target: QueueTarget | TopicTarget,
@@ -156,13 +188,7 @@ class TargetSender:
         headers: list[tuple[str, str]],
         sqs_rules: bool,
     ) -> None:
-        if not self._brokers:
-            raise DeliveryFailed("no broker address is configured", retryable=True)
-        if self._channel is None:
-            random, source = self._runtime.random, as_endpoint_source(self._brokers)
-            self._channel = balanced_channel(
-                source, RoundRobin(random), net=self._broker_net, random=random, clock=self._runtime.clock
-            )
+        channel = self._broker_channel()
         fields = [pb.Header(name=name, value=value.encode()) for name, value in headers]
         if isinstance(target, QueueTarget):
             if len(deduplication_id) > DEDUPLICATION_ID_CHARACTERS_MAX:
@@ -170,17 +196,46 @@ class TargetSender:
             message = pb.OutgoingMessage(
                 body=body, headers=fields, group=target.message_group, deduplication_id=deduplication_id
             )
-            await QueuesStub(self._channel).Send(
-                pb.SendRequest(queue=target.name, messages=[message], sqs_rules=sqs_rules)
-            )
+            await QueuesStub(channel).Send(pb.SendRequest(queue=target.name, messages=[message], sqs_rules=sqs_rules))
             return
         record = pb.ProduceRequest(topic=target.name, key=target.key.encode() or None, value=body, headers=fields)
-        call = TopicsStub(self._channel).Produce(iter([record]))
+        call = TopicsStub(channel).Produce(iter([record]))
         try:
             if not [response async for response in call]:
                 raise DeliveryFailed("the broker did not acknowledge the record", retryable=True)
         finally:
             call.cancel()
+
+
+@asynccontextmanager
+async def _attempt(timeout_s: float) -> AsyncIterator[asyncio.Timeout]:
+    """Limits the duration of a delivery attempt, and converts its errors to DeliveryFailed."""
+    try:
+        async with asyncio.timeout(timeout_s) as timeout:
+            yield timeout
+    except TimeoutError as error:
+        raise DeliveryFailed(f"no response within {timeout_s:g} s", retryable=True) from error
+    except grpc.aio.AioRpcError as error:
+        reason = f"{error.code().name}: {error.details()}"
+        retryable, is_missing = error.code() not in _PERMANENT_CODES, error.code() is grpc.StatusCode.NOT_FOUND
+        raise DeliveryFailed(reason, retryable=retryable, is_target_missing=is_missing) from error
+    except (OSError, ValueError) as error:
+        retryable = isinstance(error, OSError) and not isinstance(error, PermissionError)
+        raise DeliveryFailed(f"request failed: {error}", retryable=retryable) from error
+
+
+def _encode_sqs_message(message: SqsMessage) -> pb.SqsMessage:
+    attributes = [
+        pb.SqsMessage.Attribute(name=name, data_type=kind, value=value.encode() if isinstance(value, str) else value)
+        for name, (kind, value) in message.attributes.items()
+    ]
+    return pb.SqsMessage(
+        body=message.body,
+        attributes=attributes,
+        group=message.group,
+        deduplication_id=message.deduplication_id,
+        trace_header=message.trace_header,
+    )
 
 
 def _resolve_redirect(url: Url, location: str) -> Url:

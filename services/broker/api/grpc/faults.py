@@ -34,6 +34,8 @@ class BrokerFaultSupport(GrpcFaultSupport):
     def is_idempotent(self, request: ClientRequest) -> bool:
         subject = cast(GrpcRequest, request).subject
         if isinstance(subject, pb.SendRequest):
+            if subject.sqs_messages:
+                return subject.queue.endswith(".fifo")
             is_fifo = subject.sqs_rules and subject.queue.endswith(".fifo")
             return is_fifo or all(each.deduplication_id for each in subject.messages)
         return request.operation.name != "Topics/Produce"

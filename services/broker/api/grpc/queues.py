@@ -1,6 +1,6 @@
 """The gRPC service `orrery.broker.v1.Queues`."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -10,11 +10,10 @@ from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from cluster.pb.orrery.broker.v1.broker_pb2_grpc import QueuesServicer
 from cluster.pipeline.grpc_request import caller_of_call
 from cluster.replica.commands import CommandRefused
-from cluster.users.tokens import ROOT
+from services.broker.api.grpc import sqs_rules
 from services.broker.api.grpc.errors import CallContext, invalid_argument, map_errors_to_status
 from services.broker.api.grpc.grants import require_queue_grant, require_source_grants
 from services.broker.api.sqs.attributes import allows_redrive_from
-from services.broker.api.sqs.messages import apply_sqs_rules
 from services.broker.node import BrokerNode
 from services.broker.queues import commands
 from services.broker.queues.commands import ReceiptHandle
@@ -131,10 +130,12 @@ class QueueServicer(QueuesServicer):
 
     @map_errors_to_status
     async def Send(self, request: pb.SendRequest, context: CallContext) -> pb.SendResponse:  # noqa: N802
+        if request.sqs_messages:
+            return await self._send_sqs_messages(request, context)
         records, options = _parse_outgoing_messages(request.messages, self._node.now_ms())
         attributes = (await self._queues.get_cached_queue(request.queue)).record.attributes
         if request.sqs_rules:
-            records, options = _apply_sqs_rules(attributes, context, records, options)
+            records, options = sqs_rules.convert_records(attributes, context, records, options)
         if attributes:
             pairs = zip(options or [_DEFAULT_OPTIONS] * len(records), records, strict=True)
             options = [apply_queue_defaults(attributes, each, record.value or b"") for each, record in pairs]
@@ -211,6 +212,15 @@ class QueueServicer(QueuesServicer):
     async def Purge(self, request: pb.PurgeRequest, context: CallContext) -> pb.CountResponse:  # noqa: N802
         return pb.CountResponse(count=await self._queues.propose(commands.PurgeQueue(request.queue, request.dead)))
 
+    async def _send_sqs_messages(self, request: pb.SendRequest, context: CallContext) -> pb.SendResponse:
+        if request.messages:
+            raise invalid_argument("messages cannot be combined with sqs_messages")
+        if len(request.sqs_messages) > MESSAGES_MAX or request.ByteSize() > SEND_BYTES_MAX:
+            raise invalid_argument(f"sqs_messages has at most {MESSAGES_MAX} messages and {SEND_BYTES_MAX} bytes")
+        queue = (await self._queues.get_cached_queue(request.queue)).record
+        records, options = await sqs_rules.parse_messages(queue, context, request.sqs_messages, self._node.now_ms())
+        return pb.SendResponse(ids=await self._queues.send(request.queue, records, options))
+
     async def _authorize_dead_letter_queue(self, context: CallContext, source: str, target: str) -> None:
         """Requires a grant on `target`, and that its RedriveAllowPolicy admits `source`. Raises GrpcStatusError.
 
@@ -264,19 +274,6 @@ class QueueServicer(QueuesServicer):
             dead=now.dead,
             oldest_ms=max(0, self._node.now_ms() - now.oldest_ms) if now.oldest_ms else 0,
         )
-
-
-def _apply_sqs_rules(
-    attributes: Mapping[str, str], context: CallContext, records: list[KafkaRecord], options: list[SendOptions]
-) -> tuple[list[KafkaRecord], list[SendOptions]]:
-    """Returns the messages as SendMessage would store them. Raises GrpcStatusError."""
-    sender = principal.name if (principal := getattr(context, "principal", None)) else ROOT
-    pairs = zip(records, options or [_DEFAULT_OPTIONS] * len(records), strict=True)
-    try:
-        converted = [apply_sqs_rules(attributes, sender, *pair) for pair in pairs]
-    except ValueError as error:
-        raise invalid_argument(str(error)) from None
-    return [record for record, _ in converted], [each for _, each in converted]
 
 
 def _validate_duration_ms(name: str, value_ms: int) -> int:

@@ -52,7 +52,7 @@ class MessageOperations:
     async def send_message(self, call: Call, request: inputs.SendMessage) -> Output:
         name, queue = await self._find(call, request.queue_url, "write")
         size = messages.message_size(request)
-        prepared = messages.prepare(call, queue, request, size, self._node.now_ms())
+        prepared = messages.prepare(call.caller.user, call.trace_header, queue, request, size, self._node.now_ms())
         queue, (number,) = await self._queues.send_batched(name, [(prepared.record, prepared.options)], size)
         return _send_output(queue, prepared, number)
 
@@ -76,7 +76,7 @@ class MessageOperations:
         now_ms = self._node.now_ms()
         for entry, size in zip(request.entries, sizes, strict=True):
             try:
-                valid = messages.prepare(call, queue, entry, size, now_ms)
+                valid = messages.prepare(call.caller.user, call.trace_header, queue, entry, size, now_ms)
                 if entry.id not in errors:
                     prepared[entry.id] = valid
             except AwsError as error:

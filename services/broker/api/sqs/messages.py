@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from services.broker.api.sqs import identifiers
 from services.broker.api.sqs.attributes import DELAY_S_MAX, MESSAGE_BYTES_MAX, is_fifo
 from services.broker.api.sqs.errors import invalid_parameter, invalid_value, missing_parameter, quoted, sqs_error
-from services.broker.api.sqs.inputs import AttributeValue, Call, OutgoingMessage, ReceiveMessage
+from services.broker.api.sqs.inputs import AttributeValue, OutgoingMessage, ReceiveMessage
 from services.broker.queues.envelope import Envelope, decode_envelope, encode_envelope, message_id
 from services.broker.queues.records import DeliveredMessage, QueueRecord, SendOptions
 from services.broker.queues.send_defaults import content_deduplication_id, default_delay_ms, scoped_deduplication_id
@@ -51,8 +51,10 @@ def message_size(message: OutgoingMessage) -> int:
     )
 
 
-def prepare(call: Call, queue: QueueRecord, message: OutgoingMessage, size: int, now_ms: int) -> PreparedMessage:
-    """Validates a message of `size` bytes for a queue. Raises AwsError."""
+def prepare(
+    sender: str, trace_header: str, queue: QueueRecord, message: OutgoingMessage, size: int, now_ms: int
+) -> PreparedMessage:
+    """Validates a message of `size` bytes for a queue. `trace_header` applies if it has none. Raises AwsError."""
     if not message.message_body:
         raise missing_parameter("MessageBody")
     if size > (limit := int(queue.attributes.get("MaximumMessageSize", MESSAGE_BYTES_MAX))):
@@ -71,7 +73,7 @@ def prepare(call: Call, queue: QueueRecord, message: OutgoingMessage, size: int,
         digests["MD5OfMessageAttributes"] = attributes_md5(attributes)
         data_types = {name: data_type for name, data_type, _ in attributes}
         headers = [(name, value) for name, _, value in attributes]
-    trace_header = call.trace_header[:TRACE_HEADER_CHARACTERS_MAX]
+    trace_header = trace_header[:TRACE_HEADER_CHARACTERS_MAX]
     if message.message_system_attributes:
         system = _validate_attributes(message.message_system_attributes)
         name, data_type, value = system[0]
@@ -82,7 +84,7 @@ def prepare(call: Call, queue: QueueRecord, message: OutgoingMessage, size: int,
         ):
             raise invalid_parameter("The only message system attribute is AWSTraceHeader, a String of at most 1 KiB.")
         trace_header, digests["MD5OfMessageSystemAttributes"] = value.decode(), attributes_md5(system)
-    key = encode_envelope(Envelope(call.caller.user, message.message_group_id or "", dedup, trace_header, data_types))
+    key = encode_envelope(Envelope(sender, message.message_group_id or "", dedup, trace_header, data_types))
     return PreparedMessage(KafkaRecord(key, body, now_ms, headers), options, digests)
 
 
@@ -103,6 +105,17 @@ def apply_sqs_rules(
     # `to_output` relies on the body of a message with a sender being text.
     key = encode_envelope(Envelope("" if _as_text(body) is None else sender, group, dedup))
     return KafkaRecord(key, body, record.timestamp, record.headers), options
+
+
+def prepare_forwarded(
+    sender: str, trace_header: str, queue: QueueRecord, message: OutgoingMessage, now_ms: int
+) -> PreparedMessage:
+    """Like `prepare`, for a sender that does not know the queue's type, such as an SNS topic. Raises AwsError."""
+    if not is_fifo(queue.attributes):
+        group = message.message_group_id if _is_token(message.message_group_id or "") else None
+        message = replace(message, message_group_id=group, message_deduplication_id=None)
+    trace_header = "" if _find_non_xml(trace_header) else trace_header
+    return prepare(sender, trace_header, queue, message, message_size(message), now_ms)
 
 
 def require_fifo_parameters(queue: Mapping[str, str], message: OutgoingMessage) -> None:

@@ -11,6 +11,7 @@ from net.rpc.factories import create_server, listen
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness
 from runtime.tasks import TaskScope
 from services.broker.api.grpc.queues import QueueServicer
+from services.broker.node import BrokerNode
 from services.broker.queues.service import QueueService
 from tests.unit.free_ports import free_port
 from tests.unit.services.broker.local_broker import LocalBroker
@@ -23,6 +24,8 @@ class QueueServer:
     address: str
     queues: Queues
     jobs: Queue
+    node: BrokerNode
+    service: QueueService
 
     async def describe(self) -> pb.Queue:
         return await self.queues.stub.Describe(pb.QueueRequest(queue="jobs"))
@@ -42,6 +45,6 @@ async def serving_queues() -> AsyncIterator[QueueServer]:
         async with Queues([address], clock=SystemClock(), random=SystemRandomness(), net=net) as queues:
             jobs = queues.queue("jobs")
             await jobs.create()
-            yield QueueServer(address, queues, jobs)
+            yield QueueServer(address, queues, jobs, broker.node, service)
         await server.stop(0)
         scope.cancel()

@@ -52,7 +52,7 @@ def test_fields_map_to_path_query_or_body(document: Any) -> None:
     assert [each["name"] for each in configure["parameters"]] == ["queue"]
     assert configure["requestBody"]["content"]["application/json"]["schema"]["$ref"].endswith("/broker.QueueSettings")
     send = document["components"]["schemas"]["broker.SendRequestBody"]
-    assert send["properties"].keys() == {"messages", "sqs_rules"}
+    assert send["properties"].keys() == {"messages", "sqs_rules", "sqs_messages"}
     listed = document["paths"]["/v1/registry/services/{service}/instances"]["get"]["parameters"]
     assert [each["name"] for each in listed] == ["service", "tags", "passing_only", "block.index", "block.wait_ms_max"]
 
