@@ -1,10 +1,11 @@
 """The requests and responses of the AWS protocols JSON 1.0, Query, REST-JSON and REST-XML, as Smithy specifies them."""
 
 import re
+from binascii import a2b_qp
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
 from typing import Any
-from urllib.parse import parse_qsl
 from zlib import crc32
 
 import msgspec
@@ -15,7 +16,11 @@ from net.s3.xml_documents import Content, escape_text, render
 JSON_1_0 = "application/x-amz-json-1.0"
 PARAMETERS_MAX = 2000
 """Maximum number of parameters in a query string or form."""
+STRAY_PERCENTS_MAX = 1000
+"""Maximum number of percent signs in a parameter that start no escape. They are decoded much more slowly."""
 _find_action = re.compile(rb"&Action=([A-Za-z]{1,64})&").search
+_STRAY_PERCENT = re.compile(rb"%(?![0-9A-Fa-f]{2})")
+_TO_QUOTED_PRINTABLE = bytes.maketrans(b"%+", b"= ")
 
 
 class AwsProtocol(Enum):
@@ -66,10 +71,26 @@ class AwsError(Exception):
 
 def parse_form(text: str) -> list[tuple[str, str]]:
     """Parses a query string or form. Raises AwsError."""
-    try:
-        return parse_qsl(text, keep_blank_values=True, errors="strict", max_num_fields=PARAMETERS_MAX)
-    except ValueError as error:
-        raise AwsError("MalformedQueryString", "The parameters are too many or are not UTF-8.") from error
+    fields = text.split("&", PARAMETERS_MAX)
+    if len(fields) <= PARAMETERS_MAX:
+        with suppress(UnicodeError):
+            pairs = (field.partition("=") for field in fields if field)
+            return [(_percent_decode(name), _percent_decode(value)) for name, _, value in pairs]
+    raise AwsError("MalformedQueryString", "The parameters are too many or are not UTF-8.")
+
+
+def _percent_decode(text: str) -> str:
+    """Equals `unquote_plus(text, errors="strict")`, but uses the quoted-printable decoder, which is written in C."""
+    if "%" not in text:
+        return text.replace("+", " ")
+    data = text.encode().replace(b"=", b"%3D").replace(b"\r", b"%0D").replace(b"\n", b"%0A")
+    decoded = a2b_qp(data.translate(_TO_QUOTED_PRINTABLE))
+    if len(decoded) != len(data) - 2 * data.count(b"%"):  # Only a valid escape shortens the data by two bytes.
+        data, strays = _STRAY_PERCENT.subn(b"%25", data, STRAY_PERCENTS_MAX + 1)
+        if strays > STRAY_PERCENTS_MAX:
+            raise AwsError("MalformedQueryString", "A parameter has too many percent signs that are not encoded.")
+        decoded = a2b_qp(data.translate(_TO_QUOTED_PRINTABLE))
+    return decoded.decode()
 
 
 def parse_query_request(request: Request) -> tuple[str, dict[str, str]]:

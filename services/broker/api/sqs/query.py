@@ -4,11 +4,10 @@ from base64 import b64encode
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from cluster.aws.query import numbered_children, parameter_tree
 from net.s3.xml_documents import Content
-from services.broker.api.sqs.errors import invalid_parameter, quoted
+from services.broker.api.sqs.errors import invalid_parameter
 
-DEPTH_MAX = 7
-"""The maximum number of dot-separated parts in a parameter name."""
 _ENVELOPE = frozenset(("Action", "Version", "Expires", "Timestamp"))
 _LISTS = {
     "AttributeName": "AttributeNames",
@@ -45,17 +44,9 @@ _ELEMENTS = {
 
 def to_document(action: str, parameters: Mapping[str, str]) -> dict[str, Any]:
     """Returns the JSON input that corresponds to a request's parameters. Numbers stay strings. Raises AwsError."""
-    tree: dict[str, Any] = {}
-    for name, value in parameters.items():
-        if name in _ENVELOPE or name.startswith("X-Amz-"):
-            continue
-        *path, last = name.split(".", DEPTH_MAX - 1)
-        node = tree
-        for part in path:
-            node = node.setdefault(part, {})
-            if not isinstance(node, dict):
-                raise invalid_parameter(f"The parameter {quoted(name)} conflicts with another parameter.")
-        node[last] = value
+    tree = parameter_tree(
+        {name: value for name, value in parameters.items() if name not in _ENVELOPE and not name.startswith("X-Amz-")}
+    )
     document: dict[str, Any] = _convert(tree)
     if action == "CreateQueue" and "Tags" in document:
         document["tags"] = document.pop("Tags")
@@ -78,9 +69,7 @@ def _convert(node: Any) -> Any:
 
 def _items(node: Any) -> list[Any]:
     """Returns the numbered children of a node in order. A node without numbers is a single item."""
-    if isinstance(node, dict) and all(key.isdecimal() for key in node):
-        return [node[key] for key in sorted(node, key=lambda key: (len(key), key))]
-    return [node] if node else []
+    return numbered_children(node) or ([node] if node else [])
 
 
 def _map_entry(name: str, entry: Any) -> tuple[str, Any]:
