@@ -1,0 +1,150 @@
+"""The delivery policies of topics and HTTP subscriptions: retries, rate limit and content type."""
+
+from collections.abc import Callable
+from typing import Annotated, Literal, TypeVar
+
+import msgspec
+from msgspec import Meta, Struct
+
+POLICY_CHARACTERS_MAX = 4096
+RETRY_DURATION_S_MAX = 3600
+_CONTENT_TYPE = (
+    r"\A(text/(css|csv|html|javascript|plain|xml)"
+    r"|application/(json|octet-stream|x-www-form-urlencoded|(atom\+|soap\+|xhtml\+)?xml))(; ?charset=[A-Za-z0-9-]+)?\Z"
+)
+_BACKOFF: dict[str, Callable[[int, int, int, int], float]] = {
+    "linear": lambda low, high, step, last: low + (high - low) * step / last,
+    "arithmetic": lambda low, high, step, last: low + (high - low) * step * (step + 1) / (last * (last + 1)),
+    "geometric": lambda low, high, step, last: low * (high / low) ** (step / last),
+    "exponential": lambda low, high, step, last: low + (high - low) * (2**step - 1) / (2**last - 1),
+}
+"""The delay in the backoff phase, from `low` at step 0 to `high` at step `last`. The formulas are ours."""
+_Delay = Annotated[int, Meta(ge=1, le=RETRY_DURATION_S_MAX)]
+_Count = Annotated[int, Meta(ge=0, le=100)]
+_T = TypeVar("_T")
+
+
+class _Section(Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """A JSON object of a policy."""
+
+
+class _Retries(_Section, frozen=True):
+    min_delay_target: _Delay = 20
+    max_delay_target: _Delay = 20
+    num_retries: _Count = 3
+    num_max_delay_retries: _Count = 0
+    num_no_delay_retries: _Count = 0
+    num_min_delay_retries: _Count = 0
+    backoff_function: Literal["linear", "arithmetic", "geometric", "exponential"] = "linear"
+
+    def __post_init__(self) -> None:
+        if self.min_delay_target > self.max_delay_target:
+            raise ValueError("minDelayTarget must not be greater than maxDelayTarget")
+        if len(delays := self.delays_s()) > self.num_retries:
+            raise ValueError("numRetries must not be less than the sum of the retries of all phases")
+        if sum(delays) > RETRY_DURATION_S_MAX:
+            raise ValueError(f"The total retry time must not exceed {RETRY_DURATION_S_MAX} seconds")
+
+    def delays_s(self) -> list[float]:
+        """Returns the delay before each retry: none, then the minimum, the backoff phase and the maximum."""
+        low, high, function = self.min_delay_target, self.max_delay_target, _BACKOFF[self.backoff_function]
+        before = [0.0] * self.num_no_delay_retries + [low] * self.num_min_delay_retries
+        steps = self.num_retries - len(before) - self.num_max_delay_retries
+        backoff = [function(low, high, step, max(steps - 1, 1)) for step in range(steps)]
+        return before + backoff + [high] * self.num_max_delay_retries
+
+
+class _Throttle(_Section, frozen=True):
+    max_receives_per_second: Annotated[int, Meta(ge=1, lt=2**31)] | None = None
+
+
+class _Request(_Section, frozen=True):
+    header_content_type: Annotated[str, Meta(pattern=_CONTENT_TYPE)] = "text/plain; charset=UTF-8"
+
+
+class _TopicDefaults(_Section, frozen=True, omit_defaults=True):
+    default_healthy_retry_policy: _Retries | None = None
+    default_sickly_retry_policy: _Retries | None = None
+    disable_subscription_overrides: bool | None = None
+    default_throttle_policy: _Throttle | None = None
+    default_request_policy: _Request | None = None
+
+
+class _TopicPolicy(_Section, frozen=True):
+    http: _TopicDefaults | None = None
+
+
+class DeliveryPolicy(_Section, frozen=True):
+    """The policy of a subscription. As in AWS, `sicklyRetryPolicy` and `guaranteed` have no effect."""
+
+    healthy_retry_policy: _Retries | None = None
+    sickly_retry_policy: _Retries | None = None
+    throttle_policy: _Throttle | None = None
+    request_policy: _Request | None = None
+    guaranteed: bool = False
+
+    @property
+    def content_type(self) -> str:
+        """The Content-Type header of notifications."""
+        return (self.request_policy or _Request()).header_content_type
+
+    @property
+    def receives_per_s_max(self) -> int:
+        """The maximum delivery rate, or 0 if it is unlimited."""
+        return (self.throttle_policy or _Throttle()).max_receives_per_second or 0
+
+    def delay_s(self, retry: int) -> float | None:
+        """Returns the delay before a retry, counted from 1, or None if the retries are exhausted."""
+        delays = (self.healthy_retry_policy or _Retries()).delays_s()
+        return delays[retry - 1] if retry <= len(delays) else None
+
+    def to_json(self) -> str:
+        """Returns the policy as the value of a subscription attribute."""
+        return msgspec.json.encode(self).decode()
+
+
+def check_topic_policy(text: str) -> None:
+    """Raises ValueError unless the text is empty or a valid DeliveryPolicy of a topic."""
+    _decode(text, _TopicPolicy)
+
+
+def check_subscription_policy(text: str) -> str:
+    """Returns the DeliveryPolicy of a subscription as AWS reports it, with every section. Raises ValueError."""
+    return text and _decode(text, DeliveryPolicy).to_json()
+
+
+def effective_topic_policy(topic_text: str) -> str:
+    """Returns a topic's attribute EffectiveDeliveryPolicy."""
+    return msgspec.json.encode(_TopicPolicy(_topic_defaults(topic_text))).decode()
+
+
+def effective_policy(topic_text: str, subscription_text: str) -> DeliveryPolicy:
+    """Returns the policy that applies to a subscription. An empty text is a policy that is not set."""
+    topic = _topic_defaults(topic_text)
+    own = _decode("" if topic.disable_subscription_overrides else subscription_text, DeliveryPolicy)
+    return DeliveryPolicy(
+        own.healthy_retry_policy or topic.default_healthy_retry_policy,
+        own.sickly_retry_policy or topic.default_sickly_retry_policy,
+        own.throttle_policy or topic.default_throttle_policy,
+        own.request_policy or topic.default_request_policy,
+        own.guaranteed,
+    )
+
+
+def _topic_defaults(text: str) -> _TopicDefaults:
+    given = _decode(text, _TopicPolicy).http or _TopicDefaults()
+    return msgspec.structs.replace(
+        given,
+        default_healthy_retry_policy=given.default_healthy_retry_policy or _Retries(),
+        disable_subscription_overrides=bool(given.disable_subscription_overrides),
+        default_request_policy=given.default_request_policy or _Request(),
+    )
+
+
+def _decode(text: str, kind: type[_T]) -> _T:
+    if len(text) > POLICY_CHARACTERS_MAX:
+        raise ValueError(f"Invalid parameter: DeliveryPolicy: longer than {POLICY_CHARACTERS_MAX} characters")
+    try:
+        return msgspec.json.decode(text or "{}", type=kind)
+    except msgspec.DecodeError as error:
+        raise ValueError(f"Invalid parameter: DeliveryPolicy: {error}") from None

@@ -1,0 +1,111 @@
+"""Indexes the attributes or the body of a message once, so that each filter policy needs only lookups."""
+
+import re
+from collections import defaultdict
+from contextlib import suppress
+from functools import cached_property
+from ipaddress import ip_address
+from typing import Any
+
+import msgspec
+
+from services.notifications.sns.attributes import Attributes
+
+PATH_CHARACTERS_MAX = 1024
+"""The maximum length of a policy's key, including its parent keys. Longer paths of a body are not indexed."""
+SEPARATOR = "\ud800"
+"""A lone surrogate, which neither UTF-8 nor the JSON decoder can produce."""
+_resembles_address = re.compile(r"(?:[0-9]{1,3}\.){3}[0-9]{1,3}|(?:[0-9A-Fa-f]{0,4}:){2,8}[0-9A-Fa-f.]{0,15}").fullmatch
+
+
+class Values:
+    """The distinct JSON scalars at one path. A boolean is stored in a tuple, because Python's True equals 1."""
+
+    def __init__(self, scalars: list[Any]) -> None:
+        """Creates the set. Each index is built when a policy first needs it."""
+        self.scalars = {(each,) if isinstance(each, bool) else each for each in scalars}
+
+    @cached_property
+    def strings(self) -> list[str]:
+        """The strings, in no particular order."""
+        return [each for each in self.scalars if isinstance(each, str)]
+
+    @cached_property
+    def joined(self) -> str:
+        """The strings between separators. One substring search finds a prefix or a suffix of any of them."""
+        return SEPARATOR.join(["", *self.strings, ""]) if self.strings else ""
+
+    @cached_property
+    def lowercase(self) -> set[str]:
+        """The strings in lower case."""
+        return set(map(str.lower, self.strings))
+
+    @cached_property
+    def numbers(self) -> list[float]:
+        """The numbers in ascending order."""
+        return sorted(each for each in self.scalars if isinstance(each, (int, float)))
+
+    @cached_property
+    def addresses(self) -> list[tuple[int, int]]:
+        """The version and the value of each IP address, in ascending order."""
+        addresses = []
+        for text in filter(_resembles_address, self.strings):
+            with suppress(ValueError):
+                address = ip_address(text)
+                addresses.append((address.version, int(address)))
+        return sorted(addresses)
+
+
+class Document:
+    """The scalars of a JSON object by dot-separated path. Arrays add nothing to a path."""
+
+    def __init__(self, root: dict[str, Any]) -> None:
+        """Flattens the object without recursion."""
+        self._scalars: defaultdict[str, list[Any]] = defaultdict(list)
+        self._values: dict[str, Values] = {}
+        pending = list(root.items())
+        for path, node in pending:
+            if isinstance(node, dict):
+                if len(path) < PATH_CHARACTERS_MAX:
+                    pending += [(f"{path}.{key}", child) for key, child in node.items()]
+                continue
+            items, scalars = node if isinstance(node, list) else [node], self._scalars[path]
+            for item in items:
+                if (kind := type(item)) is list:
+                    items += item
+                elif kind is dict:
+                    pending.append((path, item))
+                else:
+                    scalars.append(item)
+
+    def values(self, path: str) -> Values:
+        """Returns the values at a path, which are empty if the path does not exist."""
+        if path not in self._values:
+            self._values[path] = Values(self._scalars[path])
+        return self._values[path]
+
+
+def attribute_document(attributes: Attributes) -> object:
+    """Returns the input of policies with the scope MessageAttributes. They ignore Binary attributes."""
+    root: dict[str, Any] = {}
+    for name, (data_type, value) in attributes.items():
+        if data_type == "String.Array":
+            root[name] = items if isinstance(items := _decode(value), list) else []
+        elif data_type.startswith("Number"):
+            with suppress(ValueError):
+                root[name] = int(value) if value.isdigit() and len(value) < 40 else float(value)
+        elif isinstance(value, str):
+            root[name] = value
+    return Document(root) if attributes else None
+
+
+def body_document(message: str) -> object:
+    """Returns the input of policies with the scope MessageBody. Only a JSON object can match."""
+    return Document(root) if isinstance(root := _decode(message), dict) else None
+
+
+def _decode(text: str | bytes) -> object:
+    try:
+        return msgspec.json.decode(text)
+    except (ValueError, msgspec.DecodeError, RecursionError):
+        return None
