@@ -3,7 +3,9 @@
 from cluster.pb.orrery.notifications.v1 import notifications_pb2
 from cluster.service import Process
 from cluster.service.sharded import ShardedService
+from runtime.tasks import TaskScope
 from services.notifications.config import NotificationsConfig
+from services.notifications.mail.service import MailService
 from services.notifications.permissions import PERMISSIONS
 from storage.lsm.options import LsmOptions
 
@@ -20,3 +22,12 @@ class NotificationsService(ShardedService[NotificationsConfig]):
     def __init__(self, process: Process, config: NotificationsConfig) -> None:
         super().__init__(process, config, ENGINE_OPTIONS)
         self._port = process.grpc_port(config.notifications.listen, [notifications_pb2.DESCRIPTOR])
+        self.mail = MailService(self, config.mail, config.notifications.smtp_listen, config.notifications.mail_listen)
+
+    async def open(self) -> None:
+        await super().open()
+        await self.mail.open(INBOX_GROUP)
+
+    def start_tasks(self, scope: TaskScope) -> None:
+        super().start_tasks(scope)
+        self.mail.start_tasks(scope)

@@ -1,7 +1,16 @@
 """The `[mail]` configuration section."""
 
-from msgspec import Struct
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+MESSAGE_BYTES_MAX = 25 << 20
 
 
 class MailSection(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The [mail] section."""
+
+    messages_max: Annotated[int, Meta(ge=1, le=20_000)] = 5000
+    """The number of messages above which the inbox evicts the oldest."""
+    bytes_max: Annotated[int, Meta(ge=MESSAGE_BYTES_MAX)] = 512 << 20
+    """The total size of the messages above which the inbox evicts the oldest."""

@@ -1,0 +1,157 @@
+"""The operations on the inbox that all protocols share. Any member serves them, and reads are linearizable."""
+
+import asyncio
+import hashlib
+import re
+from base64 import b64encode
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from io import BytesIO
+
+from cluster.replica import CommandRefused, Overloaded, ReplicaError
+from cluster.replica.batching import split_batches
+from cluster.replica.state import StateReplica
+from runtime import Clock, Randomness
+from runtime.pacing import CooperativeYielder
+from services.notifications.mail.config import MESSAGE_BYTES_MAX, MailSection
+from services.notifications.mail.search import Candidate, Term
+from services.notifications.mail.state import (
+    MESSAGES_PER_COMMAND_MAX,
+    AddMessage,
+    CleanUp,
+    DeleteMessages,
+    InboxState,
+    PutChunk,
+    SetRead,
+    chunk_key,
+)
+
+CHUNK_BYTES = 256 << 10
+CLEAN_UP_INTERVAL_S = 30.0
+"""The time without progress after which an upload is aborted. It exceeds the timeout of a proposal."""
+NOTIFICATION_SENDER = "no-reply@sns.amazonaws.com"
+
+_MAIL_ID = re.compile(r"(?!latest\Z)[A-Za-z0-9_-]{1,100}")
+
+
+class MessageTooLarge(ValueError):
+    """A message exceeds MESSAGE_BYTES_MAX."""
+
+
+class DiskFull(Overloaded):
+    """A message was not stored, because no majority of the members has free disk space."""
+
+
+class Inbox:
+    """Reads and changes the inbox through the local replica. The methods raise ReplicaError, which allows a retry."""
+
+    def __init__(
+        self,
+        shard: StateReplica[InboxState],
+        config: MailSection,
+        clock: Clock,
+        random: Randomness,
+        reject_reason: Callable[[], str] = str,
+    ) -> None:
+        """Creates the inbox. `reject_reason` returns a message while the disks are too full for new mail."""
+        self.shard = shard
+        self._limits = config.messages_max, config.bytes_max
+        self._clock = clock
+        self._random = random
+        self._reject_reason = reject_reason
+
+    async def add(
+        self, raw: bytes, sender: str, recipients: Sequence[str], *, user: str = "", message_id: str = ""
+    ) -> str:
+        """Stores a message with its envelope on a quorum, and returns its ID. Also raises MessageTooLarge or DiskFull.
+
+        A repeated `message_id` has no effect while the first message is in the inbox. It becomes the ID if it consists
+        of at most 100 letters, digits, hyphens and underscores.
+        """
+        from services.notifications.mail.mime import Mail  # Imported lazily, to keep an idle node small.
+
+        if len(raw) > MESSAGE_BYTES_MAX:
+            raise MessageTooLarge(f"the message has {len(raw)} bytes, and the limit is {MESSAGE_BYTES_MAX}")
+        if reason := self._reject_reason():
+            raise DiskFull(reason)
+        upload = self._random.bytes(12)
+        mail_id = message_id or upload.hex()
+        if not _MAIL_ID.fullmatch(mail_id):
+            mail_id = hashlib.sha256(mail_id.encode(errors="replace")).hexdigest()[:24]
+        mail = await Mail.parse(raw)
+        derived = await mail.summarize(sender, recipients, user, int(self._clock.wall_s() * 1000))
+        last = max(len(raw) - 1, 0) // CHUNK_BYTES
+        try:
+            for number in range(last):
+                await self.shard.propose(
+                    PutChunk(upload, number, raw[number * CHUNK_BYTES : (number + 1) * CHUNK_BYTES])
+                )
+            rest = raw[last * CHUNK_BYTES :]
+            await self.shard.propose(AddMessage(mail_id, upload, last, rest, len(raw), *derived, *self._limits))
+        except CommandRefused as refused:
+            raise Overloaded(refused.message) from None
+        return mail_id
+
+    async def add_notification(self, message_id: str, recipient: str, subject: str, text: str) -> None:
+        """Stores an SNS delivery to a mail address, or to a phone number with the tag `sms`. Raises like `add`.
+
+        It is stored once for each pair of `message_id` and `recipient`.
+        """
+        recipient = "".join(recipient.split())
+        if not (subject.isascii() and subject.isprintable()) or "=?" in subject:
+            subject = f"=?utf-8?b?{b64encode(subject.encode(errors='replace')).decode()}?="
+        lines = [f"From: {NOTIFICATION_SENDER}", f"To: {recipient}", f"Subject: {subject}", "MIME-Version: 1.0"]
+        lines += ["X-Tags: sms"] * ("@" not in recipient)
+        lines += ["Content-Type: text/plain; charset=utf-8", "Content-Transfer-Encoding: 8bit", "", text]
+        raw = "\r\n".join(lines).encode(errors="replace")
+        await self.add(raw, NOTIFICATION_SENDER, [recipient], message_id=f"{message_id} {recipient}")
+
+    async def search(self, terms: Sequence[Term] = ()) -> list[str]:
+        """Returns the IDs of the messages that match all terms, newest first."""
+        mail_ids = [*reversed((await self.shard.read()).entries)]
+        if not terms:
+            return mail_ids
+        found, yielder = [], CooperativeYielder()
+        for mail_id in mail_ids:
+            for term in terms:
+                if (entry := self.shard.state.entries.get(mail_id)) is None:
+                    break
+                is_match = term(candidate := Candidate(self.shard.state, mail_id, entry))
+                await yielder.record_work(candidate.cost_us)
+                if not is_match:
+                    break
+            else:
+                found.append(mail_id)
+        return found
+
+    async def content(self, mail_id: str) -> bytes | None:
+        """Returns a message as it was received, or None if the local replica does not have it."""
+        if (entry := self.shard.state.entries.get(mail_id)) is None:
+            return None
+        content = BytesIO()
+        for number in range(entry.chunks):
+            if number:
+                await asyncio.sleep(0)
+            if (chunk := self.shard.state.get(chunk_key(entry.upload, number))) is None:
+                return None
+            content.write(chunk)
+        return content.getvalue()
+
+    async def delete(self, mail_ids: Iterable[str]) -> None:
+        for batch in split_batches(mail_ids, items_max=MESSAGES_PER_COMMAND_MAX):
+            await self.shard.propose(DeleteMessages(batch))
+
+    async def set_read(self, mail_ids: Iterable[str], *, is_read: bool) -> None:
+        for batch in split_batches(mail_ids, items_max=MESSAGES_PER_COMMAND_MAX):
+            await self.shard.propose(SetRead(batch, is_read))
+
+    async def clean_up(self) -> None:
+        """Aborts the uploads of senders that have failed, and completes large evictions. The leader runs it forever."""
+        while True:
+            before = dict(self.shard.state.uploads)
+            await asyncio.sleep(CLEAN_UP_INTERVAL_S)
+            stalled = [upload for upload, count in self.shard.state.uploads.items() if before.get(upload) == count]
+            with suppress(ReplicaError):
+                while stalled or self.shard.state.exceeds(*self._limits):
+                    await self.shard.propose(CleanUp(stalled[:MESSAGES_PER_COMMAND_MAX], *self._limits))
+                    del stalled[:MESSAGES_PER_COMMAND_MAX]

@@ -1,0 +1,207 @@
+"""Finds and decodes the parts of a message in slices, between which other tasks run. It accepts any bytes.
+
+The standard library parses the headers. Its parser for whole messages is not used, because it keeps an object for
+every line, has no limits on depth or parts, and decodes a part in one step.
+"""
+
+import asyncio
+import binascii
+import codecs
+import re
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from html import unescape
+
+from runtime.pacing import CooperativeYielder
+from services.notifications.mail.headers import Header, choose_codec, decode_words, valid_text
+from services.notifications.mail.search import ADDRESS_FIELDS, normalize
+from services.notifications.mail.state import Address, Summary
+
+DEPTH_MAX = 20
+PARTS_MAX = 500
+BOUNDARY_MATCHES_MAX = 20_000
+"""The number of lines that start like a boundary, after which the rest of a message is not split."""
+SLICE_BYTES = 32 << 10
+TEXT_BYTES_MAX = 4 << 20
+"""The length at which the text and the HTML of a message are truncated for display."""
+SEARCH_CHARS_MAX = 256 << 10
+SNIPPET_CHARS = 200
+TAGS_MAX = 10
+
+_NOT_BASE64 = bytes(byte for byte in range(256) if not (bytes([byte]).isalnum() or byte in b"+/"))
+_BOUNDARY_END = re.compile(rb"(--)?[ \t\r]{0,100}(?:\n|\Z)")
+_HTML_TOKEN = re.compile(
+    r"<(script|style|title)\b.*?(?:</\1\s*>|\Z)|<!--.*?(?:-->|\Z)|<(?P<tag>[/!]?[a-z]\w{0,20})(?P<rest>[^<>]*)>"
+    r"|(?P<text>&#?\w{1,32};|.[^<&]{0,4096})",
+    re.DOTALL | re.IGNORECASE,
+)
+_HREF = re.compile(r"""href\s*=\s*["']?([^"'\s]{1,4096})""", re.IGNORECASE)
+_BLOCK_TAG = re.compile(r"br|/?(?:p|div|tr|li|h\d|table|blockquote)")
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """A MIME part that contains no others. Its encoded content is `raw[start:end]`."""
+
+    part_id: str
+    start: int
+    end: int
+    content_type: str
+    charset: str
+    encoding: str
+    file_name: str
+    content_id: str
+    is_attachment: bool
+
+    @property
+    def is_body(self) -> bool:
+        return not self.is_attachment and self.content_type in ("text/plain", "text/html")
+
+
+class Mail:
+    """A message with its header. `parse` finds the parts."""
+
+    def __init__(self, raw: bytes) -> None:
+        self.raw = raw
+        self.header = Header(raw, 0, len(raw))
+        self.parts: list[Part] = []
+        self._pace = CooperativeYielder().record_work
+        self._parts_left, self._matches_left = PARTS_MAX, BOUNDARY_MATCHES_MAX
+
+    @classmethod
+    async def parse(cls, raw: bytes) -> "Mail":
+        mail = cls(raw)
+        await mail._add_parts(mail.header, 0, len(raw), ())
+        return mail
+
+    @property
+    def attachments(self) -> list[Part]:
+        return [part for part in self.parts if part.is_attachment]
+
+    @property
+    def inline(self) -> list[Part]:
+        others = (part for part in self.parts if not part.is_attachment and not part.is_body)
+        return [part for part in others if part.file_name or part.content_id]
+
+    async def _add_parts(self, header: Header, start: int, end: int, path: tuple[int, ...]) -> None:
+        await self._pace(200 + 2 * (header.end - start))
+        kind = header.content_type
+        if kind.startswith("multipart/"):
+            boundary = header.parameter("boundary").rstrip().encode()
+            spans = await self._split(boundary, header.end, end) if boundary and len(path) < DEPTH_MAX else []
+            for number, span in enumerate(spans, 1):
+                await self._add_parts(Header(self.raw, *span), *span, (*path, number))
+            if spans:
+                return
+            kind = "text/plain"
+        name = decode_words(header.parameter("filename", "content-disposition") or header.parameter("name"))
+        content_id, encoding = header.get("content-id").strip("<>"), header.get("content-transfer-encoding").lower()
+        is_file = bool(name) or kind == "application/octet-stream" or not (path or kind.startswith("text/"))
+        is_attachment = header.disposition == "attachment" or (is_file and not header.disposition and not content_id)
+        part_id, charset = ".".join(map(str, path)) or "0", header.parameter("charset")
+        self.parts.append(Part(part_id, header.end, end, kind, charset, encoding, name, content_id, is_attachment))
+
+    async def _split(self, boundary: bytes, start: int, end: int) -> list[tuple[int, int]]:
+        """Returns the spans of the children of a multipart body. The closing delimiter may be missing."""
+        raw, delimiter, position = self.raw, b"\n--" + boundary, start - 1
+        spans, child = list[tuple[int, int]](), None
+        while position < end and self._parts_left and self._matches_left:
+            found = raw.find(delimiter, position, min(end, position + SLICE_BYTES + len(delimiter)))
+            await self._pace(100)
+            position = position + SLICE_BYTES if found < 0 else found + 1
+            self._matches_left -= found >= 0
+            if found < 0 or not (line_end := _BOUNDARY_END.match(raw, found + len(delimiter), end)):
+                continue
+            if child is not None:
+                spans.append((child, max(child, found - (raw[found - 1 : found] == b"\r"))))
+            if line_end[1]:
+                return spans
+            child = line_end.end()
+            self._parts_left -= 1
+        return spans if child is None else [*spans, (child, end)]
+
+    async def slices(self, part: Part) -> AsyncIterator[bytes]:
+        """Yields the content of a part without its transfer encoding."""
+        rest = b""
+        for start in range(part.start, part.end, SLICE_BYTES):
+            end = min(start + SLICE_BYTES, part.end)
+            data = rest + self.raw[start:end]
+            if part.encoding == "base64":
+                data = data.translate(None, _NOT_BASE64)
+                cut = len(data) if end == part.end and len(data) % 4 != 1 else len(data) // 4 * 4
+                data, rest = binascii.a2b_base64(data[:cut] + b"=="), data[cut:]
+            elif part.encoding == "quoted-printable":
+                escape = data.find(b"=", -2) if end < part.end else -1
+                cut = len(data) if escape < 0 else escape
+                data, rest = binascii.a2b_qp(data[:cut]), data[cut:]
+            yield data
+            await self._pace(500)
+
+    async def body(self, content_type: str) -> str:
+        """Returns the text of the parts that have this type and are not attachments."""
+        pieces, left = list[str](), TEXT_BYTES_MAX
+        for part in self.parts:
+            if not part.is_body or part.content_type != content_type or left <= 0:
+                continue
+            data = bytearray()
+            async for piece in self.slices(part):
+                data += piece[: left - len(data)]
+            left -= len(data)
+            pieces += ["\n"] * bool(pieces)
+            decoder = codecs.getincrementaldecoder(choose_codec(bytes(data), part.charset))("replace")
+            for start in range(0, len(data), SLICE_BYTES):
+                encoded = bytes(data[start : start + SLICE_BYTES])
+                try:
+                    pieces.append(decoder.decode(encoded, start + SLICE_BYTES >= len(data)))
+                except (UnicodeError, RuntimeError):  # The ISO 2022 codecs raise them for some escape sequences.
+                    pieces.append(encoded.decode("cp1252", "replace"))
+                await self._pace(len(encoded) // 8)
+        return "".join(pieces)
+
+    async def html_as_text(self, html: str) -> str:
+        """Returns the visible text of the start of an HTML document, with the address of each link after its text."""
+        lines, link = [list[str]()], None
+        for token in _HTML_TOKEN.finditer(html, 0, 2 * SEARCH_CHARS_MAX):
+            await self._pace(5 + len(token[0]) // 8)
+            tag = (token["tag"] or "").lower()
+            if text := token["text"]:
+                lines[-1].append(unescape(text))
+            elif tag == "a":
+                link = _HREF.search(token["rest"])
+            elif tag == "/a" and link:
+                lines[-1].append(f" ( {unescape(link[1])} )")
+                link = None
+            elif tag == "td":
+                lines[-1].append(" ")
+            elif lines[-1] and _BLOCK_TAG.fullmatch(tag):
+                lines[-1:] = [[" ".join("".join(lines[-1]).split())], []]
+        lines[-1] = [" ".join("".join(lines[-1]).split())]
+        return "\n".join([text for (text,) in lines if text])
+
+    async def summarize(
+        self, sender: str, recipients: Sequence[str], user: str, created_ms: int
+    ) -> tuple[Summary, str, tuple[str, ...]]:
+        """Returns the summary, the search text and the tags."""
+        header, addresses = self.header, dict[str, list[Address]]()
+        for name in ADDRESS_FIELDS:
+            addresses[name] = header.addresses(name)
+            if len(header.get(name)) > 1000 or len(header.fields.get(name, ())) > 1:
+                await asyncio.sleep(0)
+        named = {each.address.lower() for name in ("to", "cc", "bcc") for each in addresses[name]}
+        hidden = (valid_text(each) for each in dict.fromkeys(recipients) if each.lower() not in named)
+        addresses["bcc"] += [Address("", each) for each in hidden]
+        subject, sender = decode_words(header.get("subject")), valid_text(sender)
+        html = await self.html_as_text(await self.body("text/html"))
+        text = (await self.body("text/plain"))[:SEARCH_CHARS_MAX]
+        snippet = " ".join((html or text).split(maxsplit=SNIPPET_CHARS)[:SNIPPET_CHARS])
+        snippet = snippet[:SNIPPET_CHARS] + "..." * (len(snippet) > SNIPPET_CHARS)
+        message_id, counts = header.get("message-id").strip("<>"), (len(self.attachments), len(self.inline))
+        summary = Summary(sender, valid_text(user), created_ms, message_id, subject, addresses, snippet, *counts)
+        everyone = [each for found in addresses.values() for each in found]
+        words = [subject, sender, *(f"{each.name} {each.address}" for each in everyone)]
+        words += [*(part.file_name for part in self.attachments), html, text]
+        tags = header.get("x-tags").split(",")
+        tags += [tag for each in everyone for tag in each.address.rpartition("@")[0].split("+")[1:]]
+        tags = [" ".join(re.findall(r"[\w.@-]+", tag[:100], re.ASCII)) for tag in tags[: 10 * TAGS_MAX]]
+        unique = {tag.lower(): tag for tag in tags if tag}
+        return summary, normalize(" ".join(words)[:SEARCH_CHARS_MAX]), tuple(sorted(unique.values())[:TAGS_MAX])

@@ -1,0 +1,206 @@
+"""The replicated state of the inbox, and the commands that change it.
+
+| key | value |
+|---|---|
+| `e` ID | the `Entry` of a message, which is also kept in memory |
+| `s` ID | its `Summary` |
+| `t` ID | its search text |
+| `c` UPLOAD NUMBER | a chunk of its content |
+| `u` UPLOAD | the number of chunks of an unfinished upload |
+| `x` | the number of evicted messages |
+
+Invariant: every chunk belongs to exactly one entry or unfinished upload, and an entry has all of its chunks.
+"""
+
+from typing import TypeVar
+
+from msgspec import Struct
+from msgspec.msgpack import decode, encode
+
+from cluster.replica import Command, CommandRefused
+from cluster.replica.record_state import RecordEngine, RecordState
+
+T = TypeVar("T")
+
+FORMAT_VERSION = b"\x01"
+ENTRY, SUMMARY, TEXT, CHUNK, UPLOAD, EVICTED = b"e", b"s", b"t", b"c", b"u", b"x"
+MESSAGES_PER_COMMAND_MAX = 500
+
+
+class Address(Struct, frozen=True, rename="pascal"):
+    """A mailbox with its display name."""
+
+    name: str
+    address: str
+
+
+class Summary(Struct, frozen=True):
+    """The envelope and the header fields of a message that lists and searches use."""
+
+    sender: str
+    """The envelope's reverse path."""
+    user: str
+    created_ms: int
+    message_id: str
+    """The Message-ID header, without angle brackets."""
+    subject: str
+    addresses: dict[str, list[Address]]
+    """The addresses by lowercase header name. `bcc` includes the envelope recipients that no header names."""
+    snippet: str
+    attachments: int
+    inline: int
+
+
+class Entry(Struct, gc=False):
+    """The location and the flags of a message."""
+
+    sequence: int
+    """The log index at which the message was added."""
+    upload: bytes
+    chunks: int
+    size: int
+    tags: tuple[str, ...]
+    is_read: bool = False
+
+
+def encode_record(value: object) -> bytes:
+    """Encodes a stored value, with the format version first."""
+    return FORMAT_VERSION + encode(value)
+
+
+def decode_record(data: bytes | None, kind: type[T]) -> T:
+    """Decodes a stored value. Raises ValueError if it is missing or has another format version."""
+    if data is None or data[:1] != FORMAT_VERSION:
+        raise ValueError("a record of the inbox is missing or has an unknown format version")
+    return decode(memoryview(data)[1:], type=kind)
+
+
+def chunk_key(upload: bytes, number: int) -> bytes:
+    """Returns the key of a chunk."""
+    return CHUNK + upload + number.to_bytes(2)
+
+
+class InboxState(RecordState):
+    """All messages and unfinished uploads."""
+
+    def __init__(self, engine: RecordEngine) -> None:
+        super().__init__(engine)
+        stored = [(key[1:].decode(), decode_record(value, Entry)) for key, value in self.scan(ENTRY, ENTRY + b"\xff")]
+        self.entries = dict(sorted(stored, key=lambda pair: pair[1].sequence))
+        """The entries by ID, oldest first."""
+        self.size = sum(entry.size for entry in self.entries.values())
+        self.uploads = {key[1:]: decode_record(value, int) for key, value in self.scan(UPLOAD, b"v")}
+
+    def summary(self, mail_id: str) -> Summary:
+        return decode_record(self.get(SUMMARY + mail_id.encode()), Summary)
+
+    def search_text(self, mail_id: str) -> str:
+        return decode_record(self.get(TEXT + mail_id.encode()), str)
+
+    def exceeds(self, messages_max: int, bytes_max: int) -> bool:
+        return len(self.entries) > messages_max or self.size > bytes_max
+
+    def put_chunk(self, upload: bytes, number: int, data: bytes) -> None:
+        if self.uploads.get(upload, 0) != number:
+            raise CommandRefused("UploadAborted", "storing the message took too long")
+        self.put(chunk_key(upload, number), data)
+
+    def delete_chunks(self, upload: bytes, count: int) -> None:
+        for number in range(count):
+            self.delete(chunk_key(upload, number))
+
+    def end_upload(self, upload: bytes) -> int:
+        """Deletes the record of an upload, and returns its number of chunks."""
+        if count := self.uploads.pop(upload, 0):
+            self.delete(UPLOAD + upload)
+        return count
+
+    def remove(self, mail_id: str) -> None:
+        if (entry := self.entries.pop(mail_id, None)) is not None:
+            self.size -= entry.size
+            self.delete_chunks(entry.upload, entry.chunks)
+            for prefix in (ENTRY, SUMMARY, TEXT):
+                self.delete(prefix + mail_id.encode())
+
+    def evict(self, messages_max: int, bytes_max: int) -> None:
+        for _ in range(MESSAGES_PER_COMMAND_MAX):
+            if not self.exceeds(messages_max, bytes_max):
+                return
+            self.remove(next(iter(self.entries)))
+            self.add(EVICTED, 1)
+
+
+class PutChunk(Command[InboxState, None], tag="PutMailChunk"):
+    """Appends a chunk to an upload. Chunk 0 starts the upload."""
+
+    upload: bytes
+    number: int
+    data: bytes
+
+    def apply(self, state: InboxState) -> None:
+        state.put_chunk(self.upload, self.number, self.data)
+        state.uploads[self.upload] = self.number + 1
+        state.put(UPLOAD + self.upload, encode_record(self.number + 1))
+
+
+class AddMessage(Command[InboxState, None], tag="AddMail"):
+    """Stores the last chunk of an upload and makes the message visible, unless a message has the same ID."""
+
+    mail_id: str
+    upload: bytes
+    number: int
+    data: bytes
+    size: int
+    summary: Summary
+    search_text: str
+    tags: tuple[str, ...]
+    messages_max: int
+    bytes_max: int
+
+    def apply(self, state: InboxState) -> None:
+        if self.mail_id in state.entries:
+            state.delete_chunks(self.upload, state.end_upload(self.upload))
+            return
+        state.put_chunk(self.upload, self.number, self.data)
+        state.end_upload(self.upload)
+        entry = state.entries[self.mail_id] = Entry(state.sequence, self.upload, self.number + 1, self.size, self.tags)
+        state.size += self.size
+        for prefix, value in ((ENTRY, entry), (SUMMARY, self.summary), (TEXT, self.search_text)):
+            state.put(prefix + self.mail_id.encode(), encode_record(value))
+        state.evict(self.messages_max, self.bytes_max)
+
+
+class CleanUp(Command[InboxState, None], tag="CleanUpInbox"):
+    """Aborts uploads, and evicts the oldest messages that exceed the limits."""
+
+    uploads: list[bytes]
+    messages_max: int
+    bytes_max: int
+
+    def apply(self, state: InboxState) -> None:
+        for upload in self.uploads:
+            state.delete_chunks(upload, state.end_upload(upload))
+        state.evict(self.messages_max, self.bytes_max)
+
+
+class DeleteMessages(Command[InboxState, None], tag="DeleteMail"):
+    """Deletes messages. Unknown IDs are ignored."""
+
+    mail_ids: list[str]
+
+    def apply(self, state: InboxState) -> None:
+        for mail_id in self.mail_ids:
+            state.remove(mail_id)
+
+
+class SetRead(Command[InboxState, None], tag="SetMailRead"):
+    """Marks messages as read or unread. Unknown IDs are ignored."""
+
+    mail_ids: list[str]
+    is_read: bool
+
+    def apply(self, state: InboxState) -> None:
+        for mail_id in self.mail_ids:
+            if (entry := state.entries.get(mail_id)) is not None:
+                entry.is_read = self.is_read
+                state.put(ENTRY + mail_id.encode(), encode_record(entry))
