@@ -26,11 +26,11 @@ def parameter_tree(parameters: Mapping[str, str]) -> dict[str, Any]:
         *path, last = name.split(".", DEPTH_MAX)
         if len(path) == DEPTH_MAX:
             raise _invalid(name, f"has more than {DEPTH_MAX} parts")
-        node = tree
+        node: Any = tree
         for part in path:
             if not isinstance(node := node.setdefault(part, {}), dict):
                 break
-        if not isinstance(node, dict) or last in node:
+        if isinstance(node, str) or last in node:
             raise _invalid(name, "conflicts with another parameter")
         node[last] = value
     return tree

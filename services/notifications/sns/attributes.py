@@ -16,7 +16,7 @@ _DATA_TYPE = re.compile(r"(String|Number|Binary)(?:\..{1,249})?")
 _INVALID_NAME_CHARACTER = re.compile(r"[^A-Za-z0-9_.-]")
 
 
-def parse_attributes(entries: Mapping[str, Mapping[str, str]], position: int | None = None) -> Attributes:
+def parse_attributes(entries: Mapping[str, Mapping[str, str] | str], position: int | None = None) -> Attributes:
     """Returns a request's attributes. `position` is the message's index in a batch, from 1. Raises AwsError."""
     attributes: Attributes = {}
     for name, entry in entries.items():
