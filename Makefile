@@ -158,7 +158,10 @@ s3-tests: setup clients build/s3-suites/.stamp ## run Ceph's, Swift's and minio-
 	@$(BIN)/python -m tests.conformance.s3.suites
 
 sqs-tests: setup build/localstack/.stamp ## run LocalStack's SQS test suite (LOCALSTACK=DIR, a checkout of localstack/localstack at 8b9a79f05; needs python3.13)
-	@$(BIN)/python -m tests.conformance.sqs.localstack_suite "$(LOCALSTACK)"
+	@$(BIN)/python -m tests.conformance.localstack.suite sqs "$(LOCALSTACK)"
+
+sns-tests: setup build/localstack/.stamp ## run LocalStack's SNS test suite (LOCALSTACK=DIR, as for sqs-tests)
+	@$(BIN)/python -m tests.conformance.localstack.suite sns "$(LOCALSTACK)"
 
 dynamodb-tests: setup ## run the DynamoDB conformance suite (SUITE=DIR, a checkout of nubo-db/dynamodb-conformance at 0ba4393)
 	@$(BIN)/python -m tests.conformance.documents.dynamodb_suite "$(SUITE)"
@@ -386,7 +389,7 @@ CREATE_ENVIRONMENT = $(BIN)/python -m venv --without-pip
 INSTALL_LOCKED = rm -rf $(@D) && $(CREATE_ENVIRONMENT) $(@D) && tools/install $(@D) $(firstword $^)
 
 build/clients/.stamp: requirements/clients.lock
-build/localstack/.stamp: tests/conformance/sqs/localstack_requirements.txt
+build/localstack/.stamp: tests/conformance/localstack/requirements.txt
 build/localstack/.stamp: CREATE_ENVIRONMENT = python3.13 -m venv
 build/peers/.stamp: requirements/peers.lock
 build/programs/.stamp: requirements/programs.lock
