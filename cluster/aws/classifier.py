@@ -29,11 +29,11 @@ _QUERY_VERSIONS = {
 _QUERY_ACTIONS = (
     (re.compile(r"Queue|Message").search, "sqs"),
     (re.compile(r"Topic|Publish|[Ss]ubscri").search, "sns"),
-    (re.compile(r"Email").search, "ses"),
+    (re.compile(r"Email|SendQuota|VerifyDomain|IdentityVerification").search, "ses"),
     (re.compile(r"GetCallerIdentity|GetSessionToken|AssumeRole").match, STS),
 )
 """The APIs of requests without a `Version`, such as those typed for curl."""
-_S3_ALIASES = ("s3express", "s3-object-lambda")
+_SCOPE_ALIASES = {"s3express": S3, "s3-object-lambda": S3, "email": "ses"}
 _REST_XML_APIS = ("cloudfront", "route53")
 """The REST-XML APIs other than S3. Their errors have the format of the Query protocol."""
 
@@ -122,7 +122,7 @@ def _find_scope(authorization: str, target: str) -> str:
         found = _find_query_scope(credential[1])
     else:
         return ""
-    return "" if found is None else S3 if found[1] in _S3_ALIASES else found[1]
+    return "" if found is None else _SCOPE_ALIASES.get(found[1], found[1])
 
 
 def _has_version_2_signature(authorization: str, target: str) -> bool:

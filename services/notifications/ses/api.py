@@ -1,0 +1,175 @@
+"""SES's send operations in version 1 (Query) and version 2 (REST-JSON), and the calls that clients make around them."""
+
+from base64 import b64encode
+from collections.abc import Awaitable, Callable
+from hashlib import sha256
+from typing import Any, TypeAlias
+
+import msgspec
+
+from cluster.aws.authentication import AwsAuthenticator
+from cluster.aws.handler import AwsHandler
+from cluster.aws.protocols import AwsError, AwsProtocol, Envelope, find_query_action
+from cluster.aws.request import AwsRequest
+from cluster.pipeline import Pipeline
+from cluster.replica import ReplicaError
+from net.http import Response
+from runtime import Clock, Randomness
+from services.notifications.mail.config import MESSAGE_BYTES_MAX
+from services.notifications.mail.inbox import Inbox, MessageTooLarge
+from services.notifications.ses import shapes
+from services.notifications.ses.faults import SesFaultSupport
+from services.notifications.ses.message import NO_STORED_TEMPLATES, Mail, Origin, compose, raw_mail, render
+
+_V2 = Envelope(AwsProtocol.REST_JSON)
+_QUOTA = {"Max24HourSend": 1e9, "MaxSendRate": 1e4, "SentLast24Hours": 0.0}
+"""Neither limit is enforced. django-ses throttles itself to a fraction of the rate."""
+_ACCOUNT = {"EnforcementStatus": "HEALTHY", "ProductionAccessEnabled": True, "SendingEnabled": True}
+
+_Messages: TypeAlias = list[Mail | str]
+"""The messages of a request. A string is the reason why an entry of a bulk request is invalid."""
+
+
+def _token(domain: str) -> list[tuple[str, str]]:
+    return [] if "@" in domain else [("VerificationToken", b64encode(sha256(domain.encode()).digest()).decode())]
+
+
+def _verification_attributes(shape: shapes.Identities) -> list[Any]:
+    status = "VerificationStatus", "Success"
+    entries = [[("key", name), ("value", [status, *_token(name)])] for name in shape.identities]
+    return [("VerificationAttributes", [("entry", entry) for entry in entries])]
+
+
+def _identity(shape: shapes.CreateIdentity) -> dict[str, Any]:
+    kind = "EMAIL_ADDRESS" if "@" in shape.email_identity else "DOMAIN"
+    return {"IdentityType": kind, "VerifiedForSendingStatus": True}
+
+
+_STATELESS: dict[str, tuple[str, type[shapes.Shape], Callable[[Any], Any]]] = {
+    "GetSendQuota": ("", shapes.Shape, lambda _: [(name, str(value)) for name, value in _QUOTA.items()]),
+    "VerifyEmailIdentity": ("", shapes.VerifyEmail, lambda _: []),
+    "VerifyEmailAddress": ("", shapes.VerifyEmail, lambda _: None),
+    "VerifyDomainIdentity": ("", shapes.VerifyDomain, lambda shape: _token(shape.domain)),
+    "GetIdentityVerificationAttributes": ("", shapes.Identities, _verification_attributes),
+    "GET account": ("GetAccount", shapes.Shape, lambda _: {**_ACCOUNT, "SendQuota": _QUOTA}),
+    "POST identities": ("CreateEmailIdentity", shapes.CreateIdentity, _identity),
+}
+"""The operations whose output depends only on their input, by route: the name if it differs, the input, the output."""
+
+
+class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
+    """Stores mail in the inbox. Every sender counts as verified, and every operation needs `write` on the inbox."""
+
+    envelope = Envelope(AwsProtocol.QUERY, "http://ses.amazonaws.com/doc/2010-12-01/")
+
+    def __init__(
+        self, pipeline: Pipeline, authenticator: AwsAuthenticator, random: Randomness, inbox: Inbox, clock: Clock
+    ) -> None:
+        super().__init__(pipeline.protocol("ses", "SES"), authenticator, random)
+        self._inbox = inbox
+        self._random = random
+        self._clock = clock
+        self.protocol.fault_support = SesFaultSupport()
+        senders: dict[str, tuple[str, type[shapes.Shape], Callable[[Any], Awaitable[_Messages]]]] = {
+            "SendEmail": ("", shapes.SendEmailV1, self._simple_v1),
+            "SendRawEmail": ("", shapes.SendRawEmail, self._raw_v1),
+            "POST outbound-emails": ("SendEmail", shapes.SendEmail, self._single),
+            "POST outbound-bulk-emails": ("SendBulkEmail", shapes.SendBulkEmail, self._bulk),
+        }
+        self._handlers = {
+            self.add_operation(route, name or route, is_write=route in senders): (shape, handler)
+            for route, (name, shape, handler) in (senders | _STATELESS).items()
+        }
+
+    def route(self, request: AwsRequest) -> str:
+        http = request.http
+        if not http.path.startswith(shapes.V2_PREFIX):
+            return find_query_action(http)
+        request.envelope = _V2
+        return f"{http.method} {http.path.removeprefix(shapes.V2_PREFIX)}"
+
+    async def decode(self, request: AwsRequest) -> tuple[_Messages, Any]:
+        """Returns the messages of a send operation, or the output of another operation."""
+        is_v2 = request.envelope is _V2
+        if request.operation is self.unknown:
+            route = self.route(request)
+            advice = NO_STORED_TEMPLATES if "template" in route.lower() else "Orrery implements the send operations."
+            code, status = ("UnknownOperationException", 404) if is_v2 else ("InvalidAction", 400)
+            raise AwsError(code, f"The SES operation {route[:100]!a} is not supported. {advice}", status)
+        request.require("write", None, "inbox")
+        shape, handler = self._handlers[request.operation]
+        decoded = await (shapes.decode_json if is_v2 else shapes.decode_form)(request.http, shape)
+        return (await handler(decoded), None) if request.operation.is_write else ([], handler(decoded))
+
+    async def execute(self, request: AwsRequest, decoded: tuple[_Messages, Any]) -> Response:
+        messages, output = decoded
+        results = [await self._store(request, message) for message in messages]
+        if request.operation.name == "SendBulkEmail":
+            output = {"BulkEmailEntryResults": results}
+        elif results:
+            identity = "MessageId", results[0]["MessageId"]
+            output = dict([identity]) if request.envelope is _V2 else [identity]
+        if request.envelope is _V2:
+            return _V2.json_response(msgspec.json.encode(output), request.request_id)
+        return self.envelope.query_response(request.operation.name, output, request.request_id)
+
+    def convert_error(self, request: AwsRequest, error: Exception) -> AwsError | None:
+        is_v2 = request.envelope is _V2
+        if isinstance(error, MessageTooLarge):
+            return AwsError("MessageRejected", str(error))
+        if isinstance(error, ValueError | msgspec.DecodeError | RecursionError):
+            message = "The input is nested too deeply." if isinstance(error, RecursionError) else str(error)[:500]
+            return AwsError("BadRequestException" if is_v2 else "InvalidParameterValue", message)
+        if isinstance(error, ReplicaError):
+            return AwsError("ServiceUnavailable", str(error), 503)
+        return super().convert_error(request, error)
+
+    async def _store(self, request: AwsRequest, mail: Mail | str) -> dict[str, str]:
+        if isinstance(mail, str):
+            request.set_error("INVALID_PARAMETER")
+            return {"Status": "INVALID_PARAMETER", "Error": mail}
+        stored = self._inbox.add(mail.raw, mail.sender, mail.recipients, user=request.user, message_id=mail.message_id)
+        return {"Status": "SUCCESS", "MessageId": await stored}
+
+    def _new_id(self) -> str:
+        return self._random.bytes(16).hex()
+
+    async def _compose(self, origin: Origin, destination: shapes.Destination, content: shapes.Simple) -> Mail:
+        return await compose(origin, destination, content, self._new_id(), self._clock.wall_s())
+
+    async def _simple_v1(self, shape: shapes.SendEmailV1) -> _Messages:
+        origin = Origin(shape.source, shape.reply_to_addresses, shape.return_path)
+        return [await self._compose(origin, shape.destination, shape.message)]
+
+    async def _raw_v1(self, shape: shapes.SendRawEmail) -> _Messages:
+        return [raw_mail(shape.raw_message.data, shape.source, shape.destinations, self._new_id())]
+
+    async def _single(self, shape: shapes.SendEmail) -> _Messages:
+        origin, to = _origin(shape), shape.destination
+        match msgspec.structs.astuple(shape.content):
+            case shapes.Simple() as simple, None, None:
+                return [await self._compose(origin, to, simple)]
+            case None, shapes.Raw(data), None:
+                return [raw_mail(data, origin.return_path or origin.source, to.addresses, self._new_id())]
+            case None, None, shapes.Template() as template:
+                return [await self._compose(origin, to, await render(template, "{}", []))]
+        raise ValueError("Content must have exactly one of Simple, Raw and Template.")
+
+    async def _bulk(self, shape: shapes.SendBulkEmail) -> _Messages:
+        if (template := shape.default_content.get("Template")) is None or template.template_content is None:
+            raise ValueError(NO_STORED_TEMPLATES)
+        messages: _Messages = []
+        for entry in shape.bulk_email_entries:
+            replacement = entry.replacement_email_content.get("ReplacementTemplate", shapes.ReplacementTemplate())
+            try:
+                content = await render(template, replacement.replacement_template_data, entry.replacement_headers)
+                messages.append(await self._compose(_origin(shape), entry.destination, content))
+            except (ValueError, msgspec.DecodeError) as error:
+                messages.append(str(error))
+            if sum(len(each.raw) for each in messages if isinstance(each, Mail)) > MESSAGE_BYTES_MAX:
+                raise MessageTooLarge(f"The messages of a request exceed {MESSAGE_BYTES_MAX >> 20} MiB in total.")
+        return messages
+
+
+def _origin(shape: shapes.SendV2) -> Origin:
+    return Origin(shape.from_email_address, shape.reply_to_addresses, shape.feedback_forwarding_email_address)

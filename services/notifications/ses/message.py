@@ -1,0 +1,188 @@
+"""Builds MIME messages from SES's inputs. Invalid input raises ValueError.
+
+`EmailMessage` cannot encode a large body in steps, and it decodes encoded words in headers, which can hide line breaks.
+"""
+
+import asyncio
+import re
+from base64 import b64encode, encodebytes
+from email.parser import HeaderParser
+from email.utils import encode_rfc2231, formataddr, formatdate, getaddresses, quote, unquote
+from mimetypes import types_map
+from typing import Any, NamedTuple
+
+import msgspec
+
+from services.notifications.ses.shapes import Attachment, Body, Destination, Pair, Simple, Template, Text
+
+RECIPIENTS_MAX = 50
+ADDRESS_BYTES_MAX = 500
+HEADER_CHARACTERS_MAX = 2000
+RAW_HEADER_BYTES_MAX = 64 << 10
+RAW_ADDRESS_CHARACTERS_MAX = 8 << 10
+PLACEHOLDERS_MAX = 5000
+RENDERED_CHARACTERS_MAX = 4 << 20
+NO_STORED_TEMPLATES = "Orrery does not store SES templates. Send TemplateContent with version 2 of the API instead."
+_SLICE_BYTES = 57 * 8192
+"""A multiple of the bytes in a line of base64."""
+_RESERVED_HEADERS = re.compile(r"from|to|cc|bcc|reply-to|return-path|subject|date|message-id|mime-version|content-.*")
+_HEADER_NAME = re.compile(r"[!-9;-~]{1,126}")
+_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+_ADDRESS = re.compile(r"[\w.!#$%&'*+/=?^`{|}~-]+@[\w.-]+", re.ASCII)
+_PLACEHOLDER = re.compile(r"\{\{\{?([^{}]{1,200})\}\}\}?")
+
+
+class Mail(NamedTuple):
+    """A message with its envelope."""
+
+    raw: bytes
+    sender: str
+    recipients: list[str]
+    message_id: str
+
+
+class Origin(NamedTuple):
+    """The sender's addresses."""
+
+    source: str
+    reply_to: list[str]
+    return_path: str
+
+
+def parse_address(text: str) -> tuple[str, str]:
+    """Returns the display name and the address of `ADDRESS` or `NAME <ADDRESS>`."""
+    if len(text) <= ADDRESS_BYTES_MAX and len(text.encode()) <= ADDRESS_BYTES_MAX and not _CONTROL.search(text):
+        text = text.strip()
+        name, _, address = text[:-1].rpartition("<") if text.endswith(">") and "<" in text else ("", "", text)
+        if _ADDRESS.fullmatch(address):
+            return unquote(name.strip()), address
+    raise ValueError(f"Illegal address {text[:100]!a}: expected ADDRESS or NAME <ADDRESS> with an ASCII address.")
+
+
+def _recipients(addresses: list[str]) -> list[str]:
+    if not 1 <= len(addresses) <= RECIPIENTS_MAX:
+        raise ValueError(f"A message must have 1 to {RECIPIENTS_MAX} recipients.")
+    return list(dict.fromkeys(parse_address(each)[1] for each in addresses))
+
+
+def raw_mail(raw: bytes, source: str, destinations: list[str], message_id: str) -> Mail:
+    """Returns an unchanged message. Its headers supply the parts of the envelope that the request omits."""
+    head = re.split(r"\r?\n\r?\n", raw[:RAW_HEADER_BYTES_MAX].decode("latin-1"), maxsplit=1)[0]
+    headers = HeaderParser().parsestr(head)
+
+    def addresses(*names: str) -> list[str]:
+        values = [value for name in names for value in headers.get_all(name, []) if value.strip()]
+        if sum(map(len, values)) > RAW_ADDRESS_CHARACTERS_MAX:
+            raise ValueError(f"The addresses in the headers exceed {RAW_ADDRESS_CHARACTERS_MAX} characters.")
+        return [address for _, address in getaddresses(values) if address]
+
+    if not (senders := [source] if source else addresses("from")):
+        raise ValueError("Missing required header 'From'.")
+    recipients = _recipients(destinations or addresses("to", "cc", "bcc"))
+    return Mail(raw, parse_address(senders[0])[1], recipients, message_id)
+
+
+async def compose(origin: Origin, destination: Destination, content: Simple, message_id: str, now_s: float) -> Mail:
+    """Returns a new message. `message_id` is random, so that no content contains the boundaries derived from it."""
+    to, cc = destination.to_addresses, destination.cc_addresses
+    recipients = _recipients(destination.addresses)
+    lines = [
+        f"{name}: " + ",\r\n ".join(formataddr(parse_address(each)) for each in addresses) + "\r\n"
+        for name, addresses in (("From", [origin.source]), ("To", to), ("Cc", cc), ("Reply-To", origin.reply_to))
+        if addresses
+    ]
+    lines += [
+        _header("Subject", content.subject.data),
+        _header("Date", formatdate(now_s, usegmt=True)),
+        _header("Message-ID", f"<{message_id}@email.amazonses.com>"),
+        _header("MIME-Version", "1.0"),
+    ]
+    for header in content.headers:
+        if not _HEADER_NAME.fullmatch(header.name) or _RESERVED_HEADERS.fullmatch(header.name.lower()):
+            raise ValueError(f"The header name {header.name[:130]!a} is invalid or reserved.")
+        lines.append(_header(header.name, header.value))
+    texts = [(kind, text.data) for kind, text in (("plain", content.body.text), ("html", content.body.html)) if text]
+    parts = [
+        await _part(f"Content-Type: text/{kind}; charset=UTF-8\r\n", text.encode())
+        for kind, text in texts or [("plain", "")]
+    ]
+    body = _multipart("alternative", parts, message_id)
+    for subtype, disposition in (("related", "INLINE"), ("mixed", "ATTACHMENT")):
+        attachments = [each for each in content.attachments if each.content_disposition == disposition]
+        parts = [await _part(_attachment_headers(each), each.raw_content) for each in attachments]
+        body = _multipart(subtype, [body, *parts], message_id)
+    sender = parse_address(origin.return_path or origin.source)[1]
+    return Mail(b"".join(["".join(lines).encode(), *body]), sender, recipients, message_id)
+
+
+def _header(name: str, value: str) -> str:
+    """Returns a header line. Text that is not ASCII or does not fit in a line becomes encoded words (RFC 2047)."""
+    if len(value) > HEADER_CHARACTERS_MAX or _CONTROL.search(value):
+        raise ValueError(f"Illegal header {name!a}: it has a control character or exceeds the maximum length.")
+    if not value.isascii() or len(name) + len(value) > 996:
+        words = (b64encode(value[start : start + 11].encode()).decode() for start in range(0, len(value), 11))
+        value = "\r\n ".join(f"=?UTF-8?B?{word}?=" for word in words)
+    return f"{name}: {value}\r\n"
+
+
+def _attachment_headers(attachment: Attachment) -> str:
+    name = attachment.file_name
+    is_plain = name.isascii() and name.isprintable()
+    parameter = f'filename="{quote(name)}"' if is_plain else f"filename*={encode_rfc2231(name, 'UTF-8')}"
+    guessed = types_map.get("." + name.rpartition(".")[2].lower(), "application/octet-stream")
+    optional = {
+        "Content-Type": attachment.content_type or guessed,
+        "Content-ID": attachment.content_id and f"<{attachment.content_id.strip('<>')}>",
+        "Content-Description": attachment.content_description,
+    }
+    headers = "".join(_header(name, value) for name, value in optional.items() if value)
+    return f"{headers}Content-Disposition: {attachment.content_disposition.lower()}; {parameter}\r\n"
+
+
+async def _part(headers: str, content: bytes) -> list[bytes]:
+    chunks = [f"{headers}Content-Transfer-Encoding: base64\r\n\r\n".encode()]
+    for start in range(0, len(content) + 1, _SLICE_BYTES):
+        await asyncio.sleep(0)
+        chunks.append(encodebytes(content[start : start + _SLICE_BYTES]).replace(b"\n", b"\r\n"))
+    return chunks
+
+
+def _multipart(subtype: str, parts: list[list[bytes]], message_id: str) -> list[bytes]:
+    if len(parts) == 1:
+        return parts[0]
+    boundary = f"{subtype}_{message_id}"
+    chunks = [f'Content-Type: multipart/{subtype}; boundary="{boundary}"\r\n'.encode()]
+    for part in parts:
+        chunks += [f"\r\n--{boundary}\r\n".encode(), *part]
+    return [*chunks, f"\r\n--{boundary}--\r\n".encode()]
+
+
+async def render(template: Template, replacement_data: str, replacement_headers: list[Pair]) -> Simple:
+    """Substitutes the data for the placeholders `{{NAME}}` and `{{NAME.FIELD}}`. Like SES, it escapes no HTML."""
+    if (content := template.template_content) is None:
+        raise ValueError(NO_STORED_TEMPLATES)
+    data: dict[str, Any] = {}
+    for document in (template.template_data, replacement_data):
+        data |= msgspec.json.decode(document, type=dict[str, Any])
+    subject, text, html = [await _substitute(each, data) for each in (content.subject, content.text, content.html)]
+    replaced = {header.name.lower() for header in replacement_headers}
+    headers = [header for header in template.headers if header.name.lower() not in replaced] + replacement_headers
+    body = Body(Text(text) if text else None, Text(html) if html else None)
+    return Simple(Text(subject), body, headers, template.attachments)
+
+
+async def _substitute(text: str, data: dict[str, Any]) -> str:
+    await asyncio.sleep(0)
+    if text.count("{{") > PLACEHOLDERS_MAX:
+        raise ValueError(f"A part of a template has at most {PLACEHOLDERS_MAX} placeholders.")
+    pieces = _PLACEHOLDER.split(text)
+    for index in range(1, len(pieces), 2):
+        value: Any = data
+        for key in pieces[index].strip().split("."):
+            value = value.get(key, ...) if isinstance(value, dict) else ...
+        if value is ... or isinstance(value, dict | list):
+            raise ValueError(f"The template data has no text for {pieces[index]!a}. Only substitutions are supported.")
+        pieces[index] = value if isinstance(value, str) else "" if value is None else str(value).lower()
+    if sum(map(len, pieces)) > RENDERED_CHARACTERS_MAX:
+        raise ValueError(f"A rendered part of a template has at most {RENDERED_CHARACTERS_MAX} characters.")
+    return "".join(pieces)

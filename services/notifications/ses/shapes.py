@@ -1,0 +1,213 @@
+"""The inputs of SES's operations, and their decoding from a form or from JSON."""
+# ruff: noqa: D101 - the classes mirror the structures of the API reference
+
+import asyncio
+import re
+from typing import Annotated, Literal, TypeVar
+from urllib.parse import unquote_to_bytes
+
+import msgspec
+from msgspec import Meta, Struct
+
+from cluster.aws.protocols import PARAMETERS_MAX
+from cluster.aws.query import nest_parameters
+from net.http import Request
+
+T = TypeVar("T")
+V2_PREFIX = "/v2/email/"
+JSON_STRINGS_MAX = 20_000
+_SLICE_BYTES = 32 << 10
+_NAME_BYTES_MAX = 200
+_is_ignored = re.compile(
+    rb"Action|Version|(?:Source|From|ReturnPath)Arn|ConfigurationSetName|Tags\..*|X-Amz-.*"
+).fullmatch
+"""Matches the form parameters that have no effect on a message."""
+
+TemplateText = Annotated[str, Meta(max_length=1 << 20)]
+TemplateData = Annotated[str, Meta(max_length=256 << 10)]
+Addresses = Annotated[list[str], Meta(max_length=50)]
+
+
+class Shape(Struct, rename="pascal", forbid_unknown_fields=True):
+    """A structure of the API. It is also the input of the operations without parameters."""
+
+
+class Pair(Shape):
+    name: str
+    value: str
+
+
+Pairs = Annotated[list[Pair], Meta(max_length=50)]
+
+
+class Text(Shape):
+    data: str = ""
+    charset: str = ""
+
+
+class Body(Shape):
+    text: Text | None = None
+    html: Text | None = None
+
+
+class Attachment(Shape):
+    raw_content: bytes
+    file_name: Annotated[str, Meta(max_length=255)]
+    content_type: Annotated[str, Meta(max_length=255)] = ""
+    content_disposition: Literal["ATTACHMENT", "INLINE"] = "ATTACHMENT"
+    content_description: str = ""
+    content_id: Annotated[str, Meta(max_length=78)] = ""
+    content_transfer_encoding: Literal["BASE64", "QUOTED_PRINTABLE", "SEVEN_BIT"] = "BASE64"
+
+
+Attachments = Annotated[list[Attachment], Meta(max_length=500)]
+
+
+class Simple(Shape):
+    subject: Text
+    body: Body = msgspec.field(default_factory=Body)
+    headers: Pairs = []
+    attachments: Attachments = []
+
+
+class Raw(Shape):
+    data: bytes
+
+
+class TemplateContent(Shape):
+    subject: TemplateText = ""
+    text: TemplateText = ""
+    html: TemplateText = ""
+
+
+class Template(Shape):
+    template_name: str = ""
+    template_arn: str = ""
+    template_content: TemplateContent | None = None
+    template_data: TemplateData = "{}"
+    headers: Pairs = []
+    attachments: Attachments = []
+
+
+class Content(Shape):
+    simple: Simple | None = None
+    raw: Raw | None = None
+    template: Template | None = None
+
+
+class Destination(Shape):
+    to_addresses: Addresses = []
+    cc_addresses: Addresses = []
+    bcc_addresses: Addresses = []
+
+    @property
+    def addresses(self) -> list[str]:
+        return self.to_addresses + self.cc_addresses + self.bcc_addresses
+
+
+class SendEmailV1(Shape):
+    source: str
+    message: Simple
+    destination: Destination = msgspec.field(default_factory=Destination)
+    reply_to_addresses: Addresses = []
+    return_path: str = ""
+
+
+class SendRawEmail(Shape):
+    raw_message: Raw
+    source: str = ""
+    destinations: Addresses = []
+
+
+class SendV2(Shape, kw_only=True):
+    """The parameters that the send operations of version 2 share. Only the first three have an effect."""
+
+    from_email_address: str = ""
+    reply_to_addresses: Addresses = []
+    feedback_forwarding_email_address: str = ""
+    from_email_address_identity_arn: str = ""
+    feedback_forwarding_email_address_identity_arn: str = ""
+    configuration_set_name: str = ""
+    tenant_name: str = ""
+
+
+class SendEmail(SendV2):
+    content: Content
+    destination: Destination = msgspec.field(default_factory=Destination)
+    email_tags: Pairs = []
+
+
+class ReplacementTemplate(Shape):
+    replacement_template_data: TemplateData = "{}"
+
+
+class BulkEntry(Shape):
+    destination: Destination
+    replacement_email_content: dict[Literal["ReplacementTemplate"], ReplacementTemplate] = {}
+    replacement_headers: Pairs = []
+    replacement_tags: Pairs = []
+
+
+class SendBulkEmail(SendV2):
+    default_content: dict[Literal["Template"], Template]
+    bulk_email_entries: Annotated[list[BulkEntry], Meta(min_length=1, max_length=50)]
+    default_email_tags: Pairs = []
+
+
+Name = Annotated[str, Meta(min_length=1, max_length=320)]
+
+
+class VerifyEmail(Shape):
+    email_address: Name
+
+
+class VerifyDomain(Shape):
+    domain: Name
+
+
+class Identities(Shape):
+    identities: Annotated[list[Name], Meta(max_length=100)] = []
+
+
+class CreateIdentity(Shape):
+    email_identity: Name
+    tags: msgspec.Raw = msgspec.Raw()
+    dkim_signing_attributes: msgspec.Raw = msgspec.Raw()
+    configuration_set_name: str = ""
+
+
+async def decode_json(http: Request, shape: type[T]) -> T:
+    """Returns the input of a request of version 2. Raises ValueError or msgspec.DecodeError."""
+    # Every list item contains a string, so this limits the number of objects before they are allocated.
+    if http.body.count(b'"') - http.body.count(b'\\"') > 2 * JSON_STRINGS_MAX:
+        raise ValueError(f"A request has at most {JSON_STRINGS_MAX} strings.")
+    await asyncio.sleep(0)
+    return msgspec.json.decode(http.body or b"{}", type=shape)
+
+
+async def decode_form(http: Request, shape: type[T]) -> T:
+    """Returns the input of a request of version 1. Raises ValueError or AwsError.
+
+    `parse_query_request` holds the event loop for about 100 ms with the largest message.
+    """
+    fields = http.query.encode().split(b"&", PARAMETERS_MAX) + http.body.split(b"&", PARAMETERS_MAX)
+    if len(fields) > PARAMETERS_MAX:
+        raise ValueError(f"A request has at most {PARAMETERS_MAX} parameters.")
+    parameters = {}
+    for field in fields:
+        name, _, value = field.partition(b"=")
+        if value and not _is_ignored(name := name[:_NAME_BYTES_MAX]):
+            parameters[unquote_to_bytes(name).decode()] = await _unquote(value)
+    return msgspec.convert(nest_parameters(parameters), shape)
+
+
+async def _unquote(value: bytes) -> str:
+    decoded, start = bytearray(), 0
+    while start < len(value):
+        await asyncio.sleep(0)
+        end = start + _SLICE_BYTES
+        if (escape := value.find(b"%", end - 2, end)) >= 0:
+            end = escape
+        decoded += unquote_to_bytes(value[start:end].replace(b"+", b" "))
+        start = end
+    return decoded.decode()
