@@ -36,9 +36,6 @@ IN_USE_S = 5.0
 READY_WAIT_S = 1.0
 """Seconds that a request waits for a ready node before it goes to one that only responds."""
 RESPONSE_S_MAX = 120.0
-DISCOVERY_S, STARTUP_DISCOVERY_S, STARTUP_S = 0.5, 3.0, 20.0
-"""Seconds for which gossip may still announce an unknown service: normally, and in a process's first STARTUP_S."""
-DISCOVERY_POLL_S = 0.05
 
 _LIMITS = ClientLimits(connections_max=sys.maxsize, idle_max=256, connect_s_max=SILENT_S_MAX)
 """Each long poll needs its own connection. The listener's connection limit bounds their number."""
@@ -74,7 +71,6 @@ class Forwarder:
         self._client = HttpClient(net, _LIMITS, tls=tls)
         self._scheme = "http" if tls is None else "https"
         self._loop = asyncio.get_running_loop()
-        self._started_s = self._loop.time()
         self._nodes: dict[Owner, tuple[int, list[_Node]]] = {}
         """The live nodes of each owner, with the digest of the member list that they are from."""
         self._probers: dict[asyncio.Task[None], None] = {}
@@ -146,20 +142,17 @@ class Forwarder:
 
     async def _discover(self, api: str) -> list[_Node]:
         """Returns the owner's live nodes, of which there is at least one. Raises AwsError."""
-        owner, membership, now_s = OWNERS[api], self._presence.membership, self._loop.time()
+        owner, membership = OWNERS[api], self._presence.membership
         if membership is None:
             raise service_not_enabled(api)
-        until_s = now_s + (STARTUP_DISCOVERY_S if now_s < self._started_s + STARTUP_S else DISCOVERY_S)
-        while not (nodes := self._live_nodes(owner)):
-            if self._loop.time() < until_s:
-                await asyncio.sleep(DISCOVERY_POLL_S)
-            elif not membership.has_joined:
-                raise service_unavailable(api, "this node has not joined the cluster")
-            elif membership.knows_service(owner.service):
-                raise service_unavailable(api, "none of its nodes is running and reachable")
-            else:
-                raise service_not_enabled(api)
-        return nodes
+        await self._presence.wait_for_service(owner.service, owner.endpoint)
+        if nodes := self._live_nodes(owner):
+            return nodes
+        if not membership.has_joined:
+            raise service_unavailable(api, "this node has not joined the cluster")
+        if membership.knows_service(owner.service):
+            raise service_unavailable(api, "none of its nodes is running and reachable")
+        raise service_not_enabled(api)
 
     async def _select(self, nodes: list[_Node]) -> _Node | None:
         """Returns the first node that is ready, or else one that responds, or None."""

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from cluster.delivery.targets import HttpTarget, QueueTarget, Target
+from cluster.delivery.targets import NOTIFICATIONS, HttpTarget, QueueTarget, SnsTarget, Target
 
 if TYPE_CHECKING:
     from cluster.users.access import AccessControl, Principal
@@ -16,12 +16,14 @@ class TargetDenied(Exception):
 
 
 def may_send(access: "AccessControl", principal: "Principal | None", target: Target) -> bool:
-    """Returns whether a client may write to a queue or topic. Webhooks need no grant.
+    """Returns whether a client may write to a queue, topic or SNS topic. Webhooks need no grant.
 
     A `principal` of None stands for a client outside the user store, which has the grants of the anonymous role.
     """
     if isinstance(target, HttpTarget) or (principal is access.anonymous and not access.is_required):
         return True
+    if isinstance(target, SnsTarget):
+        return access.allows_in_service(NOTIFICATIONS, principal or access.anonymous, "write", target.name, "sns")
     kind = "queue" if isinstance(target, QueueTarget) else "topic"
     return access.allows_in_service(BROKER, principal or access.anonymous, "write", target.name, kind)
 

@@ -1,4 +1,4 @@
-"""Makes single delivery attempts to webhooks, queues and topics."""
+"""Makes single delivery attempts to webhooks, queues, topics and SNS topics."""
 
 import asyncio
 import hashlib
@@ -6,14 +6,25 @@ import hmac
 import ssl
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import urljoin
 
 import grpc
 import grpc.aio
 
-from cluster.delivery.targets import ID_HEADER, SIGNATURE_HEADER, HttpTarget, QueueTarget, Target, TopicTarget
+from cluster.delivery.targets import (
+    ID_HEADER,
+    NOTIFICATIONS,
+    SIGNATURE_HEADER,
+    HttpTarget,
+    QueueTarget,
+    SnsTarget,
+    Target,
+    TopicTarget,
+    is_sns_topic_name,
+)
 from cluster.discovery.channel import BalancedChannel, balanced_channel
+from cluster.discovery.polled import PolledSource
 from cluster.discovery.source import EndpointSource, as_endpoint_source
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from cluster.pb.orrery.broker.v1.broker_pb2_grpc import QueuesStub, TopicsStub
@@ -23,6 +34,10 @@ from net.http.url import Url, parse_url
 from net.resilience.balancers import RoundRobin
 from net.security.egress_filter import EgressFilterNet, Network
 from runtime import Net, Runtime
+
+if TYPE_CHECKING:
+    from cluster.delivery.sns_client import SnsClient
+    from cluster.presence import Presence
 
 TIMEOUT_S_MAX = 900
 REDIRECTS_MAX = 5
@@ -83,14 +98,18 @@ class TargetSender:
         brokers: EndpointSource | Sequence[str],
         broker_net: Net,
         ca_file: str = "",
+        presence: "Presence | None" = None,
     ) -> None:
         """Creates a sender. Webhooks use `runtime.net` except for the `denied` networks, and trust the certificates in
-        `ca_file`, or the system's if it is empty. `brokers` are gRPC addresses on `broker_net`.
+        `ca_file`, or the system's if it is empty. `brokers` are gRPC addresses on `broker_net`. SNS targets
+        need `presence`, which finds the notifications service on the same network.
         """
         self._runtime, self._brokers, self._broker_net, self._ca_file = runtime, brokers, broker_net, ca_file
         self._webhook_net = EgressFilterNet(runtime.net, denied)
         self._http_clients: dict[str, HttpClient] = {}
         self._channel: BalancedChannel | None = None
+        self._presence = presence
+        self._sns: SnsClient | None = None
 
     async def send(
         self,
@@ -107,13 +126,27 @@ class TargetSender:
 
         `message_id` is sent as `Idempotency-Key`, and is the default of a queue's `deduplication_id`. `headers` must
         not be secret. With `sqs_rules`, a queue treats the message like one from SQS's SendMessage.
+        An SNS message has only `headers` as its attributes, and no `Idempotency-Key`.
         """
-        headers = [(ID_HEADER, message_id), *headers]
+        fields, deduplication_id = [(ID_HEADER, message_id), *headers], deduplication_id or message_id
         async with _attempt(timeout_s) as timeout:
             if isinstance(target, HttpTarget):
-                await self._call_webhook(target, message_id, body, headers, timeout)
+                await self._call_webhook(target, message_id, body, fields, timeout)
+            elif isinstance(target, SnsTarget):
+                await self._sns_client().publish(target, body.decode(), _shorten_id(deduplication_id), headers)
             else:
-                await self._send_to_broker(target, deduplication_id or message_id, body, headers, sqs_rules)
+                await self._send_to_broker(target, deduplication_id, body, fields, sqs_rules)
+
+    async def has_sns_topic(self, name: str, timeout_s: float) -> bool:
+        """Returns whether an SNS topic exists. Raises DeliveryFailed if that cannot be determined."""
+        if self._presence is None or not is_sns_topic_name(name):
+            return False
+        async with _attempt(timeout_s):
+            if await self._presence.wait_for_service(NOTIFICATIONS, NOTIFICATIONS):
+                return await self._sns_client().has_topic(name)
+            if await self._presence.is_service_absent(NOTIFICATIONS):
+                return False
+            raise DeliveryFailed("the notifications service or the registry is unreachable", retryable=True)
 
     async def send_to_sqs(self, queue: str, messages: Sequence[SqsMessage], timeout_s: float) -> None:
         """Sends messages in order, in one request, as SQS's SendMessage would. Raises DeliveryFailed.
@@ -136,6 +169,8 @@ class TargetSender:
             client.close()
         if self._channel is not None:
             await self._channel.close()
+        if self._sns is not None:
+            await self._sns.close()
 
     async def _call_webhook(
         self, target: HttpTarget, message_id: str, body: bytes, public: list[tuple[str, str]], timeout: asyncio.Timeout
@@ -174,11 +209,23 @@ class TargetSender:
         if not self._brokers:
             raise DeliveryFailed("no broker address is configured", retryable=True)
         if self._channel is None:
-            random, source = self._runtime.random, as_endpoint_source(self._brokers)
-            self._channel = balanced_channel(
-                source, RoundRobin(random), net=self._broker_net, random=random, clock=self._runtime.clock
-            )
+            self._channel = self._open_channel(as_endpoint_source(self._brokers))
         return self._channel
+
+    def _sns_client(self) -> "SnsClient":
+        presence = self._presence
+        if presence is None or not presence.member_addresses(NOTIFICATIONS, NOTIFICATIONS):
+            raise DeliveryFailed("no node of the notifications service is running and reachable", retryable=True)
+        if self._sns is None:
+            from cluster.delivery.sns_client import SnsClient
+
+            source = PolledSource(lambda: presence.member_addresses(NOTIFICATIONS, NOTIFICATIONS))
+            self._sns = SnsClient(self._open_channel(source))
+        return self._sns
+
+    def _open_channel(self, source: EndpointSource) -> BalancedChannel:
+        random, clock = self._runtime.random, self._runtime.clock
+        return balanced_channel(source, RoundRobin(random), net=self._broker_net, random=random, clock=clock)
 
     async def _send_to_broker(
         self,
@@ -191,10 +238,8 @@ class TargetSender:
         channel = self._broker_channel()
         fields = [pb.Header(name=name, value=value.encode()) for name, value in headers]
         if isinstance(target, QueueTarget):
-            if len(deduplication_id) > DEDUPLICATION_ID_CHARACTERS_MAX:
-                deduplication_id = hashlib.sha256(deduplication_id.encode()).hexdigest()
             message = pb.OutgoingMessage(
-                body=body, headers=fields, group=target.message_group, deduplication_id=deduplication_id
+                body=body, headers=fields, group=target.message_group, deduplication_id=_shorten_id(deduplication_id)
             )
             await QueuesStub(channel).Send(pb.SendRequest(queue=target.name, messages=[message], sqs_rules=sqs_rules))
             return
@@ -222,6 +267,12 @@ async def _attempt(timeout_s: float) -> AsyncIterator[asyncio.Timeout]:
     except (OSError, ValueError) as error:
         retryable = isinstance(error, OSError) and not isinstance(error, PermissionError)
         raise DeliveryFailed(f"request failed: {error}", retryable=retryable) from error
+
+
+def _shorten_id(deduplication_id: str) -> str:
+    if len(deduplication_id) <= DEDUPLICATION_ID_CHARACTERS_MAX:
+        return deduplication_id
+    return hashlib.sha256(deduplication_id.encode()).hexdigest()
 
 
 def _encode_sqs_message(message: SqsMessage) -> pb.SqsMessage:

@@ -13,9 +13,13 @@ from net.http.url import parse_url
 
 FIELD_CHARACTERS_MAX = 128
 """The maximum length of a signing key, a message group or a record key."""
+SUBJECT_CHARACTERS_MAX = 100
+NOTIFICATIONS = "notifications"
+"""The name of the optional service that has the SNS topics, and of its gRPC endpoint."""
 ID_HEADER, SIGNATURE_HEADER = "Idempotency-Key", "Orrery-Signature"
 
 _BROKER_NAME = re.compile(r"[A-Za-z0-9._-]{1,249}")
+is_sns_topic_name = re.compile(r"[A-Za-z0-9_-]{1,256}|[A-Za-z0-9_-]{1,251}\.fifo").fullmatch
 
 
 class HttpTarget(Struct, frozen=True, tag="http", omit_defaults=True):
@@ -73,7 +77,30 @@ class TopicTarget(Struct, frozen=True, tag="topic", omit_defaults=True):
         return f"topic {self.name}"
 
 
-Target: TypeAlias = HttpTarget | QueueTarget | TopicTarget
+class SnsTarget(Struct, frozen=True, tag="sns", omit_defaults=True):
+    """An SNS topic of the notifications service. Members of release 0.4 cannot decode it."""
+
+    name: str
+    subject: str = ""
+    message_group: str = ""
+
+    def validate(self) -> None:
+        """Raises ValueError if the name, the subject or the message group is invalid."""
+        if not is_sns_topic_name(self.name):
+            raise ValueError("an SNS topic name has 1 to 256 letters, digits, hyphens and underscores")
+        if len(self.subject) > SUBJECT_CHARACTERS_MAX or not self.subject.isprintable():
+            raise ValueError(f"the subject has at most {SUBJECT_CHARACTERS_MAX} printable characters")
+        _check_length("message group", self.message_group)
+
+    @property
+    def is_fifo(self) -> bool:
+        return self.name.endswith(".fifo")
+
+    def __repr__(self) -> str:
+        return f"SNS topic {self.name}"
+
+
+Target: TypeAlias = HttpTarget | QueueTarget | TopicTarget | SnsTarget
 
 
 def _check_name(kind: str, name: str) -> None:

@@ -11,12 +11,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from prometheus_client import CollectorRegistry
 
-from cluster.clients.registry import InstanceCondition, Registration, RegistrationTiming, RegistryClient
+from cluster.clients.registry import InstanceCondition, Registration, RegistrationTiming, RegistryClient, RegistryError
 from cluster.jobs import spawn_job
 from cluster.membership.config import MembershipSection, membership_keys, membership_options
 from cluster.membership.driver import Membership, MemberView
+from cluster.pb.orrery.registry.v1.registry_pb2 import ListInstancesRequest
 from cluster.presence.config import RegistrationSection
-from cluster.presence.identity import ProcessIdentity
+from cluster.presence.identity import ProcessIdentity, is_orrery_process
 from cluster.telemetry import Check
 from cluster.telemetry.samples import COUNTER, GAUGE, Sample, ScrapeTimeCollector
 from net.http.address import check_address
@@ -31,6 +32,9 @@ DEREGISTER_S_MAX = 1.0
 """Timeout in seconds for notifying the registry of a shutdown, before the other members are told."""
 DEREGISTER_AFTER_S = 86_400.0
 """Seconds that the registry keeps a crashed stateless process. A Raft member stays until it is removed."""
+DISCOVERY_S, STARTUP_DISCOVERY_S, STARTUP_S = 0.5, 3.0, 20.0
+"""Seconds for which gossip may still announce an unknown service: normally, and in a process's first STARTUP_S."""
+DISCOVERY_POLL_S = 0.05
 _HEALTHY = InstanceCondition(ok=True)
 _log = logging.getLogger(__name__)
 
@@ -84,6 +88,7 @@ class Presence:
         self._registry = registry
         self._membership: Membership | None = None
         self._registration: Registration | None = None
+        self._started_s = 0.0
         self._registering: asyncio.Task[None] | None = None
         self._addresses: dict[tuple[str, str], tuple[int, list[str]]] = {}
         """The result of `member_addresses` by its arguments, with the digest of the member list that it is from."""
@@ -117,6 +122,37 @@ class Presence:
             cached = self._addresses[service, endpoint] = digest, addresses
         return list(cached[1])
 
+    async def wait_for_service(self, service: str, endpoint: str) -> bool:
+        """Returns whether a service has a live member, after a short wait if it may be joining."""
+        loop = asyncio.get_running_loop()
+        until_s = loop.time() + (STARTUP_DISCOVERY_S if loop.time() < self._started_s + STARTUP_S else DISCOVERY_S)
+        while not self.member_addresses(service, endpoint):
+            if self._membership is None or loop.time() >= until_s:
+                return False
+            await asyncio.sleep(DISCOVERY_POLL_S)
+        return True
+
+    async def is_service_absent(self, service: str) -> bool:
+        """Returns whether a replicated service is known not to be part of the cluster, as opposed to unreachable.
+
+        The membership forgets failed members after a day, and when all processes restart. The registry keeps them until
+        they are removed, so the result is false if the cluster has a registry that does not respond.
+        """
+        membership = self._membership
+        if membership is not None and (not membership.has_joined or membership.knows_service(service)):
+            return False
+        if not self.registry_addresses():
+            return membership is None or not membership.knows_service(REGISTRY)
+        client = RegistryClient(self.registry_addresses, net=self._registry_net, random=self._random)
+        try:
+            response = await client.list_instances(ListInstancesRequest(service=service))
+        except RegistryError:
+            return False
+        finally:
+            await client.close()
+        instances = (each.instance for each in response.endpoints)
+        return not any(is_orrery_process(each.id, each.node, each.metadata) for each in instances)
+
     def admin_addresses(self) -> dict[str, str]:
         """Returns the `host:port` of the admin port of this process and of the live members, by their names."""
         members = () if self._membership is None else self._membership.members()
@@ -136,6 +172,7 @@ class Presence:
 
     async def start(self) -> None:
         """Starts joining the membership in the background. Raises OSError if the port is in use."""
+        self._started_s = asyncio.get_running_loop().time()
         if self._options is not None:
             self._membership = await Membership.start(
                 self._net, self._clock, self._random, self._options, self._identity.to_member_metadata()

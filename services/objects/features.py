@@ -20,6 +20,8 @@ CONDITIONAL_SETTINGS = "conditional-bucket-settings"
 """The name of the feature that adds `CompareAndSetBucketSetting`. An older replica would not apply it."""
 LIFECYCLE_TRANSITIONS = "lifecycle-transitions"
 """The name of the feature that stores lifecycle rules with transitions. An older node cannot parse them."""
+SNS_TARGETS = "sns-targets"
+"""The name of the feature that lets a notification rule name an SNS topic. An older replica cannot decode the rule."""
 SUPPORTED = (
     CONDITIONAL_SETTINGS,
     LIFECYCLE_TRANSITIONS,
@@ -27,6 +29,7 @@ SUPPORTED = (
     MULTI_SERVICE_POLICIES,
     NOTIFICATIONS,
     NULL_IN_ANY_CASE,
+    SNS_TARGETS,
 )
 
 FEATURES = Features(SERVICE, METHOD, SUPPORTED)

@@ -108,7 +108,9 @@ class ObjectsService(ShardedService[ObjectsConfig]):
         section = config.objects
         denied = [*map(ip_network, section.networks_denied)]
         brokers = section.brokers or PolledSource(lambda: process.presence.member_addresses("broker", "grpc"))
-        self._sender = TargetSender(process.runtime, denied, brokers, process.cluster_net, section.target_ca_file)
+        self._sender = TargetSender(
+            process.runtime, denied, brokers, process.cluster_net, section.target_ca_file, process.presence
+        )
 
     async def open(self) -> None:
         await super().open()

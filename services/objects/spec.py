@@ -30,7 +30,7 @@ SPEC = ServiceSpec(
         "grpc": PortSpec("objects.grpc_listen", 4, 9004, is_inner=True),
     },
     has_members=True,
-    refers_to=("broker",),
+    refers_to=("broker", "notifications"),
     local_settings=("objects.zone", "objects.metadata_nodes"),
     fixed_settings=("objects.shards", "objects.metadata_nodes"),
     standard_ports=(StandardPort("s3", "s3", 9000),),

@@ -22,6 +22,8 @@ EXPECTED_GROUP = "expected-group"
 """The feature of members that check `DeleteGroup.expected_created_ms`."""
 REGIONS = "regions"
 """The feature of members that store `Schedule.region` and `Group.region`."""
+SNS_TARGETS = "sns-targets"
+"""The feature of members that can decode an `SnsTarget`."""
 
 
 class PutSchedule(Command[SchedulerState, int], tag="PutSchedule"):

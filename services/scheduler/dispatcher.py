@@ -13,8 +13,9 @@ from typing import NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
-from cluster.delivery import DeliveryFailed, TargetSender
+from cluster.delivery import DeliveryFailed, SnsTarget, TargetSender
 from cluster.delivery.sender import duplicate_id
+from cluster.delivery.targets import FIELD_CHARACTERS_MAX, ID_HEADER
 from cluster.jobs import job_item
 from cluster.replica import ReplicaError, ReplicatedState
 from cluster.replica.batching import encoded_size, first_batch
@@ -167,6 +168,11 @@ class Dispatcher:
                 self._metrics.delay.observe(max(0, self._now_ms() - run.due_ms) / 1000)
         if target is None:
             return replace(run, state="failed", time_ms=self._now_ms())
+        if isinstance(target, SnsTarget):
+            # Subscribers see the attributes, and EventBridge Scheduler sets none.
+            headers = [] if schedule.eventbridge else [(ID_HEADER, run.id), *headers]
+            if target.is_fifo and not target.message_group:
+                target = replace(target, message_group=schedule.name[-FIELD_CHARACTERS_MAX:])
         # A schedule that was deleted and created again can repeat a run ID, which a queue must not drop.
         deduplication_id = f"{run.id}/{self._state.cursors[schedule.name].created_ms}"
         failure: DeliveryFailed | None = DeliveryFailed("internal error; see the scheduler's log", retryable=True)

@@ -18,7 +18,7 @@ from runtime.tasks import TaskScope
 from services.scheduler.api.admin import REQUEST_BYTES_MAX, SchedulerApi
 from services.scheduler.api.eventbridge import EventBridgeApi
 from services.scheduler.api.faults import SchedulerGrpcFaultSupport
-from services.scheduler.commands import EXPECTED_DUE_TIME, EXPECTED_GROUP, REGIONS
+from services.scheduler.commands import EXPECTED_DUE_TIME, EXPECTED_GROUP, REGIONS, SNS_TARGETS
 from services.scheduler.config import SchedulerConfig
 from services.scheduler.dispatcher import RETRY_PAUSE_S, Dispatcher
 from services.scheduler.metrics import SchedulerMetrics
@@ -28,7 +28,7 @@ from services.scheduler.store import ScheduleStore
 from storage.lsm.options import LsmOptions
 
 GROUP = 1
-FEATURES = Features("orrery.scheduler.v1.Features", "List", (EXPECTED_DUE_TIME, EXPECTED_GROUP, REGIONS))
+FEATURES = Features("orrery.scheduler.v1.Features", "List", (EXPECTED_DUE_TIME, EXPECTED_GROUP, REGIONS, SNS_TARGETS))
 EVENTBRIDGE_LIMITS = HttpLimits(body_bytes_max=REQUEST_BYTES_MAX, idle_s_max=300.0)
 CLOCK_SAMPLE_INTERVAL_S = 2.0
 CLOCK_SAMPLE_SLOW_S, CLOCK_RESAMPLE_INTERVAL_S = 0.05, 0.1
@@ -52,7 +52,7 @@ class SchedulerService(ShardedService[SchedulerConfig]):
         )
         denied = [*map(ip_network, section.networks_denied)]
         self._sender = TargetSender(
-            process.runtime, denied, section.brokers, process.cluster_net, section.target_ca_file
+            process.runtime, denied, section.brokers, process.cluster_net, section.target_ca_file, process.presence
         )
         self._metrics = SchedulerMetrics(process.metrics)
 

@@ -5,7 +5,7 @@ from typing import Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
-from cluster.delivery import Target
+from cluster.delivery import SnsTarget, Target
 from cluster.delivery.sender import TIMEOUT_S_MAX
 from services.scheduler.timing import NEVER, TIME_MS_MAX, Interval, OneTime, format_time, parse_timing
 
@@ -53,6 +53,10 @@ class Schedule(Struct, frozen=True, omit_defaults=True):
         """The target and the dead-letter target."""
         return (self.target,) if self.dead_letter is None else (self.target, self.dead_letter)
 
+    @property
+    def has_sns_target(self) -> bool:
+        return any(isinstance(target, SnsTarget) for target in self.targets)
+
     def __repr__(self) -> str:
         return f"Schedule({self.name!r}, {self.expression!r}, {self.target!r})"
 
@@ -63,6 +67,8 @@ class Schedule(Struct, frozen=True, omit_defaults=True):
         self.target.validate()
         if self.dead_letter is not None:
             self.dead_letter.validate()
+        if self.has_sns_target and not self.body:
+            raise ValueError("a schedule with an SNS target needs a body, because SNS rejects empty messages")
         if len(self.body.encode()) > BODY_BYTES_MAX:
             raise ValueError(f"the body is larger than {BODY_BYTES_MAX} bytes")
         if len(self.description) > DESCRIPTION_CHARACTERS_MAX:

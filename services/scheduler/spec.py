@@ -17,7 +17,7 @@ SPEC = ServiceSpec(
     },
     has_members=True,
     needs={"scheduler.brokers": ("broker", "grpc")},
-    refers_to=("broker",),
+    refers_to=("broker", "notifications"),
     standard_ports=(StandardPort("scheduler", "eventbridge"),),
     aws_endpoint="eventbridge",
     environment=(

@@ -16,6 +16,7 @@ from services.scheduler.commands import (
     EXPECTED_DUE_TIME,
     EXPECTED_GROUP,
     REGIONS,
+    SNS_TARGETS,
     DeleteGroup,
     PutSchedule,
     StartManualRun,
@@ -69,6 +70,8 @@ class ScheduleStore:
     async def put(self, schedule: Schedule, expected_revision: int | None = None) -> int:
         """Creates or replaces a schedule, and returns its next due time."""
         schedule.validate()
+        if schedule.has_sns_target and not await self._is_supported(SNS_TARGETS):
+            raise ValueError("SNS targets are available once all members of the scheduler have been upgraded")
         self.require_free_space()
         return await self._replace(schedule, expected_revision)
 

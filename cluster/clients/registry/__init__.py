@@ -1,6 +1,6 @@
 """The client of the registry for a process that registers itself."""
 
-from cluster.clients.registry.calls import RegistryClient, RegistryRefused, RegistryUnavailable
+from cluster.clients.registry.calls import RegistryClient, RegistryError, RegistryRefused, RegistryUnavailable
 from cluster.clients.registry.registration import InstanceCondition, Registration, RegistrationTiming, ServiceInstance
 
 __all__ = [
@@ -8,6 +8,7 @@ __all__ = [
     "Registration",
     "RegistrationTiming",
     "RegistryClient",
+    "RegistryError",
     "RegistryRefused",
     "RegistryUnavailable",
     "ServiceInstance",

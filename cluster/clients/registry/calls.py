@@ -92,6 +92,10 @@ class RegistryClient:
         """Removes an instance. Raises RegistryError; RegistryRefused with NOT_FOUND when it does not exist."""
         return await self._call(lambda stub: stub.Deregister(request, timeout=ATTEMPT_S_MAX))
 
+    async def list_instances(self, request: pb.ListInstancesRequest) -> pb.ListInstancesResponse:
+        """Returns the instances of a service. Raises RegistryError."""
+        return await self._call(lambda stub: stub.ListInstances(request, timeout=ATTEMPT_S_MAX))
+
     async def close(self) -> None:
         await self._roster.close()
 

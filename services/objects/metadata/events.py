@@ -6,7 +6,7 @@ from itertools import islice
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
-from cluster.delivery.targets import Target
+from cluster.delivery.targets import SnsTarget, Target
 from services.objects.metadata import keys
 from services.objects.metadata.interface import Command, Query, ShardState, encode
 from services.objects.notifications.configuration import FORMAT, SETTING, decode_rules
@@ -69,7 +69,9 @@ def record_event(
     rule = next((rule for rule in decode_rules(bucket.settings[SETTING]) if rule.matches(name, key)), None)
     if rule is None:
         return
-    backlog_id = sha256(encode((bucket.name, rule.destination))).digest()[:16]
+    # An ARN that now names an SNS topic may still have a backlog for the broker's topic, and the reverse.
+    kind = ("sns",) if isinstance(rule.target, SnsTarget) else ()
+    backlog_id = sha256(encode((bucket.name, rule.destination, *kind))).digest()[:16]
     backlog = _find_backlog(state, backlog_id) or Backlog(backlog_id, bucket.name, rule.target, state.sequence)
     if backlog.pending >= BACKLOG_EVENTS_MAX:
         _store_backlog(state, replace(backlog, dropped=backlog.dropped + 1))

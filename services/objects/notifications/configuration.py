@@ -69,7 +69,10 @@ class Rule(Struct, frozen=True, omit_defaults=True):
 
 
 def parse_configuration(document: bytes, new_id: Callable[[], str]) -> tuple[Rule, ...]:
-    """Returns the rules of a document, of which at most one matches any event. Raises S3Error."""
+    """Returns the rules of a document, of which at most one matches any event. Raises S3Error.
+
+    Every SNS ARN yields a topic of the broker. The caller replaces those that name an SNS topic.
+    """
     elements = parse(document, ROOT).children
     if len(elements) > RULES_MAX:
         raise _invalid(f"A bucket can have at most {RULES_MAX} notification configurations.")

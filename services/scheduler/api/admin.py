@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast, get_args
 import grpc
 import grpc.aio
 
-from cluster.delivery import HttpTarget, QueueTarget, Target, TopicTarget
+from cluster.delivery import HttpTarget, QueueTarget, SnsTarget, Target, TopicTarget
 from cluster.delivery.permissions import TargetDenied, require_send
 from cluster.pb.orrery.scheduler.v1 import scheduler_pb2 as pb
 from cluster.replica import CommandRefused, ReplicaError
@@ -107,7 +107,7 @@ def _parse_schedule(message: pb.Schedule) -> Schedule:
     time_zone = message.time_zone or "UTC"
     zone, target = load_zone(time_zone), _parse_target(message.target)
     if target is None:
-        raise ValueError("a schedule needs an http, queue or topic target")
+        raise ValueError("a schedule needs an http, queue, topic or sns target")
     return Schedule(
         message.name,
         message.expression,
@@ -143,6 +143,8 @@ def _parse_target(message: pb.Target) -> Target | None:
             return QueueTarget(message.queue.name, message.queue.message_group)
         case "topic":
             return TopicTarget(message.topic.name, message.topic.key)
+        case "sns":
+            return SnsTarget(message.sns.name, message.sns.subject, message.sns.message_group)
     return None
 
 
@@ -155,6 +157,9 @@ def _target_message(target: Target | None) -> pb.Target | None:
             return pb.Target(queue=pb.QueueTarget(name=target.name, message_group=target.message_group))
         case TopicTarget():
             return pb.Target(topic=pb.TopicTarget(name=target.name, key=target.key))
+        case SnsTarget():
+            sns = pb.SnsTarget(name=target.name, subject=target.subject, message_group=target.message_group)
+            return pb.Target(sns=sns)
     return None
 
 

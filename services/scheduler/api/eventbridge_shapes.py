@@ -7,7 +7,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from cluster.aws.sts import ACCOUNT_ID
-from cluster.delivery import QueueTarget, Target, TopicTarget
+from cluster.delivery import QueueTarget, SnsTarget, Target, TopicTarget
 from cluster.spec import AWS_REGION
 from services.scheduler.schedule import Run, Schedule
 from services.scheduler.state import DEFAULT_GROUP, Cursor, Group
@@ -15,6 +15,8 @@ from services.scheduler.timing import TIME_MS_MAX, format_time
 
 _TARGET_ARN = re.compile(r"arn:aws[a-z-]{0,20}:(sqs|kinesis):[a-z0-9-]{0,32}:[0-9]{0,12}:(?:stream/)?([\w.-]{1,249})")
 _SEND_MESSAGE_ARN = "arn:aws:scheduler:::aws-sdk:sqs:sendMessage"
+_SNS_ARN = re.compile(r"arn:aws[a-z-]{0,20}:sns:[a-z0-9-]{0,32}:[0-9]{0,12}:([\w.-]{1,256})")
+_PUBLISH_ARN = "arn:aws:scheduler:::aws-sdk:sns:publish"
 Text = Annotated[str, Meta(max_length=1600)]
 Timestamp = Annotated[float, Meta(ge=0, lt=TIME_MS_MAX // 1000)]
 
@@ -80,6 +82,15 @@ class _SendMessage(_Shape):
     message_group_id: Text = ""
 
 
+class _Publish(_Shape):
+    """The `Input` of the universal target for SNS."""
+
+    topic_arn: Text
+    message: str
+    subject: Text = ""
+    message_group_id: Text = ""
+
+
 class _Tag(_Shape):
     key: Annotated[str, Meta(min_length=1, max_length=128)]
     value: Annotated[str, Meta(max_length=256)]
@@ -122,6 +133,10 @@ def parse_schedule(name: str, shape: ScheduleInput, region: str) -> Schedule:
     body = "{}" if target.input is None else target.input
     if target.arn == _SEND_MESSAGE_ARN:
         destination, body = _parse_send_message(body)
+    elif target.arn == _PUBLISH_ARN:
+        destination, body = _parse_publish(body)
+    elif topic := _SNS_ARN.fullmatch(target.arn):
+        destination = SnsTarget(topic[1])
     else:
         destination = _parse_target(target.arn, message_group, key)
     return Schedule(
@@ -153,9 +168,25 @@ def _parse_send_message(text: str) -> tuple[Target, str]:
     return QueueTarget(request.queue_url.rpartition("/")[2], request.message_group_id), request.message_body
 
 
+def _parse_publish(text: str) -> tuple[Target, str]:
+    """Returns the topic and the message of a Publish request."""
+    try:
+        request = msgspec.json.decode(text, type=_Publish)
+    except msgspec.DecodeError as error:
+        raise ValueError(
+            f"Input must be JSON with TopicArn, Message and optionally Subject and MessageGroupId: {error}"
+        ) from None
+    if (topic := _SNS_ARN.fullmatch(request.topic_arn)) is None:
+        raise ValueError("TopicArn must be the ARN of an SNS topic")
+    return SnsTarget(topic[1], request.subject, request.message_group_id), request.message
+
+
 def _parse_target(text: str, message_group: str = "", key: str = "") -> Target:
     if (match := _TARGET_ARN.fullmatch(text)) is None:
-        raise ValueError("a target must be the ARN of an SQS queue, or of a Kinesis stream that names a topic")
+        raise ValueError(
+            "a target must be the ARN of an SQS queue, of a Kinesis stream that names a topic or, except for dead"
+            " letters, of an SNS topic"
+        )
     return QueueTarget(match[2], message_group) if match[1] == "sqs" else TopicTarget(match[2], key)
 
 
@@ -174,9 +205,9 @@ def stored_input(schedule: Schedule) -> dict[str, Any]:
 def dead_letter_attributes(schedule: Schedule, run: Run) -> list[tuple[str, str]]:
     """Returns the message attributes of a dead letter, for a schedule from the EventBridge API."""
     target_arn = stored_input(schedule)["Target"]["Arn"]
-    is_queue = isinstance(schedule.target, QueueTarget)
+    missing: dict[type, str] = {QueueTarget: "AWS.SimpleQueueService.NonExistentQueue", SnsTarget: "NotFound"}
     codes = {
-        "NOT_FOUND": "AWS.SimpleQueueService.NonExistentQueue" if is_queue else "ResourceNotFoundException",
+        "NOT_FOUND": missing.get(type(schedule.target), "ResourceNotFoundException"),
         "INVALID_ARGUMENT": "InvalidParameterValue",
         "PERMISSION_DENIED": "AccessDenied",
     }

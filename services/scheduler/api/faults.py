@@ -5,7 +5,7 @@ from typing import cast
 
 from cluster.aws.protocols import AwsError
 from cluster.aws.request import AwsRequest
-from cluster.delivery import DeliveryFailed, QueueTarget
+from cluster.delivery import DeliveryFailed, QueueTarget, SnsTarget
 from cluster.pipeline.core import ClientProtocol, ClientRequest, Operation
 from cluster.pipeline.faults.fault import Fault
 from cluster.pipeline.faults.http import Execute, HttpFaultSupport
@@ -68,8 +68,8 @@ class SchedulerFaultSupport(HttpFaultSupport):
     async def repeat_delivery(self, schedule: Schedule, deliver_again: Callable[[], Awaitable[None]]) -> None:
         """Calls `deliver_again` if a rule duplicates the run that the schedule's target has just accepted."""
         injector, target = self._invoke.pipeline.fault_injector, schedule.target
-        if injector is None or (isinstance(target, QueueTarget) and target.name.endswith(".fifo")):
-            return  # A FIFO queue discards duplicates.
+        if injector is None or (isinstance(target, QueueTarget | SnsTarget) and target.name.endswith(".fifo")):
+            return  # A FIFO queue or topic discards duplicates.
         request = ClientRequest(self._invoke, "")
         request.add_resource(schedule.name)
         try:

@@ -34,6 +34,7 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     target.add_argument("--get", metavar="URL", help="send a GET request")
     target.add_argument("--queue", metavar="NAME", help="send a message to a queue")
     target.add_argument("--topic", metavar="NAME", help="append a record to a topic")
+    target.add_argument("--sns-topic", dest="sns", metavar="NAME", help="publish a message to an SNS topic")
     add.add_argument("--body", metavar="TEXT", help="the request body or message")
     add.add_argument("--header", metavar="NAME:VALUE", action="append", help="a request header (repeatable)")
     add.add_argument("--secret-file", metavar="FILE", help="sign requests with the key in this file")
@@ -100,7 +101,7 @@ def _schedule_json(options: Mapping[str, Any]) -> dict[str, object]:
     schedule = {key: options[key] for key in (*fields, "timeout_s", "attempts_max") if options[key] is not None}
     if options["dead_letter"]:
         schedule["dead_letter"] = {"queue": {"name": options["dead_letter"]}}
-    for kind in ("queue", "topic"):
+    for kind in ("queue", "topic", "sns"):
         if options[kind] is not None:
             if options["header"] or options["secret_file"]:
                 raise OperatorError("--header and --secret-file require --post or --get")

@@ -1,12 +1,15 @@
 """GetBucketNotificationConfiguration and PutBucketNotificationConfiguration."""
 
 import asyncio
+from collections.abc import Sequence
 from typing import TypeVar
 
-from cluster.delivery import DeliveryFailed, HttpTarget
+from msgspec.structs import replace
+
+from cluster.delivery import DeliveryFailed, HttpTarget, SnsTarget, Target, TopicTarget
 from services.objects.api.s3.operation import ResourceLevel, S3Operation, S3Request, S3Response, xml_response
 from services.objects.errors import ErrorCode, S3Error
-from services.objects.features import NOTIFICATIONS
+from services.objects.features import NOTIFICATIONS, SNS_TARGETS
 from services.objects.metadata.buckets import GetBucket, SetBucketSetting
 from services.objects.metadata.event_origins import attach_origin
 from services.objects.metadata.events import EventOrigin
@@ -24,6 +27,7 @@ from services.objects.notifications.messages import validation_message
 
 ResultT = TypeVar("ResultT")
 VALIDATION_S_MAX = 10.0
+SNS_SUBJECT = "Amazon S3 Notification"
 
 
 async def with_origin(call: S3Request, command: Command[ResultT], operation: str = "") -> Command[ResultT]:
@@ -44,10 +48,16 @@ async def _put_configuration(call: S3Request) -> S3Response:
     rules = parse_configuration(await call.read_document(), lambda: store.random.bytes(16).hex())
     if rules and not await store.supports(NOTIFICATIONS):
         raise S3Error(ErrorCode.NOT_IMPLEMENTED, "Notifications are available once all members have been upgraded.")
+    rules = await _resolve_topics(call, rules)
     for rule in rules:
         if not store.may_send(call.requester, rule.target):
             call.denial = f"write {rule.target!r}"  # `may_send` has written the audit entry.
             raise S3Error(ErrorCode.ACCESS_DENIED, f"The user may not write to {rule.target!r}.")
+        if isinstance(rule.target, SnsTarget) and rule.target.is_fifo:
+            text = "FIFO SNS topics are not supported."
+            raise S3Error(ErrorCode.INVALID_ARGUMENT, text, ArgumentName="Topic", ArgumentValue=rule.destination)
+    if any(isinstance(rule.target, SnsTarget) for rule in rules) and not await store.supports(SNS_TARGETS):
+        raise S3Error(ErrorCode.NOT_IMPLEMENTED, "SNS topics are available once all members have been upgraded.")
     if call.headers.get("x-amz-skip-destination-validation", "").lower() != "true":
         distinct = {rule.target: rule for rule in rules}.values()
         for error in await asyncio.gather(*(_send_test_event(call, rule) for rule in distinct)):
@@ -56,6 +66,33 @@ async def _put_configuration(call: S3Request) -> S3Response:
         await call.reject_if_bucket_recreated()
     await store.metadata.propose(SetBucketSetting(bucket=call.bucket, name=SETTING, document=encode_rules(rules)))
     return S3Response()
+
+
+async def _resolve_topics(call: S3Request, rules: Sequence[Rule]) -> tuple[Rule, ...]:
+    """Returns `rules` with an SNS target in place of each topic of the broker that is the name of an SNS topic.
+
+    A name that the bucket's current configuration uses keeps its meaning. Raises S3Error.
+    """
+    names = dict.fromkeys(rule.target.name for rule in rules if isinstance(rule.target, TopicTarget))
+    if not names or (sender := call.store.sender) is None:
+        return tuple(rules)
+    bucket = await call.store.metadata.query(GetBucket(bucket=call.bucket))
+    current = (rule.target for rule in decode_rules(bucket.settings.get(SETTING)))
+    targets: dict[str, Target] = {each.name: each for each in current if isinstance(each, TopicTarget | SnsTarget)}
+    if new_names := [name for name in names if name not in targets]:
+        lookups = (sender.has_sns_topic(name, VALIDATION_S_MAX) for name in new_names)
+        for name, result in zip(new_names, await asyncio.gather(*lookups, return_exceptions=True), strict=True):
+            if isinstance(result, DeliveryFailed):
+                text = f"Cannot determine whether {name} is an SNS topic: {result}"
+                raise S3Error(ErrorCode.SERVICE_UNAVAILABLE, text) from result
+            if isinstance(result, BaseException):
+                raise result
+            targets[name] = SnsTarget(name, SNS_SUBJECT) if result else TopicTarget(name)
+        await call.reject_if_bucket_recreated()
+    return tuple(
+        replace(rule, target=targets[rule.target.name]) if isinstance(rule.target, TopicTarget) else rule
+        for rule in rules
+    )
 
 
 async def _send_test_event(call: S3Request, rule: Rule) -> S3Error | None:
@@ -67,7 +104,8 @@ async def _send_test_event(call: S3Request, rule: Rule) -> S3Error | None:
         await call.store.sender.send(rule.target, call.request_id, message, VALIDATION_S_MAX)
     except DeliveryFailed as error:
         if error.retryable and not isinstance(rule.target, HttpTarget):
-            return S3Error(ErrorCode.SERVICE_UNAVAILABLE, f"The broker is unavailable: {error}")
+            service = "notifications service" if isinstance(rule.target, SnsTarget) else "broker"
+            return S3Error(ErrorCode.SERVICE_UNAVAILABLE, f"The {service} is unavailable: {error}")
         text = "Unable to validate the following destination configurations"
         return S3Error(ErrorCode.INVALID_ARGUMENT, text, ArgumentName1=rule.destination, ArgumentValue1=str(error))
     return None

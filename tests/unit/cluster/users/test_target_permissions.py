@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import grpc
 import pytest
 
-from cluster.delivery import HttpTarget, QueueTarget, TopicTarget
+from cluster.delivery import HttpTarget, QueueTarget, SnsTarget, TopicTarget
 from cluster.delivery.permissions import may_send
 from cluster.pb.orrery.scheduler.v1 import scheduler_pb2 as pb
 from cluster.users.access import AccessControl
@@ -14,7 +14,11 @@ from cluster.users.records import Grant, User
 from runtime.real import SystemClock
 from services.scheduler.api.admin import SchedulerApi
 
-GRANTS = (Grant("scheduler", ("write",)), Grant("broker", ("write",), kind="queue").for_name(b"mine"))
+GRANTS = (
+    Grant("scheduler", ("write",)),
+    Grant("broker", ("write",), kind="queue").for_name(b"mine"),
+    Grant("notifications", ("write",), kind="sns").for_name(b"news"),
+)
 ANN = User("ann", "1", grants=GRANTS)
 
 
@@ -31,6 +35,12 @@ def test_a_target_needs_a_grant_in_the_broker(access):
     assert [may_send(access, access.principal(ANN), each) for each in targets] == [True, False, False, True]
     assert [may_send(access, None, each) for each in targets] == [False, False, False, True]
     assert all(may_send(access, access.root, each) for each in targets)
+
+
+def test_an_sns_target_needs_a_grant_in_the_notifications_service(access):
+    targets = (SnsTarget("news"), SnsTarget("mine"), TopicTarget("news"))
+    assert [may_send(access, access.principal(ANN), each) for each in targets] == [True, False, False]
+    assert not may_send(access, None, SnsTarget("news"))
 
 
 @pytest.mark.parametrize("denied", ["target", "dead_letter"])

@@ -11,9 +11,12 @@ from cluster.pb.orrery.registry.v1.registry_pb2 import (
     BeatResult,
     DeregisterRequest,
     DeregisterResponse,
+    Endpoint,
     HeartbeatRequest,
     HeartbeatResponse,
     Instance,
+    ListInstancesRequest,
+    ListInstancesResponse,
     RegisterRequest,
     RegisterResponse,
 )
@@ -101,6 +104,15 @@ class FakeRegistry(RegistryServicer):
             else:
                 results.append(BeatResult(code=NOT_FOUND, message="there is no such check"))
         return HeartbeatResponse(results=results)
+
+    async def ListInstances(
+        self,
+        request: ListInstancesRequest,
+        context: grpc.aio.ServicerContext[ListInstancesRequest, ListInstancesResponse],
+    ) -> ListInstancesResponse:
+        await self._abort_if_rejecting(context)
+        found = (each for each in self.instances.values() if each.service == request.service)
+        return ListInstancesResponse(endpoints=[Endpoint(instance=each) for each in found])
 
     async def _abort_if_rejecting(self, context: "grpc.aio.ServicerContext[Asked, Answered]") -> None:
         if self.refusal is not None:
