@@ -49,6 +49,7 @@ _match_name = re.compile(_NAME).match
 _match_rpc_path = re.compile(rf"/service/({_NAME})/operation/").match
 _is_query_path = re.compile(r"/|/(?:queue/[a-z0-9-]{1,32}/)?[0-9]{12}/[A-Za-z0-9_.-]{1,85}/?").fullmatch
 """Matches the root and the paths of queue URLs, of which LocalStack has two forms."""
+_is_sns_certificate = re.compile(r"/SimpleNotificationService-[0-9a-f]{32}\.pem").fullmatch
 _match_localstack_host = re.compile(
     r"(?:([a-z0-9.-]{1,63})\.)?(s3|sqs|queue)\.(?:[a-z0-9-]{1,32}\.)?localhost\.localstack\.cloud\.?(?::[0-9]{1,5})?"
 ).fullmatch
@@ -136,7 +137,7 @@ def find_api_of_operation(method: str, target: str, header: HeaderLookup, body: 
     if header("smithy-protocol") and (service := _match_rpc_path(target)):
         return service[1]
     if not is_query_request(method, target, header):
-        return ""
+        return "sns" if _is_sns_certificate(target) else ""
     path, _, query = target.partition("?")
     if path != "/":
         # A bucket's name can be an account number, and a link to an object can have any parameters.

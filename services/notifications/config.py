@@ -35,6 +35,8 @@ class NotificationsSection(ReplicationSection, frozen=True, forbid_unknown_field
     networks_denied: Annotated[tuple[str, ...], Meta(max_length=256)] = tuple(map(str, NETWORKS_DENIED))
     """Networks to which HTTP subscriptions may not connect, also after a redirect. The default covers cloud metadata
     services."""
+    public_url: str = ""
+    """The address of SNS in the links of delivered messages. Defaults to the one that each subscriber used if empty."""
     target_ca_file: str = ""
     """The CA certificates that verify HTTPS subscriptions. Defaults to the system's certificates if empty."""
 

@@ -1,15 +1,35 @@
 """Assembles the notifications process: one Raft group for SNS, one for the inbox, and their APIs."""
 
+from collections.abc import Awaitable
+from ipaddress import ip_network
+
+from prometheus_client import Counter, Gauge
+
+from cluster.aws.authentication import AwsAuthenticator
+from cluster.aws.classifier import find_api
+from cluster.aws.endpoint import BODY_BYTES_MAX, AwsEndpoint
+from cluster.delivery import TargetSender
 from cluster.pb.orrery.notifications.v1 import notifications_pb2
+from cluster.replica.shards import Shard
 from cluster.service import Process
 from cluster.service.sharded import ShardedService
+from net.http import HttpLimits, Request, Response
+from net.rpc.factories import RpcOptions
 from runtime.tasks import TaskScope
+from services.notifications.api.admin import NotificationsApi
+from services.notifications.api.sns import REQUEST_BYTES_MAX, SnsApi
 from services.notifications.config import NotificationsConfig
 from services.notifications.mail.service import MailService
 from services.notifications.permissions import PERMISSIONS
+from services.notifications.ses.api import SesApi
+from services.notifications.sns.dispatcher import Dispatcher
+from services.notifications.sns.state import SnsState
+from services.notifications.sns.store import TopicStore
 from storage.lsm.options import LsmOptions
 
 SNS_GROUP, INBOX_GROUP = 1, 2
+"""A backup reads the groups in this order, so a message that has left the first is in the second."""
+AWS_LIMITS = HttpLimits(body_bytes_max=BODY_BYTES_MAX, idle_s_max=300.0)
 ENGINE_OPTIONS = LsmOptions(memtable_bytes_max=4 << 20, block_cache_bytes=8 << 20, row_cache_bytes=1 << 20)
 
 
@@ -21,13 +41,59 @@ class NotificationsService(ShardedService[NotificationsConfig]):
 
     def __init__(self, process: Process, config: NotificationsConfig) -> None:
         super().__init__(process, config, ENGINE_OPTIONS)
-        self._port = process.grpc_port(config.notifications.listen, [notifications_pb2.DESCRIPTOR])
-        self.mail = MailService(self, config.mail, config.notifications.smtp_listen, config.notifications.mail_listen)
+        section, options = config.notifications, RpcOptions(message_bytes_max=REQUEST_BYTES_MAX)
+        self._port = process.grpc_port(section.listen, [notifications_pb2.DESCRIPTOR], options=options)
+        self.mail = MailService(self, config.mail, section.smtp_listen, section.mail_listen)
+        denied = [*map(ip_network, section.networks_denied)]
+        self._sender = TargetSender(
+            process.runtime, denied, section.brokers, process.cluster_net, section.target_ca_file
+        )
+        description = "Attempts to deliver an SNS message to a subscription, by their result."
+        self._results = Counter("orrery_sns_deliveries", description, ("result",), registry=process.metrics)
+        for result in ("delivered", "retried", "dead-lettered", "discarded"):
+            self._results.labels(result)
 
     async def open(self) -> None:
         await super().open()
+        process, runtime = self.process, self.process.runtime
+        self.topics = await self.replicate_shards(SNS_GROUP, "sns", SnsState)
         await self.mail.open(INBOX_GROUP)
+        (shard,) = self.topics.shards
+        self.store = TopicStore(
+            shard,
+            self.retention_clock.skew_corrected.wall_s,
+            runtime.random,
+            lambda: self.full_disks.reject_reason,
+            self.mail.inbox.add_notification,
+            None if process.users is None else process.users.access,
+            self.config.http_scheme,
+        )
+        NotificationsApi(self.store, self._port.server)
+        authenticator = AwsAuthenticator(process, self.config.aws)
+        self._sns = SnsApi(process.pipeline, authenticator, self.store)
+        self._ses = SesApi(process.pipeline, authenticator, runtime.random, self.mail.inbox, runtime.clock)
+        endpoint = AwsEndpoint(process, self.config, self.name, self._sns, AWS_LIMITS, handler=self._serve_aws)
+        endpoint.listen(self.config.notifications.sns_listen)
+        for name, description, read in (
+            ("topics", "Number of SNS topics.", lambda: len(shard.state.topics)),
+            ("subscriptions", "Number of SNS subscriptions.", lambda: sum(map(len, shard.state.by_topic.values()))),
+            ("pending_deliveries", "Deliveries that have not finished.", lambda: shard.state.pending_deliveries),
+        ):
+            Gauge(f"orrery_sns_{name}", description, registry=process.metrics).set_function(read)
 
     def start_tasks(self, scope: TaskScope) -> None:
         super().start_tasks(scope)
         self.mail.start_tasks(scope)
+        scope.spawn(self.topics.run_on_leaders(self._dispatch, "dispatcher"), name="dispatcher")
+
+    async def close(self) -> None:
+        await self._sender.close()
+        await super().close()
+
+    def _serve_aws(self, http: Request) -> Awaitable[Response]:
+        is_ses = find_api(http.method, http.target, http.headers.get, http.body) == "ses"
+        return self._ses(http) if is_ses else self._sns(http)
+
+    async def _dispatch(self, _: Shard[SnsState]) -> None:
+        url, repeat_delivery = self.config.notifications.public_url.rstrip("/"), self._sns.faults.repeat_delivery
+        await Dispatcher(self.store, self._sender, url, self._results, repeat_delivery).run()

@@ -1,6 +1,10 @@
-"""The permissions of the gRPC API. Resources of the kind `sns` are the names of topics."""
+"""The kinds of grant, and the permissions of the gRPC API."""
 
-from cluster.pipeline.permissions import Permission
+from cluster.pipeline.permissions import READ, WRITE, Permission
 
-TOPIC = "sns"
-PERMISSIONS: dict[str, Permission] = {}
+TOPIC, INBOX = "sns", "inbox"
+PERMISSIONS: dict[str, Permission] = {
+    "Notifications/ListTopics": READ.on(lambda _: None, TOPIC),
+    "Notifications/GetTopic": READ.on("name", TOPIC),
+    "Notifications/Publish": WRITE.on("topic", TOPIC),
+}

@@ -1,0 +1,79 @@
+"""The gRPC and JSON API, `orrery.notifications.v1.Notifications`. Responses omit the secrets of endpoints."""
+
+from typing import Any
+
+import grpc
+import grpc.aio
+
+from cluster.aws.protocols import AwsError
+from cluster.pb.orrery.notifications.v1 import notifications_pb2 as pb
+from cluster.replica import CommandRefused, ReplicaError
+from net.http.url import split_credentials
+from net.rpc.servicers import Behavior, Unary, add_servicer
+from services.notifications.api.call import PAGE_ITEMS_MAX
+from services.notifications.sns.attributes import parse_attributes
+from services.notifications.sns.records import Topic
+from services.notifications.sns.state import SnsState
+from services.notifications.sns.store import TopicStore
+
+
+class NotificationsApi:
+    """Converts between protobuf messages and the operations of the store."""
+
+    def __init__(self, store: TopicStore, server: grpc.aio.Server) -> None:
+        self._store = store
+        add_servicer(server, pb.DESCRIPTOR.services_by_name["Notifications"], self, _map_errors_to_grpc_status)
+
+    async def list_topics(self, request: pb.ListTopicsRequest) -> pb.ListTopicsResponse:
+        state, limit = await self._store.shard.read(), min(request.limit or PAGE_ITEMS_MAX, PAGE_ITEMS_MAX)
+        names = sorted(name for name in state.topics if name.startswith(request.prefix) and name >= request.page_token)
+        topics = [_topic_message(state, state.topics[name]) for name in names[:limit]]
+        return pb.ListTopicsResponse(topics=topics, next_page_token="".join(names[limit : limit + 1]))
+
+    async def get_topic(self, request: pb.GetTopicRequest) -> pb.Topic:
+        state = await self._store.shard.read()
+        message = _topic_message(state, state.require_topic(request.name))
+        for each in state.by_topic[request.name].values():
+            backlog = state.backlogs[each.id]
+            message.subscriptions.add(
+                arn=each.arn,
+                protocol=each.protocol,
+                endpoint=split_credentials(each.endpoint)[0].partition("?")[0],
+                confirmed=each.state == "confirmed",
+                pending=backlog.pending,
+                discarded=backlog.discarded,
+                error=backlog.error,
+            )
+        return message
+
+    async def publish(self, request: pb.PublishRequest) -> pb.PublishResponse:
+        attributes = {name: {"DataType": "String", "StringValue": text} for name, text in request.attributes.items()}
+        message = self._store.new_message(
+            request.message,
+            subject=request.subject,
+            attributes=parse_attributes(dict(sorted(attributes.items()))),
+            group=request.group,
+            deduplication_id=request.deduplication_id if request.topic.endswith(".fifo") else "",
+        )
+        (receipt,) = await self._store.publish(request.topic, [message])
+        return pb.PublishResponse(message_id=receipt.message_id)
+
+
+def _topic_message(state: SnsState, topic: Topic) -> pb.Topic:
+    ids = state.by_topic[topic.name]
+    pending = sum(state.backlogs[each].pending for each in ids)
+    return pb.Topic(name=topic.name, arn=topic.arn, fifo=topic.is_fifo, subscription_count=len(ids), pending=pending)
+
+
+def _map_errors_to_grpc_status(method: Unary) -> Behavior:
+    async def call(request: Any, context: Any) -> object:
+        try:
+            return await method(request)
+        except (ValueError, AwsError) as error:
+            return await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(error))
+        except CommandRefused as error:
+            return await context.abort(grpc.StatusCode.NOT_FOUND, error.message)
+        except ReplicaError as error:
+            return await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
+
+    return call

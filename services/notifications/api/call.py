@@ -1,0 +1,96 @@
+"""A decoded SNS request, and the parts of responses that several actions share."""
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Any, NamedTuple, TypeAlias, TypeVar
+
+from cluster.aws.protocols import AwsError
+from cluster.aws.request import AwsRequest
+from cluster.aws.short_pages import shortened_page_length
+from net.s3.xml_documents import Content
+from services.notifications.permissions import TOPIC
+from services.notifications.sns.records import Topic
+from services.notifications.sns.state import SnsState
+from services.notifications.sns.store import TopicStore, invalid
+
+T = TypeVar("T")
+Result: TypeAlias = "list[tuple[str, Content]] | None"
+Action: TypeAlias = Callable[["Call"], Awaitable[Result]]
+
+PAGE_ITEMS_MAX = 100
+
+
+class SnsRequest(AwsRequest):
+    """A request to the SNS API."""
+
+    is_link = False
+    """Whether the request is unsigned, because it follows a link in a message. It has no grants."""
+
+
+class Parameters(NamedTuple):
+    """The nested parameters of a request or of a batch entry. Its methods raise ValueError for a wrong structure."""
+
+    values: Mapping[str, Any]
+
+    def get(self, name: str, kind: type[T]) -> T:
+        """Returns a parameter, or an empty value if it is absent."""
+        if not isinstance(value := self.values.get(name) or kind(), kind):
+            raise invalid(name)
+        return value
+
+    def text(self, name: str) -> str:
+        return self.get(name, str)
+
+    def texts(self, name: str) -> list[str]:
+        return [Parameters({name: each}).text(name) for each in self.get(name, list)]
+
+    def mapping(self, name: str) -> dict[str, str]:
+        return {key: Parameters({name: each}).text(name) for key, each in self.get(name, dict).items()}
+
+    def members(self, name: str) -> list["Parameters"]:
+        return [Parameters(Parameters({name: each}).get(name, dict)) for each in self.get(name, list)]
+
+    def arn(self, name: str) -> list[str]:
+        """Returns the elements of an ARN that follow the account."""
+        if not (arn := self.text(name)):
+            raise invalid(f"{name} Reason: no value for required parameter")
+        if len(elements := arn.split(":")) < 6:
+            raise invalid(f"{name} Reason: An ARN must have at least 6 elements, not {len(elements)}")
+        if elements[2] != "sns":
+            raise invalid(name)
+        return elements[5:]
+
+
+class Call(NamedTuple):
+    """An admitted request, with the store on which it acts."""
+
+    request: SnsRequest
+    input: Parameters
+    store: TopicStore
+
+    def topic_name(self, action: str, parameter: str = "TopicArn") -> str:
+        """Returns the name in a topic's ARN, if the caller may perform `action` on it."""
+        name = ":".join(self.input.arn(parameter))
+        self.request.require(action, name, TOPIC)
+        return name
+
+    async def topic(self, action: str, parameter: str = "TopicArn") -> tuple[Topic, SnsState]:
+        """Returns the requested topic and the current state, if the caller may perform `action` on it."""
+        name, state = self.topic_name(action, parameter), await self.store.shard.read()
+        if parameter == "ResourceArn" and name not in state.topics:
+            raise AwsError("ResourceNotFound", "Resource does not exist", 404)
+        return state.require_topic(name), state
+
+    def page(self, name: str, keys: Iterable[str], render: Callable[[str], Content]) -> Result:
+        """Returns one page of a listing in the order of its keys. A token is the first key of a page."""
+        start = self.input.text("NextToken")
+        remaining = sorted(key for key in keys if key >= start)
+        size = min(PAGE_ITEMS_MAX, len(remaining))
+        if (length := shortened_page_length(self.request, size, may_be_empty=not start)) is not None:
+            size = length
+        members: Content = [("member", render(key)) for key in remaining[:size]]
+        return [(name, members), *(("NextToken", key) for key in remaining[size : size + 1])]
+
+
+def attributes_result(attributes: Mapping[str, str | int]) -> Result:
+    """Returns the result of an action that gets attributes."""
+    return [("Attributes", [("entry", [("key", name), ("value", value)]) for name, value in attributes.items()])]

@@ -1,0 +1,92 @@
+"""The SNS API in the Query protocol, and the certificate that verifies its messages."""
+
+import re
+
+from cluster.aws.authentication import AwsAuthenticator
+from cluster.aws.classifier import signed_api
+from cluster.aws.handler import AwsHandler
+from cluster.aws.protocols import AwsError, AwsProtocol, Envelope, parse_query_request
+from cluster.aws.query import nest_parameters
+from cluster.pipeline import AccessDenied, Pipeline
+from cluster.replica import CommandRefused, ReplicaError
+from net.http import Response
+from services.notifications.api import sns_publish, sns_subscriptions, sns_topics
+from services.notifications.api.call import Call, Parameters, SnsRequest
+from services.notifications.api.faults import SnsFaultSupport
+from services.notifications.sns.commands import CONFLICT
+from services.notifications.sns.store import TopicStore
+
+REQUEST_BYTES_MAX = 1 << 20
+"""The maximum size of a form. Percent-encoding can triple the size of a message."""
+CONFLICTS_MAX = 50
+GET_CERTIFICATE = "GetSigningCertificate"
+_ACTIONS = sns_topics.ACTIONS | sns_subscriptions.ACTIONS | sns_publish.ACTIONS
+_LINKS = ("ConfirmSubscription", "Unsubscribe", GET_CERTIFICATE)
+_TOPIC_PARAMETERS = ("TopicArn", "TargetArn", "ResourceArn", "SubscriptionArn", "Name")
+_match_topic = re.compile(r"(?:(?:[^:]*:){5})?([^:]{0,256})").match
+_STATUSES = {"NotFound": 404, "TopicLimitExceeded": 403, "SubscriptionLimitExceeded": 403}
+
+
+class SnsApi(AwsHandler[SnsRequest, Call]):
+    """Serves SNS. The resource of a request is the name of its topic."""
+
+    envelope = Envelope(AwsProtocol.QUERY, "http://sns.amazonaws.com/doc/2010-03-31/")
+    request_type = SnsRequest
+    request_id_format = "########-####-4###-a###-%012x"
+
+    def __init__(self, pipeline: Pipeline, authenticator: AwsAuthenticator, store: TopicStore) -> None:
+        super().__init__(pipeline.protocol("sns", "SNS"), authenticator, store.random)
+        self._store = store
+        self.protocol.fault_support = self.faults = SnsFaultSupport(self.protocol)
+        for name in (*_ACTIONS, GET_CERTIFICATE):
+            self.add_operation(name, name, is_write=not name.startswith(("Get", "List")))
+
+    def route(self, request: SnsRequest) -> str:
+        is_certificate = request.http.target.startswith("/SimpleNotificationService-")
+        return GET_CERTIFICATE if is_certificate else super().route(request)
+
+    async def authenticate(self, request: SnsRequest) -> None:
+        http = request.http
+        if request.operation.name in _LINKS and not signed_api(http.headers.get("authorization", ""), http.target):
+            request.is_link, request.user = True, "anonymous"
+        else:
+            await super().authenticate(request)
+
+    async def decode(self, request: SnsRequest) -> Call:
+        if request.operation.name == GET_CERTIFICATE:
+            return Call(request, Parameters({}), self._store)
+        if len(request.http.body) > REQUEST_BYTES_MAX:
+            raise AwsError("InvalidParameter", "Invalid parameter: Message too long")
+        action, parameters = parse_query_request(request.http)
+        if request.operation is self.unknown or action != request.operation.name:
+            raise AwsError("InvalidAction", f"The action {action[:100]} is not supported.")
+        if self.protocol.pipeline.is_active:
+            found = _match_topic(next((parameters[name] for name in _TOPIC_PARAMETERS if name in parameters), ""))
+            request.add_resource(found[1] if found else "")
+        return Call(request, Parameters(nest_parameters(parameters)), self._store)
+
+    async def execute(self, request: SnsRequest, decoded: Call) -> Response:
+        if (action := request.operation.name) == GET_CERTIFICATE:
+            signer = await self._store.signer()
+            if request.http.path != signer.certificate_path:
+                raise AwsError("NotFound", "The certificate does not exist", 404)
+            return Response(200, signer.certificate, "text/plain")
+        for _ in range(CONFLICTS_MAX):
+            try:
+                return self.envelope.query_response(action, await _ACTIONS[action](decoded), request.request_id)
+            except CommandRefused as refused:
+                if refused.code != CONFLICT:
+                    raise
+        raise AwsError("Throttling", "The resource is being changed by too many requests.")
+
+    def convert_error(self, request: SnsRequest, error: Exception) -> AwsError | None:
+        if isinstance(error, ValueError):
+            return AwsError("InvalidParameter", str(error)[:1000])
+        if isinstance(error, CommandRefused):
+            return AwsError(error.code, error.message, _STATUSES[error.code])
+        if isinstance(error, ReplicaError):
+            return AwsError("InternalError", str(error), 500)
+        if isinstance(error, AccessDenied):
+            message = f"User {error.user} is not authorized to {error.action} this resource."
+            return AwsError("AuthorizationError", message, 403)
+        return super().convert_error(request, error)

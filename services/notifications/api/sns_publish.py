@@ -1,0 +1,97 @@
+"""The SNS actions that publish messages."""
+
+import re
+
+from cluster.aws.protocols import AwsError
+from cluster.aws.short_pages import shortened_page_length
+from net.s3.xml_documents import Content
+from services.notifications.api.call import Action, Call, Parameters, Result
+from services.notifications.api.sns_subscriptions import phone_number
+from services.notifications.permissions import INBOX
+from services.notifications.sns.attributes import parse_attributes
+from services.notifications.sns.commands import Receipt
+from services.notifications.sns.records import Message, sequence_number
+from services.notifications.sns.settings import parse_object
+from services.notifications.sns.store import MESSAGE_BYTES_MAX, invalid, message_size
+
+BATCH_ENTRIES_MAX, ENTRY_ID_CHARACTERS_MAX = 10, 80
+_PROTOCOLS = ("sqs", "http", "https", "email", "email-json", "sms")
+_is_entry_id = re.compile(r"[A-Za-z0-9_-]+").fullmatch
+_is_trace_header = re.compile(r"[ -~]{1,256}").fullmatch
+
+
+def _parse_message(call: Call, entry: Parameters, position: int | None = None) -> Message:
+    text, texts = entry.text("Message"), {}
+    if "Subject" in entry.values and not entry.text("Subject"):
+        raise invalid("Subject")
+    if len(text) > MESSAGE_BYTES_MAX:
+        raise invalid("Message too long")
+    if entry.text("MessageStructure") == "json" and text:
+        try:
+            structure = parse_object("Message", text)
+        except ValueError as error:
+            raise invalid("Message Structure - JSON message body failed to parse") from error
+        if not isinstance(text := structure.get("default"), str):  # type: ignore[assignment]
+            raise invalid("Message Structure - No default entry in JSON message body")
+        texts = {name: value for name in _PROTOCOLS if isinstance(value := structure.get(name), str) and value}
+    named = Parameters(entry.get("MessageAttributes", dict))
+    trace_header = call.request.http.headers.get("x-amzn-trace-id", "")
+    return call.store.new_message(
+        text,
+        texts=texts,
+        subject=entry.text("Subject"),
+        attributes=parse_attributes({name: named.mapping(name) for name in named.values}, position),
+        group=entry.text("MessageGroupId"),
+        deduplication_id=entry.text("MessageDeduplicationId"),
+        trace_header=trace_header if _is_trace_header(trace_header) else "",
+    )
+
+
+def _render_receipt(topic: str, receipt: Receipt) -> list[tuple[str, Content]]:
+    number = [("SequenceNumber", sequence_number(receipt.sequence))] if topic.endswith(".fifo") else []
+    return [("MessageId", receipt.message_id), *number]
+
+
+async def _publish(call: Call) -> Result:
+    message, parameters = _parse_message(call, call.input), call.input.values
+    if "PhoneNumber" in parameters:
+        call.request.require("write", None, INBOX)
+        if not (number := phone_number(text := call.input.text("PhoneNumber"))):
+            raise invalid(f"PhoneNumber Reason: {text[:100]} is not valid to publish to")
+        await call.store.store_mail(message.id, number, message.subject, message.texts.get("sms", message.text))
+        return [("MessageId", message.id)]
+    if not parameters.keys() & {"TopicArn", "TargetArn"}:
+        raise invalid("TopicArn or TargetArn Reason: no value for required parameter")
+    name = call.topic_name("write", "TopicArn" if "TopicArn" in parameters else "TargetArn")
+    if name.startswith("endpoint/"):
+        raise invalid("TargetArn Reason: No endpoint found for the target arn specified")
+    return _render_receipt(name, *await call.store.publish(name, [message]))
+
+
+async def _publish_batch(call: Call) -> Result:
+    name, entries = call.topic_name("write"), call.input.members("PublishBatchRequestEntries")
+    if not entries:
+        raise AwsError("EmptyBatchRequest", "The batch request doesn't contain any entries.")
+    if len(entries) > BATCH_ENTRIES_MAX:
+        raise AwsError("TooManyEntriesInBatchRequest", "The batch request contains more entries than permissible.")
+    if len({*(ids := [each.text("Id") for each in entries])}) < len(entries):
+        raise AwsError("BatchEntryIdsNotDistinct", "Two or more batch entries in the request have the same Id.")
+    for each in ids:
+        if not _is_entry_id(each) or len(each) > ENTRY_ID_CHARACTERS_MAX:
+            reason = "is too long" if _is_entry_id(each) else "contains an impermissible character"
+            raise AwsError(
+                "InvalidBatchEntryId", f"The Id of a batch entry in the batch request {reason}: {each[:200]}"
+            )
+    messages = [_parse_message(call, each, position) for position, each in enumerate(entries, 1)]
+    if sum(map(message_size, messages)) > MESSAGE_BYTES_MAX:
+        raise AwsError("BatchRequestTooLong", "The length of all the messages put together is more than the limit.")
+    accepted = shortened_page_length(call.request, len(messages), may_be_empty=True)  # The fault `partial`.
+    receipts = await call.store.publish(name, messages[:accepted])
+    successful = [("member", [("Id", each), *_render_receipt(name, done)]) for each, done in zip(ids, receipts)]  # noqa: B905
+    failure: list[tuple[str, Content]] = [("Code", "InternalError"), ("Message", "Try again."), ("SenderFault", False)]
+    if failed := [("member", [("Id", each), *failure]) for each in ids[len(receipts) :]]:
+        call.request.set_error("InternalError")
+    return [("Successful", successful), ("Failed", failed)]
+
+
+ACTIONS: dict[str, Action] = {"Publish": _publish, "PublishBatch": _publish_batch}

@@ -1,0 +1,241 @@
+"""The SNS actions on subscriptions, which their subscribers and the administrators of their topics can change."""
+
+import re
+from hmac import compare_digest
+
+from msgspec.structs import replace
+
+from cluster.aws.protocols import AwsError
+from cluster.aws.sts import ACCOUNT_ID
+from cluster.delivery import HttpTarget
+from net.http.url import split_credentials
+from net.s3.xml_documents import Content
+from services.notifications.api.call import Action, Call, Result, attributes_result
+from services.notifications.permissions import TOPIC
+from services.notifications.sns import settings
+from services.notifications.sns.commands import PutSubscription
+from services.notifications.sns.delivery_policy import effective_policy
+from services.notifications.sns.grants import subscriber_denial
+from services.notifications.sns.records import Message, MessageType, Subscriber, Subscription, Topic, new_id
+from services.notifications.sns.store import invalid
+
+ENDPOINT_CHARACTERS_MAX = 2048
+FILTER_POLICIES_MAX = 200
+_is_address = re.compile(r"[^\s@<>,;\x00-\x1f\x7f]{1,64}@[\w.-]{1,253}").fullmatch
+_is_phone_number = re.compile(r"\+?[0-9]+(?:[./-][0-9]+)*").fullmatch
+_is_host = re.compile(r"[A-Za-z0-9._:\[\]-]{1,260}").fullmatch
+_is_token = re.compile(r"[0-9a-f]{64,1024}").fullmatch
+_is_id = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}").fullmatch
+
+
+def phone_number(text: str) -> str:
+    """Returns a phone number in the E.164 format, or an empty string if it is invalid."""
+    digits = re.sub(r"[+./-]", "", text) if len(text) <= 32 and _is_phone_number(text) else ""
+    return f"+{digits}" if 2 <= len(digits) <= 15 else ""
+
+
+def _checked_endpoint(topic: Topic, protocol: str, endpoint: str) -> str:
+    if len(endpoint) > ENDPOINT_CHARACTERS_MAX:
+        raise invalid("Endpoint")
+    match protocol:
+        case "sqs" if not settings.is_queue_arn(endpoint):
+            raise invalid("SQS endpoint ARN")
+        case "sqs" if endpoint.endswith(".fifo") and not topic.is_fifo:
+            reason = "FIFO SQS Queues can not be subscribed to standard SNS topics"
+            raise invalid(f"Invalid parameter: Endpoint Reason: {reason}")
+        case "sqs":
+            pass
+        case "http" | "https" | "email" | "email-json" | "sms" if topic.is_fifo:
+            raise invalid(f"Invalid protocol type: {protocol}")
+        case "http" | "https":
+            if not endpoint.startswith(f"{protocol}://"):
+                raise invalid("Endpoint must match the specified protocol")
+            try:
+                HttpTarget(split_credentials(endpoint)[0]).validate()
+            except ValueError as error:
+                raise invalid(f"Endpoint Reason: {error}") from error
+        case "email" | "email-json":
+            if not _is_address(endpoint):
+                raise invalid("Email address")
+        case "sms":
+            if not (number := phone_number(endpoint)):
+                raise ValueError(f"Invalid SMS endpoint: {endpoint}")
+            return number
+        case _:
+            raise invalid(f"Amazon SNS does not support this protocol string: {protocol[:100]}")
+    return endpoint
+
+
+def _subscriber(call: Call) -> Subscriber | None:
+    if (principal := call.request.principal) is None:
+        return None
+    return Subscriber(principal.name, principal.user_id, principal.generation, principal.role)
+
+
+def _is_subscriber(call: Call, subscription: Subscription) -> bool:
+    caller, stored = _subscriber(call), subscription.subscriber
+    return bool(caller and stored and replace(caller, generation=0) == replace(stored, generation=0))
+
+
+async def _save(call: Call, subscription: Subscription, confirmation: Message | None = None) -> None:
+    """Stores a subscription whose targets the caller may write to."""
+    access = None if call.request.principal is None else call.request.principal.access
+    as_caller = replace(subscription, subscriber=_subscriber(call))
+    for queue in dict.fromkeys(("", subscription.dead_letter_queue)):
+        if denial := subscriber_denial(access, as_caller, queue):
+            call.request.denial = denial  # The check has written the audit entry.
+            raise AwsError("AuthorizationError", denial, 403)
+    others = call.store.shard.state.by_topic.get(subscription.topic, {}).values()
+    filters = sum("FilterPolicy" in each.attributes for each in others if each.id != subscription.id)
+    if "FilterPolicy" in subscription.attributes and filters >= FILTER_POLICIES_MAX:
+        raise AwsError("FilterPolicyLimitExceeded", f"A topic has at most {FILTER_POLICIES_MAX} filter policies.", 403)
+    call.store.require_free_space()
+    await call.store.shard.propose(PutSubscription(subscription, confirmation))
+
+
+def _confirmation(call: Call, topic: Topic, kind: MessageType, text: str) -> Message:
+    version = topic.attributes.get("SignatureVersion", "1")
+    text = f"You have chosen to {text}, visit the SubscribeURL included in this message."
+    return call.store.new_message(text, type=kind, signature_version=version)
+
+
+async def _subscribe(call: Call) -> Result:
+    (topic, state), protocol = await call.topic("read"), call.input.text("Protocol")
+    endpoint = _checked_endpoint(topic, protocol, call.input.text("Endpoint"))
+    host = call.request.http.headers.get("host", "")
+    base_url = f"{call.store.scheme}{host if _is_host(host) else 'localhost'}"
+    identity = new_id(call.store.random), topic.arn, protocol, endpoint, call.store.random.bytes(32).hex(), base_url
+    new = Subscription(*identity, _subscriber(call))
+    if protocol in ("sqs", "sms"):
+        new = replace(new, state="confirmed", is_authenticated=True)
+    existing = state.by_topic[topic.name].values()
+    old = next((each for each in existing if (each.protocol, each.endpoint) == (protocol, endpoint)), new)
+    attributes = settings.subscription_attributes(old, call.input.mapping("Attributes"), is_creation=True)
+    if old is not new and attributes != old.attributes:
+        raise invalid("Attributes Reason: Subscription already exists with different attributes")
+    # Subscribing again takes over a subscription whose deliveries are denied, and updates the address in its links.
+    access = call.store.access
+    if old is new or old.subscriber == new.subscriber or _is_subscriber(call, old) or subscriber_denial(access, old):
+        new = replace(old, attributes=attributes, base_url=base_url, subscriber=new.subscriber)
+    else:
+        new = old
+    text = f"subscribe to the topic {topic.arn}.\nTo confirm the subscription"
+    is_pending = new.state == "pending"
+    await _save(call, new, _confirmation(call, topic, "SubscriptionConfirmation", text) if is_pending else None)
+    is_hidden = is_pending and call.input.text("ReturnSubscriptionArn").lower() != "true"
+    return [("SubscriptionArn", "pending confirmation" if is_hidden else new.arn)]
+
+
+def _has_token(call: Call, subscription: Subscription) -> bool:
+    return compare_digest(call.input.text("Token").encode(), subscription.token.encode())
+
+
+async def _confirm_subscription(call: Call) -> Result:
+    name, state = ":".join(call.input.arn("TopicArn")), await call.store.shard.read()
+    if not _is_token(call.input.text("Token")):
+        raise invalid("Token") if call.request.is_link or name not in state.topics else ValueError("Invalid token")
+    if name not in state.topics:
+        raise invalid("Topic" if call.request.is_link else "Token")
+    if (found := next((each for each in state.by_topic[name].values() if _has_token(call, each)), None)) is None:
+        raise invalid("Token")
+    if found.state == "pending":
+        is_authenticated = not call.request.is_link and call.input.text("AuthenticateOnUnsubscribe").lower() == "true"
+        confirmed = replace(found, state="confirmed", is_authenticated=is_authenticated)
+        await call.store.shard.propose(PutSubscription(confirmed))
+    return [("SubscriptionArn", found.arn)]
+
+
+async def _find(call: Call, *, is_change: bool) -> tuple[Topic, Subscription] | None:
+    """Returns the requested subscription if the caller has access to it, or None if it does not exist."""
+    name, *rest = call.input.arn("SubscriptionArn")
+    if len(rest) != 1 or not _is_id(rest[0]):
+        raise invalid("SubscriptionId")
+    state = await call.store.shard.read()
+    found = state.by_topic.get(name, {}).get(rest[0])
+    if found is None or not _is_subscriber(call, found):
+        call.request.require("admin" if is_change and found else "read", name, TOPIC)
+    return found and (state.topics[name], found)
+
+
+async def _require(call: Call, *, is_change: bool) -> tuple[Topic, Subscription]:
+    if (found := await _find(call, is_change=is_change)) is None:
+        raise AwsError("NotFound", "Subscription does not exist", 404)
+    return found
+
+
+async def _unsubscribe(call: Call) -> Result:
+    if (found := await _find(call, is_change=True)) is None:
+        return None
+    (topic, subscription), confirmation = found, None
+    if call.request.is_link:
+        needs_signature = subscription.is_authenticated and subscription.protocol not in ("sqs", "sms")
+        if needs_signature or (call.store.access is not None and not _has_token(call, subscription)):
+            call.request.deny("Unsubscribe needs a signature")
+            raise AwsError("AuthorizationError", "Only a signed request can delete this subscription.", 403)
+        if subscription.is_http:
+            text = f"deactivate subscription {subscription.arn}.\nTo cancel this operation and restore the subscription"
+            confirmation = _confirmation(call, topic, "UnsubscribeConfirmation", text)
+    await call.store.shard.propose(PutSubscription(replace(subscription, state="deleted"), confirmation))
+    return None
+
+
+def _summary(subscription: Subscription) -> dict[str, str]:
+    return {
+        "SubscriptionArn": subscription.arn,
+        "Owner": ACCOUNT_ID,
+        "Protocol": subscription.protocol,
+        "Endpoint": subscription.shown_endpoint,
+        "TopicArn": subscription.topic_arn,
+    }
+
+
+async def _get_subscription_attributes(call: Call) -> Result:
+    topic, subscription = await _require(call, is_change=False)
+    user = subscription.subscriber.name if subscription.subscriber else "root"
+    attributes: dict[str, str | int] = {
+        **_summary(subscription),
+        "SubscriptionPrincipal": f"arn:aws:iam::{ACCOUNT_ID}:user/{user}",
+        "PendingConfirmation": subscription.state == "pending",
+        "ConfirmationWasAuthenticated": subscription.is_authenticated,
+        "RawMessageDelivery": False,
+        **({"FilterPolicyScope": "MessageAttributes"} if "FilterPolicy" in subscription.attributes else {}),
+        **subscription.attributes,
+    }
+    if subscription.is_http:
+        texts = (each.attributes.get("DeliveryPolicy", "") for each in (topic, subscription))
+        attributes["EffectiveDeliveryPolicy"] = effective_policy(*texts).to_json()
+    return attributes_result(attributes)
+
+
+async def _set_subscription_attributes(call: Call) -> Result:
+    _, subscription = await _require(call, is_change=True)
+    changes = {call.input.text("AttributeName"): call.input.text("AttributeValue")}
+    await _save(call, replace(subscription, attributes=settings.subscription_attributes(subscription, changes)))
+    return None
+
+
+async def _list_subscriptions(call: Call) -> Result:
+    if call.request.operation.name == "ListSubscriptionsByTopic":
+        topic, state = await call.topic("read")
+        names = [topic.name]
+    else:
+        state = await call.store.shard.read()
+        names = [name for name in state.topics if call.request.allows("read", name, TOPIC)]
+
+    def render(subscription_id: str) -> Content:
+        subscription = state.subscriptions[subscription_id]
+        pending = {"SubscriptionArn": "PendingConfirmation"} if subscription.state == "pending" else {}
+        return [*(_summary(subscription) | pending).items()]
+
+    return call.page("Subscriptions", (each for name in names for each in state.by_topic[name]), render)
+
+
+ACTIONS: dict[str, Action] = {
+    "Subscribe": _subscribe,
+    "ConfirmSubscription": _confirm_subscription,
+    "Unsubscribe": _unsubscribe,
+    "GetSubscriptionAttributes": _get_subscription_attributes,
+    "SetSubscriptionAttributes": _set_subscription_attributes,
+    "ListSubscriptions": _list_subscriptions,
+    "ListSubscriptionsByTopic": _list_subscriptions,
+}

@@ -1,0 +1,150 @@
+"""The SNS actions on topics, their tags and their access policies."""
+
+import re
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from cluster.aws.protocols import AwsError
+from cluster.aws.regions import signing_region
+from cluster.aws.sts import ACCOUNT_ID
+from services.notifications.api.call import Action, Call, Result, attributes_result
+from services.notifications.permissions import TOPIC
+from services.notifications.sns import settings
+from services.notifications.sns.commands import DeleteTopic, PutTopic
+from services.notifications.sns.delivery_policy import effective_topic_policy
+from services.notifications.sns.records import Topic, new_id
+from services.notifications.sns.store import invalid
+
+TAGS_MAX, TAG_KEY_CHARACTERS_MAX, TAG_VALUE_CHARACTERS_MAX = 50, 128, 256
+_is_topic_name = re.compile(r"[A-Za-z0-9_-]{1,256}|[A-Za-z0-9_-]{1,251}\.fifo").fullmatch
+
+
+def _tags(call: Call, old: dict[str, str]) -> dict[str, str]:
+    """Returns the tags after the request's have been added."""
+    pairs = [(each.text("Key"), each.text("Value")) for each in call.input.members("Tags")]
+    if len(dict(pairs)) < len(pairs):
+        raise invalid("Duplicated keys are not allowed.")
+    if any(not 0 < len(key) <= TAG_KEY_CHARACTERS_MAX or len(value) > TAG_VALUE_CHARACTERS_MAX for key, value in pairs):
+        raise invalid("Tags Reason: a key has 1 to 128 characters, and a value at most 256")
+    if len(tags := old | dict(pairs)) > TAGS_MAX:
+        raise AwsError("TagLimitExceeded", "Could not complete request: tag quota of per resource exceeded")
+    return tags
+
+
+async def _save(call: Call, topic: Topic) -> None:
+    call.store.require_free_space()
+    await call.store.shard.propose(PutTopic(topic))
+
+
+async def _create_topic(call: Call) -> Result:
+    name, changes = call.input.text("Name"), call.input.mapping("Attributes")
+    call.request.require("admin", name, TOPIC)
+    if not _is_topic_name(name) or name.endswith(".fifo") != (changes.get("FifoTopic", "").lower() == "true"):
+        raise invalid("Topic Name")
+    if policy := call.input.text("DataProtectionPolicy"):
+        changes["DataProtectionPolicy"] = policy
+    new = Topic(name, signing_region(call.request.http), new_id(call.store.random), tags=_tags(call, {}))
+    topic = (await call.store.shard.read()).topics.get(name, new)
+    attributes = settings.topic_attributes(topic, changes, is_creation=True)
+    if topic is new:
+        await _save(call, replace(new, attributes=attributes))
+    elif attributes != topic.attributes:
+        raise invalid("Attributes Reason: Topic already exists with different attributes")
+    elif new.tags and new.tags != topic.tags:
+        raise invalid("Tags Reason: Topic already exists with different tags")
+    return [("TopicArn", topic.arn)]
+
+
+async def _delete_topic(call: Call) -> Result:
+    await call.store.shard.propose(DeleteTopic(call.topic_name("admin")))
+    return None
+
+
+async def _list_topics(call: Call) -> Result:
+    topics, allows = (await call.store.shard.read()).topics, call.request.allows
+    names = (name for name in topics if any(allows(action, name, TOPIC) for action in ("read", "write", "admin")))
+    return call.page("Topics", names, lambda name: [("TopicArn", topics[name].arn)])
+
+
+async def _get_topic_attributes(call: Call) -> Result:
+    topic, state = await call.topic("read")
+    states = [each.state for each in state.by_topic[topic.name].values()]
+    return attributes_result(
+        {
+            "DisplayName": "",
+            **({"ContentBasedDeduplication": "false"} if topic.is_fifo else {}),
+            **topic.attributes,
+            "Policy": settings.access_policy(topic),
+            "EffectiveDeliveryPolicy": effective_topic_policy(topic.attributes.get("DeliveryPolicy", "")),
+            "Owner": ACCOUNT_ID,
+            "TopicArn": topic.arn,
+            "SubscriptionsConfirmed": states.count("confirmed"),
+            "SubscriptionsPending": states.count("pending"),
+            "SubscriptionsDeleted": 0,
+        }
+    )
+
+
+async def _set_attribute(call: Call, topic: Topic, name: str, value: str) -> Result:
+    await _save(call, replace(topic, attributes=settings.topic_attributes(topic, {name: value})))
+    return None
+
+
+async def _set_topic_attributes(call: Call) -> Result:
+    topic, _ = await call.topic("admin")
+    return await _set_attribute(call, topic, call.input.text("AttributeName"), call.input.text("AttributeValue"))
+
+
+async def _change_permission(call: Call) -> Result:
+    (topic, _), label = await call.topic("admin"), call.input.text("Label")
+    policy = settings.parse_object("Policy", settings.access_policy(topic))
+    old = statements if isinstance(statements := policy.get("Statement", []), list) else [statements]
+    policy["Statement"] = [each for each in old if not isinstance(each, dict) or each.get("Sid") != label]
+    if call.request.operation.name == "AddPermission":
+        if len(policy["Statement"]) < len(old):
+            raise invalid("Statement already exists")
+        if not {*(actions := call.input.texts("ActionName"))} <= {*settings.DEFAULT_ACTIONS, "Receive"}:
+            raise invalid("Policy statement action out of service scope!")
+        accounts = _one_or_list([f"arn:aws:iam::{each}:root" for each in call.input.texts("AWSAccountId")])
+        statement = {"Sid": label, "Effect": "Allow", "Principal": {"AWS": accounts}}
+        action = _one_or_list([f"SNS:{each}" for each in actions])
+        policy["Statement"].append({**statement, "Action": action, "Resource": topic.arn})
+    return await _set_attribute(call, topic, "Policy", msgspec.json.encode(policy).decode())
+
+
+def _one_or_list(values: list[str]) -> Any:
+    return values[0] if len(values) == 1 else values
+
+
+async def _change_tags(call: Call) -> Result:
+    (topic, _), removed = await call.topic("admin", "ResourceArn"), call.input.texts("TagKeys")
+    tags = {key: value for key, value in _tags(call, topic.tags).items() if key not in removed}
+    await _save(call, replace(topic, tags=tags))
+    return []
+
+
+async def _list_tags(call: Call) -> Result:
+    topic, _ = await call.topic("read", "ResourceArn")
+    return [("Tags", [("member", [("Key", key), ("Value", value)]) for key, value in topic.tags.items()])]
+
+
+async def _get_data_protection_policy(call: Call) -> Result:
+    await call.topic("read", "ResourceArn")
+    return []
+
+
+ACTIONS: dict[str, Action] = {
+    "CreateTopic": _create_topic,
+    "DeleteTopic": _delete_topic,
+    "ListTopics": _list_topics,
+    "GetTopicAttributes": _get_topic_attributes,
+    "SetTopicAttributes": _set_topic_attributes,
+    "AddPermission": _change_permission,
+    "RemovePermission": _change_permission,
+    "TagResource": _change_tags,
+    "UntagResource": _change_tags,
+    "ListTagsForResource": _list_tags,
+    "GetDataProtectionPolicy": _get_data_protection_policy,
+}

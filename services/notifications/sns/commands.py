@@ -1,0 +1,165 @@
+"""The commands that change the state of SNS. The proposer validates attributes and evaluates filter policies."""
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from cluster.replica import Command, CommandRefused
+from services.notifications.sns.records import Delivery, Message, Subscription, Topic
+from services.notifications.sns.state import DEDUPLICATION, PERIOD, SIGNING_KEY, TOPIC, SnsState
+
+CONFLICT = "ConcurrentAccess"
+"""The code of a command that is based on an outdated record. The proposer reads the record again."""
+TOPIC_SUBSCRIPTIONS_MAX = 500
+DEDUPLICATION_MS = 300_000
+
+
+class PutTopic(Command[SnsState, None], tag="PutTopic"):
+    """Stores a topic if the stored one has the same ID and revision. The revision 0 creates it."""
+
+    topic: Topic
+
+    def apply(self, state: SnsState) -> None:
+        topic, old = self.topic, state.topics.get(self.topic.name)
+        if (topic.id, topic.revision) != ((old.id, old.revision) if old else (topic.id, 0)):
+            raise CommandRefused(CONFLICT, "The topic was changed concurrently.")
+        topic = replace(topic, revision=topic.revision + 1)
+        state.resize(old, topic)
+        state.topics[topic.name] = topic
+        state.by_topic.setdefault(topic.name, {})
+        state.save(TOPIC + topic.name.encode(), topic)
+
+
+class DeleteTopic(Command[SnsState, None], tag="DeleteTopic"):
+    """Deletes a topic and its subscriptions, if it exists."""
+
+    name: str
+
+    def apply(self, state: SnsState) -> None:
+        if self.name not in state.topics:
+            return
+        for each in [*state.by_topic[self.name].values()]:
+            state.save_subscription(replace(each, state="deleted"))
+            state.save_backlog(each.id)
+        state.resize(state.topics.pop(self.name), None)
+        del state.by_topic[self.name]
+        state.delete(TOPIC + self.name.encode())
+
+
+class PutSubscription(Command[SnsState, None], tag="PutSubscription"):
+    """Stores a subscription if the stored one has the same revision. The revision 0 creates it."""
+
+    subscription: Subscription
+    confirmation: Message | None = None
+    """A message for this subscription alone."""
+
+    def apply(self, state: SnsState) -> None:
+        new = self.subscription
+        others = state.by_topic[state.require_topic(new.topic).name]
+        if new.revision:
+            is_outdated = new.id not in others or others[new.id].revision != new.revision
+        else:
+            is_outdated = any(
+                (each.protocol, each.endpoint) == (new.protocol, new.endpoint) for each in others.values()
+            )
+        if is_outdated:
+            raise CommandRefused(CONFLICT, "The subscription was changed concurrently.")
+        if not new.revision and len(others) >= TOPIC_SUBSCRIPTIONS_MAX:
+            reason = f"A topic has at most {TOPIC_SUBSCRIPTIONS_MAX} subscriptions."
+            raise CommandRefused("SubscriptionLimitExceeded", reason)
+        state.save_subscription(new)
+        if self.confirmation is not None:
+            state.enqueue(self.confirmation, [new.id])
+        state.save_backlog(new.id)
+
+
+class Publication(Struct, frozen=True, array_like=True):
+    """A message, with the subscriptions that it matches."""
+
+    message: Message
+    subscription_ids: list[str]
+    deduplication_key: str
+    """The key under which a FIFO topic recognizes a repetition, or empty."""
+
+
+class Receipt(Struct, frozen=True, array_like=True):
+    """The identity of a published message."""
+
+    message_id: str
+    sequence: int
+    time_ms: int
+
+
+class Publish(Command[SnsState, list[Receipt]], tag="Publish"):
+    """Stores messages with their deliveries. A duplicate gets the receipt of the original."""
+
+    topic: str
+    topic_id: str
+    publications: list[Publication]
+
+    def apply(self, state: SnsState) -> list[Receipt]:
+        if state.require_topic(self.topic).id != self.topic_id:
+            raise CommandRefused("NotFound", "Topic does not exist")
+        receipts, changed, seen = [], dict[str, None](), dict[bytes, Receipt]()
+        for each in self.publications:
+            message, key = each.message, (self.topic_id + each.deduplication_key).encode()
+            receipt = (seen.get(key) or _find_original(state, key, message.time_ms)) if each.deduplication_key else None
+            if receipt is None:
+                ids = [name for name in each.subscription_ids if name in state.by_topic[self.topic]]
+                changed.update(dict.fromkeys(ids))
+                receipt = seen[key] = Receipt(message.id, state.enqueue(message, ids), message.time_ms)
+                if each.deduplication_key:
+                    state.save(_period_prefix(message.time_ms // DEDUPLICATION_MS) + key, receipt)
+            receipts.append(receipt)
+        for name in changed:
+            state.save_backlog(name)
+        return receipts
+
+
+def _period_prefix(period: int) -> bytes:
+    return DEDUPLICATION + max(0, period).to_bytes(8)
+
+
+def _find_original(state: SnsState, key: bytes, now_ms: int) -> Receipt | None:
+    """Returns the receipt of a recent message with a deduplication key, and deletes expired periods."""
+    period = now_ms // DEDUPLICATION_MS
+    if state.load(PERIOD, int) != period:
+        state.delete_range(DEDUPLICATION, _period_prefix(period - 2))
+        state.save(PERIOD, period)
+    # The clock of the original's proposer may have been slightly ahead.
+    found = (state.load(_period_prefix(period + offset) + key, Receipt) for offset in (0, -1, 1))
+    return next((each for each in found if each and now_ms - each.time_ms < DEDUPLICATION_MS), None)
+
+
+class Attempt(Struct, frozen=True, array_like=True, gc=False):
+    """The result of an attempt: the delivery has finished, unless it has a `retry`."""
+
+    delivery: Delivery
+    retry: Delivery | None = None
+    is_discarded: bool = False
+
+
+class RecordAttempts(Command[SnsState, None], tag="RecordAttempts"):
+    """Stores the results of one subscription's attempts. A result that is already recorded is ignored."""
+
+    subscription_id: str
+    attempts: list[Attempt]
+    error: str
+
+    def apply(self, state: SnsState) -> None:
+        if (backlog := state.backlogs.get(self.subscription_id)) is None:
+            return
+        for each in self.attempts:
+            if state.replace_delivery(self.subscription_id, each.delivery, each.retry):
+                backlog.discarded += each.is_discarded
+        backlog.error = self.error or backlog.error
+        state.save_backlog(self.subscription_id)
+
+
+class SetSigningKey(Command[SnsState, None], tag="SetSigningKey"):
+    """Stores the key that signs messages, unless there is one."""
+
+    key: bytes
+
+    def apply(self, state: SnsState) -> None:
+        if state.get(SIGNING_KEY) is None:
+            state.save(SIGNING_KEY, self.key)

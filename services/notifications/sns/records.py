@@ -1,0 +1,133 @@
+"""The stored records of SNS. Their field names must not change."""
+
+from typing import Any, Literal, TypeAlias
+
+from msgspec import Struct, json
+
+from cluster.aws.sts import ACCOUNT_ID
+from net.http.url import split_credentials
+from runtime import Randomness
+
+MessageType: TypeAlias = Literal["Notification", "SubscriptionConfirmation", "UnsubscribeConfirmation"]
+
+
+class Topic(Struct, frozen=True, omit_defaults=True):
+    """A topic, without its subscriptions."""
+
+    name: str
+    region: str
+    id: str
+    """Distinguishes the topic from an earlier one with the same name."""
+    attributes: dict[str, str] = {}
+    """The attributes that clients have set."""
+    tags: dict[str, str] = {}
+    revision: int = 0
+    """The number of times that the record has been stored."""
+
+    @property
+    def arn(self) -> str:
+        return f"arn:aws:sns:{self.region}:{ACCOUNT_ID}:{self.name}"
+
+    @property
+    def is_fifo(self) -> bool:
+        return self.name.endswith(".fifo")
+
+
+class Subscriber(Struct, frozen=True, omit_defaults=True):
+    """The user with whose grants a subscription's messages are delivered. The fields are those of a `Principal`."""
+
+    name: str
+    user_id: str = ""
+    generation: int = 0
+    role: str = ""
+
+
+class Subscription(Struct, frozen=True, omit_defaults=True):
+    """A subscription. After its deletion, it stays stored until its pending deliveries have finished."""
+
+    id: str
+    topic_arn: str
+    protocol: str
+    endpoint: str
+    token: str
+    """The secret in the subscription's links."""
+    base_url: str
+    """The address of the SNS API that the subscriber used."""
+    subscriber: Subscriber | None = None
+    """None stands for the root key."""
+    attributes: dict[str, str] = {}
+    state: Literal["pending", "confirmed", "deleted"] = "pending"
+    is_authenticated: bool = False
+    """Whether only a signed request can unsubscribe."""
+    revision: int = 0
+
+    @property
+    def arn(self) -> str:
+        return f"{self.topic_arn}:{self.id}"
+
+    @property
+    def topic(self) -> str:
+        return arn_resource(self.topic_arn)
+
+    @property
+    def is_http(self) -> bool:
+        return self.protocol in ("http", "https")
+
+    @property
+    def is_raw(self) -> bool:
+        return self.attributes.get("RawMessageDelivery") == "true"
+
+    @property
+    def dead_letter_queue(self) -> str:
+        """The name of the queue in the redrive policy, or an empty string."""
+        policy = self.attributes.get("RedrivePolicy")
+        return arn_resource(json.decode(policy)["deadLetterTargetArn"]) if policy else ""
+
+    @property
+    def shown_endpoint(self) -> str:
+        """The endpoint without the password of a URL."""
+        url, credentials = split_credentials(self.endpoint)
+        return url.replace("://", f"://{credentials.partition(':')[0]}:****@", 1) if credentials else url
+
+
+class Message(Struct, frozen=True, omit_defaults=True):
+    """A message, which is stored once for all of its deliveries."""
+
+    id: str
+    time_ms: int
+    text: str
+    texts: dict[str, str] = {}
+    """The texts that replace `text` for single protocols."""
+    subject: str = ""
+    attributes: dict[str, tuple[str, Any]] = {}
+    """The data type and the value of each attribute. msgspec has no union of `str` and `bytes`."""
+    group: str = ""
+    deduplication_id: str = ""
+    trace_header: str = ""
+    signature_version: str = "1"
+    type: MessageType = "Notification"
+
+
+class Delivery(Struct, frozen=True, array_like=True, gc=False):
+    """A message that one subscription has yet to receive."""
+
+    sequence: int
+    retries: int = 0
+    due_ms: int = 0
+    """The time of the next retry, or 0 before the first attempt has failed."""
+
+
+def arn_resource(arn: str) -> str:
+    """Returns the last element of an ARN."""
+    return arn.rpartition(":")[2]
+
+
+def sequence_number(sequence: int) -> str:
+    """Returns the `SequenceNumber` of a message in a FIFO topic."""
+    return str(10**19 + sequence)
+
+
+def new_id(random: Randomness) -> str:
+    """Returns a random UUID of version 4."""
+    digits = random.bytes(15).hex()
+    return f"{digits[:8]}-{digits[8:12]}-4{digits[12:15]}-a{digits[15:18]}-{digits[18:]}"

@@ -1,0 +1,88 @@
+"""The form in which each protocol receives a message. No I/O."""
+
+from base64 import b64encode
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from cluster.delivery import SqsMessage
+from services.notifications.sns.records import Message, Subscription, sequence_number
+
+if TYPE_CHECKING:
+    from services.notifications.sns.signing import Signer
+
+
+class Rendering(NamedTuple):
+    """The renderer of one subscription's messages."""
+
+    subscription: Subscription
+    base_url: str
+    signer: "Signer | None"
+    """None if the messages are not signed, as in a FIFO topic."""
+    links_have_token: bool
+    """Whether the link that unsubscribes has the token, because other users can list the subscription's ARN."""
+
+    @property
+    def subscribe_url(self) -> str:
+        each = self.subscription
+        return f"{self.base_url}/?Action=ConfirmSubscription&TopicArn={each.topic_arn}&Token={each.token}"
+
+    @property
+    def unsubscribe_url(self) -> str:
+        token = f"&Token={self.subscription.token}" if self.links_have_token else ""
+        return f"{self.base_url}/?Action=Unsubscribe&SubscriptionArn={self.subscription.arn}{token}"
+
+    def body(self, message: Message, sequence: int) -> str:
+        """Returns the text that the endpoint receives."""
+        subscription, is_notification = self.subscription, message.type == "Notification"
+        text = message.texts.get(subscription.protocol, message.text)
+        if subscription.protocol == "email":
+            footer = f"\n--\nTo unsubscribe, visit {self.unsubscribe_url}" if is_notification else self.subscribe_url
+            return f"{text}\n{footer}\n"
+        if subscription.protocol == "sms" or (subscription.is_raw and is_notification):
+            return text
+        time = datetime.fromtimestamp(message.time_ms // 1000, UTC)
+        fields: dict[str, object] = {
+            "Type": message.type,
+            "MessageId": message.id,
+            "Token": not is_notification and subscription.token,
+            "SequenceNumber": message.deduplication_id and sequence_number(sequence),
+            "TopicArn": subscription.topic_arn,
+            "Subject": message.subject,
+            "Message": text,
+            "SubscribeURL": not is_notification and self.subscribe_url,
+            "Timestamp": f"{time:%Y-%m-%dT%H:%M:%S}.{message.time_ms % 1000:03}Z",
+        }
+        document = {name: value for name, value in fields.items() if value}
+        if self.signer is not None:
+            document["SignatureVersion"] = message.signature_version
+            document["Signature"] = self.signer.sign(document, message.signature_version)
+            document["SigningCertURL"] = self.base_url + self.signer.certificate_path
+        if is_notification:
+            document["UnsubscribeURL"] = self.unsubscribe_url
+        if message.attributes:  # The encoder writes bytes in Base64.
+            document["MessageAttributes"] = {
+                name: {"Type": kind, "Value": value} for name, (kind, value) in message.attributes.items()
+            }
+        return msgspec.json.encode(document).decode()
+
+    def sqs_message(self, message: Message, body: str) -> SqsMessage:
+        """Returns the message for the subscribed queue or the dead-letter queue."""
+        attributes = message.attributes if self.subscription.is_raw else {}
+        return SqsMessage(body, attributes, message.group, message.deduplication_id, message.trace_header)
+
+    def http_headers(self, message: Message, content_type: str, credentials: str) -> tuple[tuple[str, str], ...]:
+        subscription, is_notification = self.subscription, message.type == "Notification"
+        headers = {
+            "x-amz-sns-message-type": message.type,
+            "x-amz-sns-message-id": message.id,
+            "x-amz-sns-topic-arn": subscription.topic_arn,
+            "x-amz-sns-subscription-arn": subscription.arn if message.type != "SubscriptionConfirmation" else "",
+            "x-amz-sns-rawdelivery": "true" if subscription.is_raw and is_notification else "",
+            "Content-Type": content_type,
+            "User-Agent": "Amazon Simple Notification Service Agent",
+            "Accept-Encoding": "gzip,deflate",
+            "Authorization": credentials and f"Basic {b64encode(credentials.encode()).decode()}",
+        }
+        return tuple((name, value) for name, value in headers.items() if value)

@@ -1,0 +1,146 @@
+"""Validates the attributes of topics and subscriptions. The functions raise ValueError."""
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from cluster.aws.sts import ACCOUNT_ID
+from services.notifications.sns.delivery_policy import check_subscription_policy, check_topic_policy
+from services.notifications.sns.filter_policy import FilterPolicy
+from services.notifications.sns.records import Subscription, Topic, arn_resource
+
+ATTRIBUTE_CHARACTERS_MAX = 30_720
+_PREFIX = "Invalid parameter: "
+_BOOLEAN = ("true", "false")
+_TOPIC_CHOICES = {
+    "SignatureVersion": ("1", "2"),
+    "TracingConfig": ("PassThrough", "Active"),
+    "FifoTopic": _BOOLEAN,
+    "ContentBasedDeduplication": _BOOLEAN,
+    "FifoThroughputScope": ("Topic", "MessageGroup"),
+}
+_FIFO_ATTRIBUTES = ("ContentBasedDeduplication", "FifoThroughputScope")
+_is_topic_text = re.compile(
+    r"DisplayName|Policy|DeliveryPolicy|KmsMasterKeyId"
+    r"|(Application|Firehose|HTTP|Lambda|SQS)(SuccessFeedbackRoleArn|SuccessFeedbackSampleRate|FailureFeedbackRoleArn)"
+).fullmatch
+is_queue_arn = re.compile(r"arn:[a-z-]+:sqs:[a-z0-9-]*:[0-9]*:[A-Za-z0-9_-]{1,80}(\.fifo)?").fullmatch
+DEFAULT_ACTIONS = (
+    *("GetTopicAttributes", "SetTopicAttributes", "AddPermission", "RemovePermission", "DeleteTopic", "Subscribe"),
+    *("ListSubscriptionsByTopic", "Publish"),
+)
+
+
+def parse_object(name: str, text: str) -> dict[str, Any]:
+    """Returns the JSON object in an attribute."""
+    try:
+        return msgspec.json.decode(text, type=dict[str, Any])
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise ValueError(f"{name}: failed to parse JSON.") from error
+
+
+def access_policy(topic: Topic) -> str:
+    """Returns the attribute `Policy`, which is stored but not enforced."""
+    statement = {
+        "Sid": "__default_statement_ID",
+        "Effect": "Allow",
+        "Principal": {"AWS": "*"},
+        "Action": [f"SNS:{each}" for each in DEFAULT_ACTIONS],
+        "Resource": topic.arn,
+        "Condition": {"StringEquals": {"AWS:SourceOwner": ACCOUNT_ID}},
+    }
+    default = {"Version": "2008-10-17", "Id": "__default_policy_ID", "Statement": [statement]}
+    return topic.attributes.get("Policy") or msgspec.json.encode(default).decode()
+
+
+def topic_attributes(topic: Topic, changes: Mapping[str, str], *, is_creation: bool = False) -> dict[str, str]:
+    """Returns the topic's attributes after changes. An empty value removes an attribute."""
+    attributes = dict(topic.attributes)
+    for name, value in changes.items():
+        value = value.lower() if _TOPIC_CHOICES.get(name) is _BOOLEAN else value  # noqa: PLW2901
+        try:
+            _check_topic_attribute(topic, name, value, is_creation=is_creation)
+        except ValueError as error:
+            raise _prefixed(error, is_creation=is_creation) from error
+        attributes[name] = value
+    return {name: value for name, value in attributes.items() if value not in ("", "false") or name == "DisplayName"}
+
+
+def _check_topic_attribute(topic: Topic, name: str, value: str, *, is_creation: bool) -> None:
+    if name in ("ArchivePolicy", "DataProtectionPolicy"):
+        if value and parse_object(name, value):
+            raise ValueError(f"{name} is not supported")
+    elif not (name in _TOPIC_CHOICES or _is_topic_text(name)) or (name == "FifoTopic" and not is_creation):
+        raise ValueError(f"Unknown attribute {name[:100]}" if is_creation else "AttributeName")
+    if len(value) > (100 if name == "DisplayName" else ATTRIBUTE_CHARACTERS_MAX):
+        raise ValueError(f"{name}: the value is too long")
+    if name in _TOPIC_CHOICES and value not in _TOPIC_CHOICES[name]:
+        raise ValueError(f"{name}: Invalid value [{value[:100]}]. Must be {' or '.join(_TOPIC_CHOICES[name])}.")
+    if name in _FIFO_ATTRIBUTES and value != "false" and not topic.is_fifo:
+        raise ValueError(f"{name} is only valid for FIFO topics")
+    if name == "Policy" and value:
+        parse_object(name, value)
+    if name == "DeliveryPolicy" and value:
+        check_topic_policy(value)
+
+
+def subscription_attributes(
+    subscription: Subscription, changes: Mapping[str, str], *, is_creation: bool = False
+) -> dict[str, str]:
+    """Returns the subscription's attributes after changes. An empty value removes an attribute."""
+    attributes = {**subscription.attributes, **changes}
+    try:
+        for name, value in changes.items():
+            if not _check_subscription_attribute(subscription, name, value):
+                del attributes[name]
+            elif name == "RawMessageDelivery":
+                attributes[name] = "true"
+        if policy := attributes.get("FilterPolicy"):
+            FilterPolicy(policy, attributes.get("FilterPolicyScope", "MessageAttributes"))
+    except ValueError as error:
+        raise _prefixed(error, is_creation=is_creation) from error
+    return attributes
+
+
+def _check_subscription_attribute(subscription: Subscription, name: str, value: str) -> bool:
+    """Returns whether a valid value differs from the default."""
+    if len(value) > ATTRIBUTE_CHARACTERS_MAX and name != "FilterPolicy":
+        raise ValueError(f"{name[:100]}: the value is too long")
+    match name:
+        case "RawMessageDelivery":
+            if value.lower() not in _BOOLEAN:
+                raise ValueError(f"RawMessageDelivery: Invalid value [{value[:100]}]. Must be true or false.")
+            if value.lower() == "true" and not (subscription.is_http or subscription.protocol == "sqs"):
+                raise ValueError(f"Delivery protocol [{subscription.protocol}] does not support raw message delivery.")
+            return value.lower() == "true"
+        case "FilterPolicyScope":
+            if value not in ("MessageAttributes", "MessageBody"):
+                choices = "Please use either MessageBody or MessageAttributes"
+                raise ValueError(f"FilterPolicyScope: Invalid value [{value[:100]}]. {choices}")
+            return value == "MessageBody"
+        case "FilterPolicy":
+            return "".join(value.split()) not in ("", "{}")
+        case "RedrivePolicy" if value and (policy := parse_object(name, value)):
+            if not is_queue_arn(arn := str(policy.get("deadLetterTargetArn"))):
+                raise ValueError("RedrivePolicy: deadLetterTargetArn is an invalid arn")
+            is_fifo = arn_resource(arn).endswith(".fifo")
+            if is_fifo != subscription.endpoint.endswith(".fifo"):
+                if is_fifo:
+                    raise ValueError("RedrivePolicy: must use a standard queue as DLQ for a standard subscription.")
+                raise ValueError("RedrivePolicy: must use a FIFO queue as DLQ for a FIFO Subscription to a FIFO Topic.")
+            return True
+        case "RedrivePolicy":
+            return False
+        case "DeliveryPolicy" if value:
+            check_subscription_policy(value)
+        case "DeliveryPolicy" | "SubscriptionRoleArn":
+            pass
+        case _ if name != "ReplayPolicy" or value:
+            raise ValueError("AttributeName")
+    return bool(value)
+
+
+def _prefixed(error: ValueError, *, is_creation: bool) -> ValueError:
+    return ValueError(f"{_PREFIX}{'Attributes Reason: ' if is_creation else ''}{str(error).removeprefix(_PREFIX)}")

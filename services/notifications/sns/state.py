@@ -1,0 +1,175 @@
+"""The replicated state of SNS. Topics and subscriptions are also kept in memory; messages are only on disk.
+
+| key | value |
+|---|---|
+| `t` NAME, `s` ID | a `Topic`, a `Subscription` |
+| `m` SEQUENCE, `n` SEQUENCE | a `Message`, and the number of its pending deliveries |
+| `d` ID DUE_MS SEQUENCE | a pending `Delivery` of a subscription |
+| `b` ID | the subscription's `Backlog` |
+| `u` PERIOD TOPIC_ID KEY | the first message with a deduplication ID |
+| `q`, `p`, `k` | the last sequence, the current deduplication period, and the signing key |
+
+Invariant: a message and all of its deliveries are stored by one command, and it is deleted with its last delivery.
+"""
+
+from collections.abc import Callable, Iterator
+from typing import TypeVar
+
+from msgspec import Struct
+from msgspec.msgpack import decode, encode
+from msgspec.structs import replace
+
+from cluster.replica import CommandRefused
+from cluster.replica.record_state import RecordEngine, RecordState
+from services.notifications.sns.records import Delivery, Message, Subscription, Topic
+
+T = TypeVar("T")
+
+FORMAT_VERSION = b"\x01"
+TOPIC, SUBSCRIPTION, MESSAGE, REFERENCES, DELIVERY, BACKLOG, DEDUPLICATION = b"t", b"s", b"m", b"n", b"d", b"b", b"u"
+SEQUENCE, PERIOD, SIGNING_KEY = b"q", b"p", b"k"
+DEFINITION_BYTES_MAX = 32 << 20
+"""The maximum total size of the topics and subscriptions, each of which counts as at least RECORD_BYTES_MIN."""
+RECORD_BYTES_MIN = 1024
+
+
+class Backlog(Struct, array_like=True, gc=False):
+    """The progress of a subscription."""
+
+    pending: int = 0
+    first_sequence: int = 0
+    """A lower bound of the pending sequences, at which scans start so that they skip the tombstones of earlier ones."""
+    discarded: int = 0
+    error: str = ""
+
+
+def _decode(data: bytes, kind: type[T]) -> T:
+    if data[:1] != FORMAT_VERSION:
+        raise ValueError(f"an SNS record has the unknown format version {data[:1].hex()}")
+    return decode(memoryview(data)[1:], type=kind)
+
+
+def _size(record: Topic | Subscription | None) -> int:
+    return 0 if record is None else max(RECORD_BYTES_MIN, len(encode(record)))
+
+
+def _delivery_key(subscription_id: str, due_ms: int, sequence: int) -> bytes:
+    return DELIVERY + subscription_id.encode() + due_ms.to_bytes(8) + sequence.to_bytes(8)
+
+
+class SnsState(RecordState):
+    """All topics, subscriptions and pending deliveries."""
+
+    def __init__(self, engine: RecordEngine) -> None:
+        super().__init__(engine)
+        self.topics = self._load_all(TOPIC, Topic)
+        self.subscriptions = self._load_all(SUBSCRIPTION, Subscription)
+        """All subscriptions by ID, including deleted ones that have pending deliveries."""
+        self.backlogs = self._load_all(BACKLOG, Backlog)
+        self.by_topic: dict[str, dict[str, Subscription]] = {name: {} for name in self.topics}
+        """The subscriptions that are not deleted, by topic and ID."""
+        for each in self.subscriptions.values():
+            if each.state != "deleted":
+                self.by_topic[each.topic][each.id] = each
+        self.last_sequence = self.load(SEQUENCE, int) or 0
+        self.on_change: Callable[[str], None] = lambda _: None
+        """Called with the ID of a subscription that has changed or has a new delivery."""
+        self._definition_bytes = sum(map(_size, self.topics.values())) + sum(map(_size, self.subscriptions.values()))
+
+    def _load_all(self, prefix: bytes, kind: type[T]) -> dict[str, T]:
+        return {key[1:].decode(): _decode(value, kind) for key, value in self.scan(prefix, prefix + b"\xff")}
+
+    def load(self, key: bytes, kind: type[T]) -> T | None:
+        return None if (data := self.get(key)) is None else _decode(data, kind)
+
+    @property
+    def pending_deliveries(self) -> int:
+        return sum(each.pending for each in self.backlogs.values())
+
+    def require_topic(self, name: str) -> Topic:
+        """Returns a topic. Raises CommandRefused if it does not exist."""
+        if name not in self.topics:
+            raise CommandRefused("NotFound", "Topic does not exist")
+        return self.topics[name]
+
+    def message(self, sequence: int) -> Message | None:
+        return self.load(MESSAGE + sequence.to_bytes(8), Message)
+
+    def first_attempts(self, subscription_id: str, first_sequence: int) -> Iterator[Delivery]:
+        """Returns the deliveries that have no failed attempt, in the order of publication."""
+        rows = self.scan(_delivery_key(subscription_id, 0, first_sequence), _delivery_key(subscription_id, 1, 0))
+        return (_decode(value, Delivery) for _, value in rows)
+
+    def retries(self, subscription_id: str) -> Iterator[Delivery]:
+        """Returns the other deliveries, earliest first."""
+        rows = self.scan(_delivery_key(subscription_id, 1, 0), DELIVERY + subscription_id.encode() + b"\xff")
+        return (_decode(value, Delivery) for _, value in rows)
+
+    # For commands
+
+    def save(self, key: bytes, value: object) -> None:
+        self.put(key, FORMAT_VERSION + encode(value))
+
+    def resize(self, old: Topic | Subscription | None, new: Topic | Subscription | None) -> None:
+        """Accounts for a changed record. Raises CommandRefused if it grows beyond the limit."""
+        growth = _size(new) - _size(old)
+        is_deletion = isinstance(new, Subscription) and new.state == "deleted"
+        if growth > 0 and self._definition_bytes + growth > DEFINITION_BYTES_MAX and not is_deletion:
+            code = "TopicLimitExceeded" if isinstance(new, Topic) else "SubscriptionLimitExceeded"
+            raise CommandRefused(code, f"The topics and subscriptions exceed {DEFINITION_BYTES_MAX >> 20} MiB.")
+        self._definition_bytes += growth
+
+    def save_subscription(self, subscription: Subscription) -> None:
+        """Stores a subscription with its next revision. The caller then calls `save_backlog`."""
+        stored = replace(subscription, revision=subscription.revision + 1)
+        self.resize(self.subscriptions.get(stored.id), stored)
+        self.subscriptions[stored.id] = self.by_topic[stored.topic][stored.id] = stored
+        if stored.state == "deleted":
+            del self.by_topic[stored.topic][stored.id]
+        self.backlogs.setdefault(stored.id, Backlog())
+        self.save(SUBSCRIPTION + stored.id.encode(), stored)
+
+    def save_backlog(self, subscription_id: str) -> None:
+        """Stores a changed backlog, or removes a deleted subscription whose backlog is empty."""
+        key, backlog = subscription_id.encode(), self.backlogs[subscription_id]
+        if backlog.pending or self.subscriptions[subscription_id].state != "deleted":
+            self.save(BACKLOG + key, backlog)
+        else:
+            self.resize(self.subscriptions.pop(subscription_id), None)
+            del self.backlogs[subscription_id]
+            self.delete(SUBSCRIPTION + key)
+            self.delete(BACKLOG + key)
+        self.on_change(subscription_id)
+
+    def enqueue(self, message: Message, subscription_ids: list[str]) -> int:
+        """Stores a message for subscriptions, and returns its sequence. The caller then calls `save_backlog`."""
+        sequence = self.last_sequence = self.last_sequence + 1
+        self.save(SEQUENCE, sequence)
+        if subscription_ids:
+            self.save(MESSAGE + sequence.to_bytes(8), message)
+            self.save(REFERENCES + sequence.to_bytes(8), len(subscription_ids))
+        value = FORMAT_VERSION + encode(Delivery(sequence))
+        for each in subscription_ids:
+            self.put(_delivery_key(each, 0, sequence), value)
+            backlog = self.backlogs[each]
+            if not backlog.pending:
+                backlog.first_sequence = sequence
+            backlog.pending += 1
+        return sequence
+
+    def replace_delivery(self, subscription_id: str, old: Delivery, new: Delivery | None) -> bool:
+        """Replaces a delivery with its retry, or removes it. Returns False if it is no longer pending."""
+        key, suffix = _delivery_key(subscription_id, old.due_ms, old.sequence), old.sequence.to_bytes(8)
+        if self.load(key, Delivery) != old:
+            return False
+        self.delete(key)
+        if new is not None:
+            self.save(_delivery_key(subscription_id, new.due_ms, new.sequence), new)
+            return True
+        self.backlogs[subscription_id].pending -= 1
+        if (references := self.load(REFERENCES + suffix, int) or 0) > 1:
+            self.save(REFERENCES + suffix, references - 1)
+        else:
+            self.delete(REFERENCES + suffix)
+            self.delete(MESSAGE + suffix)
+        return True

@@ -1,0 +1,147 @@
+"""The operations that the SNS API, the gRPC API and the dispatcher share. Any member serves them.
+
+The methods raise ValueError with the text of an `InvalidParameter` error, CommandRefused, and ReplicaError.
+"""
+
+import asyncio
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from functools import cache, lru_cache
+from hashlib import sha256
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from cluster.replica import Overloaded
+from cluster.replica.state import StateReplica
+from runtime import Randomness
+from runtime.pacing import CooperativeYielder
+from services.notifications.sns.attributes import attributes_size
+from services.notifications.sns.commands import Publication, Publish, Receipt, SetSigningKey
+from services.notifications.sns.filter_documents import attribute_document, body_document
+from services.notifications.sns.filter_policy import FilterPolicy
+from services.notifications.sns.records import Message, Subscription, Topic, new_id
+from services.notifications.sns.state import SIGNING_KEY, SnsState
+
+if TYPE_CHECKING:
+    from cluster.users.access import AccessControl
+    from services.notifications.sns.signing import Signer
+
+MESSAGE_BYTES_MAX = 256 * 1024
+_is_subject = re.compile(r"[^\x00-\x1f\x7f]{0,100}").fullmatch
+_is_identifier = re.compile(r"[!-~]{0,128}").fullmatch
+_compile_filter = lru_cache(maxsize=1024)(FilterPolicy)
+
+
+def invalid(reason: str) -> ValueError:
+    """Returns the error for an invalid parameter."""
+    return ValueError(f"Invalid parameter: {reason}")
+
+
+def message_size(message: Message) -> int:
+    """Returns the number of bytes that count toward MESSAGE_BYTES_MAX."""
+    return sum(len(text.encode()) for text in (message.text, *message.texts.values())) + attributes_size(
+        message.attributes
+    )
+
+
+@dataclass
+class TopicStore:
+    """The local replica, and the other parts of the process that SNS uses."""
+
+    shard: StateReplica[SnsState]
+    wall_s: Callable[[], float]
+    random: Randomness
+    reject_reason: Callable[[], str]
+    """Returns a message while the disks are too full for new data."""
+    store_mail: Callable[[str, str, str, str], Awaitable[None]]
+    """Adds a text to the inbox, given its ID, recipient, subject and text."""
+    access: "AccessControl | None" = None
+    scheme: str = "http://"
+    _signer: "Signer | None" = None
+
+    def now_ms(self) -> int:
+        return int(self.wall_s() * 1000)
+
+    def require_free_space(self) -> None:
+        if reason := self.reject_reason():
+            raise Overloaded(reason)
+
+    def new_message(self, text: str, **fields: Any) -> Message:
+        """Returns a message with a new ID, after the checks that do not depend on its topic."""
+        message = Message(new_id(self.random), self.now_ms(), text, **fields)
+        if not text:
+            raise invalid("Empty message")
+        if not _is_subject(message.subject):
+            raise invalid("Subject")
+        if message_size(message) > MESSAGE_BYTES_MAX:
+            raise invalid("Message too long")
+        for name, value in (("MessageGroupId", message.group), ("MessageDeduplicationId", message.deduplication_id)):
+            if not _is_identifier(value):
+                raise invalid(f"{name} Reason: it has at most 128 letters, digits and punctuation characters")
+        return message
+
+    async def publish(self, name: str, messages: Sequence[Message]) -> list[Receipt]:
+        """Stores all messages or none, each for the confirmed subscriptions that it matches."""
+        state = await self.shard.read()
+        topic = state.require_topic(name)
+        subscriptions = [each for each in state.by_topic[name].values() if each.state == "confirmed"]
+        publications, yielder = [], CooperativeYielder()
+        for message in [_complete(topic, each) for each in messages]:
+            is_per_group = topic.attributes.get("FifoThroughputScope") == "MessageGroup"
+            key = message.deduplication_id and f"{message.group if is_per_group else ''} {message.deduplication_id}"
+            publications.append(Publication(message, await _match(message, subscriptions, yielder), key))
+        self.require_free_space()
+        return await self.shard.propose(Publish(name, topic.id, publications))
+
+    async def signer(self) -> "Signer":
+        """Returns the cluster's signer. The first call in a cluster creates the key."""
+        from services.notifications.sns.signing import Signer, generate_key
+
+        while self._signer is None:
+            if (key := (await self.shard.read()).load(SIGNING_KEY, bytes)) is None:
+                key = await asyncio.get_running_loop().run_in_executor(None, generate_key)
+                await self.shard.propose(SetSigningKey(key))
+            else:
+                self._signer = Signer(key)
+        return self._signer
+
+
+def _complete(topic: Topic, message: Message) -> Message:
+    """Validates a message against its topic, and adds the fields that the topic determines."""
+    deduplication_id = message.deduplication_id
+    if topic.is_fifo and not message.group:
+        raise invalid("The MessageGroupId parameter is required for FIFO topics")
+    if topic.is_fifo and not deduplication_id:
+        if topic.attributes.get("ContentBasedDeduplication") != "true":
+            raise invalid(
+                "The topic should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided "
+                "explicitly"
+            )
+        deduplication_id = sha256(message.text.encode()).hexdigest()
+    if deduplication_id and not topic.is_fifo:
+        raise invalid(
+            "MessageDeduplicationId Reason: The request includes MessageDeduplicationId parameter that is not valid "
+            "for this topic type"
+        )
+    version = topic.attributes.get("SignatureVersion", "1")
+    return replace(message, deduplication_id=deduplication_id, signature_version=version)
+
+
+async def _match(message: Message, subscriptions: list[Subscription], yielder: CooperativeYielder) -> list[str]:
+    """Returns the IDs of the subscriptions whose filter policies accept a message."""
+    matched, parse_body, attributes = [], None, None
+    for each in subscriptions:
+        if policy := each.attributes.get("FilterPolicy"):
+            scope = each.attributes.get("FilterPolicyScope", "MessageAttributes")
+            await yielder.record_work(50 + (message_size(message) + len(policy)) // 10)
+            if scope == "MessageBody":
+                parse_body = parse_body or cache(body_document)
+                document = parse_body(message.texts.get(each.protocol, message.text))
+            else:
+                document = attributes = attributes or attribute_document(message.attributes)
+            if not _compile_filter(policy, scope).matches(document):
+                continue
+        matched.append(each.id)
+    return matched
