@@ -18,8 +18,10 @@ from services.cache.port import CachePort
 from services.cache.protocol.reader import CommandReader, are_strings
 from services.cache.requests.protocol import RedisProtocol
 
-PRIMARY_WAIT_S = 10.0
-"""Maximum seconds that a new client connection waits for a primary to become available."""
+PRIMARY_WAIT_S = 6.0
+"""Maximum seconds that a new client connection waits until it is connected to a primary. It exceeds the default of
+`cache.isolated_after_ms`, and is well below 10 s, a common client timeout.
+"""
 RETRY_INTERVAL_S = 0.02
 REPLY_GRACE_S = 0.1
 """Maximum seconds for which a relay still forwards the replies of a former primary. Raft uses another connection, so a
@@ -105,6 +107,8 @@ class ClientRelayProtocol(asyncio.Protocol):
         self._has_input_ended = False
         self._abort_timer: asyncio.TimerHandle | None = None
         self._waits_until_s = asyncio.get_running_loop().time() + PRIMARY_WAIT_S
+        self._attempt: asyncio.Timeout | None = None
+        """The timeout of the current attempt to connect to the primary, or None."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -152,8 +156,9 @@ class ClientRelayProtocol(asyncio.Protocol):
     def abort_after_replies(self) -> None:
         """Stops forwarding commands, and aborts the connection unless the primary closes it within REPLY_GRACE_S.
 
-        A connection that is still waiting for a primary is not affected.
+        A client that is not connected to a primary yet keeps waiting, for the next one.
         """
+        self._cancel_attempt()
         if self._primary is not None and self._abort_timer is None:
             self._has_input_ended = True
             self._abort_timer = asyncio.get_running_loop().call_later(REPLY_GRACE_S, self._transport.abort)
@@ -161,6 +166,12 @@ class ClientRelayProtocol(asyncio.Protocol):
     def stop_waiting(self) -> None:
         """Responds with CLUSTERDOWN now, if the connection is still waiting for a primary."""
         self._waits_until_s = 0.0
+        self._cancel_attempt()
+
+    def _cancel_attempt(self) -> None:
+        """Ends the attempt to connect. If packets to the primary are dropped, the kernel would retry for minutes."""
+        if self._attempt is not None and not self._attempt.expired():
+            self._attempt.reschedule(asyncio.get_running_loop().time())
 
     def close_gracefully(self) -> "asyncio.Future[None]":
         """Stops forwarding commands. The future is done when the primary has answered and the connection is closed."""
@@ -209,11 +220,18 @@ class ClientRelayProtocol(asyncio.Protocol):
     async def _connect_to(self, address: str) -> bool:
         """Connects to the primary and forwards buffered client input. Returns False if it cannot connect."""
         try:
-            primary, _ = await self._relays.net.connect(
-                lambda: _UpstreamProtocol(self._transport), *split_address(address)
-            )
+            async with asyncio.timeout_at(self._waits_until_s) as self._attempt:
+                primary, _ = await self._relays.net.connect(
+                    lambda: _UpstreamProtocol(self._transport), *split_address(address)
+                )
         except OSError as error:
-            _log.debug("cannot connect to the primary", extra={"primary": address, "reason": str(error)})
+            _log.debug("cannot connect to the primary", extra={"primary": address, "reason": repr(error)})
+            return False
+        finally:
+            self._attempt = None
+        if self._relays.primary() != address:  # It changed after the handshake, too late to cancel the attempt.
+            primary.set_protocol(asyncio.Protocol())
+            primary.abort()
             return False
         self._primary = primary
         if not self._transport.is_closing():
