@@ -94,9 +94,7 @@ def _redirect_if_not_served(
     served, topology, shard = node.keyspace.served_shards, view.topology, slot >> SHARD_BITS
     if served is None or served[shard] or _is_stale_read(node, view, called):
         return None
-    if view.refusal:
-        error_message, view.refusal = view.refusal, ""
-        raise CommandError(error_message)
+    _raise_if_refused(view)
     master = topology.master_of_shard(shard)
     if served[SHARDS] or view.is_informed:
         endpoint = topology.endpoint(master, "cluster")
@@ -105,6 +103,13 @@ def _redirect_if_not_served(
     elif node.forwarder is not None:
         node.forwarder.refresh_slot_map(view)
     return BlockOnKeys((), 0, is_paused=True)  # Retried when the slot map is updated.
+
+
+def _raise_if_refused(view: ClusterView) -> None:
+    """Raises CommandError if the client's command has waited for a majority without success."""
+    if view.refusal:
+        error_message, view.refusal = view.refusal, ""
+        raise CommandError(error_message)
 
 
 def _is_stale_read(node: NodeBase, view: ClusterView, called: list[tuple[Command, Argv]]) -> bool:
@@ -122,8 +127,11 @@ def _forward_to_primary(node: NodeBase, session: Session, command: Command, argv
     served, forwarder, name = node.keyspace.served_shards, node.forwarder, command.name
     if served is None or served[SHARDS] or forwarder is None:
         return None
-    if name in {"subscribe", "psubscribe"} and not forwarder.ensure_pubsub_interest():
-        return BlockOnKeys((), 0, is_paused=True)
+    if name in {"subscribe", "psubscribe"}:
+        assert session.cluster is not None
+        _raise_if_refused(session.cluster)
+        if not forwarder.ensure_pubsub_interest(session.cluster):
+            return BlockOnKeys((), 0, is_paused=True)
     if name not in _PRIMARY_ONLY and (name not in _ANY_MASTER_COMMANDS or any(served)):
         return None
     node.guard.validate(session, argv, "toplevel")

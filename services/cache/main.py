@@ -10,13 +10,14 @@ from cluster.service.quorum import QuorumDetector
 from cluster.service.replicated import ReplicatedService
 from cluster.telemetry import Check
 from runtime.tasks import TaskScope
+from services.cache.cluster_port import ClusterPort
 from services.cache.config import CacheConfig
 from services.cache.isolation.offline_log import OfflineLog
 from services.cache.keyspace.slots import SHARDS
 from services.cache.links import RaftReplicationLinks
 from services.cache.metrics import CacheMetrics
 from services.cache.node import Node
-from services.cache.port import CachePort, CompositeGate
+from services.cache.port import CachePort
 from services.cache.replication.coordinator import Coordinator
 from services.cache.replication.journal import BUSY_S_MAX, LOG_BYTES_MAX
 from services.cache.replication.roles import Event
@@ -26,7 +27,7 @@ from services.cache.requests.faults import RedisFaultSupport
 from services.cache.requests.protocol import PROTOCOL, RedisProtocol
 from services.cache.sentinel import Sentinel
 from services.cache.shared_port import SharedPort
-from services.cache.topology import ClusterView, Topology
+from services.cache.topology import Topology
 
 GROUP = 1
 
@@ -46,7 +47,7 @@ class CacheService(ReplicatedService[CacheConfig]):
     replication: Coordinator
     _is_open = False
     _port: SharedPort
-    _cluster_port: CachePort
+    _cluster_port: ClusterPort
     _sentinel: Sentinel
 
     def __init__(self, process: Process, config: CacheConfig) -> None:
@@ -95,10 +96,7 @@ class CacheService(ReplicatedService[CacheConfig]):
 
         listen = section.listen, section.relay_listen
         self._port = SharedPort(process, self._node, primary, journal, isolation, listen)
-        gate = CompositeGate(isolation, journal)
-        self._cluster_port = CachePort(
-            process.net, section.cluster_listen, self._node, gate, cluster=partial(ClusterView, topology)
-        )
+        self._cluster_port = ClusterPort(process.net, section.cluster_listen, self._node, replication, topology)
         process.ports.append(self._cluster_port)
         self._sentinel = sentinel = Sentinel(self._node, topology, section.master_name)
         process.ports.append(CachePort(process.net, section.sentinel_listen, sentinel))

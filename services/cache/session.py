@@ -242,7 +242,7 @@ class CommandForwarder(Protocol):
 
     def forward(self, session: Session, argv: Argv) -> BlockOnKeys: ...
 
-    def ensure_pubsub_interest(self) -> bool:
+    def ensure_pubsub_interest(self, view: ClusterView) -> bool:
         """Returns whether this node receives messages published on other nodes, and requests them if not."""
         ...
 

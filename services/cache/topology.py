@@ -151,4 +151,4 @@ class ClusterView:
     is_informed: bool = False
     """Whether this node has confirmed that its slot map is current since the last command arrived."""
     refusal: str = ""
-    """The error that prevented this node from confirming that its slot map is current, or an empty string."""
+    """The error that prevented this node from confirming its slot map or announcing a subscriber. Empty if none."""

@@ -103,7 +103,7 @@ class Coordinator:
             state, replica, self.primary, journal, offline_log, clock, dispatch, after_s=after_s
         )
         self.consistency = ConsistencyCheck(state, replica, journal, clock, self._is_alive, dispatch)
-        self._forwarder = CommandForwarder(state, replica, journal, frontend.topology, runtime.random)
+        self.forwarder = CommandForwarder(state, replica, journal, frontend.topology, runtime.random)
         state.node.replica_acks = ReplicaAcks(replica, journal.call_when_replicated)
         state.notify = self._on_applied
         replica.on_leadership(lambda _: dispatch(Event.LEADERSHIP_CHANGED))
@@ -137,7 +137,7 @@ class Coordinator:
             case Action.CLOSE_JOURNAL | Action.ABORT_JOURNAL:
                 if not self.journal.close(releases=action is Action.CLOSE_JOURNAL):
                     self._frontend.disconnect_cluster_clients()
-                    self._forwarder.cancel_blocked_commands()
+                    self.forwarder.cancel_blocked_commands()
             case Action.OPEN_OFFLINE_LOG | Action.CLOSE_OFFLINE_LOG:
                 self._frontend.disconnect_clients()
                 self._frontend.disconnect_cluster_clients()
@@ -178,9 +178,9 @@ class Coordinator:
             case RecallShards():
                 self.delegate.return_shards(entry.shards)
             case ForwardedCommand():
-                self._forwarder.execute(entry)
+                self.forwarder.execute(entry)
             case ForwardedReply():
-                self._forwarder.on_reply(entry)
+                self.forwarder.on_reply(entry)
             case MergeOffer():
                 self.isolation.merge_offline_entries(entry)
             case PrimaryDigests():
@@ -200,7 +200,7 @@ class Coordinator:
         self.delegate.reconcile()
         self.shards.refresh()
         self.shards.retry_waiting_commands()
-        self._forwarder.fail_if_epoch_changed()
+        self.forwarder.fail_if_epoch_changed()
 
     def _is_alive(self, member: int) -> bool:
         endpoint = self._frontend.topology.endpoint(member, "redis")
@@ -214,7 +214,7 @@ class Coordinator:
         scope.spawn(self._announce_loop(), name="announcement")
         scope.spawn(self.delegate.run(), name="delegate")
         spawn_job(scope, "slot delegation", self._delegator.run)
-        scope.spawn(self._forwarder.run(), name="forwarder")
+        scope.spawn(self.forwarder.run(), name="forwarder")
 
     async def _announce_loop(self) -> None:
         while True:

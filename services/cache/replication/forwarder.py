@@ -87,8 +87,8 @@ class CommandForwarder:
         self._epoch = 0
         self._waiting: set[asyncio.Future[Reply]] = set()
         """The pending replies to commands that other nodes forwarded and that are blocked on this node."""
-        self._has_announced = False
-        """Whether this node has announced to the other nodes that it has Pub/Sub subscribers."""
+        self._awaiting_interest: list[ClusterView] = []
+        """The clients that wait until this node has announced to the other nodes that it has Pub/Sub subscribers."""
         self._is_withdrawing = False
         """Whether a message that announces that this node has no Pub/Sub subscribers is in flight."""
         self._awaiting_slot_map: list[ClusterView] = []
@@ -121,9 +121,13 @@ class CommandForwarder:
     def fail_if_epoch_changed(self) -> None:
         if self._epoch != self._state.epoch:
             self._epoch = self._state.epoch
-            for reply in tuple(self._sent.values()):
-                if not reply.done():
-                    reply.set_exception(CommandError("CLUSTERDOWN the primary changed during the command"))
+            self.fail_forwarded_commands("CLUSTERDOWN the primary changed during the command")
+
+    def fail_forwarded_commands(self, message: str = NO_MAJORITY_ERROR) -> None:
+        """Fails the commands that wait for the primary's reply. Their outcome is unknown."""
+        for reply in tuple(self._sent.values()):
+            if not reply.done():
+                reply.set_exception(CommandError(message))
 
     # ---- on the primary
 
@@ -181,16 +185,29 @@ class CommandForwarder:
         state = self._state
         return state.roles.role in DELEGATES or bool(state.subscribed_members - {self._replica.member_id})
 
-    def ensure_pubsub_interest(self) -> bool:
-        if not self._has_announced:
-            self._has_announced = True
-            self._journal.spawn(self._announce_pubsub_interest(has_subscribers=True))
-        return self._replica.member_id in self._state.subscribed_members and not self._is_withdrawing
+    def ensure_pubsub_interest(self, view: ClusterView) -> bool:
+        if self._replica.member_id in self._state.subscribed_members and not self._is_withdrawing:
+            return True
+        if not self._awaiting_interest:
+            self._journal.spawn(self._announce_for_waiting_clients())
+        self._awaiting_interest.append(view)
+        return False
 
-    async def _announce_pubsub_interest(self, *, has_subscribers: bool) -> None:
-        with contextlib.suppress(ReplicaError):
-            entry = SetPubSubInterest(self._replica.member_id, has_subscribers)
+    async def _announce_for_waiting_clients(self) -> None:
+        is_announced = await self._announce_pubsub_interest(has_subscribers=True)
+        views, self._awaiting_interest = self._awaiting_interest, []
+        for view in views:
+            view.refusal = "" if is_announced else NO_MAJORITY_ERROR
+        self._state.node.retry_paused_commands()
+
+    async def _announce_pubsub_interest(self, *, has_subscribers: bool) -> bool:
+        """Returns whether the announcement is known to be committed."""
+        entry = SetPubSubInterest(self._replica.member_id, has_subscribers)
+        try:
             await self._replica.propose(encode(entry), timeout_s=QUORUM_TIMEOUT_S)
+        except ReplicaError:
+            return False
+        return True
 
     async def run(self) -> None:
         """Keeps the replicated record of whether this node has subscribers up to date."""
@@ -199,7 +216,7 @@ class CommandForwarder:
             await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
             is_wanted = bool(channels.plain.subscribers or channels.patterns.subscribers)
             if state.roles.role is not Role.PRIMARY and is_wanted != (member in state.subscribed_members):
-                self._has_announced, self._is_withdrawing = is_wanted, not is_wanted
+                self._is_withdrawing = not is_wanted
                 await self._announce_pubsub_interest(has_subscribers=is_wanted)
                 self._is_withdrawing = False
 

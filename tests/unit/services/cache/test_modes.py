@@ -94,7 +94,7 @@ class FakeForwarder:
         self.forwarded.append([*argv])
         return BlockOnKeys((), 0)
 
-    def ensure_pubsub_interest(self) -> bool:
+    def ensure_pubsub_interest(self, view: ClusterView) -> bool:
         return True
 
     def refresh_slot_map(self, view: ClusterView) -> None:
