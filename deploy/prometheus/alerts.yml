@@ -79,6 +79,9 @@ groups:
       - alert: ScheduledRunsFailing
         expr: increase(orrery_scheduler_attempts_total{state!="pending", state!="succeeded"}[15m]) > 0
         for: 1m
+      - alert: NotificationsDiscarded
+        expr: increase(orrery_sns_deliveries_total{result="discarded"}[15m]) > 0
+        for: 1m
       - alert: MirrorStalled
         expr: orrery_tables_mirrors{state!="running"} > 0
         for: 10m

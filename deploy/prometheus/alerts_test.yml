@@ -191,6 +191,14 @@ tests:
         exp_alerts: [{exp_labels: {state: failed, node: scheduler-1}}]
   - interval: 30s
     input_series:
+      - {series: 'orrery_sns_deliveries_total{result="discarded", node="notifications-1"}', values: '0+1x40'}
+      - {series: 'orrery_sns_deliveries_total{result="retried", node="notifications-1"}', values: '0+1x40'}
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: NotificationsDiscarded
+        exp_alerts: [{exp_labels: {result: discarded, node: notifications-1}}]
+  - interval: 30s
+    input_series:
       - {series: 'orrery_tables_requests_total{status="503", node="tables-1"}', values: '0+1x40'}
       - {series: 'orrery_tables_requests_total{status="409", node="tables-1"}', values: '0+1x40'}
       - {series: 'orrery_tables_maintenance_errors{node="tables-1"}', values: '1x40'}
