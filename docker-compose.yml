@@ -145,6 +145,18 @@ x-tables: &tables-environment
   ORRERY_TABLES__OBJECTS: "objects-1:9000,objects-2:9000,objects-3:9000"
   ORRERY_TABLES__PEER_LISTEN: "0.0.0.0:8183"
 
+x-notifications: &notifications-environment
+  <<: *environment
+  ORRERY_AWS__ROOT_SECRET_KEY_FILE: "/run/orrery/objects.root_secret_key"
+  ORRERY_NOTIFICATIONS__BROKERS: "broker-1:9094,broker-2:9094,broker-3:9094"
+  ORRERY_NOTIFICATIONS__CLUSTER_TOKEN: "${ORRERY_CLUSTER_TOKEN:-orrery-compose}"
+  ORRERY_NOTIFICATIONS__LISTEN: "0.0.0.0:7880"
+  ORRERY_NOTIFICATIONS__MAIL_LISTEN: "0.0.0.0:8025"
+  ORRERY_NOTIFICATIONS__MEMBERS: "notifications-1=notifications-1:7881,notifications-2=notifications-2:7881,notifications-3=notifications-3:7881"
+  ORRERY_NOTIFICATIONS__PEER_LISTEN: "0.0.0.0:7881"
+  ORRERY_NOTIFICATIONS__SMTP_LISTEN: "0.0.0.0:1025"
+  ORRERY_NOTIFICATIONS__SNS_LISTEN: "0.0.0.0:7884"
+
 x-postgres: &postgres-environment
   <<: *environment
   ORRERY_POSTGRES__API_LISTEN: "0.0.0.0:5445"
@@ -657,6 +669,57 @@ services:
       - "127.0.0.1:${ORRERY_TABLES_3_ADMIN_PORT:-24572}:2381"
     volumes: ["tables-3:/var/lib/orrery", "secrets:/run/orrery:ro"]
 
+  notifications-1:
+    <<: *node
+    profiles: ["notifications", "all"]
+    command: ["serve", "notifications", "--insecure"]
+    environment:
+      <<: *notifications-environment
+      ORRERY_MEMBERSHIP__ADVERTISE: "notifications-1:2382"
+      ORRERY_NODE: "notifications-1"
+      ORRERY_NOTIFICATIONS__ADVERTISE: "notifications-1:7880"
+    ports:
+      - "127.0.0.1:${ORRERY_NOTIFICATIONS_1_PORT:-24670}:7880"
+      - "127.0.0.1:${ORRERY_NOTIFICATIONS_1_SNS_PORT:-24674}:7884"
+      - "127.0.0.1:${ORRERY_NOTIFICATIONS_1_SMTP_PORT:-24675}:1025"
+      - "127.0.0.1:${ORRERY_NOTIFICATIONS_1_MAIL_PORT:-24676}:8025"
+      - "127.0.0.1:${ORRERY_NOTIFICATIONS_1_ADMIN_PORT:-24672}:2381"
+    volumes: ["notifications-1:/var/lib/orrery", "secrets:/run/orrery:ro"]
+
+  notifications-2:
+    <<: *node
+    profiles: ["notifications", "all"]
+    command: ["serve", "notifications", "--insecure"]
+    environment:
+      <<: *notifications-environment
+      ORRERY_MEMBERSHIP__ADVERTISE: "notifications-2:2382"
+      ORRERY_NODE: "notifications-2"
+      ORRERY_NOTIFICATIONS__ADVERTISE: "notifications-2:7880"
+    ports:
+      - "127.0.0.1:${ORRERY_NOTIFICATIONS_2_PORT:-24680}:7880"
+      - "127.0.0.1:${ORRERY_NOTIFICATIONS_2_SNS_PORT:-24684}:7884"
+      - "127.0.0.1:${ORRERY_NOTIFICATIONS_2_SMTP_PORT:-24685}:1025"
+      - "127.0.0.1:${ORRERY_NOTIFICATIONS_2_MAIL_PORT:-24686}:8025"
+      - "127.0.0.1:${ORRERY_NOTIFICATIONS_2_ADMIN_PORT:-24682}:2381"
+    volumes: ["notifications-2:/var/lib/orrery", "secrets:/run/orrery:ro"]
+
+  notifications-3:
+    <<: *node
+    profiles: ["notifications", "all"]
+    command: ["serve", "notifications", "--insecure"]
+    environment:
+      <<: *notifications-environment
+      ORRERY_MEMBERSHIP__ADVERTISE: "notifications-3:2382"
+      ORRERY_NODE: "notifications-3"
+      ORRERY_NOTIFICATIONS__ADVERTISE: "notifications-3:7880"
+    ports:
+      - "127.0.0.1:${ORRERY_NOTIFICATIONS_3_PORT:-24690}:7880"
+      - "127.0.0.1:${ORRERY_NOTIFICATIONS_3_SNS_PORT:-24694}:7884"
+      - "127.0.0.1:${ORRERY_NOTIFICATIONS_3_SMTP_PORT:-24695}:1025"
+      - "127.0.0.1:${ORRERY_NOTIFICATIONS_3_MAIL_PORT:-24696}:8025"
+      - "127.0.0.1:${ORRERY_NOTIFICATIONS_3_ADMIN_PORT:-24692}:2381"
+    volumes: ["notifications-3:/var/lib/orrery", "secrets:/run/orrery:ro"]
+
   postgres-1:
     <<: *node
     profiles: ["postgres"]
@@ -816,6 +879,23 @@ services:
     ports:
       - "127.0.0.1:${ORRERY_TABLES_ICEBERG_PORT:-24559}:24559"
 
+  notifications-addresses:
+    <<: *image
+    profiles: ["notifications", "all"]
+    restart: unless-stopped
+    healthcheck: {disable: true}
+    command:
+      - "forward"
+      - "--host=0.0.0.0"
+      - "--insecure"
+      - "24679=notifications-1:7884,notifications-2:7884,notifications-3:7884"
+      - "24678=notifications-1:1025,notifications-2:1025,notifications-3:1025"
+      - "24677=notifications-1:8025,notifications-2:8025,notifications-3:8025"
+    ports:
+      - "127.0.0.1:${ORRERY_NOTIFICATIONS_SNS_PORT:-24679}:24679"
+      - "127.0.0.1:${ORRERY_NOTIFICATIONS_SMTP_PORT:-24678}:24678"
+      - "127.0.0.1:${ORRERY_NOTIFICATIONS_MAIL_PORT:-24677}:24677"
+
   postgres-addresses:
     <<: *image
     profiles: ["postgres"]
@@ -922,6 +1002,9 @@ volumes:
   tables-1:
   tables-2:
   tables-3:
+  notifications-1:
+  notifications-2:
+  notifications-3:
   postgres-1:
   postgres-2:
   postgres-3:
