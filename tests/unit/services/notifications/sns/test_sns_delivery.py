@@ -1,0 +1,151 @@
+"""Deliveries: retries, dead letters, deduplication, deleted subscriptions, and the removal of finished messages."""
+
+import asyncio
+import json
+from itertools import pairwise
+
+import pytest
+
+from services.notifications.sns.state import DEDUPLICATION, SnsState
+from tests.unit.services.notifications.sns.harness import Rejected, queue_arn, simulate
+
+REDRIVE = {"deadLetterTargetArn": queue_arn("dead")}
+
+
+def stored_kinds(sns):
+    return {key[:1] for key, _ in sns.state.scan(b"", b"\xff")}
+
+
+def test_http_retries_follow_the_policy_and_end_in_the_dead_letter_queue():
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        for path in ("503", "404", "200"):
+            url = f"http://ann:p%40ss@hook/{path}"
+            await sns.subscribe(topic, "http", url, RawMessageDelivery="true", RedrivePolicy=REDRIVE)
+        await sns.publish(topic, "a")
+        await sns.drain()
+        times_s = [time_s for time_s, _, _ in sns.requests["/503"]]
+        assert [round(later - earlier) for earlier, later in pairwise(times_s)] == [20, 20, 20]
+        assert len(sns.requests["/404"]) == len(sns.requests["/200"]) == 1
+        assert sns.requests["/200"][0][1]["Authorization"] == "Basic YW5uOnBAc3M="
+        assert sns.bodies("dead") == ["a", "a"]
+        listing = await sns.call("ListSubscriptions")
+        assert {each.text.partition("@")[0] for each in listing.iterfind(".//{*}Endpoint")} == {"http://ann:****"}
+
+    simulate(test)
+
+
+def test_a_hanging_endpoint_and_a_retry_delay_no_other_delivery():
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        await sns.subscribe(topic, "http", "http://hook/hang")
+        await sns.subscribe(topic, "http", "http://hook/503")
+        await sns.subscribe_queue(topic, "q")
+        for number in range(40):
+            await sns.publish(topic, str(number))
+        await asyncio.sleep(1)
+        assert sns.bodies("q") == [*map(str, range(40))]
+        assert len(sns.requests["/503"]) == 40
+
+    simulate(test)
+
+
+def test_an_invalid_message_is_dead_lettered_alone_and_a_missing_queue_discards():
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        kept = await sns.subscribe_queue(topic, "q")
+        missing = await sns.subscribe_queue(topic, "missing")
+        await sns.subscribe(topic, "sqs", queue_arn("missing-2"), RedrivePolicy=REDRIVE)
+        sns.is_broker_down = True
+        for text in ("a", "b", "invalid", "c"):
+            await sns.publish(topic, text)
+        await asyncio.sleep(600)
+        sns.is_broker_down = False
+        await sns.drain()
+        assert sns.bodies("q") == ["a", "b", "c"]
+        assert [json.loads(each)["Message"] for each in sns.bodies("dead")] == ["a", "b", "invalid", "c"]
+        assert [sns.state.backlogs[each[-36:]].discarded for each in (kept, missing)] == [1, 4]
+
+    simulate(test)
+
+
+def test_messages_outlive_their_topic_and_a_restart_and_are_then_removed():
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        await sns.subscribe_queue(topic, "q")
+        await sns.subscribe(topic, "http", "http://hook/hang")
+        sns.dispatcher.cancel()
+        for number in range(100):
+            await sns.publish(topic, str(number))
+        await sns.call("DeleteTopic", TopicArn=topic)
+        await sns.publish(await sns.create_topic("t"), "for no subscription")
+        sns.state.write_batch()
+        reloaded = SnsState(sns.state.engine)
+        for name in ("topics", "subscriptions", "backlogs", "by_topic", "last_sequence", "_definition_bytes"):
+            assert getattr(reloaded, name) == getattr(sns.state, name)
+        sns.dispatcher = sns.start_dispatcher()
+        await sns.drain()
+        assert sns.bodies("q") == [*map(str, range(100))]
+        assert len(sns.requests["/hang"]) == 16
+        assert stored_kinds(sns) == {b"t", b"q", b"k"}
+
+    simulate(test)
+
+
+@pytest.mark.parametrize(("scope", "expected"), [("Topic", ["a", "d"]), ("MessageGroup", ["a", "c", "d"])])
+def test_a_fifo_topic_deduplicates_for_five_minutes(scope, expected):
+    async def test(sns):
+        async def publish(text, group="g"):
+            return await sns.publish(topic, text, MessageGroupId=group, MessageDeduplicationId="id")
+
+        topic = await sns.create_topic("t.fifo", FifoTopic="true", FifoThroughputScope=scope)
+        await sns.subscribe_queue(topic, "q.fifo")
+        first = await publish("a")
+        await asyncio.sleep(295)
+        assert await publish("b") == first
+        await publish("c", "other")
+        await asyncio.sleep(1200)
+        assert await publish("d") != first
+        await sns.drain()
+        assert sns.bodies("q.fifo") == expected
+        assert len([*sns.state.scan(DEDUPLICATION, DEDUPLICATION + b"\xff")]) == 1
+
+    simulate(test)
+
+
+def test_each_protocol_gets_its_text_and_only_after_its_confirmation():
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        await sns.subscribe(topic, "sms", "+1-555-0100")
+        await sns.subscribe(topic, "email", "ann@example.test")
+        await sns.subscribe_queue(topic, "q", FilterPolicy={"for": ["sqs"]}, FilterPolicyScope="MessageBody")
+        await sns.publish(topic, "early")
+        await sns.drain()
+        (confirmation,) = (text for recipient, _, text in sns.mail if "@" in recipient)
+        await sns.follow(confirmation.split()[-1])
+        sns.mail.clear()
+        texts = {"default": "all", "sms": "short", "sqs": '{"for": "sqs"}'}
+        await sns.publish(topic, json.dumps(texts), MessageStructure="json")
+        await sns.drain()
+        assert {recipient: text.split("\n")[0] for recipient, _, text in sns.mail} == {
+            "+15550100": "short",
+            "ann@example.test": "all",
+        }
+        assert sns.bodies("q") == [texts["sqs"]]
+
+    simulate(test)
+
+
+def test_a_full_disk_rejects_new_data_but_not_deletions():
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        subscription = await sns.subscribe_queue(topic, "q")
+        sns.full_disk = "the disk is full"
+        for request in (sns.publish(topic, "a"), sns.create_topic("u"), sns.subscribe_queue(topic, "r")):
+            with pytest.raises(Rejected, match=r"InternalError: .*the disk is full"):
+                await request
+        await sns.call("Unsubscribe", SubscriptionArn=subscription)
+        await sns.call("DeleteTopic", TopicArn=topic)
+        assert not stored_kinds(sns)
+
+    simulate(test)

@@ -1,0 +1,122 @@
+"""The grants of SNS: what each action needs, and that deliveries follow the subscriber's current grants."""
+
+import asyncio
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from cluster.pb.orrery.notifications.v1.notifications_pb2 import DESCRIPTOR
+from cluster.users.access import AccessControl
+from cluster.users.directory import Directory
+from cluster.users.records import Grant, User
+from runtime.real import SystemClock
+from services.notifications.permissions import PERMISSIONS
+from tests.unit.services.notifications.sns.harness import Rejected, queue_arn, simulate
+
+READ = Grant("notifications", ("read",), kind="sns").for_name(b"t")
+SEND = Grant("broker", ("write",), kind="queue").for_name(b"q")
+ANN, BOB = User("ann", "1", grants=(READ, SEND)), User("bob", "2", grants=(READ, SEND))
+
+
+def install(access, *users):
+    directory = Directory({})
+    directory.users.update({each.name: each for each in users})
+    access.install(directory)
+
+
+@pytest.fixture
+def access():
+    access = AccessControl("notifications", [bytes(32)], SystemClock())
+    install(access, ANN, BOB)
+    return access
+
+
+def test_every_grpc_method_has_a_permission():
+    methods = DESCRIPTOR.services_by_name["Notifications"].methods
+    assert set(PERMISSIONS) == {f"Notifications/{method.name}" for method in methods}
+
+
+def test_a_reader_can_change_only_its_own_subscriptions(access):
+    async def test(sns):
+        topic, other = await sns.create_topic("t"), await sns.create_topic("other")
+        await sns.subscribe_queue(other, "q")
+        sns.user.principal = access.principal(BOB)
+        bobs = await sns.subscribe(topic, "http", "http://hook/200")
+        sns.user.principal = access.principal(ANN)
+        own = await sns.subscribe_queue(topic, "q")
+        redrive = {
+            "AttributeName": "RedrivePolicy",
+            "AttributeValue": json.dumps({"deadLetterTargetArn": queue_arn("r")}),
+        }
+        for request in (
+            sns.create_topic("t"),
+            sns.call("DeleteTopic", TopicArn=topic),
+            sns.call("SetTopicAttributes", TopicArn=topic, AttributeName="DisplayName", AttributeValue="x"),
+            sns.call("AddPermission", TopicArn=topic, Label="x"),
+            sns.call("TagResource", ResourceArn=topic),
+            sns.call("GetTopicAttributes", TopicArn=other),
+            sns.call("ListSubscriptionsByTopic", TopicArn=other),
+            sns.publish(topic, "a"),
+            sns.call("PublishBatch", TopicArn=topic),
+            sns.call("Publish", PhoneNumber="+15550100", Message="a"),
+            sns.subscribe_queue(other, "q"),
+            sns.subscribe_queue(topic, "r"),
+            sns.subscribe(topic, "sms", "+15550100"),
+            sns.call("SetSubscriptionAttributes", SubscriptionArn=own, **redrive),
+            sns.call("SetSubscriptionAttributes", SubscriptionArn=bobs, AttributeName="FilterPolicy"),
+            sns.call("Unsubscribe", SubscriptionArn=bobs),
+            sns.follow(f"/?Action=Unsubscribe&SubscriptionArn={bobs}"),
+        ):
+            with pytest.raises(Rejected, match="AuthorizationError"):
+                await request
+        for action in ("ListTopics", "ListSubscriptions"):
+            assert {each.text for each in (await sns.call(action)).iterfind(".//{*}TopicArn")} == {topic}
+        await sns.call("Unsubscribe", SubscriptionArn=own)
+        sns.user.principal = None
+        await sns.publish(topic, "a")
+        await sns.drain()
+        await sns.follow(json.loads(sns.requests["/200"][0][2])["UnsubscribeURL"])
+        assert not sns.state.by_topic["t"]
+
+    simulate(test, access)
+
+
+@pytest.mark.parametrize(
+    "changed", [replace(ANN, grants=(READ,)), replace(ANN, grants=(SEND,)), replace(ANN, id="3"), None]
+)
+def test_deliveries_end_with_a_grant_or_the_user_but_not_with_a_password(access, changed):
+    async def test(sns):
+        async def act_as(user, request):
+            sns.user.principal = user and access.principal(user)
+            await request
+            await sns.drain()
+
+        topic = await sns.create_topic("t")
+        await act_as(ANN, sns.subscribe_queue(topic, "q"))
+        install(access, replace(ANN, generation=5), BOB)
+        await act_as(BOB, sns.subscribe_queue(topic, "q"))  # It does not take over a working subscription.
+        await act_as(None, sns.publish(topic, "a"))
+        install(access, BOB, *filter(None, [changed]))
+        await act_as(None, sns.publish(topic, "denied"))
+        await act_as(BOB, sns.subscribe_queue(topic, "q"))
+        await act_as(None, sns.publish(topic, "b"))
+        assert sns.bodies("q") == ["a", "b"]
+
+    simulate(test, access)
+
+
+def test_deliveries_wait_until_the_users_are_loaded(access):
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        sns.user.principal = access.principal(ANN)
+        await sns.subscribe_queue(topic, "q")
+        sns.user.principal = None
+        access.install(None)
+        await sns.publish(topic, "a")
+        await asyncio.sleep(60)
+        install(access, ANN)
+        await sns.drain()
+        assert sns.bodies("q") == ["a"]
+
+    simulate(test, access)

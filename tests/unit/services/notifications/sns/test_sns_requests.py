@@ -1,0 +1,94 @@
+"""Concurrent changes, listings, limits and random input of the SNS API."""
+
+import asyncio
+import random
+
+import pytest
+
+from services.notifications.sns import commands, state
+from tests.unit.services.notifications.sns.harness import Rejected, queue_arn, simulate
+
+
+def test_concurrent_changes_are_all_kept():
+    async def test(sns):
+        read = sns.store.shard.read
+
+        async def read_and_yield():
+            await asyncio.sleep(0)
+            return await read()
+
+        propose = sns.store.shard.propose
+
+        async def propose_late(command):
+            await asyncio.sleep(0.01)
+            return await propose(command)
+
+        sns.store.shard.read, sns.store.shard.propose = read_and_yield, propose_late
+        (topic,) = {*await asyncio.gather(*(sns.create_topic("t") for _ in range(5)))}
+        assert len({*await asyncio.gather(*(sns.subscribe_queue(topic, "q") for _ in range(5)))}) == 1
+        tags = ({"Tags.member.1.Key": str(number), "Tags.member.1.Value": "v"} for number in range(10))
+        await asyncio.gather(*(sns.call("TagResource", ResourceArn=topic, **each) for each in tags))
+        assert len(sns.state.topics["t"].tags) == 10
+
+    simulate(test)
+
+
+def test_listings_have_pages_and_records_have_limits(monkeypatch):
+    monkeypatch.setattr(state, "DEFINITION_BYTES_MAX", 152 * state.RECORD_BYTES_MIN)
+    monkeypatch.setattr(commands, "TOPIC_SUBSCRIPTIONS_MAX", 1)
+
+    async def test(sns):
+        topics = [await sns.create_topic(f"t{number:03}") for number in range(150)]
+        first = await sns.call("ListTopics")
+        second = await sns.call("ListTopics", NextToken=first.findtext(".//{*}NextToken"))
+        assert [each.text for page in (first, second) for each in page.iterfind(".//{*}TopicArn")] == topics
+        assert second.find(".//{*}NextToken") is None
+        await sns.subscribe_queue(topics[0], "q")
+        with pytest.raises(Rejected, match="SubscriptionLimitExceeded"):
+            await sns.subscribe_queue(topics[0], "r")
+        await sns.create_topic("last")
+        with pytest.raises(Rejected, match="TopicLimitExceeded"):
+            await sns.create_topic("further")
+        await sns.call("DeleteTopic", TopicArn=topics[0])
+        await sns.create_topic("further")
+
+    simulate(test)
+
+
+def test_random_parameters_never_cause_an_internal_error_or_block_a_delivery():
+    rng = random.Random(1)
+    names = [
+        *("TopicArn", "TargetArn", "ResourceArn", "SubscriptionArn", "Name", "Protocol", "Endpoint", "Token", "Label"),
+        *("Message", "Subject", "MessageStructure", "MessageGroupId", "PhoneNumber", "AttributeName", "AttributeValue"),
+        *("Attributes", "Attributes.entry.1.key", "Attributes.entry.1.value", "Tags.member.1.Key", "Tags.member.1"),
+        *("TagKeys.member.1", "ActionName.member.1.x", "Message.member.1", "NextToken", "MessageAttributes.member.1"),
+        *(f"MessageAttributes.entry.1.{each}" for each in ("Name", "Value", "Value.DataType", "Value.BinaryValue")),
+        *(f"PublishBatchRequestEntries.member.1{each}" for each in ("", ".Id", ".Message", ".Message.x")),
+    ]
+    texts = [
+        *("", "a", "é\n", "true", "json", "sqs", "http", "email", "sms", "+15550100", "a@b", "Binary", "[]", "{}"),
+        *("Policy", "DeliveryPolicy", "RedrivePolicy", "FilterPolicy", "FilterPolicyScope", "RawMessageDelivery"),
+        *('{"Statement": 1}', '{"default": 1}', '{"deadLetterTargetArn": []}', '{"http": 1}', '{"a": [1e999]}'),
+        *("[" * 5000, "http://[", "http://hook/200", queue_arn("q"), "arn:aws:sns:::"),
+    ]
+
+    async def test(sns):
+        actions = sorted({*sns.api.operations} - {"GetSigningCertificate"})
+        for _ in range(800):
+            topic = await sns.create_topic("t")
+            subscription = await sns.subscribe(topic, "sqs", queue_arn("q"))
+            valid = {"TopicArn": topic, "ResourceArn": topic, "SubscriptionArn": subscription, "Message": "a"}
+            changes = {name: rng.choice(texts) for name in rng.sample(names, rng.randint(0, 6))}
+            action = rng.choice(actions)
+            if action.startswith("Set"):
+                changes |= {"AttributeName": rng.choice(texts[14:20]), "AttributeValue": rng.choice(texts)}
+            error = ""
+            try:
+                await sns.call(action, **(valid | changes))
+            except Rejected as rejected:
+                error = str(rejected)
+            assert not error.startswith("Internal"), (action, changes)
+        await sns.drain()
+        assert sns.queues["q"]
+
+    simulate(test)
