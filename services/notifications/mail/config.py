@@ -14,3 +14,12 @@ class MailSection(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
     """The number of messages above which the inbox evicts the oldest."""
     bytes_max: Annotated[int, Meta(ge=MESSAGE_BYTES_MAX)] = 512 << 20
     """The total size of the messages above which the inbox evicts the oldest."""
+    certificate_file: str = ""
+    """PEM file with a certificate that the SMTP port offers through STARTTLS in a cluster without TLS. Most clients
+    must be configured to trust it. Empty: such a cluster does not offer STARTTLS."""
+    key_file: str = ""
+    """The certificate's private key, in PEM, without a password."""
+
+    def __post_init__(self) -> None:
+        if bool(self.certificate_file) != bool(self.key_file):
+            raise ValueError("mail needs both certificate_file and key_file, or neither")

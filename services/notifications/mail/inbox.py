@@ -55,6 +55,8 @@ class Inbox:
     ) -> None:
         """Creates the inbox. `reject_reason` returns a message while the disks are too full for new mail."""
         self.shard = shard
+        self.deleted = 0
+        """The number of deletions that this process has requested."""
         self._limits = config.messages_max, config.bytes_max
         self._clock = clock
         self._random = random
@@ -140,6 +142,7 @@ class Inbox:
     async def delete(self, mail_ids: Iterable[str]) -> None:
         for batch in split_batches(mail_ids, items_max=MESSAGES_PER_COMMAND_MAX):
             await self.shard.propose(DeleteMessages(batch))
+            self.deleted += len(batch)
 
     async def set_read(self, mail_ids: Iterable[str], *, is_read: bool) -> None:
         for batch in split_batches(mail_ids, items_max=MESSAGES_PER_COMMAND_MAX):

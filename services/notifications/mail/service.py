@@ -1,6 +1,7 @@
 """Assembles the mail side of the notifications process: the inbox, its ports, its metrics and its background jobs."""
 
 import asyncio
+import ssl
 from collections.abc import Iterator
 from typing import Any
 
@@ -9,11 +10,15 @@ from prometheus_client.registry import Collector
 
 from cluster.jobs import spawn_job
 from cluster.service.sharded import ShardedService
+from net.http import Handler, with_origin_check
+from net.http.server import with_local_host_check
 from runtime.memory import release_free_memory
 from runtime.tasks import TaskScope
 from runtime.timers import aligned_delay_s
+from services.notifications.mail.api import LIMITS, MailpitApi
 from services.notifications.mail.config import MailSection
 from services.notifications.mail.inbox import Inbox
+from services.notifications.mail.smtp_port import SmtpPort
 from services.notifications.mail.state import EVICTED, InboxState
 
 IDLE_CHECK_INTERVAL_S = 5.0
@@ -37,7 +42,40 @@ class MailService(Collector):
         self._shards = await owner.replicate_shards(group, "inbox", InboxState)
         clock, random = process.runtime.clock, process.runtime.random
         self.inbox = Inbox(self._shards.shards[0], self._config, clock, random, lambda: owner.full_disks.reject_reason)
+        self._started_s = clock.monotonic_s()
         process.metrics.register(self)
+        pipeline, budget, is_secure = process.pipeline, process.budget, process.tls is not None
+        net, tls = process.runtime.net, self._tls_context()
+        self._smtp = SmtpPort(net, self._smtp_listen, pipeline, self.inbox, budget, tls, requires_tls=is_secure)
+        process.ports.append(self._smtp)
+        api = MailpitApi(pipeline, self.inbox, budget, process.is_ready, self._statistics)
+        handler: Handler = with_origin_check(api, ())
+        if process.dev.web_guard() is None:
+            handler = with_local_host_check(handler, self._mail_listen)
+        process.http_port(process.net, self._mail_listen, api, LIMITS, handler=handler)
+
+    def _tls_context(self) -> ssl.SSLContext | None:
+        process, config = self._owner.process, self._config
+        if process.tls is not None:
+            return process.tls.server_context(certificates_required=process.certificates_required)
+        if not config.certificate_file:
+            return None
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        try:
+            context.load_cert_chain(config.certificate_file, config.key_file, password="")
+        except OSError as error:
+            raise ValueError(f"cannot load mail.certificate_file and mail.key_file: {error}") from error
+        return context
+
+    def _statistics(self) -> dict[str, int]:
+        """Returns this node's `RuntimeStats` for Mailpit's API."""
+        process, names = self._owner.process, ("SMTPAccepted", "SMTPAcceptedSize", "SMTPRejected", "SMTPIgnored")
+        return {
+            "Uptime": int(process.runtime.clock.monotonic_s() - self._started_s),
+            "Memory": int(process.metrics.get_sample_value("process_resident_memory_bytes") or 0),
+            "MessagesDeleted": self.inbox.deleted,
+            **{name: self._smtp.counts[name] for name in names},
+        }
 
     def start_tasks(self, scope: TaskScope) -> None:
         scope.spawn(self._shards.run_on_leaders(lambda _: self.inbox.clean_up(), "inbox cleanup"), name="inbox cleanup")

@@ -1,0 +1,266 @@
+"""Mailpit's HTTP API for listing, searching, reading and deleting mail."""
+
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from itertools import chain
+from urllib.parse import parse_qsl
+
+import msgspec
+from msgspec.structs import replace
+
+from cluster.pipeline import Pipeline
+from cluster.pipeline.core import HEALTH
+from cluster.pipeline.http_api import HttpRequest
+from cluster.pipeline.permissions import ANY_CLIENT, PUBLIC, READ, READ_WRITE
+from cluster.pipeline.rest import Parameters, RestDispatcher, RouteHandler
+from cluster.replica import ReplicaError
+from cluster.version import VERSION
+from net.http import HttpError, HttpLimits, Response
+from net.rpc.response_budget import ResponseBudget
+from runtime.decode_errors import DECODE_ERRORS
+from runtime.pacing import CooperativeYielder
+from services.notifications.mail.inbox import Inbox
+from services.notifications.mail.search import Term, parse_query
+from services.notifications.mail.state import Address
+from services.notifications.permissions import INBOX
+
+LIMITS = HttpLimits(body_bytes_max=1 << 20, buffered_bytes_max=16 << 20)
+PAGE_MESSAGES = 50
+LIST_CHUNK_BYTES = 64 << 10
+READ_COPIES = 3
+"""The memory for reading a message, as a multiple of its size."""
+SANDBOX_HEADERS = (
+    (
+        "content-security-policy",
+        "sandbox allow-popups allow-popups-to-escape-sandbox; default-src 'none'; img-src data:; font-src data:; "
+        "style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    ("x-dns-prefetch-control", "off"),
+    ("referrer-policy", "no-referrer"),
+    ("cache-control", "no-store"),
+)
+
+_EPOCH = datetime.fromtimestamp(0, UTC)
+_OK = Response(200, b"ok")
+
+
+class _Selection(msgspec.Struct, forbid_unknown_fields=True):
+    """The body of a request that changes messages. Without IDs or a search, it selects all."""
+
+    ids: list[str] | None = None
+    search: str | None = None
+    read: bool = False
+
+
+class MailpitApi(RestDispatcher):
+    """The routes of the API. Errors are plain text."""
+
+    def __init__(
+        self,
+        pipeline: Pipeline,
+        inbox: Inbox,
+        budget: ResponseBudget,
+        is_ready: Callable[[], bool],
+        statistics: Callable[[], Mapping[str, int]],
+    ) -> None:
+        super().__init__(pipeline.protocol("mailpit"), ANY_CLIENT)
+        self._inbox = inbox
+        self._budget = budget
+        self._is_ready = is_ready
+        self._statistics = statistics
+        read, write = (each.on(lambda _: None, INBOX) for each in (READ, READ_WRITE))
+        routes: list[tuple[str, str, RouteHandler]] = [
+            ("GET /api/v1/messages", "GetMessages", partial(self._list, is_search=False)),
+            ("PUT /api/v1/messages", "SetReadStatus", self._set_read),
+            ("DELETE /api/v1/messages", "DeleteMessages", self._delete),
+            ("GET /api/v1/search", "Search", partial(self._list, is_search=True)),
+            ("DELETE /api/v1/search", "DeleteSearch", self._delete_found),
+            ("GET /api/v1/message/{name}", "GetMessage", partial(self._read, view="message")),
+            ("GET /api/v1/message/{name}/headers", "GetHeaders", partial(self._read, view="headers")),
+            ("GET /api/v1/message/{name}/raw", "DownloadRaw", partial(self._read, view="raw")),
+            ("GET /api/v1/message/{name}/part/{part_id}", "DownloadAttachment", partial(self._read, view="part")),
+            ("GET /view/{name}", "ViewMessage", self._view),
+            ("GET /api/v1/tags", "GetAllTags", self._list_tags),
+            ("GET /api/v1/info", "AppInfo", self._info),
+        ]
+        for route, name, handler in routes:
+            self.add(route, name, handler, read if route.startswith("GET") else write)
+        for name in ("livez", "readyz"):
+            self.add(f"GET /{name}", f"Mailpit/{name}", self._health, PUBLIC, protocol=pipeline.protocol(HEALTH))
+
+    async def invoke(self, request: HttpRequest, handler: RouteHandler, parameters: Parameters) -> Response:
+        try:
+            response: Response = await handler(request, **parameters)
+        except ReplicaError as error:
+            raise HttpError(503, f"the inbox is unavailable: {error}", (("retry-after", "1"),)) from None
+        return replace(response, headers=(*response.headers, *SANDBOX_HEADERS))
+
+    async def _health(self, request: HttpRequest) -> Response:
+        return Response(200 if request.http.path == "/livez" or self._is_ready() else 503)
+
+    def _tags(self) -> Counter[str]:
+        return Counter(chain.from_iterable(entry.tags for entry in self._inbox.shard.state.entries.values()))
+
+    def _count_unread(self, mail_ids: Iterable[str]) -> int:
+        entries = self._inbox.shard.state.entries
+        return sum(not entries[mail_id].is_read for mail_id in mail_ids if mail_id in entries)
+
+    async def _list_tags(self, _: HttpRequest) -> Response:
+        await self._inbox.shard.read()
+        return _json(sorted(self._tags()))
+
+    async def _info(self, _: HttpRequest) -> Response:
+        state = await self._inbox.shard.read()
+        versions = {"Version": f"orrery-{VERSION}", "LatestVersion": "disabled", "Database": "inbox"}
+        counts = {
+            "DatabaseSize": state.size,
+            "Messages": len(state.entries),
+            "Unread": self._count_unread(state.entries),
+        }
+        return _json({**versions, **counts, "Tags": dict(self._tags()), "RuntimeStats": self._statistics()})
+
+    def _summary(self, mail_id: str) -> dict[str, object]:
+        """Returns Mailpit's `MessageSummary` of a message that exists."""
+        state = self._inbox.shard.state
+        entry, summary = state.entries[mail_id], state.summary(mail_id)
+        return {
+            "ID": mail_id,
+            "MessageID": summary.message_id,
+            "Read": entry.is_read,
+            "From": next(iter(summary.addresses["from"]), Address("", "")),
+            **{name.title().replace("-", ""): summary.addresses[name] for name in ("to", "cc", "bcc", "reply-to")},
+            "Subject": summary.subject,
+            "Created": _EPOCH + timedelta(milliseconds=summary.created_ms),
+            "Username": summary.user,
+            "Tags": entry.tags,
+            "Size": entry.size,
+            "Attachments": summary.attachments,
+            "Snippet": summary.snippet,
+        }
+
+    async def _list(self, request: HttpRequest, *, is_search: bool) -> Response:
+        query = _query(request)
+        start, limit = _number(query, "start", 0), _number(query, "limit", PAGE_MESSAGES)
+        terms = _terms(query, query.get("query", "")) if is_search else []
+        if before := query.get("before"):
+            terms += _terms(query, f'before:"{before}"')
+        found = await self._inbox.search(terms)
+        entries = self._inbox.shard.state.entries
+        counted = found if is_search else entries
+        head = {"total": len(entries), "unread": self._count_unread(entries), "messages_count": len(counted)}
+        head |= {"messages_unread": self._count_unread(counted), "start": start}
+        page = found[start : start + limit if limit else None]
+        return Response(200, self._list_chunks({**head, "tags": sorted(self._tags())}, page), "application/json")
+
+    async def _list_chunks(self, head: dict[str, object], mail_ids: Sequence[str]) -> AsyncIterator[bytes]:
+        """Yields a list as JSON, so that its memory does not depend on its length."""
+        chunk, count, yielder = bytearray(msgspec.json.encode(head)[:-1] + b',"messages":['), 0, CooperativeYielder()
+        for mail_id in mail_ids:
+            if mail_id in self._inbox.shard.state.entries:
+                encoded = msgspec.json.encode(self._summary(mail_id))
+                chunk += b"," * bool(count) + encoded
+                count += 1
+                await yielder.record_work(100 + len(encoded) // 20)
+            if len(chunk) >= LIST_CHUNK_BYTES:
+                yield bytes(chunk)
+                chunk.clear()
+        yield bytes(chunk + b'],"count":%d}' % count)
+
+    async def _select(self, request: HttpRequest, selection: _Selection) -> Sequence[str]:
+        if selection.ids and selection.search:
+            raise HttpError(400, "specify either IDs or a search query, not both")
+        return selection.ids or await self._inbox.search(
+            _terms(_query(request), selection.search) if selection.search else ()
+        )
+
+    async def _set_read(self, request: HttpRequest) -> Response:
+        selection = _decode_selection(request.http.body)
+        await self._inbox.set_read(await self._select(request, selection), is_read=selection.read)
+        return _OK
+
+    async def _delete(self, request: HttpRequest) -> Response:
+        await self._inbox.delete(await self._select(request, _decode_selection(request.http.body.strip() or b"{}")))
+        return _OK
+
+    async def _delete_found(self, request: HttpRequest) -> Response:
+        query = _query(request)
+        await self._inbox.delete(await self._inbox.search(_terms(query, query.get("query", ""))))
+        return _OK
+
+    def _view(self, request: HttpRequest, name: str) -> Awaitable[Response]:
+        name, _, view = name.rpartition(".")
+        if view not in ("html", "txt"):
+            raise HttpError(404, "expected /view/ID.html or /view/ID.txt")
+        return self._read(request, name, view=view)
+
+    async def _read(self, request: HttpRequest, name: str, part_id: str = "", *, view: str) -> Response:
+        query, mail_id = _query(request), name
+        if name == "latest":
+            found = await self._inbox.search(_terms(query, query["query"]) if query.get("query") else ())
+            mail_id = found[0] if found else ""
+        else:
+            await self._inbox.shard.read()
+        if (entry := self._inbox.shard.state.entries.get(mail_id)) is None:
+            raise HttpError(404, "message not found")
+        request.add_resource(mail_id)
+        if view in ("message", "html", "txt") and not entry.is_read and query.get("peek") not in ("1", "true"):
+            await self._inbox.set_read([mail_id], is_read=True)
+        async with self._budget.reserve(READ_COPIES * entry.size):
+            if (raw := await self._inbox.content(mail_id)) is None:
+                raise HttpError(404, "message not found")
+            if view != "raw":
+                return await self._render(mail_id, raw, view, part_id)
+            download = (("content-disposition", f'attachment; filename="{mail_id}.eml"'),)
+            return Response(200, raw, headers=download if query.get("dl") == "1" else ())
+
+    async def _render(self, mail_id: str, raw: bytes, view: str, part_id: str) -> Response:
+        from services.notifications.mail import content, mime  # Imported lazily, to keep an idle node small.
+
+        fields, sender = self._summary(mail_id), self._inbox.shard.state.summary(mail_id).sender
+        if view == "headers":
+            return _json(content.headers_of(mime.Mail(raw)))
+        mail = await mime.Mail.parse(raw)
+        if view == "part":
+            return await content.part_response(mail, part_id)
+        if view == "html":
+            return await content.html_response(mail)
+        if view == "txt":
+            return Response(200, (await content.text_of(mail)).encode())
+        del fields["Read"], fields["Snippet"]
+        return _json({"Date": fields.pop("Created"), **fields, "ReturnPath": sender, **await content.details_of(mail)})
+
+
+def _json(value: object) -> Response:
+    return Response(200, msgspec.json.encode(value), "application/json")
+
+
+def _query(request: HttpRequest) -> dict[str, str]:
+    return dict(parse_qsl(request.http.query))
+
+
+def _number(query: Mapping[str, str], name: str, default: int) -> int:
+    if not (text := query.get(name, str(default))).isdecimal() or len(text) > 18:
+        raise HttpError(400, f"{name} must be a non-negative integer")
+    return int(text)
+
+
+def _terms(query: Mapping[str, str], search: str) -> list[Term]:
+    try:
+        terms = parse_query(search, query.get("tz", ""))
+    except ValueError as error:
+        raise HttpError(400, str(error)) from None
+    if not terms:
+        raise HttpError(400, "no search query")
+    return terms
+
+
+def _decode_selection(body: bytes) -> _Selection:
+    """Decodes a request body. As in Mailpit, the names of its fields are case-insensitive."""
+    try:
+        fields = msgspec.json.decode(body, type=dict[str, object] | None) or {}
+        return msgspec.convert({name.lower(): value for name, value in fields.items()}, _Selection)
+    except DECODE_ERRORS as error:
+        raise HttpError(400, f"invalid request body: {error}") from None

@@ -1,0 +1,117 @@
+"""Renders the content of a message for Mailpit's API."""
+
+import hashlib
+import re
+from base64 import b64encode
+from datetime import UTC
+from email.utils import parsedate_to_datetime
+from io import BytesIO
+from string import capwords
+from urllib.parse import quote, unquote
+
+from net.http import HttpError, Response
+from runtime.pacing import CooperativeYielder
+from services.notifications.mail.mime import Mail, Part
+
+EMBEDDED_BYTES_MAX = 8 << 20
+"""The total size of the images that are embedded in the HTML view."""
+
+_MEDIA_TYPE = re.compile(r"[\w.+-]{1,100}/[\w.+-]{1,100}", re.ASCII)
+_HTML_SLICE = re.compile(r".{1,16384}[^<]{0,16384}", re.DOTALL)
+_CONTENT_ID = re.compile(r"""(?<=["'=(])cid:([^"'\s<>)]{1,500})""", re.IGNORECASE)
+_LINK_TAG = re.compile("<(?=link)", re.IGNORECASE)
+_LIST_LINK = re.compile(r"<((?:mailto:|https?://)[^<>\s]+)>", re.IGNORECASE)
+
+
+async def text_of(mail: Mail) -> str:
+    """Returns the plain text of a message, or else the text of its HTML."""
+    return await mail.body("text/plain") or await mail.html_as_text(await mail.body("text/html"))
+
+
+async def details_of(mail: Mail) -> dict[str, object]:
+    """Returns the fields of Mailpit's `Message` that are not in the summary. `Date` is omitted if it is invalid."""
+    unsubscribe = mail.header.get("list-unsubscribe")
+    links = _LIST_LINK.findall(unsubscribe)
+    fields: dict[str, object] = {
+        "ListUnsubscribe": {
+            "Header": unsubscribe,
+            "Links": links,
+            "Errors": "no valid unsubscribe links found" if unsubscribe and not links else "",
+            "HeaderPost": mail.header.get("list-unsubscribe-post"),
+        },
+        "Text": await text_of(mail),
+        "HTML": await mail.body("text/html"),
+        "Inline": [await _describe_part(mail, part) for part in mail.inline],
+        "Attachments": [await _describe_part(mail, part) for part in mail.attachments],
+    }
+    try:
+        date = parsedate_to_datetime(mail.header.get("date")[:200])
+    except (ValueError, OverflowError, IndexError):
+        return fields
+    return fields | {"Date": date.replace(tzinfo=date.tzinfo or UTC)}
+
+
+async def _describe_part(mail: Mail, part: Part) -> dict[str, object]:
+    size, hashes = 0, {name: hashlib.new(name, usedforsecurity=False) for name in ("md5", "sha1", "sha256")}
+    async for piece in mail.slices(part):
+        size += len(piece)
+        for each in hashes.values():
+            each.update(piece)
+    return {
+        "PartID": part.part_id,
+        "FileName": part.file_name or part.content_id,
+        "ContentType": part.content_type,
+        "ContentID": part.content_id,
+        "Size": size,
+        "Checksums": {name.upper(): each.hexdigest() for name, each in hashes.items()},
+    }
+
+
+def headers_of(mail: Mail) -> dict[str, list[str]]:
+    """Returns the header fields with their encoded words, by names in the form `Message-Id`."""
+    return {capwords(name, "-"): values for name, values in mail.header.fields.items()}
+
+
+async def _decode_part(mail: Mail, part: Part) -> bytes:
+    content = BytesIO()
+    async for piece in mail.slices(part):
+        content.write(piece)
+    return content.getvalue()
+
+
+def _media_type(part: Part) -> str:
+    return part.content_type if _MEDIA_TYPE.fullmatch(part.content_type) else "application/octet-stream"
+
+
+async def part_response(mail: Mail, part_id: str) -> Response:
+    """Returns the content of a part. Raises HttpError."""
+    if (part := next((each for each in mail.parts if each.part_id == part_id), None)) is None:
+        raise HttpError(404, "the message has no such part")
+    disposition = f'inline; filename="{quote((part.file_name or part.content_id)[:255], safe="")}"'
+    return Response(200, await _decode_part(mail, part), _media_type(part), (("content-disposition", disposition),))
+
+
+async def html_response(mail: Mail) -> Response:
+    """Returns the HTML with its inline images as data URLs, which need no credentials. Raises HttpError."""
+    if not (html := await mail.body("text/html")):
+        raise HttpError(404, "the message has no HTML part")
+    urls, left, page, yielder = dict[str, str](), EMBEDDED_BYTES_MAX, BytesIO(), CooperativeYielder()
+    for part in mail.parts:
+        if part.content_id and (size := part.end - part.start) <= left:
+            left -= size
+            urls[part.content_id] = (
+                f"data:{_media_type(part)};base64,{b64encode(await _decode_part(mail, part)).decode()}"
+            )
+    left = 2 * EMBEDDED_BYTES_MAX
+
+    def embed(reference: re.Match[str]) -> str:
+        nonlocal left
+        url = urls.get(unquote(reference[1]), reference[0])
+        left -= len(url)
+        return url if left >= 0 else reference[0]
+
+    for piece in _HTML_SLICE.finditer(html):
+        # Browsers connect to the host of `<link rel=preconnect>` regardless of the content security policy.
+        page.write(_CONTENT_ID.sub(embed, _LINK_TAG.sub("<x-", piece[0])).encode())
+        await yielder.record_work(len(piece[0]) // 8)
+    return Response(200, page.getvalue(), "text/html; charset=utf-8")

@@ -1,0 +1,129 @@
+"""The SMTP listener, with its operations and faults. The sessions are in `smtp_session.py`."""
+
+import asyncio
+import ssl
+from collections import Counter
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from cluster.pipeline import ClientRequest, Pipeline
+from cluster.pipeline.core import UNKNOWN, FaultSupport, Operation
+from cluster.pipeline.faults.rule import ERROR, FaultKind
+from cluster.pipeline.permissions import WRITE
+from net.http.address import split_address
+from net.rpc.response_budget import ResponseBudget
+from runtime import Net
+from runtime.open_files import connection_limit
+from runtime.tasks import wait_for_event
+from services.notifications.mail.inbox import Inbox
+from services.notifications.permissions import INBOX
+
+if TYPE_CHECKING:
+    from services.notifications.mail.smtp_session import SmtpSession
+
+CONNECTIONS_MAX = 256
+OTHER_COMMANDS = ("HELO", "EHLO", "STARTTLS", "AUTH", "RSET", "NOOP", "QUIT", "VRFY", "EXPN", "HELP")
+FAULT_CODES = {
+    "MAIL": ("451", "421", "452", "550"),
+    "RCPT": ("450", "421", "451", "452", "550", "552"),
+    "DATA": ("451", "421", "452", "552", "554"),
+}
+"""The commands of a mail transaction, with replies that RFC 5321 lists for them in section 4.3.2."""
+FAULT_REPLIES = {
+    "421": "421 4.3.2 Service not available, closing transmission channel",
+    "450": "450 4.2.0 Mailbox unavailable",
+    "451": "451 4.3.0 Local error in processing",
+    "452": "452 4.3.1 Insufficient system storage",
+    "550": "550 5.1.0 Mailbox unavailable",
+    "552": "552 5.2.2 Exceeded storage allocation",
+    "554": "554 5.0.0 Transaction failed",
+}
+
+
+class SmtpFaultSupport(FaultSupport):
+    """The faults of mail transactions. An error reply means that no mail is delivered, so there is no `error-after`."""
+
+    def kinds(self, operation: Operation) -> frozenset[FaultKind]:
+        return super().kinds(operation) if operation.name in FAULT_CODES else frozenset()
+
+    def error_codes(self, operation: Operation, kind: FaultKind) -> Sequence[str]:
+        return FAULT_CODES.get(operation.name, ()) if kind == ERROR else ()
+
+    def is_worth_exploring(self, request: ClientRequest, kind: FaultKind) -> bool:
+        return request.operation.name == "DATA" or (request.operation.name, kind) == ("RCPT", ERROR)
+
+    def is_idempotent(self, request: ClientRequest) -> bool:
+        return request.operation.name != "DATA"
+
+
+class _RejectedConnection(asyncio.Protocol):
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.write(b"421 4.3.2 Too many connections\r\n")  # type: ignore[attr-defined]
+        transport.close()
+
+
+class SmtpPort:
+    """A listener that stores all mail in the inbox."""
+
+    def __init__(
+        self,
+        net: Net,
+        address: str,
+        pipeline: Pipeline,
+        inbox: Inbox,
+        budget: ResponseBudget,
+        tls: ssl.SSLContext | None = None,
+        *,
+        requires_tls: bool = False,
+    ) -> None:
+        """Creates the port. With `tls`, it offers STARTTLS."""
+        self._net = net
+        self._address = split_address(address)
+        self.pipeline = pipeline
+        self.inbox = inbox
+        self.budget = budget
+        self.tls = tls
+        self.requires_tls = requires_tls
+        protocol = pipeline.protocol("smtp")
+        protocol.fault_support = SmtpFaultSupport()
+        self.operations = {name: protocol.operation(name) for name in (*OTHER_COMMANDS, UNKNOWN)}
+        write = WRITE.on(lambda _: None, INBOX)
+        self.operations |= {name: protocol.operation(name, write, is_write=name == "DATA") for name in FAULT_CODES}
+        self.counts = Counter[str]()
+        """The statistics of the port, by their names in Mailpit's API."""
+        self._sessions: dict[SmtpSession, None] = {}
+        self._none_left = asyncio.Event()
+        self._server: asyncio.Server | None = None
+
+    async def start(self) -> None:
+        self._server = await self._net.listen(self._accept, *self._address)
+
+    def _accept(self) -> asyncio.Protocol:
+        from services.notifications.mail.smtp_session import SmtpSession  # Imported lazily, to keep an idle node small.
+
+        if len(self._sessions) >= connection_limit(CONNECTIONS_MAX):
+            return _RejectedConnection()
+        session = SmtpSession(self)
+        self._sessions[session] = None
+        self._none_left.clear()
+        return session
+
+    def on_disconnected(self, session: "SmtpSession") -> None:
+        self._sessions.pop(session, None)
+        if not self._sessions:
+            self._none_left.set()
+
+    def drain_connections(self, reason: str) -> None:
+        for session in tuple(self._sessions):
+            session.close_when_idle("This node has lost its quorum", finishes_transaction=False)
+
+    async def stop(self, within_s: float) -> None:
+        if self._server is None:
+            return
+        self._server.close()
+        self._server = None
+        for session in tuple(self._sessions):
+            session.close_when_idle("This node is shutting down", finishes_transaction=True)
+        if self._sessions and not await wait_for_event(self._none_left, within_s):
+            for session in tuple(self._sessions):
+                session.abort()

@@ -1,0 +1,332 @@
+"""One SMTP connection. aiosmtpd parses the commands, and each of them is a request in the pipeline.
+
+DATA is read here, because the library rejects long lines, keeps an object for each line, and has no memory budget.
+"""
+
+import asyncio
+import logging
+from base64 import b64encode
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial, wraps
+from io import BytesIO
+from typing import TYPE_CHECKING, NamedTuple, cast
+
+from aiosmtpd.smtp import SMTP, AuthResult, Envelope, Session, TLSSetupException, syntax
+
+from cluster.pipeline import AccessDenied, ClientRequest
+from cluster.pipeline.caller import DenialReason
+from cluster.pipeline.core import UNKNOWN
+from cluster.pipeline.faults.rule import DELAY, DELAY_RESPONSE, DROP_REQUEST, ERROR
+from cluster.pipeline.outcomes import CANCELLED, DENIED, FAILED, OK, REJECTED
+from cluster.replica import ReplicaError
+from net.http.address import join_address
+from net.rpc.response_budget import SMALL_RESPONSE_BYTES
+from net.security.tls import peer_common_name
+from runtime.pacing import CooperativeYielder
+from services.notifications.mail.config import MESSAGE_BYTES_MAX
+from services.notifications.mail.inbox import DiskFull
+from services.notifications.mail.smtp_port import FAULT_REPLIES
+
+if TYPE_CHECKING:
+    from cluster.users.access import Principal
+    from services.notifications.mail.smtp_port import SmtpPort
+
+RECIPIENTS_MAX = 1000
+COMMAND_BYTES_MAX = 1000
+AUTH_BYTES_MAX = 12_288
+"""The length of a line that RFC 4954 considers sufficient for authentication."""
+IDLE_S_MAX = 300.0
+"""The time from the start of one command to the next, including the transfer of a message."""
+
+_log = logging.getLogger(__name__)
+logging.getLogger("mail.log").disabled = True  # The library logs every command, and warns about clients' mistakes.
+
+
+class _Login(NamedTuple):
+    name: str = ""
+    principal: "Principal | None" = None
+
+
+class _CommandLimits(dict[str, int]):
+    """The length limits of one session. The library's own table is shared, and grows with each unknown command."""
+
+    def __missing__(self, command: str) -> int:
+        return AUTH_BYTES_MAX if command == "AUTH" else COMMAND_BYTES_MAX
+
+
+class SmtpSession(SMTP):
+    """A session, which is also the library's handler."""
+
+    line_length_limit = AUTH_BYTES_MAX
+    AuthLoginUsernameChallenge, AuthLoginPasswordChallenge = "Username:", "Password:"  # Some clients compare them.
+    session: Session
+    envelope: Envelope
+    transport: asyncio.Transport | None
+
+    def __init__(self, port: "SmtpPort") -> None:
+        self.command_size_limits = _CommandLimits()
+        super().__init__(
+            self,
+            data_size_limit=MESSAGE_BYTES_MAX,
+            enable_SMTPUTF8=True,
+            hostname="orrery",
+            ident="ESMTP",
+            tls_context=port.tls,
+            require_starttls=port.requires_tls,
+            timeout=IDLE_S_MAX,
+            auth_require_tls=port.requires_tls,
+            authenticator=lambda *arguments: AuthResult(success=True, auth_data=arguments[-1]),
+            loop=asyncio.get_running_loop(),
+        )
+        self._port = port
+        self._request: ClientRequest | None = None
+        self._reply = ""
+        """The last reply to the current command."""
+        self._close_reason = ""
+        self._finishes_transaction = False
+        self._held_bytes = 0
+        self._smtp_methods = {name: self._as_request(name, method) for name, method in self._smtp_methods.items()}
+
+    # The connection
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._port.on_disconnected(self)
+        super().connection_lost(error)
+
+    def eof_received(self) -> bool | None:
+        """Keeps executing the commands that a client has sent before a half-close."""
+        if self._original_transport is not None:
+            return super().eof_received()
+        return asyncio.StreamReaderProtocol.eof_received(self)
+
+    def close_when_idle(self, reason: str, *, finishes_transaction: bool) -> None:
+        """Closes the connection with status 421 after the current command, or after the current mail transaction."""
+        self._close_reason, self._finishes_transaction = reason, finishes_transaction
+        self._close_if_idle()
+
+    def _close_if_idle(self) -> None:
+        is_closable = self._close_reason and self._request is None and self.transport is not None
+        if is_closable and not (self._finishes_transaction and self.envelope.mail_from):
+            self._close(f"421 4.3.2 {self._close_reason}; connect again\r\n")
+
+    def abort(self) -> None:
+        if self.transport is not None:
+            self.transport.abort()
+
+    def _close(self, reply: str = "") -> None:
+        if self.transport is not None and not self.transport.is_closing():
+            self.transport.write(reply.encode())
+            (self.transport.abort if self.transport.get_write_buffer_size() else self.transport.close)()
+
+    def _timeout_cb(self) -> None:
+        self._close("421 4.4.2 Timeout exceeded\r\n")
+        self.abort()
+
+    async def push(self, status: str | bytes) -> None:
+        await asyncio.sleep(0)  # A client can send thousands of commands at once.
+        if self.transport is None or self.transport.is_closing():
+            raise asyncio.CancelledError
+        reply = status if isinstance(status, str) else status.decode()
+        self._reply = " ".join(reply.encode(errors="replace").decode().splitlines())[:500]
+        if self._request is None and reply[0] in "45":
+            self._finish(ClientRequest(self._port.operations[UNKNOWN], self._peer()))
+        await super().push(self._reply)
+        if reply.startswith("421"):
+            self._close()
+
+    async def handle_exception(self, error: Exception) -> str:
+        if isinstance(error, asyncio.IncompleteReadError | TLSSetupException | OSError):
+            self._close()
+        else:
+            _log.error("an SMTP command failed", exc_info=error)
+        return "421 4.3.0 Internal error; see the node's log"
+
+    def _peer(self) -> str:
+        return join_address(*cast("tuple[str, int]", self.session.peer)[:2]) if self.session.peer else ""
+
+    # Requests
+
+    def _as_request(self, name: str, method: Callable[[str], Awaitable[None]]) -> Callable[[str], Awaitable[None]]:
+        @wraps(method)
+        async def run(argument: str) -> None:
+            request = self._request = ClientRequest(
+                self._port.operations.get(name) or self._port.operations[UNKNOWN], self._peer()
+            )
+            self._reply = ""
+            if self._login.principal is not None:
+                request.identify(self._login.principal)
+            try:
+                await method(argument)
+            finally:
+                self._request = None
+                self._finish(request)
+            self._close_if_idle()
+
+        return run
+
+    def _finish(self, request: ClientRequest) -> None:
+        code = self._reply[:3]
+        if code[:1] not in ("4", "5"):
+            request.finish(OK if code[:1] == "2" else CANCELLED)
+        else:
+            request.set_error(code, self._reply[4:])
+            request.finish(DENIED if request.denial else FAILED if code[0] == "4" else REJECTED)
+
+    async def _serve(self, addresses: Sequence[str], execute: Callable[[], Awaitable[str]]) -> str:
+        """Authorizes a command of a mail transaction, executes it with its fault, and returns the reply."""
+        request, pipeline = self._request, self._port.pipeline
+        assert request is not None, "the library calls its hooks during a command"
+        assert self.transport is not None, "the loss of the connection cancels the command"
+
+        async def authorize_and_execute() -> str:
+            request.admit_again()
+            return await execute()
+
+        try:
+            for address in addresses:
+                request.add_resource(address)
+            if pipeline.authenticator is not None and request.principal is None:
+                await pipeline.authenticator.identify(request, "", peer_common_name(self.transport))
+            request.admit_again()
+            if pipeline.fault_injector is None or (fault := await pipeline.fault_injector.choose(request)) is None:
+                return await execute()
+            if fault.kind == ERROR:
+                return FAULT_REPLIES[fault.code]
+            if fault.kind == DELAY:
+                return await fault.run_late(authorize_and_execute, self._held_bytes)
+        except AccessDenied as denial:
+            return f"{550 if denial.reason is DenialReason.MISSING_GRANT else 530} 5.7.0 {str(denial).capitalize()}"
+        if fault.kind != DROP_REQUEST:
+            self._reply = await execute()
+            fault.is_applied = self._reply.startswith("2")
+        if fault.kind == DELAY_RESPONSE:
+            await fault.wait()
+        else:
+            self._close()
+        return self._reply
+
+    # Authentication
+
+    @property
+    def _login(self) -> _Login:
+        """The login of the library's session, which STARTTLS replaces."""
+        return getattr(self.session, "auth_data", None) or _Login()
+
+    @syntax("AUTH <mechanism>")
+    async def smtp_AUTH(self, arg: str) -> None:
+        mechanism, space, rest = (arg or "").partition(" ")
+        await super().smtp_AUTH(mechanism.upper() + space + rest)
+
+    async def auth_PLAIN(self, _: object, args: list[str]) -> AuthResult:
+        return await self._log_in(super().auth_PLAIN(self, args))
+
+    async def auth_LOGIN(self, _: object, args: list[str]) -> AuthResult:
+        return await self._log_in(super().auth_LOGIN(self, args))
+
+    async def _log_in(self, exchange: Awaitable[AuthResult]) -> AuthResult:
+        """Verifies the credentials of an exchange. The library stores the result's data in its session."""
+        try:
+            credentials, request = (await exchange).auth_data, self._request
+        except ValueError:
+            return AuthResult(success=False, handled=False, message="500 5.5.6 Authentication line is too long")
+        if credentials is None or request is None:
+            return AuthResult(success=False)
+        if (authenticator := self._port.pipeline.authenticator) is not None:
+            try:
+                await authenticator.identify(request, f"Basic {b64encode(b':'.join(credentials)).decode()}", "")
+            except AccessDenied as denial:
+                message = "454 4.7.0 Too many logins" if denial.reason is DenialReason.THROTTLED else None
+                return AuthResult(success=False, handled=False, message=message)
+        name = credentials.login[:256].decode(errors="replace")
+        return AuthResult(success=True, auth_data=_Login(name, request.principal))
+
+    # Mail transactions
+
+    def _getaddr(self, arg: str) -> tuple[str | None, str | None]:
+        try:
+            return super()._getaddr(arg[:COMMAND_BYTES_MAX].encode(errors="replace").decode())
+        except Exception:  # noqa: BLE001 - the standard library's parser fails in many ways on malformed addresses
+            return None, None
+
+    def _getparams(self, params: Sequence[str]) -> dict[str, str | bool] | None:
+        if not all(map(str.isascii, params)):  # The library fails on sizes such as "²".
+            return None
+        return super()._getparams([each for each in params if not each.startswith("AUTH=")])  # RFC 4954, section 5
+
+    async def handle_MAIL(self, _: SMTP, session: Session, envelope: Envelope, address: str, options: object) -> str:
+        async def execute() -> str:
+            envelope.mail_from = address
+            return "250 2.1.0 OK"
+
+        return await self._serve([address], execute)
+
+    async def handle_RCPT(self, _: SMTP, session: Session, envelope: Envelope, address: str, options: object) -> str:
+        async def execute() -> str:
+            envelope.rcpt_tos.append(address)
+            return "250 2.1.5 OK"
+
+        if len(envelope.rcpt_tos) >= RECIPIENTS_MAX:
+            return f"452 4.5.3 A message can have at most {RECIPIENTS_MAX} recipients"
+        return await self._serve([address], execute)
+
+    @syntax("DATA")
+    async def smtp_DATA(self, arg: str) -> None:
+        envelope = self.envelope
+        if arg or not envelope.rcpt_tos:
+            await self.push("501 5.5.4 Syntax: DATA" if arg else "503 5.5.1 Need RCPT command")
+            return
+        await self.push("354 End data with <CR><LF>.<CR><LF>")
+        try:
+            if isinstance(reply := await self._read_message(), bytes):
+                reply = await self._serve(envelope.rcpt_tos, partial(self._store, envelope, reply))
+        finally:
+            self._hold(0)
+        self.envelope = Envelope()
+        self._port.counts["SMTPRejected"] += not reply.startswith("2")
+        await self.push(reply)
+
+    def _hold(self, size: int) -> None:
+        """Sets the number of bytes that the session takes from the memory budget."""
+        held, self._held_bytes = self._held_bytes, size
+        self._port.budget.charge(size)
+        self._port.budget.release(held)
+
+    async def _read_message(self) -> bytes | str:
+        """Reads up to the end of the data. Returns the message without dot-stuffing, or the reply that rejects it."""
+        content, tail, rejection, budget, yielder = BytesIO(), b"\r\n", "", self._port.budget, CooperativeYielder()
+        while tail != b"\r\n.\r\n":
+            try:
+                piece = await self._reader.readuntil(b".\r\n")
+            except asyncio.LimitOverrunError as overrun:
+                piece = await self._reader.read(overrun.consumed)
+            if not rejection:
+                content.write((tail[-1:] + piece).replace(b"\n.", b"\n")[1:])
+                self._hold(content.tell())
+                if self._held_bytes > MESSAGE_BYTES_MAX + 2:
+                    rejection = f"552 5.3.4 Message size exceeds the limit of {MESSAGE_BYTES_MAX} bytes"
+                elif self._held_bytes > SMALL_RESPONSE_BYTES and budget.held > max(
+                    budget.bytes_max // 2, MESSAGE_BYTES_MAX + 2
+                ):
+                    rejection = "452 4.3.1 The server is handling too many large messages; try again later"
+                if rejection:
+                    content.close()
+                    self._hold(0)
+            tail = (tail + piece[-5:])[-5:]
+            await yielder.record_work(10 + len(piece) // 200)
+        if rejection:
+            return rejection
+        content.truncate(content.tell() - 2)
+        return content.getvalue()
+
+    async def _store(self, envelope: Envelope, raw: bytes) -> str:
+        sender = "" if envelope.mail_from == "<>" else envelope.mail_from or ""
+        try:
+            mail_id = await self._port.inbox.add(raw, sender, envelope.rcpt_tos, user=self._login.name)
+        except DiskFull as error:
+            return f"452 4.3.1 The message was not stored: {error}"
+        except ReplicaError as error:
+            if error.definite:
+                return f"451 4.3.0 The message was not stored: {error}"
+            return f"421 4.3.0 The message may or may not have been stored: {error}"
+        self._port.counts.update(SMTPAccepted=1, SMTPAcceptedSize=len(raw))
+        return f"250 2.0.0 OK: queued as {mail_id}"

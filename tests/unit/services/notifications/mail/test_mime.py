@@ -1,0 +1,135 @@
+"""Parsing and displaying well-formed, broken and hostile mail."""
+
+import asyncio
+import base64
+import quopri
+import random
+import time
+from contextlib import suppress
+
+import msgspec
+import pytest
+
+from net.http import HttpError
+from services.notifications.mail import content, mime
+from services.notifications.mail.headers import _CODECS, decode_words
+from services.notifications.mail.mime import Mail
+from services.notifications.mail.state import Address
+
+MULTIPART = b'Content-Type: multipart/mixed; boundary="b"\r\n\r\n'
+SAMPLE = (
+    b'From: =?utf-8?q?Zo=C3=AB?= <a+tag@b>\r\nTo: "x, y" <c@d>, e@f (g)\r\nDate: Tue, 1 Jan 2030 10:00:00 +0100\r\n'
+    + MULTIPART
+    + b"--b\r\nContent-Type: text/html; charset=utf-8\r\nContent-Transfer-Encoding: quoted-printable\r\n\r\n"
+    b'<a href=3D"x">&amp;=C3=AB</a><img src=3D"cid:1">\r\n--b\r\nContent-ID: <1>\r\nContent-Type: image/gif\r\n'
+    b"Content-Disposition: inline; filename*0*=utf-8''%C3; filename*1*=%AB\r\nContent-Transfer-Encoding: base64\r\n\r\n"
+    b"R0lGODlh\r\n--b--\r\n"
+)
+
+
+async def display(raw):
+    """Computes all that the inbox stores or the API shows, and returns the details."""
+    mail = await Mail.parse(raw)
+    msgspec.msgpack.encode(await mail.summarize("a@b", ["c@d"], "", 0))
+    details = await content.details_of(mail)
+    msgspec.json.encode([details, content.headers_of(mail)])
+    with suppress(HttpError):
+        await content.html_response(mail)
+    return details
+
+
+@pytest.mark.parametrize(
+    ("raw", "text"),
+    [
+        (b"Content-Type: text/plain; charset=KOI8-R\r\n\r\n\xf0\xd2\xc9", "При"),
+        (b"Content-Type: text/plain; charset=iso-2022-jp\r\n\r\n\x1b$BF|K\\\x1b(B", "日本"),
+        (b"Content-Type: text/plain; charset=Shift_JIS\r\n\r\n\x93\xfa", "日"),
+        (b"Content-Type: text/plain; charset=utf-16\r\n\r\n\xff\xfea\0", "a"),
+        (b"Content-Type: text/plain; charset=us-ascii\r\n\r\n\xc3\xa9", "é"),
+        (b"Content-Type: text/plain; charset=zlib\r\n\r\n\x80 \xe9", "€ é"),
+        (b"Content-Transfer-Encoding: BASE64\n\naG\n!k", "hi"),
+        (b"no header\r\nat all", "no header\r\nat all"),
+        (b"Subject: a\r\r\n\r\r\ntext", "text"),
+        (MULTIPART + b"no boundary", "no boundary"),
+        (MULTIPART + b"--b\r\n\r\none\r\n--bb\r\n--b \n\nnot closed", "one\r\n--bb\nnot closed"),
+        (b"Content-Type: text/html\n\n<title>t</title><p>a &lt; <a href='/?a&amp;b'>b</a><br>c", "a < b ( /?a&b )\nc"),
+    ],
+)
+async def test_text(raw, text):
+    assert (await display(raw))["Text"] == text
+
+
+def test_encoded_words():
+    assert decode_words("é =?utf-8?b?ww==?= =?UTF-8?B?qQ==?= and =?iso-8859-1?q?=E9_?=") == "é é and é "
+    assert decode_words("=?utf-8?b?a?=") == "=?utf-8?b?a?="
+
+
+async def test_summary():
+    summary, text, tags = await (await Mail.parse(SAMPLE)).summarize("s@t", ["C@D", "h@i", "h@i"], "ann", 5)
+    assert summary.addresses["from"] == [Address("Zoë", "a+tag@b")]
+    assert summary.addresses["to"] == [Address("x, y", "c@d"), Address("g", "e@f")]
+    assert summary.addresses["bcc"] == [Address("", "h@i")]
+    assert (summary.snippet, summary.attachments, summary.inline, tags) == ("&ë ( x )", 0, 1, ("tag",))
+    assert "zoë a+tag@b" in text
+    assert (await display(SAMPLE))["Inline"][0]["FileName"] == "ë"
+
+
+@pytest.mark.parametrize("slice_bytes", [5, 6, 7, 64])
+@pytest.mark.parametrize(
+    ("name", "encode"), [("base64", base64.encodebytes), ("quoted-printable", quopri.encodestring)]
+)
+async def test_slices_do_not_change_the_content(monkeypatch, slice_bytes, name, encode):
+    monkeypatch.setattr(mime, "SLICE_BYTES", slice_bytes)
+    text = "".join(random.Random(slice_bytes).choices("aé€= ", k=999)) + "."
+    body = encode(text.encode()).replace(b"\n", b"\r\n")
+    raw = MULTIPART + b"--b\r\nContent-Transfer-Encoding: %s\r\n\r\n%s\r\n--b--" % (name.encode(), body)
+    assert (await display(raw))["Text"] == text
+
+
+async def test_every_charset_accepts_any_bytes():
+    generator = random.Random(1)
+    for charset in sorted(set(_CODECS.values())):
+        data = bytes(generator.choices(b"\x1b$(B.N+-\x0e\xd8\xdc\xff\x80\0~{", k=200))
+        await display(
+            b"Subject: =?%s?b?%s?=\nContent-Type: text/plain; charset=%s\n\n%s"
+            % (charset.encode(), base64.b64encode(data), charset.encode(), data)
+        )
+
+
+async def test_mutated_mail_is_displayed():
+    generator = random.Random(1)
+    atoms = [*(bytes([byte]) for byte in b"\r\n\0\xff\"'()<>;:=?*%@,\\ -9"), b"--b\r\n", MULTIPART, b"&#99999999999;"]
+    for _ in range(1500):
+        raw = bytearray(SAMPLE)
+        for _ in range(generator.randrange(1, 12)):
+            at = generator.randrange(len(raw))
+            raw[at : at + generator.randrange(4)] = generator.choice(atoms) * generator.choice((1, 1, 1, 30))
+        await display(bytes(raw))
+
+
+HOSTILE = {
+    "empty-lines": lambda: MULTIPART + b"\n" * (25 << 20),
+    "parts": lambda: MULTIPART + b"--b\n" * (1 << 20),
+    "near-boundaries": lambda: MULTIPART + b"--bx\n" * (1 << 20),
+    "depth": lambda: b"".join(b"Content-Type: multipart/a; boundary=%d\n\n--%d\n" % (n, n) for n in range(5000)),
+    "fields": lambda: b"a:\n" * (1 << 20),
+    "addresses": lambda: b"".join(name + b": " + b"a," * 9000 + b"\n" for name in (b"To", b"Cc", b"Bcc", b"From")),
+    "comments": lambda: b"To: " + b"(" * 100_000,
+    "words": lambda: b"Subject: " + b"=?a?q?" * 9000 + b"\nTo: " + b"=?a?q?b?= " * 9000,
+    "parameters": lambda: b'Content-Type: text/plain; a="' + b";" * 100_000,
+    "html": lambda: b"Content-Type: text/html\n\n" + b"<link<a =cid:a&a" * 20_000 + b"<a" * 20_000,
+    "invalid-text": lambda: b"\n" + b"\x81" * (1 << 20),
+}
+
+
+@pytest.mark.parametrize("name", HOSTILE)
+async def test_hostile_mail_does_not_hold_the_event_loop(name):
+    """Measures CPU time, with a margin for slow machines. Without the limits, a step takes seconds."""
+    task, longest_s = asyncio.ensure_future(display(HOSTILE[name]())), 0.0
+    while not task.done():
+        before_s = time.thread_time()
+        await asyncio.sleep(0)
+        longest_s = max(longest_s, time.thread_time() - before_s)
+    assert len((await task)["Attachments"]) <= mime.PARTS_MAX
+    print(name, round(longest_s * 1000), "ms")
+    assert longest_s < 0.25
