@@ -51,9 +51,9 @@ class Parameters(NamedTuple):
 
     def arn(self, name: str) -> list[str]:
         """Returns the elements of an ARN that follow the account."""
-        if not (arn := self.text(name)):
+        if name not in self.values:
             raise invalid(f"{name} Reason: no value for required parameter")
-        if len(elements := arn.split(":")) < 6:
+        if len(elements := self.text(name).split(":")) < 6:
             raise invalid(f"{name} Reason: An ARN must have at least 6 elements, not {len(elements)}")
         if elements[2] != "sns":
             raise invalid(name)
@@ -91,6 +91,6 @@ class Call(NamedTuple):
         return [(name, members), *(("NextToken", key) for key in remaining[size : size + 1])]
 
 
-def attributes_result(attributes: Mapping[str, str | int]) -> Result:
+def attributes_result(attributes: Mapping[str, str | int], element: str = "Attributes") -> "list[tuple[str, Content]]":
     """Returns the result of an action that gets attributes."""
-    return [("Attributes", [("entry", [("key", name), ("value", value)]) for name, value in attributes.items()])]
+    return [(element, [("entry", [("key", name), ("value", value)]) for name, value in attributes.items()])]

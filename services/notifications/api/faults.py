@@ -12,7 +12,8 @@ from cluster.pipeline.faults.rule import DROP_REQUEST, DUPLICATE, ERROR, ERROR_A
 from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.outcomes import OK
 from net.http import Response
-from services.notifications.permissions import TOPIC
+from services.notifications.api import sns_mobile
+from services.notifications.permissions import INBOX, TOPIC
 
 _ERRORS = {"Throttling": ("Rate exceeded", 400), "InternalError": ("An internal error occurred.", 500)}
 _DIVISIBLE = ("PublishBatch", "ListTopics", "ListSubscriptions", "ListSubscriptionsByTopic")
@@ -21,7 +22,9 @@ _DIVISIBLE = ("PublishBatch", "ListTopics", "ListSubscriptions", "ListSubscripti
 class SnsFaultSupport(HttpFaultSupport):
     """The faults of the protocol `sns`. The actions produce `partial` themselves."""
 
-    operations_without_resources = frozenset({"ListTopics", "ListSubscriptions", "GetSigningCertificate"})
+    operations_without_resources = frozenset(
+        {"ListTopics", "ListSubscriptions", "GetSigningCertificate", *sns_mobile.ACTIONS}
+    )
 
     def __init__(self, protocol: ClientProtocol) -> None:
         # A delivery is not a client request, so the request metrics must not count it.
@@ -38,6 +41,8 @@ class SnsFaultSupport(HttpFaultSupport):
     def applies(self, request: ClientRequest, kind: FaultKind) -> bool:
         """Excludes the requests that will be denied, because the actions check their grants only as they execute."""
         name = request.operation.name
+        if name in sns_mobile.ACTIONS:
+            return request.allows("write" if request.operation.is_write else "read", None, INBOX)
         is_read = not request.operation.is_write or "ubscri" in name
         action = "write" if name.startswith("Publish") else "read" if is_read else "admin"
         return all(request.allows(action, each, TOPIC) for each in request.resources)

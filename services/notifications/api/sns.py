@@ -10,7 +10,7 @@ from cluster.aws.query import nest_parameters
 from cluster.pipeline import AccessDenied, Pipeline
 from cluster.replica import CommandRefused, ReplicaError
 from net.http import Response
-from services.notifications.api import sns_publish, sns_subscriptions, sns_topics
+from services.notifications.api import sns_mobile, sns_publish, sns_subscriptions, sns_topics
 from services.notifications.api.call import Call, Parameters, SnsRequest
 from services.notifications.api.faults import SnsFaultSupport
 from services.notifications.sns.commands import CONFLICT
@@ -20,7 +20,7 @@ REQUEST_BYTES_MAX = 1 << 20
 """The maximum size of a form. Percent-encoding can triple the size of a message."""
 CONFLICTS_MAX = 50
 GET_CERTIFICATE = "GetSigningCertificate"
-_ACTIONS = sns_topics.ACTIONS | sns_subscriptions.ACTIONS | sns_publish.ACTIONS
+_ACTIONS = sns_topics.ACTIONS | sns_subscriptions.ACTIONS | sns_publish.ACTIONS | sns_mobile.ACTIONS
 _LINKS = ("ConfirmSubscription", "Unsubscribe", GET_CERTIFICATE)
 _TOPIC_PARAMETERS = ("TopicArn", "TargetArn", "ResourceArn", "SubscriptionArn", "Name")
 _match_topic = re.compile(r"(?:(?:[^:]*:){5})?([^:]{0,256})").match
@@ -39,7 +39,7 @@ class SnsApi(AwsHandler[SnsRequest, Call]):
         self._store = store
         self.protocol.fault_support = self.faults = SnsFaultSupport(self.protocol)
         for name in (*_ACTIONS, GET_CERTIFICATE):
-            self.add_operation(name, name, is_write=not name.startswith(("Get", "List")))
+            self.add_operation(name, name, is_write=not name.startswith(("Get", "List", "Check")))
 
     def route(self, request: SnsRequest) -> str:
         is_certificate = request.http.target.startswith("/SimpleNotificationService-")
@@ -60,7 +60,7 @@ class SnsApi(AwsHandler[SnsRequest, Call]):
         action, parameters = parse_query_request(request.http)
         if request.operation is self.unknown or action != request.operation.name:
             raise AwsError("InvalidAction", f"The action {action[:100]} is not supported.")
-        if self.protocol.pipeline.is_active:
+        if self.protocol.pipeline.is_active and action not in sns_mobile.ACTIONS:
             found = _match_topic(next((parameters[name] for name in _TOPIC_PARAMETERS if name in parameters), ""))
             request.add_resource(found[1] if found else "")
         return Call(request, Parameters(nest_parameters(parameters)), self._store)

@@ -31,9 +31,11 @@ def _parse_message(call: Call, entry: Parameters, position: int | None = None) -
             structure = parse_object("Message", text)
         except ValueError as error:
             raise invalid("Message Structure - JSON message body failed to parse") from error
-        if not isinstance(text := structure.get("default"), str):  # type: ignore[assignment]
-            raise invalid("Message Structure - No default entry in JSON message body")
         texts = {name: value for name in _PROTOCOLS if isinstance(value := structure.get(name), str) and value}
+        platform = entry.text("TargetArn").partition(":endpoint/")[2].partition("/")[0] if position is None else ""
+        if not isinstance(default := structure.get(platform if platform and platform in structure else "default"), str):
+            raise invalid("Message Structure - No default entry in JSON message body")
+        text = default
     named = Parameters(entry.get("MessageAttributes", dict))
     trace_header = call.request.http.headers.get("x-amzn-trace-id", "")
     return call.store.new_message(
@@ -62,10 +64,23 @@ async def _publish(call: Call) -> Result:
         return [("MessageId", message.id)]
     if not parameters.keys() & {"TopicArn", "TargetArn"}:
         raise invalid("TopicArn or TargetArn Reason: no value for required parameter")
+    if "TopicArn" not in parameters and (path := call.input.arn("TargetArn")[0]).startswith("endpoint/"):
+        return await _publish_to_endpoint(call, path, message)
     name = call.topic_name("write", "TopicArn" if "TopicArn" in parameters else "TargetArn")
-    if name.startswith("endpoint/"):
-        raise invalid("TargetArn Reason: No endpoint found for the target arn specified")
     return _render_receipt(name, *await call.store.publish(name, [message]))
+
+
+async def _publish_to_endpoint(call: Call, path: str, message: Message) -> Result:
+    """Stores a push notification in the inbox, addressed to ENDPOINT_ID@push.invalid."""
+    call.request.require("write", None, INBOX)
+    if (endpoint := (resources := (await call.store.shard.read()).resources).get(path)) is None:
+        raise invalid("TargetArn Reason: No endpoint found for the target arn specified")
+    if resources[endpoint.application].attributes["Enabled"] == "false":
+        raise AwsError("PlatformApplicationDisabled", "Platform application is disabled")
+    if endpoint.attributes["Enabled"] == "false":
+        raise AwsError("EndpointDisabled", "Endpoint is disabled")
+    await call.store.store_mail(message.id, f"{path.rpartition('/')[2]}@push.invalid", message.subject, message.text)
+    return [("MessageId", message.id)]
 
 
 async def _publish_batch(call: Call) -> Result:

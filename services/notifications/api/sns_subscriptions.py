@@ -154,7 +154,7 @@ async def _find(call: Call, *, is_change: bool) -> tuple[Topic, Subscription] | 
     found = state.by_topic.get(name, {}).get(rest[0])
     if found is None or not _is_subscriber(call, found):
         call.request.require("admin" if is_change and found else "read", name, TOPIC)
-    return found and (state.topics[name], found)
+    return None if found is None else (state.topics[name], found)
 
 
 async def _require(call: Call, *, is_change: bool) -> tuple[Topic, Subscription]:
@@ -198,9 +198,11 @@ async def _get_subscription_attributes(call: Call) -> Result:
         "PendingConfirmation": subscription.state == "pending",
         "ConfirmationWasAuthenticated": subscription.is_authenticated,
         "RawMessageDelivery": False,
-        **({"FilterPolicyScope": "MessageAttributes"} if "FilterPolicy" in subscription.attributes else {}),
+        "FilterPolicyScope": "MessageAttributes",
         **subscription.attributes,
     }
+    if "FilterPolicy" not in attributes:
+        del attributes["FilterPolicyScope"]
     if subscription.is_http:
         texts = (each.attributes.get("DeliveryPolicy", "") for each in (topic, subscription))
         attributes["EffectiveDeliveryPolicy"] = effective_policy(*texts).to_json()

@@ -52,7 +52,7 @@ async def _create_topic(call: Call) -> Result:
         await _save(call, replace(new, attributes=attributes))
     elif attributes != topic.attributes:
         raise invalid("Attributes Reason: Topic already exists with different attributes")
-    elif new.tags and new.tags != topic.tags:
+    elif not new.tags.items() <= topic.tags.items():
         raise invalid("Tags Reason: Topic already exists with different tags")
     return [("TopicArn", topic.arn)]
 

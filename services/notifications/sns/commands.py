@@ -4,8 +4,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cluster.replica import Command, CommandRefused
-from services.notifications.sns.records import Delivery, Message, Subscription, Topic
-from services.notifications.sns.state import DEDUPLICATION, PERIOD, SIGNING_KEY, TOPIC, SnsState
+from services.notifications.sns.records import Delivery, Message, Resource, Subscription, Topic
+from services.notifications.sns.state import DEDUPLICATION, PERIOD, RESOURCE, SIGNING_KEY, TOPIC, SnsState
 
 CONFLICT = "ConcurrentAccess"
 """The code of a command that is based on an outdated record. The proposer reads the record again."""
@@ -70,6 +70,30 @@ class PutSubscription(Command[SnsState, None], tag="PutSubscription"):
         if self.confirmation is not None:
             state.enqueue(self.confirmation, [new.id])
         state.save_backlog(new.id)
+
+
+class PutResource(Command[SnsState, None], tag="PutResource"):
+    """Replaces a resource that equals `old`. None means absent. Deleting an application deletes its endpoints."""
+
+    path: str
+    old: Resource | None
+    new: Resource | None
+
+    def apply(self, state: SnsState) -> None:
+        resources, new = state.resources, self.new
+        is_outdated = resources.get(self.path) != self.old
+        if new and new.application and not self.old:
+            is_outdated |= new.application not in resources or any(map(new.has_same_token, resources.values()))
+        if is_outdated:
+            raise CommandRefused(CONFLICT, "The resource was changed concurrently.")
+        if new:
+            state.resize(self.old, new)
+            resources[self.path] = new
+            state.save(RESOURCE + self.path.encode(), new)
+            return
+        for path in [path for path, each in resources.items() if self.path in (path, each.application)]:
+            state.resize(resources.pop(path), None)
+            state.delete(RESOURCE + path.encode())
 
 
 class Publication(Struct, frozen=True, array_like=True):

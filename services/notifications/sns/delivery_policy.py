@@ -103,9 +103,12 @@ class DeliveryPolicy(_Section, frozen=True):
         return msgspec.json.encode(self).decode()
 
 
-def check_topic_policy(text: str) -> None:
-    """Raises ValueError unless the text is empty or a valid DeliveryPolicy of a topic."""
-    _decode(text, _TopicPolicy)
+def check_topic_policy(text: str) -> str:
+    """Returns the DeliveryPolicy of a topic as AWS reports it, without empty sections. Raises ValueError."""
+    if _decode(text, _TopicPolicy).http is None:
+        return text
+    given = {name: value for name, value in msgspec.json.decode(text)["http"].items() if value is not None}
+    return msgspec.json.encode({"http": {"disableSubscriptionOverrides": False} | given}).decode()
 
 
 def check_subscription_policy(text: str) -> str:

@@ -90,6 +90,25 @@ class Subscription(Struct, frozen=True, omit_defaults=True):
         return url.replace("://", f"://{credentials.partition(':')[0]}:****@", 1) if credentials else url
 
 
+class Resource(Struct, frozen=True):
+    """A platform application `app/PLATFORM/NAME`, its `endpoint/PLATFORM/NAME/ID`, or the SMS settings `sms`."""
+
+    path: str
+    arn: str
+    attributes: dict[str, str]
+
+    @property
+    def application(self) -> str:
+        """The path of an endpoint's application, or an empty string."""
+        return f"app{self.path.removeprefix('endpoint').rpartition('/')[0]}" if "Token" in self.attributes else ""
+
+    def has_same_token(self, other: "Resource") -> bool:
+        """Returns whether both are endpoints of one application for the same device."""
+        return (
+            other.attributes.get("Token", "") == self.attributes.get("Token") and other.application == self.application
+        )
+
+
 class Message(Struct, frozen=True, omit_defaults=True):
     """A message, which is stored once for all of its deliveries."""
 

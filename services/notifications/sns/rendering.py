@@ -70,7 +70,9 @@ class Rendering(NamedTuple):
     def sqs_message(self, message: Message, body: str) -> SqsMessage:
         """Returns the message for the subscribed queue or the dead-letter queue."""
         attributes = message.attributes if self.subscription.is_raw else {}
-        return SqsMessage(body, attributes, message.group, message.deduplication_id, message.trace_header)
+        # A standard queue gets the group of a standard topic's message, but not that of a FIFO topic's.
+        group = "" if message.deduplication_id and not self.subscription.endpoint.endswith(".fifo") else message.group
+        return SqsMessage(body, attributes, group, message.deduplication_id, message.trace_header)
 
     def http_headers(self, message: Message, content_type: str, credentials: str) -> tuple[tuple[str, str], ...]:
         subscription, is_notification = self.subscription, message.type == "Notification"

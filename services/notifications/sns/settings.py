@@ -62,9 +62,9 @@ def topic_attributes(topic: Topic, changes: Mapping[str, str], *, is_creation: b
         value = value.lower() if _TOPIC_CHOICES.get(name) is _BOOLEAN else value  # noqa: PLW2901
         try:
             _check_topic_attribute(topic, name, value, is_creation=is_creation)
+            attributes[name] = check_topic_policy(value) if name == "DeliveryPolicy" else value
         except ValueError as error:
             raise _prefixed(error, is_creation=is_creation) from error
-        attributes[name] = value
     return {name: value for name, value in attributes.items() if value not in ("", "false") or name == "DisplayName"}
 
 
@@ -82,8 +82,6 @@ def _check_topic_attribute(topic: Topic, name: str, value: str, *, is_creation: 
         raise ValueError(f"{name} is only valid for FIFO topics")
     if name == "Policy" and value:
         parse_object(name, value)
-    if name == "DeliveryPolicy" and value:
-        check_topic_policy(value)
 
 
 def subscription_attributes(
@@ -97,6 +95,8 @@ def subscription_attributes(
                 del attributes[name]
             elif name == "RawMessageDelivery":
                 attributes[name] = "true"
+            elif name == "DeliveryPolicy":
+                attributes[name] = check_subscription_policy(value)
         if policy := attributes.get("FilterPolicy"):
             FilterPolicy(policy, attributes.get("FilterPolicyScope", "MessageAttributes"))
     except ValueError as error:
@@ -133,8 +133,6 @@ def _check_subscription_attribute(subscription: Subscription, name: str, value: 
             return True
         case "RedrivePolicy":
             return False
-        case "DeliveryPolicy" if value:
-            check_subscription_policy(value)
         case "DeliveryPolicy" | "SubscriptionRoleArn":
             pass
         case _ if name != "ReplayPolicy" or value:

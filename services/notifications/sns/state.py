@@ -3,6 +3,7 @@
 | key | value |
 |---|---|
 | `t` NAME, `s` ID | a `Topic`, a `Subscription` |
+| `r` PATH | a `Resource` |
 | `m` SEQUENCE, `n` SEQUENCE | a `Message`, and the number of its pending deliveries |
 | `d` ID DUE_MS SEQUENCE | a pending `Delivery` of a subscription |
 | `b` ID | the subscription's `Backlog` |
@@ -13,7 +14,7 @@ Invariant: a message and all of its deliveries are stored by one command, and it
 """
 
 from collections.abc import Callable, Iterator
-from typing import TypeVar
+from typing import TypeAlias, TypeVar
 
 from msgspec import Struct
 from msgspec.msgpack import decode, encode
@@ -21,15 +22,16 @@ from msgspec.structs import replace
 
 from cluster.replica import CommandRefused
 from cluster.replica.record_state import RecordEngine, RecordState
-from services.notifications.sns.records import Delivery, Message, Subscription, Topic
+from services.notifications.sns.records import Delivery, Message, Resource, Subscription, Topic
 
 T = TypeVar("T")
+_Definition: TypeAlias = Topic | Subscription | Resource
 
 FORMAT_VERSION = b"\x01"
 TOPIC, SUBSCRIPTION, MESSAGE, REFERENCES, DELIVERY, BACKLOG, DEDUPLICATION = b"t", b"s", b"m", b"n", b"d", b"b", b"u"
-SEQUENCE, PERIOD, SIGNING_KEY = b"q", b"p", b"k"
+SEQUENCE, PERIOD, SIGNING_KEY, RESOURCE = b"q", b"p", b"k", b"r"
 DEFINITION_BYTES_MAX = 32 << 20
-"""The maximum total size of the topics and subscriptions, each of which counts as at least RECORD_BYTES_MIN."""
+"""The maximum total size of the topics, subscriptions and resources. Each counts as at least RECORD_BYTES_MIN."""
 RECORD_BYTES_MIN = 1024
 
 
@@ -49,7 +51,7 @@ def _decode(data: bytes, kind: type[T]) -> T:
     return decode(memoryview(data)[1:], type=kind)
 
 
-def _size(record: Topic | Subscription | None) -> int:
+def _size(record: _Definition | None) -> int:
     return 0 if record is None else max(RECORD_BYTES_MIN, len(encode(record)))
 
 
@@ -65,6 +67,7 @@ class SnsState(RecordState):
         self.topics = self._load_all(TOPIC, Topic)
         self.subscriptions = self._load_all(SUBSCRIPTION, Subscription)
         """All subscriptions by ID, including deleted ones that have pending deliveries."""
+        self.resources = self._load_all(RESOURCE, Resource)
         self.backlogs = self._load_all(BACKLOG, Backlog)
         self.by_topic: dict[str, dict[str, Subscription]] = {name: {} for name in self.topics}
         """The subscriptions that are not deleted, by topic and ID."""
@@ -74,7 +77,8 @@ class SnsState(RecordState):
         self.last_sequence = self.load(SEQUENCE, int) or 0
         self.on_change: Callable[[str], None] = lambda _: None
         """Called with the ID of a subscription that has changed or has a new delivery."""
-        self._definition_bytes = sum(map(_size, self.topics.values())) + sum(map(_size, self.subscriptions.values()))
+        records = self.topics, self.subscriptions, self.resources
+        self._definition_bytes = sum(_size(each) for kind in records for each in kind.values())
 
     def _load_all(self, prefix: bytes, kind: type[T]) -> dict[str, T]:
         return {key[1:].decode(): _decode(value, kind) for key, value in self.scan(prefix, prefix + b"\xff")}
@@ -110,13 +114,15 @@ class SnsState(RecordState):
     def save(self, key: bytes, value: object) -> None:
         self.put(key, FORMAT_VERSION + encode(value))
 
-    def resize(self, old: Topic | Subscription | None, new: Topic | Subscription | None) -> None:
+    def resize(self, old: _Definition | None, new: _Definition | None) -> None:
         """Accounts for a changed record. Raises CommandRefused if it grows beyond the limit."""
         growth = _size(new) - _size(old)
         is_deletion = isinstance(new, Subscription) and new.state == "deleted"
         if growth > 0 and self._definition_bytes + growth > DEFINITION_BYTES_MAX and not is_deletion:
-            code = "TopicLimitExceeded" if isinstance(new, Topic) else "SubscriptionLimitExceeded"
-            raise CommandRefused(code, f"The topics and subscriptions exceed {DEFINITION_BYTES_MAX >> 20} MiB.")
+            code = "SubscriptionLimitExceeded" if isinstance(new, Subscription) else "TopicLimitExceeded"
+            raise CommandRefused(
+                code, f"The topics, subscriptions and endpoints exceed {DEFINITION_BYTES_MAX >> 20} MiB."
+            )
         self._definition_bytes += growth
 
     def save_subscription(self, subscription: Subscription) -> None:

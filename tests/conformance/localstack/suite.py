@@ -19,8 +19,6 @@ from tests.conformance.clusters import OrreryCluster
 
 HERE = Path(__file__).parent
 ENVIRONMENT = ROOT / "build" / "localstack"
-WORKERS = 6
-"""The number of test processes. The tests mostly wait for timeouts."""
 
 
 @dataclass(frozen=True)
@@ -32,6 +30,8 @@ class Suite:
     files: tuple[str, ...]
     markers: str
     pass_share_min: float
+    workers: int
+    """The number of test processes, or 0 if the tests share resource names and must run in sequence."""
     runs_skipped_tests: bool = False
     """Whether to run the tests that the suite skips because LocalStack fails them."""
 
@@ -43,14 +43,20 @@ class Suite:
 
 SUITES = {
     "sqs": Suite(
-        "sqs", "broker", ("test_sqs", "test_sqs_move_task"), "not aws_only_localstack and not requires_in_process", 0.95
+        "sqs",
+        "broker",
+        ("test_sqs", "test_sqs_move_task"),
+        "not aws_only_localstack and not requires_in_process",
+        pass_share_min=0.95,
+        workers=6,
     ),
     "sns": Suite(
         "sns",
         "broker,notifications",
         ("test_sns", "test_sns_filter_policy"),
         "aws_validated or aws_manual_setup_required",
-        0.9,
+        pass_share_min=0.9,
+        workers=0,
         runs_skipped_tests=True,
     ),
 }
@@ -79,7 +85,7 @@ def run_suite(suite: Suite, checkout: Path, cluster: dict[str, str], report: Pat
     }
     command = [str(ENVIRONMENT / "bin" / "python"), "-m", "pytest", "-p", "orrery_localstack_plugin"]
     command += ["-q", "--tb=short", "--show-capture=no", "--disable-warnings", "-o", "log_cli=false"]
-    command += [f"--numprocesses={WORKERS}", f"--junitxml={report}", "-m", suite.markers, *options]
+    command += [f"--numprocesses={suite.workers}", f"--junitxml={report}", "-m", suite.markers, *options]
     command += [f"tests/aws/services/{suite.api}/{name}.py" for name in suite.files]
     subprocess.run(command, cwd=checkout, env=variables, check=False)
 

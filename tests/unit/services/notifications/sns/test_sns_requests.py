@@ -61,6 +61,7 @@ def test_random_parameters_never_cause_an_internal_error_or_block_a_delivery():
         *("TopicArn", "TargetArn", "ResourceArn", "SubscriptionArn", "Name", "Protocol", "Endpoint", "Token", "Label"),
         *("Message", "Subject", "MessageStructure", "MessageGroupId", "PhoneNumber", "AttributeName", "AttributeValue"),
         *("Attributes", "Attributes.entry.1.key", "Attributes.entry.1.value", "Tags.member.1.Key", "Tags.member.1"),
+        *("PlatformApplicationArn", "EndpointArn", "Platform", "attributes.member.1", "attributes.entry.1.key"),
         *("TagKeys.member.1", "ActionName.member.1.x", "Message.member.1", "NextToken", "MessageAttributes.member.1"),
         *(f"MessageAttributes.entry.1.{each}" for each in ("Name", "Value", "Value.DataType", "Value.BinaryValue")),
         *(f"PublishBatchRequestEntries.member.1{each}" for each in ("", ".Id", ".Message", ".Message.x")),
@@ -70,11 +71,12 @@ def test_random_parameters_never_cause_an_internal_error_or_block_a_delivery():
         *("Policy", "DeliveryPolicy", "RedrivePolicy", "FilterPolicy", "FilterPolicyScope", "RawMessageDelivery"),
         *('{"Statement": 1}', '{"default": 1}', '{"deadLetterTargetArn": []}', '{"http": 1}', '{"a": [1e999]}'),
         *("[" * 5000, "http://[", "http://hook/200", queue_arn("q"), "arn:aws:sns:::"),
+        *("GCM", "Enabled", "arn:aws:sns:::app/GCM/a", "arn:aws:sns:::endpoint/GCM/a/b"),
     ]
 
     async def test(sns):
         actions = sorted({*sns.api.operations} - {"GetSigningCertificate"})
-        for _ in range(800):
+        for _ in range(1200):
             topic = await sns.create_topic("t")
             subscription = await sns.subscribe(topic, "sqs", queue_arn("q"))
             valid = {"TopicArn": topic, "ResourceArn": topic, "SubscriptionArn": subscription, "Message": "a"}

@@ -1,0 +1,196 @@
+"""The SNS actions for mobile push and SMS. No push or SMS gateway is contacted: messages go to the inbox.
+
+The actions need the grant `read` or `write` on the inbox.
+"""
+
+import re
+
+from cluster.aws.protocols import AwsError
+from cluster.aws.regions import signing_region
+from cluster.aws.sts import ACCOUNT_ID
+from net.s3.xml_documents import Content
+from services.notifications.api.call import Action, Call, Result, attributes_result
+from services.notifications.api.sns_subscriptions import phone_number
+from services.notifications.permissions import INBOX
+from services.notifications.sns.commands import PutResource
+from services.notifications.sns.records import Resource, new_id
+from services.notifications.sns.store import invalid
+
+_PLATFORMS = ("ADM", "APNS", "APNS_SANDBOX", "APNS_VOIP", "APNS_VOIP_SANDBOX", "BAIDU", "GCM", "MPNS", "WNS")
+VALUE_BYTES_MAX = 2048
+_CREDENTIALS = ("PlatformPrincipal", "PlatformCredential")
+"""Attributes that are accepted but not stored, because no action returns them."""
+_ATTRIBUTES = {
+    "app": (
+        *("Enabled", "EventEndpointCreated", "EventEndpointDeleted", "EventEndpointUpdated", "EventDeliveryFailure"),
+        *("SuccessFeedbackRoleArn", "FailureFeedbackRoleArn", "SuccessFeedbackSampleRate", "ApplePlatformTeamID"),
+        "ApplePlatformBundleID",
+    ),
+    "endpoint": ("Enabled", "Token", "CustomUserData", "ChannelId", "UserId"),
+}
+_SMS_PATTERNS = {
+    "MonthlySpendLimit": r"[0-9]{1,9}(\.[0-9]{1,2})?",
+    "DeliveryStatusIAMRole": r"[!-~]{0,2048}",
+    "DeliveryStatusSuccessSamplingRate": r"100|[0-9]{0,2}",
+    "DefaultSenderID": r"((?=.{0,10}[A-Za-z])[A-Za-z0-9-]{1,11})?",
+    "DefaultSMSType": "Promotional|Transactional",
+    "UsageReportS3Bucket": r"[a-z0-9.-]{0,63}",
+}
+_SMS_DEFAULTS = Resource("sms", "", {"MonthlySpendLimit": "1"})
+_APPLICATION, _ENDPOINT = "PlatformApplication", "Endpoint"
+
+
+async def _resources(call: Call) -> dict[str, Resource]:
+    call.request.require("write" if call.request.operation.is_write else "read", None, INBOX)
+    return (await call.store.shard.read()).resources
+
+
+def _path(call: Call, kind: str) -> str:
+    path = ":".join(call.input.arn(f"{kind}Arn"))
+    if not re.fullmatch("app(/[^/]+){2}" if kind == _APPLICATION else "endpoint(/[^/]+){3}", path):
+        raise invalid(f"{kind}Arn Reason: Wrong number of slashes in relative portion of the ARN.")
+    return path
+
+
+def _kind(call: Call) -> str:
+    return _APPLICATION if call.request.operation.name.endswith((_APPLICATION, "ApplicationAttributes")) else _ENDPOINT
+
+
+async def _require(call: Call, kind: str) -> Resource:
+    if (found := (await _resources(call)).get(_path(call, kind))) is None:
+        raise AwsError("NotFound", f"{kind} does not exist", 404)
+    return found
+
+
+def _required_attributes(call: Call, parameter: str = "Attributes") -> dict[str, str]:
+    if not (attributes := call.input.mapping(parameter)):
+        problem = "Value null at 'attributes' failed to satisfy constraint: Member must not be null"
+        raise AwsError("ValidationError", f"1 validation error detected: {problem}")
+    return attributes
+
+
+def _changed(old: Resource, changes: dict[str, str]) -> Resource:
+    """Returns an application or an endpoint with changed attributes. An empty value removes an attribute."""
+    kind, attributes = old.path.partition("/")[0], dict(old.attributes)
+    for name, value in changes.items():
+        if kind == "app" and name in _CREDENTIALS:
+            continue
+        if name not in _ATTRIBUTES[kind]:
+            raise invalid(f"Attributes Reason: Invalid attribute name: {name}")
+        subject = f"Attributes Reason: Invalid value for attribute: {name}"
+        if len(value.encode()) > VALUE_BYTES_MAX:
+            raise invalid(f"{subject}: must be at most {VALUE_BYTES_MAX} bytes long in UTF-8 encoding")
+        if (name == "Enabled" and value.lower() not in ("true", "false")) or (name, value) == ("Token", ""):
+            raise invalid(subject)
+        attributes[name] = value.lower() if name == "Enabled" else value
+    return Resource(old.path, old.arn, {name: value for name, value in attributes.items() if value})
+
+
+def _new(call: Call, path: str) -> Resource:
+    return Resource(path, f"arn:aws:sns:{signing_region(call.request.http)}:{ACCOUNT_ID}:{path}", {"Enabled": "true"})
+
+
+async def _save(call: Call, old: Resource | None, new: Resource) -> None:
+    call.store.require_free_space()
+    await call.store.shard.propose(PutResource(new.path, old, new))
+
+
+async def _create_application(call: Call) -> Result:
+    resources, name, platform = await _resources(call), call.input.text("Name"), call.input.text("Platform")
+    attributes = _required_attributes(call)
+    if not 0 < len(name) <= 256:
+        raise invalid(f"{name} Reason: {'must be at most 256 characters long' if name else 'cannot be empty'}")
+    if not re.fullmatch(r"[A-Za-z0-9._-]+", name):
+        raise invalid(f"{name} Reason: must contain only characters 'a'-'z', 'A'-'Z', '0'-'9', '_', '-', and '.'")
+    if platform not in _PLATFORMS:
+        raise invalid(f"Platform Reason: {platform} is not supported")
+    for given, other in (_CREDENTIALS, _CREDENTIALS[::-1]):
+        if given in attributes and other not in attributes and (platform, other) != ("GCM", "PlatformPrincipal"):
+            raise invalid(f"Attributes Reason: {given} attribute provided without {other}")
+    old = resources.get(path := f"app/{platform}/{name}")
+    new = _changed(old or _new(call, path), attributes)
+    if old is None:
+        await _save(call, None, new)
+    elif new != old:
+        raise invalid("Name Reason: An application with the same name but different properties already exists")
+    return [("PlatformApplicationArn", new.arn)]
+
+
+async def _create_endpoint(call: Call) -> Result:
+    application, resources = await _require(call, _APPLICATION), call.store.shard.state.resources
+    attributes = {name: call.input.text(name) for name in ("Token", "CustomUserData")}
+    path = f"endpoint{application.path.removeprefix('app')}/{new_id(call.store.random)}"
+    new = _changed(_new(call, path), attributes | call.input.mapping("Attributes"))
+    if (old := next(filter(new.has_same_token, resources.values()), None)) is None:
+        await _save(call, None, new)
+    elif new.attributes != old.attributes:
+        raise invalid(f"Token Reason: Endpoint {old.arn} already exists with the same Token, but different attributes.")
+    return [("EndpointArn", (old or new).arn)]
+
+
+async def _get_attributes(call: Call) -> Result:
+    return attributes_result((await _require(call, _kind(call))).attributes)
+
+
+async def _set_attributes(call: Call) -> Result:
+    _path(call, _kind(call))  # AWS reports an invalid ARN first, then missing attributes, then a missing resource.
+    changes, old = _required_attributes(call), await _require(call, _kind(call))
+    await _save(call, old, _changed(old, changes))
+    return None
+
+
+async def _delete(call: Call) -> Result:
+    if old := (await _resources(call)).get(_path(call, _kind(call))):
+        await call.store.shard.propose(PutResource(old.path, old, None))
+    return None
+
+
+async def _list(call: Call) -> Result:
+    if call.request.operation.name == "ListPlatformApplications":
+        kind, resources = _APPLICATION, await _resources(call)
+        paths = [path for path in resources if path.startswith("app/")]
+    else:
+        kind, parent, resources = _ENDPOINT, await _require(call, _APPLICATION), call.store.shard.state.resources
+        paths = [path for path, each in resources.items() if each.application == parent.path]
+
+    def render(path: str) -> Content:
+        return [(f"{kind}Arn", resources[path].arn), *attributes_result(resources[path].attributes)]
+
+    return call.page(f"{kind}s", paths, render)
+
+
+async def _get_sms_attributes(call: Call) -> Result:
+    stored, names = (await _resources(call)).get("sms", _SMS_DEFAULTS).attributes, call.input.texts("attributes")
+    return attributes_result({name: stored[name] for name in names or stored if stored.get(name)}, "attributes")
+
+
+async def _set_sms_attributes(call: Call) -> Result:
+    old, changes = (await _resources(call)).get("sms"), _required_attributes(call, "attributes")
+    for name, value in changes.items():
+        if name not in _SMS_PATTERNS or not re.fullmatch(_SMS_PATTERNS[name], value):
+            raise ValueError(f"{name} is {'invalid' if name in _SMS_PATTERNS else 'not a valid attribute'}")
+    await _save(call, old, Resource("sms", "", (old or _SMS_DEFAULTS).attributes | changes))
+    return []
+
+
+async def _query_opt_outs(call: Call) -> Result:
+    """A number opts out by replying to an SMS. The inbox cannot reply, so no number has opted out."""
+    await _resources(call)
+    if (action := call.request.operation.name) == "ListPhoneNumbersOptedOut":
+        return [("phoneNumbers", [])]
+    if not phone_number(call.input.text("phoneNumber")):
+        raise invalid("PhoneNumber Reason: input incorrectly formatted")
+    return [] if action == "OptInPhoneNumber" else [("isOptedOut", False)]
+
+
+ACTIONS: dict[str, Action] = {
+    "CreatePlatformApplication": _create_application,
+    "CreatePlatformEndpoint": _create_endpoint,
+    **dict.fromkeys(("GetPlatformApplicationAttributes", "GetEndpointAttributes"), _get_attributes),
+    **dict.fromkeys(("SetPlatformApplicationAttributes", "SetEndpointAttributes"), _set_attributes),
+    **dict.fromkeys(("DeletePlatformApplication", "DeleteEndpoint"), _delete),
+    **dict.fromkeys(("ListPlatformApplications", "ListEndpointsByPlatformApplication"), _list),
+    "GetSMSAttributes": _get_sms_attributes,
+    "SetSMSAttributes": _set_sms_attributes,
+    **dict.fromkeys(("CheckIfPhoneNumberIsOptedOut", "ListPhoneNumbersOptedOut", "OptInPhoneNumber"), _query_opt_outs),
+}
