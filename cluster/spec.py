@@ -167,6 +167,8 @@ class ServiceSpec:
     """Example client commands. `{protocol}` is replaced by one process's address for that protocol."""
     command: str = ""
     """The one-line help of `orrery NAME`, if the service has that command (in `operations/command.py`)."""
+    command_name: str = ""
+    """The name of that command, if it differs from the service's."""
     is_optional: bool = False
     """Whether the service starts only when `--services` names it. Its ports lie within OPTIONAL_PORTS."""
     extra_modules: tuple[str, ...] = ()

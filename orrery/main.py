@@ -282,7 +282,8 @@ def command_parser() -> argparse.ArgumentParser:
     key.add_argument("files", metavar="FILE", nargs="+")
     for name, spec in SERVICES.items():
         if spec.command:
-            add_command(name, spec.command, cluster=False).module = f"services.{name}.operations.command"
+            service_command = add_command(spec.command_name or name, spec.command, cluster=False)
+            service_command.module = f"services.{name}.operations.command"
     for name, (module, text) in COMMANDS.items():
         add_command(name, text, cluster=False).module = module
     add_command("version", "print the version", cluster=False)

@@ -60,9 +60,9 @@ async def fetch_stream_messages(http: HttpClient, url: Url) -> list[Any]:
     return [line["result"] for line in lines if "result" in line]
 
 
-async def _read_response(http: HttpClient, url: Url) -> tuple[int, bytes]:
+async def _read_response(http: HttpClient, url: Url, method: str = "GET", data: bytes = b"") -> tuple[int, bytes]:
     body = bytearray()
-    async with await http.request("GET", url, [("host", url.authority)], b"") as reply:
+    async with await http.request(method, url, [("host", url.authority)], data) as reply:
         while chunk := await reply.stream.read(CHUNK_BYTES):
             body += chunk
             if len(body) > FORWARDED_BYTES_MAX:
@@ -81,6 +81,8 @@ class ServiceApiClient:
         """A function that maps a node name to a sort key. Requests try the nodes in ascending order of that key."""
         self.reads_from_ready_node = False
         """Whether reads also go to a ready node first. A node without a quorum serves some reads with stale data."""
+        self.port = ""
+        """The name of the port that serves the API, if it is not the service's usual JSON port."""
 
     async def request(self, target: str, body: object = None, method: str = "") -> Any:
         """Sends a GET, or a POST if there is a body, and returns the first process's response. Raises HttpError."""
@@ -91,9 +93,10 @@ class ServiceApiClient:
         """Returns the messages of a streaming method that ends by itself. Raises HttpError."""
         return await self._call_any_node(target, fetch_stream_messages)
 
-    async def forward(self, target: str) -> tuple[int, bytes]:
-        """Sends a GET to any node that responds, and returns the status and body. Raises HttpError if none does."""
-        return await self._call_any_node(target, _read_response)
+    async def forward(self, target: str, method: str = "GET", data: bytes = b"") -> tuple[int, bytes]:
+        """Sends a request to any node that responds, and returns the status and body. Raises HttpError if none does."""
+        call = partial(_read_response, method=method, data=data)
+        return await self._call_any_node(target, call, is_read=method == "GET")
 
     async def _call_any_node(
         self, target: str, call: Callable[[HttpClient, Url], Awaitable[T]], *, is_read: bool = True
@@ -107,7 +110,7 @@ class ServiceApiClient:
             nodes = await self._ready_node_first(nodes)
         for node in nodes:
             # A service with a separate gRPC or API port serves JSON on that port.
-            port = node.ports.get("grpc") or node.ports.get("api") or node.ports["client"]
+            port = next(filter(None, map(node.ports.get, (self.port, "grpc", "api", "client"))))
             url = Url("https" if node.certificates else "http", node.host, port, target)
             try:
                 return await call(self.http, url)
@@ -153,18 +156,25 @@ def request_blocking(
 
     The process named `first_node` is tried before the others. Without it, a ready process is.
     """
+    return call_blocking(service, data_dir, lambda client: client.request(target, body, method), first_node=first_node)
+
+
+def call_blocking(
+    service: str, data_dir: str, call: Callable[[ServiceApiClient], Awaitable[T]], *, first_node: str = ""
+) -> T:
+    """Runs `call` with the client that `request_blocking` uses. Raises OperatorError."""
     directory = ClusterDirectory(data_dir)
     state = directory.require_state()
     files = client_certificate(state.certificates)
 
-    async def send_request() -> Any:
+    async def send_request() -> T:
         tls = files and TlsFiles(TlsSection(files.certificate, files.key, files.ca)).client_context("http/1.1")
         http = HttpClient(with_token(EventLoopNet(), local_cluster_token(state.users_keys_file)), tls=tls)
         client = ServiceApiClient(service, directory, http)
         client.rank = lambda node: node != first_node
         client.reads_from_ready_node = not first_node
         try:
-            return await client.request(target, body, method)
+            return await call(client)
         except HttpError as error:
             raise OperatorError(error.message) from error
         finally:

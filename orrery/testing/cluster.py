@@ -220,6 +220,19 @@ class Cluster:
         """Returns the rows of `orrery status --json`."""
         return list(self._request("status"))
 
+    def wait_for_mail(
+        self, to: str | None = None, subject: str | None = None, *, query: str = "", timeout: float = 10.0
+    ) -> dict[str, Any]:
+        """Returns the oldest matching unread message in Mailpit's format, and marks it as read. See docs/mail.md.
+
+        `to` is the address of any recipient, `subject` a part of the subject, and `query` a search in Mailpit's syntax.
+        """
+        __tracebackhide__ = True
+        from orrery.testing.mail import wait_for_mail
+
+        self._has_been_called = True
+        return wait_for_mail(self.env, to, subject, query, timeout)
+
     def _request(self, operation: str, **arguments: object) -> Any:
         __tracebackhide__ = True
         with self._lock:

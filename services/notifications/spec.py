@@ -29,5 +29,7 @@ SPEC = ServiceSpec(
         *AWS_CREDENTIALS,
     ),
     examples=("aws --endpoint-url {sns} sns list-topics", "curl {mail}/api/v1/messages"),
+    command="list, read and wait for the mail in the inbox",
+    command_name="mail",
     is_optional=True,
 )
