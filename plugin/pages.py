@@ -24,6 +24,8 @@ class ServicePages:
     """The URL paths that the pages may request with GET. They must not modify data."""
     libraries: Mapping[str, str] = field(default_factory=dict)
     """A map from served file names to files of installed Python packages, given as `package/path`."""
+    port: str = ""
+    """The name of the port that serves `api_paths`, if it is not the service's usual JSON port."""
 
     def find_file(self, name: str) -> Path | None:
         """Returns the file that is served as `name`, or None if there is none. Packages are not imported."""

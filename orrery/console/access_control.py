@@ -33,7 +33,7 @@ HEADERS = (
     (
         "content-security-policy",
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
-        "base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+        "frame-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
     ),
     ("x-content-type-options", "nosniff"),
     ("cross-origin-resource-policy", "same-origin"),
@@ -41,6 +41,16 @@ HEADERS = (
     ("referrer-policy", "no-referrer"),
     ("cache-control", "no-store"),
 )
+FRAME_HEADERS = (
+    (
+        "content-security-policy",
+        "sandbox allow-same-origin; default-src 'none'; style-src 'unsafe-inline'; img-src data:; "
+        "base-uri 'none'; form-action 'none'; frame-ancestors 'self'",
+    ),
+    ("x-dns-prefetch-control", "off"),
+    *HEADERS[1:],
+)
+"""The headers of the empty document in which a page shows foreign HTML. It runs no script and sends no request."""
 
 
 class AccessControl:

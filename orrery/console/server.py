@@ -16,7 +16,7 @@ from cluster.pipeline import Pipeline
 from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.rest import Parameters, RestDispatcher, Route, RouteHandler
 from net.http import Handler, HttpClient, HttpError, HttpLimits, Request, Response
-from orrery.console.access_control import HEADERS, AccessControl, cookie_header
+from orrery.console.access_control import FRAME_HEADERS, HEADERS, AccessControl, cookie_header
 from orrery.console.actions import ActionRunner
 from orrery.console.clusters import LocalCluster
 from orrery.console.login import PERMISSIONS
@@ -73,7 +73,8 @@ class Console(RestDispatcher):
 
     async def __call__(self, http: Request) -> Response:
         response = await super().__call__(http)
-        return msgspec.structs.replace(response, headers=(*response.headers, *HEADERS))
+        headers = FRAME_HEADERS if http.path == "/frame.html" else HEADERS
+        return msgspec.structs.replace(response, headers=(*response.headers, *headers))
 
     async def serve(self, request: HttpRequest) -> Response:
         http, users, party = request.http, self._access.users, self._access.relying_party
@@ -190,7 +191,9 @@ class Console(RestDispatcher):
         pages = pages_by_service().get(service)
         if pages is None or not pages.api_paths.fullmatch(f"/{path}"):
             raise HttpError(404, "not found")
-        status, body = await self._service_api_client(service, self._page_http).forward(f"/{path}?{request.query}")
+        api = self._service_api_client(service, self._page_http)
+        api.port = pages.port
+        status, body = await api.forward(f"/{path}?{request.query}")
         return Response(status, body, content_type=_JSON)
 
     def _service_api_client(self, service: str, http: HttpClient) -> ServiceApiClient:

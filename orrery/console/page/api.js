@@ -30,6 +30,9 @@ export const ask = async (path, body) =>
 /** Returns the JSON response to a GET request that `signal` can abort. */
 export const get = async (path, signal) => (await request(path, { signal })).json();
 
+/** Returns the body of the response to a GET request as a Blob. */
+export const getBlob = async (path, signal) => (await request(path, { signal })).blob();
+
 /** Calls `heard(name, value)` for each event until the connection or `signal` ends. EventSource cannot send the key. */
 export async function follow(path, heard, signal) {
   const reader = (await request(path, { signal })).body.pipeThrough(new TextDecoderStream()).getReader();

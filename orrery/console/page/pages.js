@@ -3,7 +3,7 @@
  *  The URL of a page is `?page=SERVICE/NAME`, followed by the page's own parameters. The default export of its module is
  *  a function that takes a `Page` and fills `page.element`. */
 
-import { get } from "./api.js";
+import { get, getBlob } from "./api.js";
 import { make } from "./dom.js";
 
 const PAGE_ID = /^([a-z0-9_]+)\/([a-z0-9_]+)$/;
@@ -21,6 +21,11 @@ class Page {
   /** Sends a GET request to the service and returns the JSON response. Throws an Error, with `status` if there was a response. */
   get(path, parameters = {}, signal = this.signal) {
     return get(`api/services/${this.service}${path}?${encode(parameters)}`, signal);
+  }
+
+  /** Like `get`, but returns the response's bytes as a Blob of the media type `type`. */
+  async getBlob(path, type = "application/octet-stream") {
+    return new Blob([await getBlob(`api/services/${this.service}${path}`, this.signal)], { type });
   }
 
   /** Returns the URL of one of the service's pages. */

@@ -1,0 +1,101 @@
+/** Lists, searches and shows the inbox. Only `sandbox` treats a message's content as markup. */
+
+import { bytes, count, make, table } from "../../dom.js";
+
+const PAGE_MESSAGES = 50, REFRESH_MS = 2000, INLINE_IMAGES_MAX = 100;
+
+const people = list => [list ?? []].flat().map(each => each.Name ? `${each.Name} <${each.Address}>` : each.Address).join(", ");
+const dataUrl = blob => new Promise(done => Object.assign(new FileReader(), { onload: event => done(event.target.result) }).readAsDataURL(blob));
+
+/** Returns a frame that shows a message's HTML. The policy of frame.html blocks scripts and requests. */
+async function sandbox(page, message, path) {
+  const parts = [...message.Inline, ...message.Attachments].filter(part => part.ContentID && /^image\/[\w.+-]+$/.test(part.ContentType));
+  const images = new Map();
+  for (const part of parts.slice(0, INLINE_IMAGES_MAX)) {
+    images.set(`cid:${part.ContentID}`, await dataUrl(await page.getBlob(`${path}/part/${part.PartID}`, part.ContentType)));
+  }
+  const frame = make("iframe", { title: "HTML of the message", sandbox: "allow-same-origin", src: "frame.html" });
+  frame.addEventListener("load", () => {
+    const shown = frame.contentDocument, root = shown.implementation.createHTMLDocument().documentElement;
+    root.innerHTML = message.HTML;  // A document without a window loads nothing.
+    // No policy prevents the connections that <link rel=preconnect> and nested frames open in advance.
+    for (const element of root.querySelectorAll("link, meta, base, script, iframe, frame, object, embed")) Element.prototype.remove.call(element);
+    for (const image of root.querySelectorAll("img")) if (images.has(image.getAttribute("src"))) image.src = images.get(image.getAttribute("src"));
+    shown.addEventListener("click", event => {
+      event.preventDefault();
+      const target = event.target.closest("a, area")?.getAttribute("href")?.trim() ?? "";
+      if (/^https?:\/\//i.test(target)) open(target, "_blank", "noopener,noreferrer");
+    });
+    shown.documentElement.replaceWith(root);
+  }, { once: true });
+  return frame;
+}
+
+async function download(page, path, name) {
+  const href = URL.createObjectURL(await page.getBlob(path));
+  make("a", { href, download: name }).click();
+  URL.revokeObjectURL(href);
+}
+
+async function showMessage(page, id, element, report) {
+  const path = `/api/v1/message/${encodeURIComponent(id)}`, message = await page.get(path, { peek: "true" });
+  const file = (suffix, name, label) => make("button", { onclick: () => download(page, path + suffix, name).catch(report) }, make("bdi", {}, label));
+  const views = {
+    HTML: message.HTML && (() => sandbox(page, message, path)),
+    Text: () => make("pre", { dir: "auto" }, message.Text),
+    Headers: async () => table(["Name", "Value"], Object.entries(await page.get(`${path}/headers`)).flatMap(([name, values]) => values.map(value => [name, value]))),
+  };
+  const content = make("div", { className: "content" });
+  const tabs = Object.entries(views).filter(([, view]) => view).map(([name, view]) => make("button", { async onclick() {
+    for (const tab of tabs) tab.ariaPressed = tab === this;
+    const node = await Promise.resolve(view()).catch(report);
+    if (this.ariaPressed === "true") content.replaceChildren(node ?? "");
+  } }, name));
+  const fields = [["From", message.From], ["To", message.To], ["Cc", message.Cc], ["Bcc", message.Bcc], ["Reply-To", message.ReplyTo]]
+    .map(([name, list]) => [name, people(list)]).concat([["Date", new Date(message.Date).toLocaleString("en-GB")]]);
+  element.replaceChildren(
+    make("h2", { dir: "auto" }, message.Subject || "(no subject)"),
+    make("dl", {}, ...fields.filter(([, value]) => value).flatMap(([name, value]) => [make("dt", {}, name), make("dd", {}, make("bdi", {}, value))])),
+    make("p", { className: "files" }, ...[...message.Attachments, ...message.Inline].map(part =>
+      file(`/part/${part.PartID}`, part.FileName || "attachment", `${part.FileName || part.ContentType} (${bytes(part.Size)})`)),
+    file("/raw", `${message.ID}.eml`, `Source (${bytes(message.Size)})`)),
+    make("p", { className: "tabs" }, ...tabs), content);
+  tabs[0].click();
+}
+
+export default function show(page) {
+  const parameter = name => page.parameters.get(name) ?? "";
+  const q = parameter("q").trim(), id = parameter("id"), start = Math.max(parseInt(parameter("start"), 10) || 0, 0);
+  const link = (changes, properties, ...children) => make("a", { href: page.url("mail", { q, id, start: start || "", ...changes }), ...properties }, ...children);
+  const query = make("input", { name: "q", type: "search", ariaLabel: "Query", value: q, maxLength: 500, spellcheck: false,
+    placeholder: 'to:ann subject:"your order" has:attachment' });
+  const submit = make("a", { hidden: true }), list = make("nav", { ariaLabel: "Messages" }), reader = make("article");
+  const problem = make("p", { className: "problem", role: "status" });
+  const form = make("form", { onsubmit(event) {
+    event.preventDefault();
+    Object.assign(submit, { href: page.url("mail", { q: query.value }) }).click();
+  } }, query, make("button", {}, "Search"), submit);
+  page.element.append(make("section", {}, form, problem, list), reader);
+  let listed;
+
+  async function refresh() {
+    try {
+      const found = await page.get(q ? "/api/v1/search" : "/api/v1/messages", { query: q, start, limit: PAGE_MESSAGES });
+      problem.textContent = "";
+      if (listed !== (listed = JSON.stringify(found))) list.replaceChildren(
+        make("p", { className: "quiet" }, `${count(found.messages_count)} ${found.messages_count === 1 ? "message" : "messages"}`),
+        ...found.messages.map(each => link({ id: each.ID }, { className: each.Read ? "row" : "row unread", ariaCurrent: each.ID === id },
+          make("strong", { dir: "auto" }, each.Subject || "(no subject)"), make("time", {}, new Date(each.Created).toLocaleString("en-GB")),
+          make("span", {}, `To ${people(each.To) || people(each.Bcc)}`), make("span", { dir: "auto" }, each.Snippet))),
+        make("p", { className: "paging" }, start ? link({ start: Math.max(start - PAGE_MESSAGES, 0) || "" }, {}, "Newer") : "",
+          start + PAGE_MESSAGES < found.messages_count ? link({ start: start + PAGE_MESSAGES }, {}, "Older") : ""));
+    } catch (error) {
+      problem.textContent = error.message;
+    }
+    if (!page.signal.aborted) setTimeout(refresh, REFRESH_MS);
+  }
+
+  const report = error => reader.prepend(make("p", { className: "problem", role: "status" }, error.message));
+  refresh();
+  if (id) showMessage(page, id, reader, report).catch(report);
+}

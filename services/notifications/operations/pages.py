@@ -1,0 +1,13 @@
+"""The console page of the inbox."""
+
+import re
+from pathlib import Path
+
+from plugin.pages import ServicePages
+
+PAGES = ServicePages(
+    directory=Path(__file__).with_name("page"),
+    titles={"mail": "Mail"},
+    api_paths=re.compile(r"/api/v1/(?:messages|search|message/[\w-]{1,100}(?:/headers|/raw|/part/[0-9.]{1,100})?)"),
+    port="mail",
+)
