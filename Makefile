@@ -49,12 +49,13 @@ EXAMPLE_ROUTES = $(if $(UP_HAS_GATEWAY),--set gateway.routes_file="$$PWD/example
 PROGRAMS = $(NAME) $(if $(filter orders,$(NAME)),events rides notify)
 EXAMPLE = build/examples/$(NAME)
 
-example: $(call runtime_stamps,$(UP_WORDS) $(if $(filter isolation,$(NAME)),postgres)) build/client/.stamp ## run an application from examples/ with its workers, starting a cluster if needed (NAME=events)
+example: $(call runtime_stamps,$(UP_WORDS) $(if $(filter isolation,$(NAME)),postgres) $(if $(filter notify,$(NAME)),notifications)) build/client/.stamp ## run an application from examples/ with its workers, starting a cluster if needed (NAME=events)
 	@test -f "examples/$(NAME)/__main__.py" || { echo "NAME is one of:$(patsubst examples/%/__main__.py, %,$(wildcard examples/*/__main__.py))"; exit 1; }
 	@$(MAKE) --no-print-directory --silent $(EXAMPLE)/.stamp
 	@$(BIN)/orrery status >/dev/null 2>&1 || \
 		$(BIN)/orrery up --detach $(UP) $(if $(wildcard $(or $(ORRERY_DATA_DIR),.orrery)/state.json),,$(EXAMPLE_ROUTES)) >/dev/null
 	@$(if $(filter isolation,$(NAME)),$(BIN)/orrery up --detach --services postgres >/dev/null)
+	@$(if $(filter notify,$(NAME)),$(BIN)/orrery up --detach --services mail >/dev/null)
 	@eval "$$($(BIN)/orrery env)"; workers=; \
 		for program in $(PROGRAMS) $(filter-out isolation,$(PROGRAMS)) $(filter cart,$(NAME)); do $(EXAMPLE)/bin/python -m examples.$$program & workers="$$workers $$!"; done; \
 		trap "kill $$workers 2>/dev/null" INT TERM; wait; wait

@@ -6,8 +6,10 @@ import hmac
 import json
 import os
 import smtplib
+import ssl
 import time
 from email.message import EmailMessage
+from urllib.parse import unquote, urlsplit
 from urllib.request import Request, urlopen
 
 from examples.notify.people import Person
@@ -23,8 +25,15 @@ def send(channel: str, person: Person, id_: str, subject: str, text: str) -> Non
         message["From"], message["To"], message["Subject"] = SENDER, person.mail, " ".join(subject.split())
         message["Message-ID"] = f"<{id_}@{SENDER.partition('@')[2]}>"
         message.set_content(text)
-        host, _, port = os.environ.get("SMTP", "localhost:25").partition(":")
-        with smtplib.SMTP(host, int(port), timeout=WITHIN_S) as server:
+        if not (url := urlsplit(os.environ.get("SMTP_URL", ""))).hostname:
+            raise ValueError("SMTP_URL is not set; start the inbox with `orrery up --services mail`")
+        with smtplib.SMTP(url.hostname, url.port or 25, timeout=WITHIN_S) as server:
+            if ca_file := os.environ.get("ORRERY_CA_FILE"):
+                context = ssl.create_default_context(cafile=ca_file)
+                context.load_cert_chain(os.environ["ORRERY_CERTIFICATE_FILE"], os.environ["ORRERY_KEY_FILE"])
+                server.starttls(context=context)
+            if url.username:
+                server.login(unquote(url.username), unquote(url.password or ""))
             server.send_message(message)
         return
     body = json.dumps({"id": id_, "subject": subject, "text": text}).encode()

@@ -19,7 +19,7 @@ from tests.programs.systems.workers import Workers, until
 from tests.unit.free_ports import free_port
 
 SMTP_PORT = free_port()
-ENVIRONMENT = {"SMTP": f"127.0.0.1:{SMTP_PORT}"}
+ENVIRONMENT = {"SMTP_URL": f"smtp://127.0.0.1:{SMTP_PORT}"}
 SECRET = "receivers know it"
 PAUSE_S = 0.1
 
