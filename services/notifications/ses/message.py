@@ -6,7 +6,6 @@
 import asyncio
 import re
 from base64 import b64encode, encodebytes
-from email.parser import HeaderParser
 from email.utils import encode_rfc2231, formataddr, formatdate, getaddresses, quote, unquote
 from mimetypes import types_map
 from typing import Any, NamedTuple
@@ -68,17 +67,17 @@ def _recipients(addresses: list[str]) -> list[str]:
 def raw_mail(raw: bytes, source: str, destinations: list[str], message_id: str) -> Mail:
     """Returns an unchanged message. Its headers supply the parts of the envelope that the request omits."""
     head = re.split(r"\r?\n\r?\n", raw[:RAW_HEADER_BYTES_MAX].decode("latin-1"), maxsplit=1)[0]
-    headers = HeaderParser().parsestr(head)
 
-    def addresses(*names: str) -> list[str]:
-        values = [value for name in names for value in headers.get_all(name, []) if value.strip()]
+    def addresses(names: str) -> list[str]:
+        found = re.findall(rf"(?im)^(?:{names}):(.*(?:\n[ \t].*)*)", head)
+        values = [" ".join(value.split()) for value in found if value.strip()]
         if sum(map(len, values)) > RAW_ADDRESS_CHARACTERS_MAX:
             raise ValueError(f"The addresses in the headers exceed {RAW_ADDRESS_CHARACTERS_MAX} characters.")
         return [address for _, address in getaddresses(values) if address]
 
     if not (senders := [source] if source else addresses("from")):
         raise ValueError("Missing required header 'From'.")
-    recipients = _recipients(destinations or addresses("to", "cc", "bcc"))
+    recipients = _recipients(destinations or addresses("to|cc|bcc"))
     return Mail(raw, parse_address(senders[0])[1], recipients, message_id)
 
 

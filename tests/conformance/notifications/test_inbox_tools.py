@@ -1,0 +1,164 @@
+"""`orrery mail`, the fixture's `wait_for_mail`, the console's page, and the mail of examples/notify."""
+
+import json
+import select
+import socket
+import subprocess
+import threading
+from base64 import b64decode
+from contextlib import closing, suppress
+
+import pytest
+from botocore.exceptions import ClientError
+
+from examples.notify.channels import send as send_notification
+from examples.notify.people import Person
+from orrery.testing import Cluster, ClusterError
+from tests.conformance.clusters import ORRERY, wait_for
+from tests.conformance.faults.aws_cluster import AwsCluster, failure_of
+from tests.conformance.notifications.mail_client import new_address
+from tests.conformance.telemetry.test_console_pages import MARKUP, WITHIN_S, Tab
+from tests.unit.orrery.console.browser import CHROMIUM, browser
+from tests.waiting import until
+
+PIXEL = b64decode("iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mP8z8BQDwAEhQGAhKmMIQAAAABJRU5ErkJggg==")
+FRAME = "document.querySelector('#page iframe')?.contentDocument"
+
+
+@pytest.fixture
+def to():
+    return new_address()
+
+
+@pytest.fixture
+def handle(aws):
+    cluster = Cluster()
+    cluster.env = aws.env
+    return cluster
+
+
+def send(aws, to, subject, text="Text", html="<p>HTML</p>", attachments=()):
+    body = {"Text": {"Data": text}, "Html": {"Data": html}}
+    content = {"Simple": {"Subject": {"Data": subject}, "Body": body, "Attachments": list(attachments)}}
+    envelope = {"FromEmailAddress": "shop@example.test", "Destination": {"ToAddresses": [to]}}
+    return aws.client("sesv2").send_email(**envelope, Content=content)["MessageId"]
+
+
+def mail(aws, *arguments):
+    command = [ORRERY, "mail", *arguments, "--data-dir", aws.folder]
+    return subprocess.run(command, capture_output=True, timeout=60, check=False)
+
+
+def test_the_command_lists_shows_waits_and_deletes(aws, to):
+    first = send(aws, to, "=?utf-8?q?One_=1B[2J?=", "Line\x1b]0;title\x07\r\nNext")
+    second = send(aws, to, "Two words")
+    listed, shown = mail(aws, "list").stdout, mail(aws, "show", first).stdout
+    assert first.encode() in listed
+    assert b"\x1b" not in listed + shown
+    assert shown.endswith(b"\n\nLine\\x1b]0;title\\x07\nNext\n")
+    assert b"\r\nSubject: Two words\r\n" in mail(aws, "raw", second).stdout
+    assert [each["ID"] for each in json.loads(mail(aws, "search", "subject:Two words", to, "--json").stdout)] == [
+        second
+    ]
+    assert [json.loads(mail(aws, "wait", f"to:{to}", "--json").stdout)["ID"] for _ in range(2)] == [first, second]
+    assert mail(aws, "wait", f"to:{to}", "--timeout", "0").returncode == 1
+    assert mail(aws, "delete").returncode == 2
+    assert mail(aws, "delete", first).returncode == 0
+    assert [mail(aws, "show", each).returncode for each in (first, second)] == [1, 0]
+
+
+def test_the_fixture_returns_each_matching_message_once(aws, handle, to):
+    send(aws, f"other-{to}", "Welcome")
+    sent = [send(aws, to, subject) for subject in ("Welcome", 'Your "code"', "Welcome again")]
+    assert handle.wait_for_mail(to.upper(), '"code"')["ID"] == sent[1]
+    assert [handle.wait_for_mail(to=to, query="subject:welcome")["ID"] for _ in range(2)] == [sent[0], sent[2]]
+    with pytest.raises(ClusterError, match=f"other-{to}"):
+        handle.wait_for_mail(to=to, timeout=0)
+    with pytest.raises(ClusterError, match="rejected"):
+        handle.wait_for_mail(query="after:never")
+    later = threading.Timer(0.2, send, (aws, to, "Late"))
+    later.start()
+    assert handle.wait_for_mail(to=to, timeout=60)["Subject"] == "Late"
+    later.join()
+
+
+def test_the_notify_example_sends_its_mail_to_the_inbox(aws, handle, to, monkeypatch):
+    monkeypatch.delenv("SMTP_URL", raising=False)
+    with pytest.raises(ValueError, match="--services mail"):
+        send_notification("mail", Person(mail=to), "order-17", "Shipped", "A lamp")
+    monkeypatch.setenv("SMTP_URL", aws.env["SMTP_URL"])
+    send_notification("mail", Person(mail=to), "order-17", "Shipped", "A lamp")
+    assert handle.wait_for_mail(to=to, subject="Shipped")["Text"].strip() == "A lamp"
+
+
+def test_the_tools_and_ses_work_with_tls_and_users(tmp_path, to, monkeypatch):
+    with closing(AwsCluster(tmp_path, "notifications", "--profile", "small", "--secure", "--users")) as aws:
+        handle = Cluster()
+        handle.env = aws.env
+        for name, value in aws.env.items():
+            monkeypatch.setenv(name, value)
+        send_notification("mail", Person(mail=to), "order-17", "Shipped", "A lamp")
+        assert handle.wait_for_mail(to=to)["Subject"] == "Shipped"
+
+        ann = json.loads(aws.command("users", "add", "ann", "--json"))
+        certificate = aws.env["ORRERY_CERTIFICATE_FILE"], aws.env["ORRERY_KEY_FILE"]
+        ses = aws.client("ses", keys=(ann["access_key_id"], ann["secret_access_key"]), client_cert=certificate)
+        request = {"RawMessage": {"Data": f"From: {to}\r\nTo: {to}\r\n\r\n"}}
+
+        def send_as_ann():
+            with suppress(ClientError):
+                return ses.send_raw_email(**request)
+
+        aws.command("users", "roles", "add", "sender")
+        aws.command("users", "roles", "assign", "sender", "ann")
+        aws.command("users", "grants", "add", "sender", "notifications", "write", "--kind=sns")
+        wait_for("the user exists", lambda: failure_of(ses.send_raw_email, **request) == ("AccessDenied", 403), 30)
+        aws.command("users", "grants", "add", "sender", "notifications", "write", "--kind=inbox")
+        wait_for("the grant has arrived", send_as_ann, 30)
+        assert json.loads(aws.command("mail", "wait", "--json"))["Username"] == "ann"
+
+
+@pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
+async def test_the_console_shows_mail_without_scripts_or_requests(aws, handle, to, tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        html = f"""<meta http-equiv="refresh" content="0; url={url}/refresh"><link rel="preconnect" href="{url}">
+            <link rel="stylesheet" href="{url}/css"><style>@import "{url}/import"; h1 {{ color: rgb(1, 2, 3) }}</style>
+            <body style="margin: 30px; background: url({url}/background)"><h1>Receipt</h1>
+            <script>top.hasRun = true</script><script src="{url}/script"></script><svg onload="top.hasRun = true"></svg>
+            <img id="remote" src="{url}/image" onerror="top.hasRun = true"><img id="logo" src="cid:logo">
+            <iframe src="{url}/frame"></iframe><video src="{url}/video" autoplay></video>
+            <a id="script" href="javascript:top.hasRun = true">a</a><a id="web" href="{url}/link">b</a>
+            <form action="{url}/form"><button>c</button></form>"""
+        logo = {"RawContent": PIXEL, "FileName": "logo.png", "ContentDisposition": "INLINE", "ContentId": "logo"}
+        sent = send(aws, to, MARKUP, MARKUP, html, [logo, {"RawContent": b"\xff\x00", "FileName": "receipt.bin"}])
+        send(aws, f"x{to[1:]}", "Unrelated")
+        async with browser(tmp_path / "profile") as session:
+            await session.open("about:blank")
+            tab = Tab(aws, session)
+            await tab.visit(aws.env["ORRERY_CONSOLE_URL"])
+            await tab.click("#navigation a", "Mail")
+            await tab.expect_text(".row strong", "Unrelated")
+            await tab.enter("q", f"to:{to}")
+            await session.evaluate("document.querySelector('#page form').requestSubmit()")
+            await tab.expect(".row strong", MARKUP)
+            await tab.click(".row", MARKUP)
+            await tab.expect("article h2", MARKUP)
+            await until(lambda: session.evaluate(f"{FRAME}?.querySelector('#logo')?.naturalWidth"), within_s=WITHIN_S)
+            await until(lambda: session.evaluate(f"{FRAME}.querySelector('#remote').complete"), within_s=WITHIN_S)
+            style = f"[getComputedStyle({FRAME}.querySelector('h1')).color, getComputedStyle({FRAME}.body).margin]"
+            assert await session.evaluate(style) == ["rgb(1, 2, 3)", "30px"]
+            clicks = f"window.opened = []; open = url => opened.push(url); {FRAME}.querySelectorAll('a, button')"
+            assert await session.evaluate(f"{clicks}.forEach(each => each.click()); opened") == [f"{url}/link"]
+            await tab.click(".tabs button", "Text")
+            await tab.expect("article pre", MARKUP)
+            await tab.click(".tabs button", "Headers")
+            await tab.expect_text("article td", f"<{sent}@email.amazonses.com>")
+            assert await tab.texts("#page img, #page b") == []
+            await session.call("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
+            await tab.click(".files button", "receipt.bin")
+            await until((tmp_path / "receipt.bin").exists, within_s=WITHIN_S)
+            assert (tmp_path / "receipt.bin").read_bytes() == b"\xff\x00"
+            assert not await session.evaluate("window.hasRun")
+        assert select.select([listener], [], [], 0)[0] == [], "the browser has connected to the message's server"
+    assert handle.wait_for_mail(to=to, timeout=0)["ID"] == sent

@@ -1,0 +1,203 @@
+"""The messages that SES builds, and the input that it rejects."""
+
+import asyncio
+import json
+import random
+from base64 import b64encode
+from email import message_from_bytes, policy
+from types import SimpleNamespace
+from urllib.parse import urlencode
+
+import pytest
+
+from cluster.replica import Overloaded
+from net.http import Headers, Request
+from services.notifications.ses.api import SesApi
+from tests.unit.cluster.aws.fixed_user import FixedUser
+from tests.unit.cluster.pipeline.standalone import new_pipeline
+
+ENVELOPE = {"FromEmailAddress": "shop@example.test", "Destination": {"ToAddresses": ["ann@example.test"]}}
+FORM = {
+    "Action": "SendEmail",
+    "Source": "shop@example.test",
+    "Destination.ToAddresses.member.1": "ann@example.test",
+    "Message.Subject.Data": "Hello",
+    "Message.Body.Text.Data": "Text",
+}
+INJECTION = "x\r\nX-Injected: yes"
+
+
+class Client:
+    def __init__(self):
+        self.stored = []
+        randomness = SimpleNamespace(bytes=random.Random(1).randbytes)
+        self._api = SesApi(new_pipeline(), FixedUser(), randomness, self, SimpleNamespace(wall_s=lambda: 1e9))
+
+    async def add(self, raw, sender, recipients, *, user, message_id):
+        self.stored.append((raw, sender, recipients))
+        return message_id
+
+    @property
+    def last(self):
+        return message_from_bytes(self.stored[-1][0], policy=policy.default)
+
+    async def post(self, target, body):
+        return await self._api(Request("POST", target, Headers([]), body, "1.1"))
+
+    async def send(self, operation="outbound-emails", **document):
+        response = await self.post(f"/v2/email/{operation}", json.dumps(document).encode())
+        return response.status, json.loads(response.body)
+
+
+def simple(subject="Hello", **fields):
+    return {"Simple": {"Subject": {"Data": subject}, "Body": {"Text": {"Data": "Text"}}, **fields}}
+
+
+def attachment(content=b"data", **fields):
+    return {"RawContent": b64encode(content).decode(), "FileName": "a.txt", **fields}
+
+
+def template(data, **content):
+    return {"Template": {"TemplateContent": content, "TemplateData": json.dumps(data)}}
+
+
+async def test_a_message_has_its_texts_headers_and_attachments():
+    client, subject = Client(), "Grüße \u2028 " + "long " * 300 + "end"
+    content = simple(
+        subject,
+        Body={"Text": {"Data": "Grüße\n"}, "Html": {"Data": "<b>Grüße</b>"}},
+        Headers=[{"Name": "List-Unsubscribe", "Value": "<mailto:stop@example.test>"}],
+        Attachments=[
+            attachment(bytes(range(256)) * 4000, FileName='März "1".pdf'),
+            attachment(b"", FileName='a "b".png', ContentDisposition="INLINE", ContentId="logo"),
+        ],
+    )
+    to = {"ToAddresses": ['"Lee, Ann" <ann@example.test>', "Zoë <z@example.test>"], "BccAddresses": ["b@example.test"]}
+    status, output = await client.send(
+        FromEmailAddress="shop@example.test",
+        FeedbackForwardingEmailAddress="r@example.test",
+        Destination=to,
+        Content=content,
+    )
+    (raw, *envelope), mail = client.stored[0], client.last
+    assert (status, envelope) == (200, ["r@example.test", ["ann@example.test", "z@example.test", "b@example.test"]])
+    assert max(map(len, raw.split(b"\r\n"))) <= 998
+    assert b"b@example.test" not in raw
+    assert [each.display_name for each in mail["To"].addresses] == ["Lee, Ann", "Zoë"]
+    assert (mail["Subject"], mail["List-Unsubscribe"]) == (subject, "<mailto:stop@example.test>")
+    assert mail["Message-ID"] == f"<{output['MessageId']}@email.amazonses.com>"
+    assert not any(part.defects for part in mail.walk())
+    assert [part.get_content_subtype() for part in mail.walk()][:3] == ["mixed", "related", "alternative"]
+    assert [(part.get_content_type(), part.get_filename(), part.get_content()) for part in list(mail.walk())[3:]] == [
+        ("text/plain", None, "Grüße\n"),
+        ("text/html", None, "<b>Grüße</b>"),
+        ("image/png", 'a "b".png', b""),
+        ("application/pdf", 'März "1".pdf', bytes(range(256)) * 4000),
+    ]
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"FromEmailAddress": f"{INJECTION} <a@example.test>"},
+        {"FromEmailAddress": "a@example.test\n"},
+        {"FromEmailAddress": ""},
+        {"ReplyToAddresses": [f"a@{INJECTION}"]},
+        {"FeedbackForwardingEmailAddress": f"a@{INJECTION}"},
+        {"Destination": {"BccAddresses": [f"a@{INJECTION}"]}},
+        {"Destination": {"ToAddresses": ["a@example.test, b@example.test"]}},
+        {"Destination": {"ToAddresses": ["a@example.test"] * 50, "CcAddresses": ["b@example.test"]}},
+        {"Destination": {}},
+        {"Content": simple(INJECTION)},
+        {"Content": simple(Headers=[{"Name": "X-A", "Value": INJECTION}])},
+        {"Content": simple(Headers=[{"Name": "X-A: b", "Value": "c"}])},
+        {"Content": simple(Headers=[{"Name": "BCC", "Value": "a@example.test"}])},
+        *({"Content": simple(Attachments=[attachment(**{name: INJECTION})])} for name in ("ContentType", "ContentId")),
+        {"Content": template({"name": INJECTION}, Subject="{{name}}")},
+        {"Content": template({}, Text="{{missing}}")},
+        {"Content": template({"a": [1]}, Text="{{#each a}}{{/each}}")},
+        {"Content": template({"a": "x" * 100_000}, Text="{{a}}" * 1000)},
+        {"Content": {"Template": {"TemplateName": "stored"}}},
+        {"Content": {"Template": {"TemplateContent": {}, "TemplateData": '{"a":' * 50_000}}},
+        {"Content": {**simple(), "Raw": {"Data": ""}}},
+        {"Content": {"Raw": {"Data": b64encode(b"To: " + b"(" * 5000).decode()}}, "Destination": {}},
+        {"ReplyToAddresses": [""] * 30_000},
+        {"ListManagementOptions": {"ContactListName": "news"}},
+    ],
+)
+async def test_invalid_input_stores_nothing(changes):
+    client = Client()
+    status, _ = await client.send(**{**ENVELOPE, "Content": simple(), **changes})
+    assert (status, client.stored) == (400, [])
+
+
+async def test_line_breaks_in_encoded_words_and_file_names_stay_encoded():
+    client, word = Client(), f"=?utf-8?b?{b64encode(INJECTION.encode()).decode()}?="
+    content = simple(word, Attachments=[attachment(FileName=INJECTION)])
+    await client.send(**ENVELOPE | {"FromEmailAddress": f"{word} <a@example.test>"}, Content=content)
+    assert b"\nX-Injected" not in client.stored[0][0]
+
+
+async def test_a_raw_message_is_unchanged_and_its_headers_supply_the_envelope():
+    client = Client()
+    raw = (
+        b"From: Ren\xe9 <r@example.test>\nTo: a@example.test,\n B <b@example.test>\nBcc: c@example.test\n\nCc: d@x\xff"
+    )
+    content = {"Raw": {"Data": b64encode(raw).decode()}}
+    await client.send(Content=content)
+    await client.send(**ENVELOPE, Content=content)
+    assert client.stored == [
+        (raw, "r@example.test", ["a@example.test", "b@example.test", "c@example.test"]),
+        (raw, "shop@example.test", ["ann@example.test"]),
+    ]
+
+
+async def test_each_bulk_entry_has_its_own_data_and_status():
+    client = Client()
+    content = template({"name": "you", "order": {"id": 7}}, Subject="For {{ name }}", Html="{{{name}}} {{order.id}}")
+    replacement = {"ReplacementTemplate": {"ReplacementTemplateData": '{"name": "<Ann>"}'}}
+    entry = {"Destination": ENVELOPE["Destination"]}
+    entries = [entry, {"Destination": {"ToAddresses": ["ann"]}}, entry | {"ReplacementEmailContent": replacement}]
+    request = {"FromEmailAddress": "shop@example.test", "DefaultContent": content}
+    _, output = await client.send("outbound-bulk-emails", **request, BulkEmailEntries=entries)
+    assert [each["Status"] for each in output["BulkEmailEntryResults"]] == ["SUCCESS", "INVALID_PARAMETER", "SUCCESS"]
+    assert b"Subject: For you\r\n" in client.stored[0][0]
+    assert (client.last["Subject"], client.last.get_content()) == ("For <Ann>", "<Ann> 7")
+    content["Template"]["Attachments"] = [attachment(bytes(1 << 20))]
+    status, output = await client.send("outbound-bulk-emails", **request, BulkEmailEntries=[entry] * 50)
+    assert (status, "25 MiB" in output["Message"], len(client.stored)) == (400, True, 2)
+
+
+async def test_an_unavailable_inbox_gives_an_error_that_clients_retry():
+    async def fail(*_, **__):
+        raise Overloaded("the disks are full")
+
+    client = Client()
+    client.add = fail
+    assert (await client.send(**ENVELOPE, Content=simple()))[0] == 503
+
+
+async def test_a_large_form_is_decoded_in_steps():
+    client, text = Client(), "<é %+ a" * 100_000
+    body = urlencode(FORM | {"Message.Body.Text.Data": text}).encode()
+    task, steps = asyncio.ensure_future(client.post("/", body)), 0
+    while not task.done():
+        await asyncio.sleep(0)
+        steps += 1
+    assert client.last.get_content() == text
+    assert steps > len(body) >> 16
+
+
+async def test_mutated_requests_never_cause_a_server_error():
+    client, draw = Client(), random.Random(5)
+    raw = {"Raw": {"Data": b64encode(b"From: a@example.test\r\nTo: (c) b@example.test\r\n\r\n").decode()}}
+    contents = simple(Attachments=[attachment()]), template({"a": "b"}, Text="{{a}}"), raw
+    requests = [("/v2/email/outbound-emails", json.dumps({**ENVELOPE, "Content": each})) for each in contents]
+    statuses = set()
+    for _ in range(2000):
+        target, text = draw.choice([*requests, ("/", urlencode(FORM))])
+        start = draw.randrange(len(text))
+        piece = draw.choice([b"", b"%", b"%0A", b"%ff", b"\xff", b".", b"&", b"\\n", b"\\ud800", b"<", b"A", b'"'])
+        body = text[:start].encode() + piece + text[start + draw.randrange(4) :].encode()
+        statuses.add((await client.post(target, body)).status)
+    assert statuses == {200, 400}
