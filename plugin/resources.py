@@ -26,6 +26,11 @@ class Resource(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     service: ClassVar[str]
     name: str
 
+    @classmethod
+    def noun(cls) -> str:
+        """Returns the kind's name in messages."""
+        return cls.__name__.lower()
+
 
 class Bucket(Resource, frozen=True):
     """An S3 bucket."""
@@ -49,6 +54,30 @@ class Topic(Resource, frozen=True):
     service = "broker"
     partitions: Annotated[int, msgspec.Meta(ge=1, le=PARTITIONS_MAX)] | None = None
     config: dict[str, Any] = {}
+
+
+class QueueSubscription(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The subscription of an SQS queue to an SNS topic."""
+
+    queue: str
+    attributes: dict[str, Any] = {}
+
+
+class SnsTopic(Resource, frozen=True):
+    """An SNS topic. It is a FIFO topic if its name ends with `.fifo`."""
+
+    service = "notifications"
+    attributes: dict[str, Any] = {}
+    subscriptions: list[str | QueueSubscription] = []
+
+    @classmethod
+    def noun(cls) -> str:
+        return "SNS topic"
+
+    @property
+    def queue_subscriptions(self) -> list[QueueSubscription]:
+        """The subscriptions, including those that are given by only a queue's name."""
+        return [QueueSubscription(each) if isinstance(each, str) else each for each in self.subscriptions]
 
 
 class Role(Resource, frozen=True):
@@ -77,10 +106,11 @@ KINDS: dict[str, type[Resource]] = {
     "buckets": Bucket,
     "queues": Queue,
     "topics": Topic,
+    "sns_topics": SnsTopic,
     "roles": Role,
     "databases": Database,
 }
-"""The resource types, by their key in `[create]`."""
+"""The resource types, by their key in `[create]`, in the order in which they are created."""
 
 Create = Callable[[Resource], Awaitable[None]]
 """Creates a resource, or applies its options if it exists. Raises OperatorError."""

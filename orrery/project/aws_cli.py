@@ -34,6 +34,22 @@ if [ -z "$AWS_REGION" ] && [ "$AWS_DEFAULT_REGION" = {region} ] && [ -f "$AWS_CO
 fi
 """
 """Shell code that lets a region that a script has exported or configured take precedence over the cluster's."""
+_QUEUE_ARN = """case " $* " in *" --protocol"[\\ =]"sqs "*)
+    account=" $* " previous=
+    account=${account#*arn:aws:sns:}
+    account=${account%% *}
+    for word do
+        shift
+        case "$previous $word" in
+        "--notification-endpoint http"*://*/*) word=arn:aws:sqs:${account%:*}:${word##*/} ;;
+        *" --notification-endpoint=http"*://*/*) word=${word%%=*}=arn:aws:sqs:${account%:*}:${word##*/} ;;
+        esac
+        previous=$word
+        set -- "$@" "$word"
+    done
+esac
+"""
+"""Shell code that subscribes a queue by its ARN. Early LocalStack releases also accept its URL, and SNS does not."""
 _FIND_API = """api= is_value=
 for word do
     [ -n "$is_value" ] && is_value= && continue
@@ -42,6 +58,8 @@ done
 """
 _API_VARIABLE = re.compile("AWS_ENDPOINT_URL_([A-Z][A-Z0-9_]*+)")
 _OWN_APIS = ("S3", "S3_CONTROL", "SQS", "DYNAMODB", "DYNAMODB_STREAMS", "SCHEDULER")
+_NOTIFICATIONS_APIS = ("SNS", "SES", "SESV2")
+"""A cluster without the notifications service leaves these to another emulator."""
 _COMMANDS = {
     "CLOUDWATCH_LOGS": "logs",
     "COGNITO_IDENTITY_PROVIDER": "cognito-idp",
@@ -54,9 +72,9 @@ _COMMANDS = {
 def write_wrappers(folder: Path, endpoint: str, environment: Mapping[str, str], *, overrides: bool) -> str:
     """Writes the programs into `folder`, and returns a PATH that starts with it.
 
-    `awslocal` uses `endpoint`, unless a variable such as AWS_ENDPOINT_URL_SNS names another server for an API that
-    Orrery does not have. With `overrides`, `aws` also uses it in place of its own --endpoint-url, and both sign every
-    request. If they cannot be run from `folder`, it raises OperatorError with `overrides`, and otherwise warns.
+    `awslocal` uses `endpoint`, unless a variable such as AWS_ENDPOINT_URL_KMS names another server for an API that
+    the cluster does not have. With `overrides`, `aws` also uses it in place of its own --endpoint-url, and both sign
+    every request. If they cannot be run from `folder`, it raises OperatorError with `overrides`, and otherwise warns.
     """
     path = environment.get("PATH", os.defpath)
     folder.mkdir(exist_ok=True)
@@ -67,7 +85,7 @@ def write_wrappers(folder: Path, endpoint: str, environment: Mapping[str, str], 
         run = _choose_endpoint(endpoint, environment)
         if overrides:
             region = shlex.quote(environment.get("AWS_DEFAULT_REGION", ""))
-            run += _ALWAYS_SIGN + _SCRIPT_HOME + _SCRIPT_REGION.format(region=region)
+            run += _ALWAYS_SIGN + _QUEUE_ARN + _SCRIPT_HOME + _SCRIPT_REGION.format(region=region)
         run += f"export PATH={shlex.quote(path)} HOME={home}\nexec {shlex.quote(str(Path(found).absolute()))}"
         option = '--endpoint-url "$endpoint"'
         always = f'{run} "$@" {option}'
@@ -91,10 +109,11 @@ def write_wrappers(folder: Path, endpoint: str, environment: Mapping[str, str], 
 def _choose_endpoint(endpoint: str, environment: Mapping[str, str]) -> str:
     """Returns shell code that sets `endpoint` for the API that the arguments name."""
     code = f"endpoint={shlex.quote(endpoint)}\n"
+    own = _OWN_APIS + (_NOTIFICATIONS_APIS if "ORRERY_MAIL_URL" in environment else ())
     others = [
         f"case $api in {_command_pattern(found[1])}) endpoint={shlex.quote(url)} ;; esac\n"
         for name, url in environment.items()
-        if url and (found := _API_VARIABLE.fullmatch(name)) and found[1] not in _OWN_APIS
+        if url and (found := _API_VARIABLE.fullmatch(name)) and found[1] not in own
     ]
     return "".join([code, _FIND_API, *others]) if others else code
 

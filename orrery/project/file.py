@@ -17,7 +17,7 @@ from orrery.settings import parse_settings
 from orrery.standard_ports import PortChoice, parse_ports
 from plugin.errors import OperatorError
 from plugin.local.discovery import PROJECT_BYTES_MAX, PROJECT_FILE
-from plugin.resources import KINDS, Database, Resource
+from plugin.resources import KINDS, Database, Queue, QueueSubscription, Resource, SnsTopic
 from runtime.real.text_file import decode_text, read_bytes_blocking
 from runtime.toml import parse_toml
 from runtime.toml_lines import KeyPath, key_lines
@@ -26,8 +26,8 @@ T = TypeVar("T")
 
 KEYS = ("services", "profile", "dev", "ports", "create", "env", "settings")
 CREATE_KEYS = (*KINDS, "commands", "init")
-_MISPLACED_IN_ENV = set(CREATE_KEYS) - {"roles", "databases"}
-"""Earlier releases accept variables with these two names."""
+_MISPLACED_IN_ENV = set(CREATE_KEYS) - {"roles", "databases", "sns_topics"}
+"""Earlier releases accept variables with these names."""
 _TYPE_NAMES: dict[type, str] = {str: "a string", bool: "true or false", list: "an array", dict: "a table"}
 _SHOWN_CHARACTERS_MAX = 60
 
@@ -195,17 +195,37 @@ def _parse_create(project: Project, table: Mapping[str, object]) -> None:
 def _parse_resource(project: Project, at: KeyPath, value: object, kind: type[Resource]) -> Resource:
     options = value if isinstance(value, dict) else {"name": _require(project, at, value, str)}
     _reject_unknown_keys(project, at, options, kind.__struct_fields__)
-    noun = kind.__name__.lower()
+    subscriptions = options.get("subscriptions")
+    for index, each in enumerate(subscriptions if isinstance(subscriptions, list) else ()):
+        if isinstance(each, dict):
+            _reject_unknown_keys(project, (*at, "subscriptions", index), each, QueueSubscription.__struct_fields__)
     try:
         resource = msgspec.convert(options, kind)
     except msgspec.ValidationError as error:
         problem, _, key = str(error).partition(" - at `$.")
         key = key.removesuffix("`")
-        raise project.error((*at, key), f"{f'{key} of a ' if key else ''}{noun}: {problem}") from error
+        subject = f"{key} of {'an' if kind is SnsTopic else 'a'} {kind.noun()}" if key else kind.noun()
+        raise project.error((*at, key), f"{subject}: {problem}") from error
+    if isinstance(resource, SnsTopic):
+        _check_subscribed_queues(project, at, resource)
     if isinstance(resource, Database):
         paths = [str(project.path.parent / each) for each in _strings(project, (*at, "init"), resource.init)]
         return msgspec.structs.replace(resource, init=paths)
     return resource
+
+
+def _check_subscribed_queues(project: Project, at: KeyPath, topic: SnsTopic) -> None:
+    """Requires the queues to be in the file, because SNS accepts a subscription to a queue that does not exist."""
+    queues = {each.name for each in project.resources.values() if isinstance(each, Queue)}
+    subscribed = set()
+    for index, each in enumerate(topic.queue_subscriptions):
+        name, key = each.queue[:_SHOWN_CHARACTERS_MAX], (*at, "subscriptions", index)
+        if each.queue not in queues:
+            nearest = "".join(f"; did you mean {near!r}?" for near in get_close_matches(name, queues, n=1))
+            raise project.error(key, f"the subscribed queue {name!r} is not in queues{nearest}")
+        if each.queue in subscribed:
+            raise project.error(key, f"{name!r} appears twice in subscriptions")
+        subscribed.add(each.queue)
 
 
 def validate_resources(project: Project) -> None:
@@ -214,7 +234,7 @@ def validate_resources(project: Project) -> None:
         try:
             import_service_module(resource.service, "operations.resources").validate(resource)
         except ValueError as error:
-            raise project.error(at, f"{type(resource).__name__.lower()} {resource.name!r}: {error}") from error
+            raise project.error(at, f"{resource.noun()} {resource.name!r}: {error}") from error
 
 
 def _parse_env(project: Project, table: Mapping[str, object]) -> None:

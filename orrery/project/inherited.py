@@ -48,6 +48,8 @@ _RELATED = {
         *("PGHOSTADDR", "PGSERVICE", "PGCLUSTER", "PGDATA", "PGSSL*", "PGREQUIRE*", "PGGSS*", "PGCHANNELBINDING"),
         *("PGTARGETSESSIONATTRS", "POSTGRES_URL", "SPRING_DATASOURCE_URL"),
     ),
+    "AWS_ENDPOINT_URL_SNS": ("AWS_SNS_ENDPOINT*", "AWS_SES_ENDPOINT*"),
+    "SMTP_URL": ("SMTP_HOST", "SMTP_PORT", "SMTP_USER", "SMTP_USERNAME", "SMTP_PASS", "SMTP_PASSWORD"),
     "PYICEBERG_CATALOG__DEFAULT__URI": ("PYICEBERG_CATALOG__*", "PYICEBERG_DEFAULT_CATALOG", "PYICEBERG_HOME"),
 }
 """The variables that the same clients read as each variable of `orrery env`. A trailing `*` marks a prefix."""
@@ -62,8 +64,8 @@ def variables_to_unset(services: Collection[str] = SERVICES) -> list[str]:
 def without_redirections(environment: Mapping[str, str], services: Collection[str] = ()) -> dict[str, str]:
     """Returns the environment without the variables that concern the clients of `services` or of those in `all`.
 
-    A cluster without a database thus keeps the variables of the application's own database server.
+    A cluster without a database or an inbox keeps the variables of the application's own database or mail server.
     """
-    names = variables_to_unset([*all_services(), *services])
+    names = variables_to_unset([*(name for name in all_services() if name != "notifications"), *services])
     prefixes = tuple(name.removesuffix("*") for name in names if name.endswith("*"))
     return {name: value for name, value in environment.items() if name not in names and not name.startswith(prefixes)}

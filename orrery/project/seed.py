@@ -132,7 +132,7 @@ async def _create_resources(
                 try:
                     await create(resource)
                 except OperatorError as error:
-                    problem = f"cannot create the {type(resource).__name__.lower()} {resource.name}: {error}"
+                    problem = f"cannot create the {resource.noun()} {resource.name}: {error}"
                     raise OperatorError(project.describe(key, problem)) from error
 
 

@@ -11,6 +11,7 @@ import pytest
 from orrery.main import main
 from orrery.project.environment import project_variables
 from orrery.project.file import load_project, parse_project
+from orrery.project.inherited import without_redirections
 from orrery.project.options import check_project, combine_options
 from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory, ClusterState
@@ -65,7 +66,13 @@ def test_a_file_from_windows(tmp_path, encoding):
 def test_the_examples_of_the_manual():
     page = (Path(__file__).parents[4] / "docs/projects.md").read_text()
     examples = re.findall(r"(?<=\n\n) {4}(?:services =|\[create\]).*\n(?:(?: {4}.*)?\n)*", page)
-    assert [bool(parse_project(textwrap.dedent(each)).resources) for each in examples] == [True, True, True, False]
+    assert [bool(parse_project(textwrap.dedent(each)).resources) for each in examples] == [
+        True,
+        True,
+        True,
+        True,
+        False,
+    ]
 
 
 @pytest.mark.parametrize(
@@ -102,6 +109,33 @@ def test_errors_name_the_line_and_the_cause(text, message, monkeypatch):
     monkeypatch.setenv("REDIS_URL", "redis://production.invalid")
     with pytest.raises(OperatorError, match=re.escape(message)):
         check_project(parse_project(text))
+
+
+@pytest.mark.parametrize(
+    ("topic", "message"),
+    [
+        ('name = "a b"', "SNS topic 'a b': a topic name has"),
+        ('name = "a", attributes = { FifoTopic = true }', "SNS topic 'a': FifoTopic is true if and only if"),
+        ('name = "a", attributes = { Display = "" }', "SNS topic 'a': Unknown attribute Display"),
+        ('name = "a", subscriptions = "jobs"', "subscriptions of an SNS topic: Expected `array`"),
+        ('name = "a", subscriptions = ["job"]', "the subscribed queue 'job' is not in queues; did you mean 'jobs'?"),
+        ('name = "a", subscriptions = ["jobs", { queue = "jobs" }]', "'jobs' appears twice in subscriptions"),
+        ('name = "a", subscriptions = [{ queu = "jobs" }]', "there is no key 'queu'; did you mean 'queue'?"),
+        ('name = "a", subscriptions = ["b.fifo"]', "the subscription of b.fifo: a FIFO queue needs a FIFO topic"),
+        ('name = "a", subscriptions = [{ queue = "jobs", attributes = { Raw = true } }]', "Unknown attribute Raw"),
+        ('name = "a", subscriptions = [{ queue = "jobs", attributes.FilterPolicy.a = 1 }]', "jobs: FilterPolicy: "),
+    ],
+)
+def test_errors_in_sns_topics(topic, message):
+    text = f'services = ["sns"]\n[create]\nsns_topics = [{{ {topic} }}]\nqueues = ["jobs", "b.fifo"]'
+    with pytest.raises(OperatorError, match=f"line 3: .*{re.escape(message)}"):
+        check_project(parse_project(text))
+
+
+def test_the_variables_of_a_mail_server_are_removed_only_for_a_cluster_that_has_one():
+    inherited = {"SMTP_URL": "smtp://mail.invalid", "SMTP_HOST": "mail.invalid"}
+    assert without_redirections(inherited, ["cache"]) == inherited
+    assert without_redirections(inherited, ["notifications"]) == {}
 
 
 def test_mutated_files_are_parsed_or_rejected():

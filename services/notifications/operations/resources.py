@@ -1,0 +1,124 @@
+"""Creates the SNS topics of a project file, with their subscriptions. See `plugin.resources`."""
+
+import json
+import re
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, closing
+from functools import partial
+from hashlib import sha256
+from urllib.parse import urlencode
+
+from cluster.clients.objects import S3Client, S3Failure
+from cluster.clients.objects.environment import create_http_client, s3_client
+from plugin.errors import OperatorError
+from plugin.local.state import ClusterDirectory
+from plugin.resources import Create, QueueSubscription, Resource, SnsTopic
+from runtime.real import EventLoopNet, SystemClock
+from services.notifications.sns import settings
+from services.notifications.sns.commands import TOPIC_SUBSCRIPTIONS_MAX
+from services.notifications.sns.records import Subscription, Topic
+
+_TOPIC_NAME = re.compile(r"[A-Za-z0-9_-]{1,256}|[A-Za-z0-9_-]{1,251}\.fifo")
+_ARN = re.compile(rb"Arn>([^<]+)<")
+_DIFFERENT = "already exists with different attributes"
+
+
+def validate(resource: Resource) -> None:
+    """Raises ValueError if a topic's name, one of its attributes or a subscription is invalid."""
+    assert isinstance(resource, SnsTopic)
+    if not _TOPIC_NAME.fullmatch(resource.name):
+        raise ValueError("a topic name has 1 to 256 letters, digits, hyphens or underscores, and may end with .fifo")
+    topic, attributes = Topic(resource.name, "", ""), _topic_attributes(resource)
+    if topic.is_fifo != (attributes.get("FifoTopic", "").lower() == "true"):
+        raise ValueError("FifoTopic is true if and only if the name ends with .fifo")
+    if len(resource.subscriptions) > TOPIC_SUBSCRIPTIONS_MAX:
+        raise ValueError(f"a topic has at most {TOPIC_SUBSCRIPTIONS_MAX} subscriptions")
+    subject = ""
+    try:
+        settings.topic_attributes(topic, attributes, is_creation=True)
+        for each in resource.queue_subscriptions:
+            subject = f"the subscription of {each.queue}: "
+            if each.queue.endswith(".fifo") and not topic.is_fifo:
+                raise ValueError("a FIFO queue needs a FIFO topic")
+            record = Subscription("", topic.arn, "sqs", _queue_arn(topic.arn, each), "", "")
+            for name, value in _texts(each.attributes).items():
+                _require_known_attribute(record, name, value)
+            settings.subscription_attributes(record, _texts(each.attributes), is_creation=True)
+    except ValueError as error:
+        raise ValueError(subject + str(error).removeprefix("Invalid parameter: Attributes Reason: ")) from error
+
+
+def _require_known_attribute(record: Subscription, name: str, value: str) -> None:
+    """Raises ValueError with the name of an unknown attribute, which SNS's own message omits."""
+    try:
+        settings.subscription_attributes(record, {name: value})
+    except ValueError as error:
+        if str(error).endswith(": AttributeName"):
+            raise ValueError(f"Unknown attribute {name[:100]}") from error
+
+
+@asynccontextmanager
+async def connect(directory: ClusterDirectory, variables: Mapping[str, str]) -> AsyncIterator[Create]:
+    """Yields the function that creates a topic."""
+    with closing(create_http_client(variables, EventLoopNet())) as http:
+        own_port = {**variables, "AWS_ENDPOINT_URL": variables["AWS_ENDPOINT_URL_SNS"]}
+        yield partial(_create, s3_client(own_port, http, SystemClock()))
+
+
+def _texts(table: Mapping[str, object]) -> dict[str, str]:
+    return {name: value if isinstance(value, str) else json.dumps(value, default=str) for name, value in table.items()}
+
+
+def _topic_attributes(topic: SnsTopic) -> dict[str, str]:
+    return ({"FifoTopic": "true"} if topic.name.endswith(".fifo") else {}) | _texts(topic.attributes)
+
+
+def _queue_arn(topic_arn: str, subscription: QueueSubscription) -> str:
+    return f"{topic_arn.rpartition(':')[0].replace(':sns:', ':sqs:')}:{subscription.queue}"
+
+
+async def _create(client: S3Client, topic: Resource) -> None:
+    assert isinstance(topic, SnsTopic)
+    try:
+        arn = await _create_topic(client, topic)
+        for subscription in topic.queue_subscriptions:
+            await _subscribe(client, arn, subscription)
+    except S3Failure as failure:
+        raise OperatorError(str(failure)) from failure
+
+
+async def _create_topic(client: S3Client, topic: SnsTopic) -> str:
+    """Returns the topic's ARN. An existing topic keeps its region."""
+    attributes = _topic_attributes(topic)
+    fixed = {"FifoTopic": attributes.pop("FifoTopic", "false")}
+    arn = await _call(client, "CreateTopic", fixed, Name=topic.name)
+    for name, value in attributes.items():
+        await _call(client, "SetTopicAttributes", {}, TopicArn=arn, AttributeName=name, AttributeValue=value)
+    return arn
+
+
+async def _subscribe(client: S3Client, topic_arn: str, subscription: QueueSubscription) -> None:
+    attributes = _texts(subscription.attributes)
+    identity = {"TopicArn": topic_arn, "Protocol": "sqs", "Endpoint": _queue_arn(topic_arn, subscription)}
+    try:
+        # One request, so that a new subscription never receives a message without its filter.
+        await _call(client, "Subscribe", attributes, **identity)
+    except S3Failure as failure:
+        if _DIFFERENT not in str(failure):
+            raise
+        arn = await _call(client, "Subscribe", {}, **identity)
+        # A nested policy is valid only while the scope is the message body.
+        first = "FilterPolicyScope" if attributes.get("FilterPolicyScope") == "MessageBody" else "FilterPolicy"
+        for name in sorted(attributes, key=lambda each: each != first):
+            change = {"AttributeName": name, "AttributeValue": attributes[name]}
+            await _call(client, "SetSubscriptionAttributes", {}, SubscriptionArn=arn, **change)
+
+
+async def _call(client: S3Client, action: str, attributes: Mapping[str, str], /, **parameters: str) -> str:
+    """Sends an idempotent request, and returns the ARN in the response or an empty string. Raises S3Failure."""
+    for number, (name, value) in enumerate(attributes.items(), 1):
+        parameters |= {f"Attributes.entry.{number}.key": name, f"Attributes.entry.{number}.value": value}
+    body = urlencode({"Action": action, "Version": "2010-03-31", **parameters}).encode()
+    headers = {"content-type": "application/x-www-form-urlencoded", "x-amz-content-sha256": sha256(body).hexdigest()}
+    found = _ARN.search((await client("POST", headers=headers, body=body, service="sns")).body)
+    return found[1].decode() if found else ""
