@@ -20,7 +20,7 @@ from runtime.toml_writer import to_toml_line
 COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 HEADER = "# `orrery run -- COMMAND` and `orrery up` start the cluster that this file describes.\n"
 TEMPLATE = f"""{HEADER}\
-services = ["redis", "s3", "sqs", "kafka"]  # also postgres, dynamodb, opensearch, etcd, consul, otlp, iceberg
+services = ["redis", "s3", "sqs", "kafka"]  # also postgres, dynamodb, sns, mail, opensearch, etcd, consul, otlp
 profile = "small"   # "standard" runs replicated services, for failover
 dev = true          # accept any AWS credentials, as emulators do
 ports = "standard"  # "auto" uses free ports; {{ redis = 6380 }} moves one

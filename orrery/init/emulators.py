@@ -13,12 +13,21 @@ from orrery.project.inherited import without_redirections
 from orrery.project.init_scripts import FILES_MAX, LEGACY_FOLDER, MOUNT_POINTS, SUFFIXES, is_script_entry
 from plugin.errors import OperatorError
 
-DEFAULT_APIS = ("s3", "sqs", "dynamodb")
-_SERVICES = {"s3": "s3", "sqs": "sqs", "dynamodb": "dynamodb", "dynamodbstreams": "dynamodb", "scheduler": "scheduler"}
+DEFAULT_APIS = ("s3", "sqs", "dynamodb", "sns")
+_SERVICES = {
+    "s3": "s3",
+    "sqs": "sqs",
+    "dynamodb": "dynamodb",
+    "dynamodbstreams": "dynamodb",
+    "scheduler": "scheduler",
+    "sns": "sns",
+    "ses": "ses",
+    "sesv2": "ses",
+}
 """The service that provides each AWS API."""
 _OTHER_COMMANDS = ("sts", "s3api", "configure")
-_LEGACY_PORTS = (4569, 4572, 4576)
-"""The ports of DynamoDB, S3 and SQS before LocalStack 0.11."""
+_LEGACY_PORTS = (4569, 4572, 4575, 4576, 4579)
+"""The ports of DynamoDB, S3, SNS, SQS and SES before LocalStack 0.11."""
 _INIT_ROOTS = ("/etc/localstack/init", "/etc/floci/init")
 _INIT_FOLDERS = (LEGACY_FOLDER, "/etc/floci/init/start.d", *(f"{at}/ready.d" for at in _INIT_ROOTS))
 _SET_FOR_SCRIPTS = (

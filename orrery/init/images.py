@@ -12,6 +12,7 @@ from orrery.init.compose import Container, read_file
 from orrery.init.draft import NotReplaceable, Replacement, listed_origins
 from orrery.init.emulators import replace_aws_emulator
 from orrery.init.kafka import replace_kafka
+from orrery.init.notifications import MAIL_CATCHERS, replace_ses_emulator, replace_sns_emulator
 from orrery.init.setup_commands import add_bucket, convert_command, note_grant, option, simple_commands
 from plugin.errors import OperatorError
 
@@ -24,8 +25,15 @@ def image_name(container: Container) -> str:
 
 
 def is_job_target(container: Container, *, is_kafka: bool) -> bool:
-    """Returns whether a container may be a Kafka broker, or else a server of S3 or SQS."""
-    aws = (_replace_minio, _replace_s3mock, _replace_elasticmq, replace_aws_emulator, _IMAGES["moto"])
+    """Returns whether a container may be a Kafka broker, or else a server of S3, SQS or SNS."""
+    aws = (
+        _replace_minio,
+        _replace_s3mock,
+        _replace_elasticmq,
+        replace_sns_emulator,
+        replace_aws_emulator,
+        _IMAGES["moto"],
+    )
     return _find_replacer(container) in ((replace_kafka,) if is_kafka else aws) and not _runs_only_tools(container)
 
 
@@ -240,6 +248,10 @@ _IMAGES: dict[str, Callable[[Container], Replacement]] = {
     "localstack(-pro|-full|-light|-persist)?|floci|ministack": replace_aws_emulator,
     "moto": partial(replace_aws_emulator, port=5000),
     "elasticmq(-native)?": _replace_elasticmq,
+    "goaws|sns": replace_sns_emulator,
+    "local-ses": partial(replace_ses_emulator, 8282),
+    "aws-ses-v2-local": partial(replace_ses_emulator, 8005),
+    **MAIL_CATCHERS,
     "dynamodb-local": _replace_dynamodb,
     "(cp-)?kafka(-native)?|cp-server|confluent-local|redpanda": replace_kafka,
     "opensearch": _replace_opensearch,

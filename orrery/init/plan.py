@@ -30,7 +30,7 @@ from plugin.errors import OperatorError
 from plugin.local.nodes import AWS_PORT_NAME
 from runtime.toml_writer import to_toml_line
 
-_AWS_SERVICES = frozenset({"s3", "sqs", "dynamodb", "scheduler"})
+_AWS_SERVICES = frozenset({"s3", "sqs", "dynamodb", "scheduler", "sns", "ses"})
 _MINIO_IMAGES = frozenset({"minio", "mc", "minio-client"})
 _LOAD_BALANCERS = ("nginx", "haproxy")
 _DATABASE_CONSOLES = ("pgadmin", "pgadmin4", "pgweb", "adminer")
@@ -69,12 +69,13 @@ def make_plan(project: ComposeProject) -> Plan:
             plan.kept[container.name] = _hide_private_words(project, str(reason))
     _replace_load_balancers(plan, project)
     _replace_database_tools(plan, project)
+    served = {*plan.total.services, *(["sqs"] if "sns" in plan.total.services else [])}  # SNS needs the broker.
     for name, job in jobs.items():
-        needs = {"s3": job.buckets, "sqs": job.queues, "kafka": job.topics}
+        needs = {"s3": job.buckets, "sqs": job.queues, "kafka": job.topics, "sns": job.sns_topics}
         replaced, kept = ([project.containers[each] for each in names] for names in (plan.replaced, plan.kept))
         if server := find_other_target(project.containers[name], replaced, kept, is_kafka=bool(job.topics)):
             plan.kept[name] = f"it may set up {server}"
-        elif any(needs.values()) and all(each in plan.total.services for each in needs if needs[each]):
+        elif any(needs.values()) and all(each in served for each in needs if needs[each]):
             _add(plan, project, project.containers[name], job)
         else:
             plan.kept[name] = ""
@@ -146,6 +147,9 @@ def _add(plan: Plan, project: ComposeProject, container: Container, part: Replac
     total.databases |= part.databases
     total.queues |= part.queues
     total.topics |= part.topics
+    for name, topic in part.sns_topics.items():
+        queues = [*total.sns_topics.get(name, {}).get("subscriptions", ()), *topic.get("subscriptions", ())]
+        total.sns_topics[name] = {"subscriptions": list(dict.fromkeys(queues))} if queues else {}
     total.environment |= {name: value for name, value in part.environment.items() if name not in total.environment}
     total.settings |= {name: value for name, value in part.settings.items() if name not in total.settings}
 
@@ -159,7 +163,8 @@ def _drop_invalid_values(part: Replacement) -> None:
                 del part.settings[each]
     for kind, named in part.resources.items():
         for name, options in list(named.items()):
-            if problem := _find_problem(f"[create]\n{to_toml_line(kind, [{'name': name, **options}])}"):
+            entries = {kind: [{"name": name, **options}]} | ({"queues": [*part.queues]} if kind == "sns_topics" else {})
+            if problem := _find_problem(to_toml_line("create", entries)):
                 part.notes.append(f"not created: {problem}")
                 del named[name]
 

@@ -163,11 +163,29 @@ def _convert_aws(words: Sequence[str], into: Replacement) -> bool:
         return add_bucket(into, next((word[5:].rstrip("/") for word in words if word.startswith("s3://")), ""))
     if "create-bucket" in words:
         return add_bucket(into, option(words, "--bucket")) and "--object-lock-enabled-for-bucket" not in words
+    if "sns" in words and ("create-topic" in words or "subscribe" in words):
+        return _convert_sns(words, into)
     name = option(words, "--queue-name")
     if "create-queue" in words and _LITERAL_NAME.fullmatch(name) and not option(words, "--attributes"):
         into.queues[name] = {}
         return True
     return "configure" in words
+
+
+def _convert_sns(words: Sequence[str], into: Replacement) -> bool:
+    """Converts a topic, or the subscription of one of the job's queues to one of its topics, without attributes."""
+    if any(word.startswith(("--attributes", "--data-protection-policy", "--cli-input")) for word in words):
+        return False
+    if "create-topic" in words:
+        if is_literal := bool(_LITERAL_NAME.fullmatch(name := option(words, "--name"))):
+            into.sns_topics.setdefault(name, {})
+        return is_literal
+    topic, queue = (re.split("[:/]", option(words, each))[-1] for each in ("--topic-arn", "--notification-endpoint"))
+    if option(words, "--protocol") != "sqs" or topic not in into.sns_topics or queue not in into.queues:
+        return False
+    if queue not in (queues := into.sns_topics[topic].setdefault("subscriptions", [])):
+        queues.append(queue)
+    return True
 
 
 def _note_region(into: Replacement, region: str) -> None:

@@ -20,7 +20,12 @@ SPEC = ServiceSpec(
     has_members=True,
     needs={"notifications.brokers": ("broker", "grpc")},
     refers_to=("broker",),
-    standard_ports=(StandardPort("sns", "sns"), StandardPort("smtp", "smtp", 1025), StandardPort("mail", "mail", 8025)),
+    standard_ports=(
+        StandardPort("sns", "sns"),
+        StandardPort("ses", "sns"),
+        StandardPort("smtp", "smtp", 1025),
+        StandardPort("mail", "mail", 8025),
+    ),
     aws_endpoint="sns",
     environment=(
         EnvironmentVariable("AWS_ENDPOINT_URL_SNS", "sns", takes_all=False),

@@ -124,7 +124,7 @@ def test_aws_keys_from_the_env_file_are_not_written(capsys):
 
 
 def test_localstack_keeps_its_init_scripts_and_their_variables(capsys):
-    write("aws/1.sh", 'awslocal sqs create-queue --queue-name "$QUEUE"\naws --region=x sns list-topics\n# aws ses x')
+    write("aws/1.sh", 'awslocal sqs create-queue --queue-name "$QUEUE"\naws --region=x kms list-keys\n# aws ses x')
     project = convert("""
         services:
           aws:
@@ -140,7 +140,7 @@ def test_localstack_keeps_its_init_scripts_and_their_variables(capsys):
     assert project["ports"] == {"aws": 4567, "s3": False}
     assert project["create"] == {"init": ["aws"]}
     assert project["env"] == {"QUEUE": "a$$b", "AWS_REGION": "eu-west-1", "AWS_DEFAULT_REGION": "eu-west-1"}
-    assert "does not have these AWS APIs: sns;" in capsys.readouterr().out
+    assert "does not have these AWS APIs: kms;" in capsys.readouterr().out
 
 
 def test_mounted_data_is_not_run_and_is_reported_if_scripts_cannot_find_it(capsys):

@@ -1,0 +1,127 @@
+"""Replaces mail catchers, and the emulators of only SNS or SES."""
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from orrery.init.compose import Container
+from orrery.init.draft import NotReplaceable, Replacement
+from orrery.init.setup_commands import option, simple_commands
+
+_PRIVILEGED_PORTS = range(1024)
+_RELAY_SETTING = re.compile(r"RELAY|OUTGOING|MP_SMTP_FORWARD", re.IGNORECASE)
+_ACCEPTS_ANY_LOGIN = ("MP_SMTP_AUTH_ACCEPT_ANY", "MP_SMTP_AUTH_ALLOW_INSECURE")
+_MAILPIT_FEATURES = re.compile(r"MP_(?:\w*TLS\w*|WEBROOT|WEBHOOK_URL|TAG\w*|ENABLE_CHAOS|CHAOS_TRIGGERS|MAX_AGE)")
+"""The variables of Mailpit that change what clients observe, and are not converted."""
+
+
+class Listener(NamedTuple):
+    """A port of a mail catcher."""
+
+    defaults: Sequence[int]
+    """The port in the current image, and then in older or unofficial ones."""
+    variable: str = ""
+    options: Sequence[str] = ()
+
+    def find_port(self, container: Container, *, is_old: bool) -> int:
+        """Returns the configured port in the container, or else the default that it publishes."""
+        words = [word for command in simple_commands(container, "server") for word in command]
+        for text in (*(option(words, each) for each in self.options), container.environment.get(self.variable, "")):
+            if re.fullmatch(r"[0-9]{1,5}", port := text.rpartition(":")[2]):
+                return int(port)
+        published = (inner for _, inner in container.ports if inner in self.defaults)
+        return next(published, self.defaults[-1 if is_old else 0])
+
+
+class MailCatcher(NamedTuple):
+    """An SMTP server that stores mail and serves it over HTTP."""
+
+    name: str
+    smtp: Listener
+    http: Listener
+    old_images: str = "(?!)"
+    """A pattern for the images that have the older ports."""
+
+    def __call__(self, container: Container) -> Replacement:
+        """Returns the replacement of a container that runs this server."""
+        is_old = re.search(self.old_images, container.image) is not None
+        smtp, http = (each.find_port(container, is_old=is_old) for each in (self.smtp, self.http))
+        result = Replacement(["mail"], {"smtp": container.published(smtp)}, {"smtp": smtp})
+        web_ports = [port for port in container.published(http) if port not in _PRIVILEGED_PORTS]
+        if web_ports or self is MAILPIT:
+            result.ports["mail"], result.container_ports["mail"] = web_ports, http
+        if self is MAILPIT:
+            _convert_mailpit(container, result)
+        else:
+            result.notes.append(f"{self.name}'s HTTP API is not served, so tests that read mail need Mailpit's API")
+        result.notes += _describe_differences(container, result, self.name)
+        return result
+
+
+MAILPIT = MailCatcher(
+    "Mailpit",
+    Listener([1025], "MP_SMTP_BIND_ADDR", ["--smtp", "-s"]),
+    Listener([8025], "MP_UI_BIND_ADDR", ["--listen", "-l"]),
+)
+MAIL_CATCHERS = {
+    "mailpit": MAILPIT,
+    "mailhog": MailCatcher(
+        "MailHog",
+        Listener([1025], "MH_SMTP_BIND_ADDR", ["-smtp-bind-addr"]),
+        Listener([8025], "MH_API_BIND_ADDR", ["-api-bind-addr"]),
+    ),
+    "maildev": MailCatcher(
+        "MailDev",
+        Listener([1025, 25], "MAILDEV_SMTP_PORT", ["--smtp", "-s"]),
+        Listener([1080, 80], "MAILDEV_WEB_PORT", ["--web", "-w"]),
+        r"djfarrelly/|minidocks/|maildev:[01]\.",
+    ),
+    "mailcatcher": MailCatcher(
+        "MailCatcher", Listener([1025, 25], "", ["--smtp-port"]), Listener([1080, 80], "", ["--http-port"])
+    ),
+    "smtp4dev": MailCatcher("smtp4dev", Listener([25], "ServerOptions__Port", ["--smtpport"]), Listener([80])),
+    "inbucket": MailCatcher("Inbucket", Listener([2500], "INBUCKET_SMTP_ADDR"), Listener([9000], "INBUCKET_WEB_ADDR")),
+}
+"""The mail catchers, by the names of their images."""
+
+
+def _convert_mailpit(container: Container, into: Replacement) -> None:
+    into.converted += _ACCEPTS_ANY_LOGIN
+    if re.fullmatch(r"[0-9]{1,9}", limit := container.environment.get("MP_MAX_MESSAGES", "")):
+        into.settings["notifications.mail.messages_max"] = int(limit)
+    if names := list(filter(_MAILPIT_FEATURES.fullmatch, container.environment)):
+        into.notes.append(f"not converted: {', '.join(names)}")
+
+
+def _describe_differences(container: Container, part: Replacement, name: str) -> Iterator[str]:
+    yield f"Orrery's console replaces {name}'s user interface"
+    options = (word for word in container.command if word.startswith("-"))
+    if any(map(_RELAY_SETTING.search, (*container.environment, *options))):
+        yield "Orrery never relays mail"
+    served = {port for ports in part.ports.values() for port in ports}
+    if served and (others := [str(host) for host, _ in container.ports if host not in served]):
+        yield f"these published ports are not served: {', '.join(others[:8])}"
+    if (port := min((*part.ports["smtp"], part.container_ports["smtp"]))) in _PRIVILEGED_PORTS:
+        yield f"only root may be able to listen on port {port}; if `ports` has it, use 1025 there and in the clients"
+
+
+def replace_sns_emulator(container: Container) -> Replacement:
+    """Returns the replacement of GoAWS or of s12v/sns. Raises NotReplaceable."""
+    if "goaws" in container.image:
+        services, port = ["sns", "sqs"], 4100
+        note = "its configuration file is not read; list its queues and SNS topics in [create]"
+    elif "s12v/" in container.image:
+        services, port = ["sns"], 9911
+        note = (
+            "its db.json is not read, and subscriptions need AWS's endpoints, such as a queue's ARN, not Camel's URIs"
+        )
+    else:
+        raise NotReplaceable("of the images with this name, only s12v/sns is known")
+    notes = [note, "ARNs and queue URLs have the account 000000000000"]
+    return Replacement(services, {"sns": container.published(port)}, {"sns": port}, notes=notes)
+
+
+def replace_ses_emulator(port: int, container: Container) -> Replacement:
+    """Returns the replacement of an emulator that serves SES and shows the mail on one port."""
+    note = "its own pages and API for reading mail are not served; Orrery has its console and Mailpit's API"
+    return Replacement(["ses"], {"ses": container.published(port)}, {"ses": port}, notes=[note])

@@ -1,0 +1,82 @@
+"""`orrery init` with mail catchers and the emulators of SNS and SES."""
+
+import pytest
+
+from tests.unit.orrery.init.compose_files import convert, write
+
+
+@pytest.mark.parametrize(
+    ("container", "ports", "note"),
+    [
+        ("image: axllent/mailpit, ports: [1025:1025, 8025:8025]", "standard", "console replaces Mailpit's"),
+        ("image: axllent/mailpit, ports: [26:2525], command: --smtp 0.0.0.0:2525", {"smtp": 26}, "on port 26;"),
+        ("image: axllent/mailpit, environment: {MP_UI_BIND_ADDR: ':8030', MP_WEBROOT: a}", {"mail": 8030}, "WEBROOT"),
+        ("image: mailhog/mailhog, ports: [1026:1025, 1080:8025]", {"smtp": 1026, "mail": 1080}, "MailHog's HTTP API"),
+        ("image: maildev/maildev, environment: [MAILDEV_OUTGOING_HOST=a]", "standard", "never relays"),
+        ("image: maildev/maildev, ports: [2525:25, 1080:80]", {"smtp": 2525, "mail": 1080}, "MailDev's HTTP API"),
+        ("image: maildev/maildev:1.1.0", {"smtp": 25}, "on port 25;"),
+        ("image: dockage/mailcatcher:0.9, ports: [1080:1080]", {"mail": 1080}, "MailCatcher's HTTP API"),
+        ("image: rnwood/smtp4dev, ports: [2525:25, 80:80, 1143:143]", {"smtp": 2525}, "not served: 80, 1143"),
+        ("image: inbucket/inbucket, ports: [2500:2500, 9000:9000]", {"smtp": 2500, "mail": 9000}, "Inbucket's HTTP"),
+    ],
+)
+def test_mail_catchers(container, ports, note, capsys):
+    project = convert(f"services: {{mail: {{{container}}}}}")
+    assert (project["services"], project["ports"]) == (["mail"], ports)
+    assert note in capsys.readouterr().out
+
+
+def test_an_application_gets_the_addresses_of_its_mailpit(capsys):
+    project = convert("""
+        services:
+          mailpit:
+            image: axllent/mailpit:v1.21
+            ports: [8026:8025]
+            environment: {MP_MAX_MESSAGES: 100, MP_SMTP_AUTH_ACCEPT_ANY: 1}
+          web:
+            build: .
+            environment: {EMAIL_HOST: mailpit, EMAIL_PORT: 1025, INBOX: "http://mailpit:8025/api"}
+    """)
+    assert project["env"] == {"EMAIL_HOST": "localhost", "EMAIL_PORT": "1025", "INBOX": "http://localhost:8026/api"}
+    assert project["settings"] == {"notifications.mail.messages_max": 100}
+    assert "authentication" not in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("container", "services", "ports"),
+    [
+        ("image: admiralpiett/goaws, ports: [4101:4100]", ["sns", "sqs"], {"sns": 4101}),
+        ("image: s12v/sns", ["sns"], {"sns": 9911}),
+        ("image: kamranahmed/local-ses, ports: [8282:8282]", ["ses"], {"ses": 8282}),
+        ("image: dasprid/aws-ses-v2-local", ["ses"], {"ses": 8005}),
+        ("image: localstack/localstack, environment: ['SERVICES=sns,ses,sesv2']", ["sns", "ses"], "standard"),
+    ],
+)
+def test_emulators(container, services, ports):
+    project = convert(f"services: {{aws: {{{container}}}}}")
+    assert (project["services"], project["ports"]) == (services, ports)
+
+
+def test_a_script_that_calls_ses_adds_the_service():
+    write("aws/1.sh", "awslocal ses verify-email-identity --email-address a@example.com")
+    volumes = "volumes: ['./aws:/etc/localstack/init/ready.d']"
+    project = convert(f"services: {{aws: {{image: localstack/localstack, environment: [SERVICES=s3], {volumes}}}}}")
+    assert project["services"] == ["s3", "ses"]
+
+
+@pytest.mark.parametrize("options", ["", "--attributes RawMessageDelivery=true"])
+def test_a_job_is_converted_unless_it_sets_attributes(options, capsys):
+    project = convert(f"""
+        services:
+          aws: {{image: localstack/localstack, environment: [SERVICES=sns]}}
+          job:
+            image: amazon/aws-cli
+            entrypoint: [sh, -c]
+            command:
+              - aws sns create-topic --name news; aws sqs create-queue --queue-name jobs;
+                aws sns subscribe --topic-arn arn:aws:sns:us-east-1:000000000000:news --protocol sqs
+                --notification-endpoint arn:aws:sqs:us-east-1:000000000000:jobs {options}
+    """)
+    created = {"queues": ["jobs"], "sns_topics": [{"name": "news", "subscriptions": ["jobs"]}]}
+    assert project.get("create") == (None if options else created)
+    assert ("`aws sns subscribe` cannot be converted" in capsys.readouterr().out) == bool(options)
