@@ -13,8 +13,8 @@ from runtime.terminal import print_error
 
 MOUNTED_PROJECT = Path("/etc/orrery", PROJECT_FILE)
 INIT_FOLDERS = (Path("/docker-entrypoint-initaws.d"), Path("/etc/localstack/init/ready.d"))
-DEFAULT_SERVICES = ("cache", "broker", "objects", "documents", "scheduler")
-"""Redis, Kafka and all AWS APIs."""
+DEFAULT_SERVICES = ("cache", "broker", "objects", "documents", "scheduler", "notifications")
+"""Redis, Kafka, all AWS APIs and the mail catcher."""
 _ACCEPTED_SETTINGS = ("ORRERY_LOG__", "ORRERY_ADMIN__LISTEN")
 """The nodes obey the first, and the image sets the second for `orrery serve`."""
 _FOREIGN_PASSWORDS = (
@@ -24,7 +24,7 @@ _FOREIGN_PASSWORDS = (
     "REDIS_PASSWORD",
     "VALKEY_PASSWORD",
 )
-_LOCALSTACK_NAMES = {"dynamodbstreams": "documents", "iam": "objects", "sts": "objects"}
+_LOCALSTACK_NAMES = {"dynamodbstreams": "documents", "iam": "objects", "sesv2": "notifications", "sts": "objects"}
 """The names in LocalStack's SERVICES that are not also aliases of Orrery's services."""
 
 

@@ -17,7 +17,7 @@ SHARED_ADMIN_PORT = 198
 PORT_MAX = 65_535
 AWS_PORT_NAME = "aws"
 AWS_PORT = 4566
-AWS_SERVICES = ("objects", "broker", "documents", "scheduler")
+AWS_SERVICES = ("objects", "broker", "documents", "scheduler", "notifications")
 """The services with an AWS API. The first one in a cluster serves `AWS_ENDPOINT_URL`, and forwards the other APIs."""
 
 

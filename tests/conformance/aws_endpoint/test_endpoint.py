@@ -146,7 +146,7 @@ def test_s3_at_another_port_names_the_right_address(aws):
     ("api", "operation", "code", "fix"),
     [
         ("dynamodb", "list_tables", "ServiceNotEnabled", "orrery up --services documents"),
-        ("sns", "list_topics", "UnsupportedService", "'sns'"),
+        ("sns", "list_topics", "ServiceNotEnabled", "orrery up --services notifications"),
         ("secretsmanager", "list_secrets", "UnsupportedService", "'secretsmanager'"),
         ("lambda", "list_functions", "UnsupportedService", "'lambda'"),
         ("mediastore-data", "list_items", "UnsupportedService", "'mediastore'"),  # GET /

@@ -22,14 +22,15 @@ def mounts(tmp_path, monkeypatch):
     ("variables", "services"),
     [
         ({"SERVICES": ""}, list(DEFAULT_SERVICES)),
-        ({"SERVICES": "S3:4572, sqs dynamodbstreams,sns"}, ["objects", "broker", "documents"]),
+        ({"SERVICES": "S3:4572, sqs dynamodbstreams,kms"}, ["objects", "broker", "documents"]),
+        ({"SERVICES": "sesv2"}, ["notifications"]),
         ({"SERVICES": "s3", "ORRERY_SERVICES": "redis,kv"}, ["cache", "kv"]),
     ],
 )
 def test_variables_choose_the_services(variables, services, capsys):
     project = container_project(variables)
     assert (project.services, project.dev, project.ports, project.init) == (services, None, {}, [])
-    assert ("does not have sns" in capsys.readouterr().err) == ("sns" in variables["SERVICES"])
+    assert ("does not have kms" in capsys.readouterr().err) == ("kms" in variables["SERVICES"])
 
 
 @pytest.mark.parametrize("name", ["SERVICES", "ORRERY_SERVICES"])
