@@ -1,4 +1,4 @@
-"""HTTP and email subscriptions through botocore, whose clients are boto3's. The endpoints follow AWS's documentation."""
+"""HTTP and email subscriptions through botocore, whose clients are boto3's."""
 
 import json
 import queue
