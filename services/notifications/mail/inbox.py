@@ -55,6 +55,7 @@ class Inbox:
     ) -> None:
         """Creates the inbox. `reject_reason` returns a message while the disks are too full for new mail."""
         self.shard = shard
+        self.reads = 0
         self.deleted = 0
         """The number of deletions that this process has requested."""
         self._limits = config.messages_max, config.bytes_max
@@ -130,6 +131,7 @@ class Inbox:
         """Returns a message as it was received, or None if the local replica does not have it."""
         if (entry := self.shard.state.entries.get(mail_id)) is None:
             return None
+        self.reads += 1
         content = BytesIO()
         for number in range(entry.chunks):
             if number:

@@ -83,11 +83,14 @@ class MailService(Collector):
         spawn_job(scope, "inbox memory release", self._release_idle_memory)
 
     async def _release_idle_memory(self) -> None:
-        released = self.inbox.shard.state.index
+        def activity() -> tuple[int, ...]:
+            return self.inbox.shard.state.index, self.inbox.reads, self._smtp.counts.total()
+
+        released = activity()
         while True:
-            before = self.inbox.shard.state.index
+            before = activity()
             await asyncio.sleep(aligned_delay_s(IDLE_CHECK_INTERVAL_S))
-            if released != before == self.inbox.shard.state.index:
+            if released != before == activity():
                 released = before
                 await self._shards.release_idle_memory()
                 release_free_memory()

@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import shutil
+import smtplib
 import subprocess
 from base64 import b64encode
 from collections.abc import Callable
@@ -111,6 +112,12 @@ def create_namespace(target: Target) -> None:
     rest = pytest.importorskip("pyiceberg.catalog.rest")
     catalog = rest.RestCatalog("orrery", uri=target.url, token=target.login.token)
     catalog.create_namespace_if_not_exists("sales", {"note": CANARY})
+
+
+def send_mail(target: Target) -> None:
+    with smtplib.SMTP(target.host, target.port, local_hostname="client", timeout=TIMEOUT_S) as smtp:
+        smtp.login(target.login.name, target.login.password)
+        smtp.sendmail("ann@example.test", ["ann@example.test"], f"Subject: {CANARY}\r\n\r\n{CANARY}")
 
 
 def _postgres_url(target: Target) -> str:
