@@ -65,16 +65,21 @@ class SqsMessage(NamedTuple):
     deduplication_id: str = ""
     """Required by a FIFO queue without content-based deduplication. A standard queue ignores it."""
     trace_header: str = ""
+    message_id: str = ""
+    """The ID by which a FIFO queue recognizes a repetition. If it is set, `deduplication_id` is only reported."""
 
 
 class DeliveryFailed(Exception):
     """A delivery attempt failed, although the target may have received the message. The text contains no secrets."""
 
-    def __init__(self, reason: str, *, retryable: bool, is_target_missing: bool = False) -> None:
+    def __init__(
+        self, reason: str, *, retryable: bool, is_target_missing: bool = False, is_target_full: bool = False
+    ) -> None:
         super().__init__(reason[:ERROR_CHARACTERS_MAX])
         self.retryable = retryable
         self.is_target_missing = is_target_missing
         """Whether the queue or topic does not exist."""
+        self.is_target_full = is_target_full
 
 
 def sign(secret: str, timestamp_s: int, message_id: str, body: bytes) -> str:
@@ -263,7 +268,10 @@ async def _attempt(timeout_s: float) -> AsyncIterator[asyncio.Timeout]:
     except grpc.aio.AioRpcError as error:
         reason = f"{error.code().name}: {error.details()}"
         retryable, is_missing = error.code() not in _PERMANENT_CODES, error.code() is grpc.StatusCode.NOT_FOUND
-        raise DeliveryFailed(reason, retryable=retryable, is_target_missing=is_missing) from error
+        is_full = error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
+        raise DeliveryFailed(
+            reason, retryable=retryable, is_target_missing=is_missing, is_target_full=is_full
+        ) from error
     except (OSError, ValueError) as error:
         retryable = isinstance(error, OSError) and not isinstance(error, PermissionError)
         raise DeliveryFailed(f"request failed: {error}", retryable=retryable) from error
@@ -286,6 +294,7 @@ def _encode_sqs_message(message: SqsMessage) -> pb.SqsMessage:
         group=message.group,
         deduplication_id=message.deduplication_id,
         trace_header=message.trace_header,
+        message_id=message.message_id,
     )
 
 

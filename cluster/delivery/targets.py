@@ -91,6 +91,8 @@ class SnsTarget(Struct, frozen=True, tag="sns", omit_defaults=True):
         if len(self.subject) > SUBJECT_CHARACTERS_MAX or not self.subject.isprintable():
             raise ValueError(f"the subject has at most {SUBJECT_CHARACTERS_MAX} printable characters")
         _check_length("message group", self.message_group)
+        if not all("!" <= each <= "~" for each in self.message_group):
+            raise ValueError("the message group of an SNS topic has only ASCII letters, digits and punctuation")
 
     @property
     def is_fifo(self) -> bool:

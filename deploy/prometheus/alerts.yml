@@ -82,6 +82,9 @@ groups:
       - alert: NotificationsDiscarded
         expr: increase(orrery_sns_deliveries_total{result="discarded"}[15m]) > 0
         for: 1m
+      - alert: NotificationsBacklog
+        expr: orrery_sns_pending_deliveries > 10000
+        for: 10m
       - alert: MirrorStalled
         expr: orrery_tables_mirrors{state!="running"} > 0
         for: 10m

@@ -193,7 +193,11 @@ tests:
     input_series:
       - {series: 'orrery_sns_deliveries_total{result="discarded", node="notifications-1"}', values: '0+1x40'}
       - {series: 'orrery_sns_deliveries_total{result="retried", node="notifications-1"}', values: '0+1x40'}
+      - {series: 'orrery_sns_pending_deliveries{node="notifications-1"}', values: '20000x40'}
     alert_rule_test:
+      - eval_time: 12m
+        alertname: NotificationsBacklog
+        exp_alerts: [{exp_labels: {node: notifications-1}}]
       - eval_time: 12m
         alertname: NotificationsDiscarded
         exp_alerts: [{exp_labels: {result: discarded, node: notifications-1}}]

@@ -9,6 +9,8 @@ from cluster.delivery import SnsTarget, Target
 from cluster.delivery.sender import TIMEOUT_S_MAX
 from services.scheduler.timing import NEVER, TIME_MS_MAX, Interval, OneTime, format_time, parse_timing
 
+SNS_RESERVED_BYTES = 2048
+"""The room for the attributes of a run, which count toward the size of an SNS message."""
 BODY_BYTES_MAX = 256 * 1024
 DEAD_LETTER_BYTES_MAX = 1000 * 1024
 """The largest body that fits into a queue message together with the attributes of a dead letter."""
@@ -69,8 +71,9 @@ class Schedule(Struct, frozen=True, omit_defaults=True):
             self.dead_letter.validate()
         if self.has_sns_target and not self.body:
             raise ValueError("a schedule with an SNS target needs a body, because SNS rejects empty messages")
-        if len(self.body.encode()) > BODY_BYTES_MAX:
-            raise ValueError(f"the body is larger than {BODY_BYTES_MAX} bytes")
+        bytes_max = BODY_BYTES_MAX - (SNS_RESERVED_BYTES if self.has_sns_target else 0)
+        if len(self.body.encode()) > bytes_max:
+            raise ValueError(f"the body is larger than {bytes_max} bytes")
         if len(self.description) > DESCRIPTION_CHARACTERS_MAX:
             raise ValueError(f"the description is longer than {DESCRIPTION_CHARACTERS_MAX} characters")
         if not 1 <= self.timeout_s <= TIMEOUT_S_MAX:

@@ -23,7 +23,9 @@ class SnsRequest(AwsRequest):
     """A request to the SNS API."""
 
     is_link = False
-    """Whether the request is unsigned, because it follows a link in a message. It has no grants."""
+    """Whether the request is unsigned, because it follows a link in a message. It has no principal, so the action
+    must authorize it by the secret in the link.
+    """
 
 
 class Parameters(NamedTuple):

@@ -14,7 +14,6 @@ from services.notifications.api.call import Action, Call, Result, attributes_res
 from services.notifications.permissions import TOPIC
 from services.notifications.sns import settings
 from services.notifications.sns.commands import PutSubscription
-from services.notifications.sns.delivery_policy import effective_policy
 from services.notifications.sns.grants import subscriber_denial
 from services.notifications.sns.records import Message, MessageType, Subscriber, Subscription, Topic, new_id
 from services.notifications.sns.store import invalid
@@ -74,17 +73,18 @@ def _subscriber(call: Call) -> Subscriber | None:
 
 def _is_subscriber(call: Call, subscription: Subscription) -> bool:
     caller, stored = _subscriber(call), subscription.subscriber
-    return bool(caller and stored and replace(caller, generation=0) == replace(stored, generation=0))
+    return replace(caller, generation=0) == replace(stored, generation=0) if caller and stored else caller is stored
+
+
+def _require_targets(call: Call, subscription: Subscription, *queues: str) -> None:
+    """Requires that the caller may send the topic's messages to queues. An empty name stands for the endpoint."""
+    for queue in dict.fromkeys(queues):
+        if denial := subscriber_denial(call.store.access, replace(subscription, subscriber=_subscriber(call)), queue):
+            call.request.denial = denial  # The check has written the audit entry.
+            raise AwsError("AuthorizationError", denial, 403)
 
 
 async def _save(call: Call, subscription: Subscription, confirmation: Message | None = None) -> None:
-    """Stores a subscription whose targets the caller may write to."""
-    access = None if call.request.principal is None else call.request.principal.access
-    as_caller = replace(subscription, subscriber=_subscriber(call))
-    for queue in dict.fromkeys(("", subscription.dead_letter_queue)):
-        if denial := subscriber_denial(access, as_caller, queue):
-            call.request.denial = denial  # The check has written the audit entry.
-            raise AwsError("AuthorizationError", denial, 403)
     others = call.store.shard.state.by_topic.get(subscription.topic, {}).values()
     filters = sum("FilterPolicy" in each.attributes for each in others if each.id != subscription.id)
     if "FilterPolicy" in subscription.attributes and filters >= FILTER_POLICIES_MAX:
@@ -114,11 +114,13 @@ async def _subscribe(call: Call) -> Result:
     if old is not new and attributes != old.attributes:
         raise invalid("Attributes Reason: Subscription already exists with different attributes")
     # Subscribing again takes over a subscription whose deliveries are denied, and updates the address in its links.
-    access = call.store.access
-    if old is new or old.subscriber == new.subscriber or _is_subscriber(call, old) or subscriber_denial(access, old):
+    if _is_subscriber(call, old):
         new = replace(old, attributes=attributes, base_url=base_url, subscriber=new.subscriber)
+    elif subscriber_denial(call.store.access, old):
+        new = replace(old, token=new.token, base_url=base_url, subscriber=new.subscriber)
     else:
         new = old
+    _require_targets(call, new, "", new.dead_letter_queue)
     text = f"subscribe to the topic {topic.arn}.\nTo confirm the subscription"
     is_pending = new.state == "pending"
     await _save(call, new, _confirmation(call, topic, "SubscriptionConfirmation", text) if is_pending else None)
@@ -190,7 +192,7 @@ def _summary(subscription: Subscription) -> dict[str, str]:
 
 
 async def _get_subscription_attributes(call: Call) -> Result:
-    topic, subscription = await _require(call, is_change=False)
+    _, subscription = await _require(call, is_change=False)
     user = subscription.subscriber.name if subscription.subscriber else "root"
     attributes: dict[str, str | int] = {
         **_summary(subscription),
@@ -204,15 +206,17 @@ async def _get_subscription_attributes(call: Call) -> Result:
     if "FilterPolicy" not in attributes:
         del attributes["FilterPolicyScope"]
     if subscription.is_http:
-        texts = (each.attributes.get("DeliveryPolicy", "") for each in (topic, subscription))
-        attributes["EffectiveDeliveryPolicy"] = effective_policy(*texts).to_json()
+        attributes["EffectiveDeliveryPolicy"] = call.store.shard.state.delivery_policy(subscription).to_json()
     return attributes_result(attributes)
 
 
 async def _set_subscription_attributes(call: Call) -> Result:
     _, subscription = await _require(call, is_change=True)
     changes = {call.input.text("AttributeName"): call.input.text("AttributeValue")}
-    await _save(call, replace(subscription, attributes=settings.subscription_attributes(subscription, changes)))
+    changed = replace(subscription, attributes=settings.subscription_attributes(subscription, changes))
+    if changed.dead_letter_queue not in ("", subscription.dead_letter_queue):
+        _require_targets(call, changed, changed.dead_letter_queue)
+    await _save(call, changed)
     return None
 
 

@@ -172,10 +172,12 @@ class RecordAttempts(Command[SnsState, None], tag="RecordAttempts"):
     def apply(self, state: SnsState) -> None:
         if (backlog := state.backlogs.get(self.subscription_id)) is None:
             return
+        if any(each.delivery.due_ms for each in self.attempts):
+            backlog.first_due_ms = next((each.due_ms for each in state.retries(self.subscription_id)), 1)
         for each in self.attempts:
             if state.replace_delivery(self.subscription_id, each.delivery, each.retry):
                 backlog.discarded += each.is_discarded
-        backlog.error = self.error or backlog.error
+        backlog.error = self.error or (backlog.error if backlog.discarded or backlog.pending else "")
         state.save_backlog(self.subscription_id)
 
 

@@ -20,9 +20,10 @@ from cluster.replica import ReplicaError
 from cluster.replica.batching import BATCH_BYTES_MAX
 from net.http.url import split_credentials
 from net.resilience.retries import Backoff
+from runtime.pacing import CooperativeYielder
 from runtime.tasks import TaskScope, wait_for_event
 from services.notifications.sns.commands import Attempt, RecordAttempts
-from services.notifications.sns.delivery_policy import DeliveryPolicy, effective_policy
+from services.notifications.sns.delivery_policy import DeliveryPolicy
 from services.notifications.sns.grants import subscriber_denial
 from services.notifications.sns.records import Delivery, Message, Subscription, arn_resource
 from services.notifications.sns.rendering import Rendering
@@ -42,6 +43,8 @@ HTTP_TIMEOUT_S, QUEUE_TIMEOUT_S = 15.0, 5.0
 WAIT_S_MAX = 1.0
 """The longest sleep before the clock is read again, because the clock can be stepped."""
 BACKOFF = Backoff(base_delay_s=0.1, delay_s_max=2.0)
+REPORT_AFTER, REPORT_INTERVAL = 5, 100
+"""The number of consecutive failures before the first report, and between reports."""
 
 _log = logging.getLogger(__name__)
 
@@ -69,8 +72,8 @@ class Dispatcher:
         self._state = store.shard.state
         self._wakeups: dict[str, asyncio.Event] = {}
         """An event for each subscription that has a task."""
-        self._rendering = asyncio.Lock()
-        """Limits the work in one iteration of the event loop to one message, however many tasks are ready."""
+        self._rendering, self._yielder = asyncio.Lock(), CooperativeYielder()
+        """Together they limit the work in one iteration of the event loop, however many tasks are ready."""
 
     async def run(self) -> None:
         """Runs until it is cancelled, which also cancels the attempts in progress."""
@@ -98,46 +101,48 @@ class Dispatcher:
             state.on_change = lambda _: None
 
     async def _persist(self, operation: Callable[[], Awaitable[T]]) -> T:
-        """Repeats an operation on the cluster until it succeeds or fails permanently."""
+        """Repeats an operation on the service's own Raft groups until it succeeds."""
         for failures in count():
             try:
                 return await operation()
-            except (ReplicaError, DeliveryFailed) as error:
-                if isinstance(error, DeliveryFailed) and not error.retryable:
-                    raise
-                if failures % 100 == 10:
+            except ReplicaError as error:
+                if failures % REPORT_INTERVAL == REPORT_AFTER:
                     _log.warning("SNS deliveries are delayed", extra={"reason": str(error)})
-            await asyncio.sleep(BACKOFF.delay_s(min(failures, 10), self._store.random))
+            await self._back_off(failures)
         raise AssertionError("unreachable")
 
+    async def _back_off(self, failures: int) -> None:
+        await asyncio.sleep(BACKOFF.delay_s(min(failures, 10), self._store.random))
+
     async def _drain(self, subscription_id: str) -> None:
-        state, wakeup, first_sequence, is_abandoned = self._state, self._wakeups[subscription_id], 0, False
+        state, wakeup, abandonment = self._state, self._wakeups[subscription_id], ""
         while (backlog := state.backlogs.get(subscription_id)) is not None and backlog.pending:
             wakeup.clear()
             subscription = state.subscriptions[subscription_id]
-            topic = state.topics.get(subscription.topic)
-            texts = (each.attributes.get("DeliveryPolicy", "") if each else "" for each in (topic, subscription))
-            policy = effective_policy(*texts)
-            due, wait_s = self._select(subscription, policy, max(first_sequence, backlog.first_sequence))
-            # Without the users, the subscriber's grants would appear to be revoked.
-            if not due or (self._access and subscription.subscriber and self._access.directory is None):
+            policy = state.delivery_policy(subscription)
+            due, wait_s = self._select(subscription, policy)
+            if not due:
                 await wait_for_event(wakeup, wait_s)
                 continue
-            if is_abandoned:
-                attempts, error = [Attempt(each) for each in due], ""
-            else:
-                attempts, error = await self._deliver(subscription, policy, due)
-                is_abandoned = bool(error) and subscription.is_http and subscription.state == "deleted"
-            await self._persist(partial(self._store.shard.propose, RecordAttempts(subscription_id, attempts, error)))
-            finished = (each.delivery.sequence + 1 for each in attempts if not each.delivery.due_ms)
-            first_sequence = max(finished, default=first_sequence)
-            if subscription.is_http and policy.receives_per_s_max and not is_abandoned:
+            attempts, error = await self._deliver(subscription, policy, due, abandonment)
+            abandonment = error if subscription.is_http and subscription.state == "deleted" else ""
+            await self._record(subscription, attempts, error)
+            if subscription.is_http and policy.receives_per_s_max and not abandonment:
                 await asyncio.sleep(len(attempts) / policy.receives_per_s_max)
         del self._wakeups[subscription_id]
 
-    def _select(self, subscription: Subscription, policy: DeliveryPolicy, first: int) -> tuple[list[Delivery], float]:
+    async def _record(self, subscription: Subscription, attempts: list[Attempt], error: str) -> None:
+        await self._persist(partial(self._store.shard.propose, RecordAttempts(subscription.id, attempts, error)))
+
+    async def _denial(self, subscription: Subscription, queue: str = "") -> str:
+        """Returns `subscriber_denial` once the users are known. Without them, all grants appear to be revoked."""
+        while self._access and subscription.subscriber and self._access.directory is None:  # noqa: ASYNC110 - it is rare
+            await asyncio.sleep(WAIT_S_MAX)
+        return subscriber_denial(self._access, subscription, queue)
+
+    def _select(self, subscription: Subscription, policy: DeliveryPolicy) -> tuple[list[Delivery], float]:
         """Returns the deliveries that are due, and the time to wait if there are none."""
-        fresh = self._state.first_attempts(subscription.id, first)
+        fresh = self._state.first_attempts(subscription.id)
         if not subscription.is_http:
             return [*islice(fresh, BATCH_MESSAGES_MAX)], WAIT_S_MAX
         share = max(1, REQUESTS_MAX // len(self._wakeups))
@@ -156,26 +161,26 @@ class Dispatcher:
         base_url = self._public_url or subscription.base_url
         rendering = Rendering(subscription, base_url, signer, links_have_token=self._access is not None)
         items, bytes_left = list[_Item](), min(BATCH_BYTES_MAX, LOADED_BYTES_MAX // len(self._wakeups))
-        for delivery in due:
-            async with self._rendering:
-                await asyncio.sleep(0)
+        async with self._rendering:
+            for delivery in due:
                 if (message := self._state.message(delivery.sequence)) is None:
                     continue  # A former leader has just recorded the delivery.
                 body = rendering.body(message, delivery.sequence)
-            bytes_left -= len(body.encode()) + (0 if subscription.is_http else message_size(message))
-            if items and bytes_left < 0:
-                break
-            items.append(_Item(delivery, message, body))
+                size = len(body.encode()) + message_size(message)
+                await self._yielder.record_work(50 + size // 200 + (500 if is_signed else 0))
+                if (bytes_left := bytes_left - size) < 0 and items:
+                    break
+                items.append(_Item(delivery, message, body))
         return rendering, items
 
     async def _deliver(
-        self, subscription: Subscription, policy: DeliveryPolicy, due: list[Delivery]
+        self, subscription: Subscription, policy: DeliveryPolicy, due: list[Delivery], abandonment: str
     ) -> tuple[list[Attempt], str]:
-        """Attempts the first deliveries. Returns their results, and the reason of the last failure."""
+        """Attempts the first deliveries, or fails them with `abandonment`. Returns the results and the last error."""
         rendering, items = await self._render(subscription, due)
         failures: Failures
-        if denial := subscriber_denial(self._access, subscription):
-            failures = [DeliveryFailed(denial, retryable=False)] * len(items)
+        if reason := abandonment or await self._denial(subscription):
+            failures = [DeliveryFailed(reason, retryable=False)] * len(items)
         else:
             failures = await self._send(rendering, policy, items)
         attempts, undeliverable, error, is_deleted = [], [], "", subscription.state == "deleted"
@@ -200,10 +205,10 @@ class Dispatcher:
 
     async def _move_to_dead_letter_queue(self, rendering: Rendering, items: list[_Item], error: str) -> list[Attempt]:
         subscription, discarded = rendering.subscription, [True] * len(items)
-        if (queue := subscription.dead_letter_queue) and not subscriber_denial(self._access, subscription, queue):
+        if (queue := subscription.dead_letter_queue) and not await self._denial(subscription, queue):
             discarded = [each is not None for each in await self._send_to_queue(rendering, queue, items)]
         self._results.labels("dead-lettered").inc(discarded.count(False))
-        if any(discarded) and subscription.state != "deleted":
+        if any(discarded):
             self._results.labels("discarded").inc(sum(discarded))
             fields = {"subscription": subscription.arn, "messages": sum(discarded), "reason": error}
             _log.warning("undeliverable SNS messages were discarded", extra=fields)
@@ -224,13 +229,25 @@ class Dispatcher:
         return [None] * len(items)
 
     async def _send_to_queue(self, rendering: Rendering, queue: str, items: Sequence[_Item]) -> Failures:
-        messages = [rendering.sqs_message(each.message, each.body) for each in items]
-        try:
-            await self._persist(partial(self._sender.send_to_sqs, queue, messages, QUEUE_TIMEOUT_S))
-        except DeliveryFailed as error:
-            if error.is_target_missing or len(items) == 1:
-                return [error] * len(items)
-            return [(await self._send_to_queue(rendering, queue, [each]))[0] for each in items]
+        """Waits until the queue has accepted or permanently rejected each item, in order."""
+        messages, subscription = (
+            [rendering.sqs_message(each.message, each.body) for each in items],
+            rendering.subscription,
+        )
+        for failures in count():
+            try:
+                await self._sender.send_to_sqs(queue, messages, QUEUE_TIMEOUT_S)
+                break
+            except DeliveryFailed as error:
+                # The broker rejects a whole batch if one message is invalid, or if the queue has no room for all.
+                if len(items) > 1 and (error.is_target_full or not (error.retryable or error.is_target_missing)):
+                    first = await self._send_to_queue(rendering, queue, items[: len(items) // 2])
+                    return first + await self._send_to_queue(rendering, queue, items[len(items) // 2 :])
+                if not error.retryable:
+                    return [error] * len(items)
+                if failures % REPORT_INTERVAL == REPORT_AFTER:
+                    await self._record(subscription, [], str(error))
+            await self._back_off(failures)
         return [None] * len(items)
 
     async def _post(self, rendering: Rendering, policy: DeliveryPolicy, item: _Item) -> DeliveryFailed | None:

@@ -58,7 +58,7 @@ class Subscription(Struct, frozen=True, omit_defaults=True):
     attributes: dict[str, str] = {}
     state: Literal["pending", "confirmed", "deleted"] = "pending"
     is_authenticated: bool = False
-    """Whether only a signed request can unsubscribe."""
+    """Whether only a signed request can unsubscribe an endpoint that needed a confirmation."""
     revision: int = 0
 
     @property

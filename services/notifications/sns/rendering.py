@@ -72,7 +72,9 @@ class Rendering(NamedTuple):
         attributes = message.attributes if self.subscription.is_raw else {}
         # A standard queue gets the group of a standard topic's message, but not that of a FIFO topic's.
         group = "" if message.deduplication_id and not self.subscription.endpoint.endswith(".fifo") else message.group
-        return SqsMessage(body, attributes, group, message.deduplication_id, message.trace_header)
+        # The queue must keep a message whose deduplication ID had expired at the topic, however late both arrive.
+        delivery_id = f"{message.id}.{self.subscription.id}"
+        return SqsMessage(body, attributes, group, message.deduplication_id, message.trace_header, delivery_id)
 
     def http_headers(self, message: Message, content_type: str, credentials: str) -> tuple[tuple[str, str], ...]:
         subscription, is_notification = self.subscription, message.type == "Notification"

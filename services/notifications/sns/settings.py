@@ -106,7 +106,7 @@ def subscription_attributes(
 
 def _check_subscription_attribute(subscription: Subscription, name: str, value: str) -> bool:
     """Returns whether a valid value differs from the default."""
-    if len(value) > ATTRIBUTE_CHARACTERS_MAX and name != "FilterPolicy":
+    if len(value) > ATTRIBUTE_CHARACTERS_MAX:
         raise ValueError(f"{name[:100]}: the value is too long")
     match name:
         case "RawMessageDelivery":

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from cluster.replica import CommandRefused
 from cluster.replica.record_state import RecordEngine, RecordState
+from services.notifications.sns.delivery_policy import DeliveryPolicy, effective_policy
 from services.notifications.sns.records import Delivery, Message, Resource, Subscription, Topic
 
 T = TypeVar("T")
@@ -40,7 +41,8 @@ class Backlog(Struct, array_like=True, gc=False):
 
     pending: int = 0
     first_sequence: int = 0
-    """A lower bound of the pending sequences, at which scans start so that they skip the tombstones of earlier ones."""
+    first_due_ms: int = 1
+    """Lower bounds of the first attempts and of the retries. Scans start at them, and so skip older tombstones."""
     discarded: int = 0
     error: str = ""
 
@@ -96,17 +98,23 @@ class SnsState(RecordState):
             raise CommandRefused("NotFound", "Topic does not exist")
         return self.topics[name]
 
+    def delivery_policy(self, subscription: Subscription) -> DeliveryPolicy:
+        records = self.topics.get(subscription.topic), subscription
+        return effective_policy(*(each.attributes.get("DeliveryPolicy", "") if each else "" for each in records))
+
     def message(self, sequence: int) -> Message | None:
         return self.load(MESSAGE + sequence.to_bytes(8), Message)
 
-    def first_attempts(self, subscription_id: str, first_sequence: int) -> Iterator[Delivery]:
+    def first_attempts(self, subscription_id: str) -> Iterator[Delivery]:
         """Returns the deliveries that have no failed attempt, in the order of publication."""
-        rows = self.scan(_delivery_key(subscription_id, 0, first_sequence), _delivery_key(subscription_id, 1, 0))
+        first = self.backlogs[subscription_id].first_sequence
+        rows = self.scan(_delivery_key(subscription_id, 0, first), _delivery_key(subscription_id, 1, 0))
         return (_decode(value, Delivery) for _, value in rows)
 
     def retries(self, subscription_id: str) -> Iterator[Delivery]:
         """Returns the other deliveries, earliest first."""
-        rows = self.scan(_delivery_key(subscription_id, 1, 0), DELIVERY + subscription_id.encode() + b"\xff")
+        first_ms = self.backlogs[subscription_id].first_due_ms
+        rows = self.scan(_delivery_key(subscription_id, first_ms, 0), DELIVERY + subscription_id.encode() + b"\xff")
         return (_decode(value, Delivery) for _, value in rows)
 
     # For commands
@@ -157,10 +165,7 @@ class SnsState(RecordState):
         value = FORMAT_VERSION + encode(Delivery(sequence))
         for each in subscription_ids:
             self.put(_delivery_key(each, 0, sequence), value)
-            backlog = self.backlogs[each]
-            if not backlog.pending:
-                backlog.first_sequence = sequence
-            backlog.pending += 1
+            self.backlogs[each].pending += 1
         return sequence
 
     def replace_delivery(self, subscription_id: str, old: Delivery, new: Delivery | None) -> bool:
@@ -169,10 +174,14 @@ class SnsState(RecordState):
         if self.load(key, Delivery) != old:
             return False
         self.delete(key)
+        backlog = self.backlogs[subscription_id]
+        if not old.due_ms:  # A batch has the oldest first attempts, and one command records all of them.
+            backlog.first_sequence = max(backlog.first_sequence, old.sequence + 1)
         if new is not None:
+            backlog.first_due_ms = min(backlog.first_due_ms, new.due_ms)
             self.save(_delivery_key(subscription_id, new.due_ms, new.sequence), new)
             return True
-        self.backlogs[subscription_id].pending -= 1
+        backlog.pending -= 1
         if (references := self.load(REFERENCES + suffix, int) or 0) > 1:
             self.save(REFERENCES + suffix, references - 1)
         else:

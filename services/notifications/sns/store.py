@@ -6,7 +6,7 @@ The methods raise ValueError with the text of an `InvalidParameter` error, Comma
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache, lru_cache
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any
@@ -60,6 +60,7 @@ class TopicStore:
     access: "AccessControl | None" = None
     scheme: str = "http://"
     _signer: "Signer | None" = None
+    _signer_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def now_ms(self) -> int:
         return int(self.wall_s() * 1000)
@@ -99,12 +100,13 @@ class TopicStore:
         """Returns the cluster's signer. The first call in a cluster creates the key."""
         from services.notifications.sns.signing import Signer, generate_key
 
-        while self._signer is None:
-            if (key := (await self.shard.read()).load(SIGNING_KEY, bytes)) is None:
-                key = await asyncio.get_running_loop().run_in_executor(None, generate_key)
-                await self.shard.propose(SetSigningKey(key))
-            else:
-                self._signer = Signer(key)
+        async with self._signer_lock:
+            while self._signer is None:
+                if (key := (await self.shard.read()).load(SIGNING_KEY, bytes)) is None:
+                    key = await asyncio.get_running_loop().run_in_executor(None, generate_key)
+                    await self.shard.propose(SetSigningKey(key))
+                else:
+                    self._signer = Signer(key)
         return self._signer
 
 

@@ -3,6 +3,8 @@
 import asyncio
 from collections.abc import Mapping, Sequence
 
+from msgspec.structs import replace
+
 from cluster.aws.protocols import AwsError
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from cluster.users.tokens import ROOT
@@ -12,6 +14,7 @@ from services.broker.api.sqs.messages import ATTRIBUTES_MAX, apply_sqs_rules, pr
 from services.broker.queues.records import QueueRecord, SendOptions
 from services.broker.wire.records import KafkaRecord
 
+MESSAGE_ID_CHARACTERS_MAX = 128
 MESSAGES_PER_YIELD = 100
 
 
@@ -40,7 +43,14 @@ async def parse_messages(
             prepared.append(prepare_forwarded(sender, message.trace_header, queue, _to_input(message), now_ms))
         except AwsError as error:
             raise invalid_argument(error.message) from None
-    return [each.record for each in prepared], [each.options for each in prepared]
+    options = [_identified(each.options, message.message_id) for each, message in zip(prepared, messages, strict=True)]
+    return [each.record for each in prepared], options
+
+
+def _identified(options: SendOptions, message_id: str) -> SendOptions:
+    if len(message_id) > MESSAGE_ID_CHARACTERS_MAX:
+        raise invalid_argument(f"message_id has at most {MESSAGE_ID_CHARACTERS_MAX} characters")
+    return replace(options, dedup=message_id) if message_id and options.dedup else options
 
 
 def _sender(context: CallContext) -> str:

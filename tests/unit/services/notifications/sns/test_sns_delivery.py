@@ -6,6 +6,7 @@ from itertools import pairwise
 
 import pytest
 
+from services.notifications.sns import signing
 from services.notifications.sns.state import DEDUPLICATION, SnsState
 from tests.unit.services.notifications.sns.harness import Rejected, queue_arn, simulate
 
@@ -60,6 +61,7 @@ def test_an_invalid_message_is_dead_lettered_alone_and_a_missing_queue_discards(
         for text in ("a", "b", "invalid", "c"):
             await sns.publish(topic, text)
         await asyncio.sleep(600)
+        assert sns.state.backlogs[kept[-36:]].error == "UNAVAILABLE"
         sns.is_broker_down = False
         await sns.drain()
         assert sns.bodies("q") == ["a", "b", "c"]
@@ -73,7 +75,8 @@ def test_messages_outlive_their_topic_and_a_restart_and_are_then_removed():
     async def test(sns):
         topic = await sns.create_topic("t")
         await sns.subscribe_queue(topic, "q")
-        await sns.subscribe(topic, "http", "http://hook/hang")
+        await sns.subscribe_queue(topic, "small")
+        await sns.subscribe(topic, "http", "http://hook/hang", RawMessageDelivery="true", RedrivePolicy=REDRIVE)
         sns.dispatcher.cancel()
         for number in range(100):
             await sns.publish(topic, str(number))
@@ -85,7 +88,7 @@ def test_messages_outlive_their_topic_and_a_restart_and_are_then_removed():
             assert getattr(reloaded, name) == getattr(sns.state, name)
         sns.dispatcher = sns.start_dispatcher()
         await sns.drain()
-        assert sns.bodies("q") == [*map(str, range(100))]
+        assert sns.bodies("q") == sns.bodies("small") == sns.bodies("dead") == [*map(str, range(100))]
         assert len(sns.requests["/hang"]) == 16
         assert stored_kinds(sns) == {b"t", b"q", b"k"}
 
@@ -108,6 +111,7 @@ def test_a_fifo_topic_deduplicates_for_five_minutes(scope, expected):
         assert await publish("d") != first
         await sns.drain()
         assert sns.bodies("q.fifo") == expected
+        assert len({each.message_id for each in sns.queues["q.fifo"]}) == len(expected)
         assert len([*sns.state.scan(DEDUPLICATION, DEDUPLICATION + b"\xff")]) == 1
 
     simulate(test)
@@ -147,5 +151,20 @@ def test_a_full_disk_rejects_new_data_but_not_deletions():
         await sns.call("Unsubscribe", SubscriptionArn=subscription)
         await sns.call("DeleteTopic", TopicArn=topic)
         assert not stored_kinds(sns)
+
+    simulate(test)
+
+
+def test_concurrent_deliveries_generate_one_key(monkeypatch):
+    keys = [signing.generate_key()]
+    monkeypatch.setattr(signing, "generate_key", keys.pop)
+
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        for number in range(5):
+            await sns.subscribe(topic, "sqs", queue_arn(number))
+        await sns.publish(topic, "a")
+        await sns.drain()
+        assert len(sns.queues) == 5
 
     simulate(test)

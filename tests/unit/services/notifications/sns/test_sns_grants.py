@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
@@ -99,7 +100,9 @@ def test_deliveries_end_with_a_grant_or_the_user_but_not_with_a_password(access,
         await act_as(None, sns.publish(topic, "a"))
         install(access, BOB, *filter(None, [changed]))
         await act_as(None, sns.publish(topic, "denied"))
+        (before,) = sns.state.subscriptions.values()
         await act_as(BOB, sns.subscribe_queue(topic, "q"))
+        assert sns.state.subscriptions[before.id].token != before.token
         await act_as(None, sns.publish(topic, "b"))
         assert sns.bodies("q") == ["a", "b"]
 
@@ -118,5 +121,20 @@ def test_deliveries_wait_until_the_users_are_loaded(access):
         install(access, ANN)
         await sns.drain()
         assert sns.bodies("q") == ["a"]
+
+    simulate(test, access)
+
+
+def test_an_administrator_changes_a_subscription_but_cannot_redirect_it(access):
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        change = partial(sns.call, "SetSubscriptionAttributes", SubscriptionArn=await sns.subscribe_queue(topic, "q"))
+        install(access, user := User("eve", "3", grants=(replace(READ, actions=("admin",)),)))
+        sns.user.principal = access.principal(user)
+        await change(AttributeName="FilterPolicy", AttributeValue='{"a": [1]}')
+        with pytest.raises(Rejected, match="AuthorizationError"):
+            await change(
+                AttributeName="RedrivePolicy", AttributeValue=json.dumps({"deadLetterTargetArn": queue_arn("r")})
+            )
 
     simulate(test, access)

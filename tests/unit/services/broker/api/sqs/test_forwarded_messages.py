@@ -145,3 +145,12 @@ async def test_a_broker_without_sqs_messages_stores_nothing_and_is_retried(old_b
         await deliveries.send("jobs", SqsMessage("a", ATTRIBUTES))
     assert failure.value.retryable
     assert await deliveries.receive("jobs") == []
+
+
+async def test_a_message_id_replaces_the_deduplication_id_except_for_receivers(deliveries):
+    await deliveries.create("q.fifo", **FIFO)
+    await deliveries.send("q.fifo", *(SqsMessage(each, {}, "g", "same", message_id=each) for each in "aab"))
+    received = [
+        (each["Body"], each["Attributes"]["MessageDeduplicationId"]) for each in await deliveries.receive("q.fifo")
+    ]
+    assert received == [("a", "same"), ("b", "same")]
