@@ -91,6 +91,17 @@ def create_schedule(target: Target) -> None:
     )
 
 
+def create_sns_topic(target: Target) -> None:
+    aws(target, "sns").create_topic(Name="news", Attributes={"DisplayName": CANARY})
+
+
+def send_email(target: Target) -> None:
+    message = {"Subject": {"Data": CANARY}, "Body": {"Text": {"Data": CANARY}}}
+    aws(target, "ses").send_email(
+        Source="a@example.test", Destination={"ToAddresses": ["b@example.test"]}, Message=message
+    )
+
+
 def register_service(target: Target) -> None:
     import consul
 

@@ -35,9 +35,11 @@ from services.gateway.http2.downstream import STREAMS_MAX
 from services.kv.api.http import http_limits as kv_limits
 from services.kv.config import KvSection
 from services.lock.main import MESSAGE_BYTES_MAX
+from services.notifications.api.sns import REQUEST_BYTES_MAX as SNS_BYTES_MAX
 from services.notifications.mail import smtp_port, smtp_session
 from services.notifications.mail.api import LIMITS as MAILPIT
 from services.notifications.mail.config import MESSAGE_BYTES_MAX as MAIL_BYTES_MAX
+from services.notifications.main import AWS_LIMITS as SNS
 from services.objects.api.s3.content import UPLOAD_BYTES_MAX
 from services.objects.api.s3.handler import LIMITS as S3
 from services.postgres.proxy.ports import STARTUP_BYTES_MAX, STARTUP_S_MAX
@@ -115,6 +117,7 @@ LIMITS: dict[str, list[float]] = {
     "documents: DynamoDB": aws(DYNAMODB, DYNAMODB.body_bytes_max, DYNAMODB.receive_s_max),
     "search: OpenSearch": plain(SEARCH),
     "tables: Iceberg REST": plain(ICEBERG),
+    "notifications: SNS, SES": aws(SNS, SNS.body_bytes_max, SNS_BYTES_MAX, SNS.receive_s_max),
     "notifications: SMTP": [
         smtp_port.CONNECTIONS_MAX,
         MAIL_BYTES_MAX,
