@@ -33,7 +33,7 @@ _TRANSPORT_PACKAGES = frozenset(
 )
 CLIENT_PACKAGES = _TRANSPORT_PACKAGES | {
     *("aioboto3", "aiobotocore", "boto3", "botocore", "minio", "s3transfer"),
-    *("aiokafka", "consul", "etcd3gw", "kafka", "opensearchpy", "redis", "valkey"),
+    *("aiokafka", "aiosmtplib", "consul", "etcd3gw", "kafka", "opensearchpy", "redis", "smtplib", "valkey"),
     *("asyncpg", "pg8000", "psycopg", "psycopg2", "psycopg_pool", "django", "sqlalchemy", "sqlmodel"),
     *("factory", "model_bakery"),
 }

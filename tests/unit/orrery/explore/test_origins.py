@@ -34,6 +34,7 @@ def define(package, source, inner):
     ("packages", "senders"),
     [
         (["botocore"], [(True, True)]),
+        (["smtplib"], [(True, True)]),
         (["unknown_client"], [(False, True)]),
         (["botocore", "application"], []),
         (["unknown_client", "application"], []),
