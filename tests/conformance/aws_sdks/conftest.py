@@ -1,5 +1,5 @@
 """Fixtures that build the shared npm and Maven projects. Each AWS API has a `*_suite.py`, which only
-`make aws-sdk-tests` collects, and one program per language in `js/` and `java/`.
+`make aws-sdk-tests` collects, and one program per language in `js/` and `java/`. `spring/` is a separate Maven project.
 """
 
 import shutil
