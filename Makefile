@@ -185,7 +185,7 @@ shop-test: setup ## explore examples/shop with its bugs and with their fixes, an
 	@$(MAKE) --no-print-directory --silent NAME=shop build/examples/shop/.stamp
 	@SHOP_RUNS=$(RUNS) $(PYTEST) -raP --timeout 900 tests/shop
 
-aws-sdk-tests: setup clients ## test the AWS APIs with the AWS CLI, boto3 and the JavaScript and Java SDKs (needs npm, java, mvn)
+aws-sdk-tests: setup clients ## test the AWS APIs with the AWS CLI, boto3, the JavaScript and Java SDKs and Spring Cloud AWS (needs npm, java, mvn)
 	@$(PYTEST) --timeout 900 tests/conformance/aws_sdks/*_suite.py
 
 search-peer: setup ## compare the search engine with OpenSearch on random requests (OPENSEARCH_PEER_URL=URL, a disposable server)
@@ -303,6 +303,7 @@ bench-idle: ## measure the start time of a cluster, and its CPU and memory use a
 bench-kv: ## measure the write throughput of three kv nodes (needs etcd-client, etcd-server)
 bench-kv-latency: ## measure single-client write latency (needs etcd-server)
 bench-lock: ## measure lock throughput and latency (needs etcd-server)
+bench-notifications: moto-peer ## compare the fan-out from SNS to five queues with moto's server, and measure the memory of an idle node
 bench-objects: seaweedfs-peer ## compare the object store with SeaweedFS and nginx (needs wrk, nginx)
 bench-postgres: ## compare pgbench through the postgres address, through PgBouncer and directly (needs postgresql, pgbouncer)
 bench-registry: ## measure the registry with 10,000 instances (needs etcd-server)
@@ -343,6 +344,7 @@ elasticmq-peer: build/elasticmq/.stamp ## fetch ElasticMQ, for bench-sqs (needs 
 iceberg-peer: build/iceberg/.stamp ## fetch Iceberg's compatibility kit and reference REST servlet (needs Maven and Java)
 jaeger-peer: build/jaeger/bin/jaeger-all-in-one ## install Jaeger from conda-forge, for bench-telemetry (needs micromamba)
 kafka-peer: build/kafka/.stamp ## fetch Apache Kafka, for bench-broker (needs Maven and Java)
+moto-peer: build/moto/.stamp ## install moto's server, for bench-notifications
 opensearch-peer: build/opensearch/libexec/opensearch/bin/opensearch ## install OpenSearch from conda-forge, for bench-search (needs micromamba)
 peers: build/peers/.stamp ## install RocksDB and LMDB, for bench-storage
 seaweedfs-peer: build/seaweedfs/bin/weed ## install SeaweedFS from conda-forge, for bench-objects (needs micromamba)
@@ -392,12 +394,13 @@ INSTALL_LOCKED = rm -rf $(@D) && $(CREATE_ENVIRONMENT) $(@D) && tools/install $(
 build/clients/.stamp: requirements/clients.lock
 build/localstack/.stamp: tests/conformance/localstack/requirements.txt
 build/localstack/.stamp: CREATE_ENVIRONMENT = python3.13 -m venv
+build/moto/.stamp: requirements/moto.lock
 build/peers/.stamp: requirements/peers.lock
 build/programs/.stamp: requirements/programs.lock
 build/pynamodb/.stamp: tests/conformance/documents/pynamodb_requirements.txt
 build/search-suites/.stamp: tests/conformance/search/suite_requirements.txt
 
-$(patsubst %,build/%/.stamp,clients localstack peers programs pynamodb search-suites): build/%/.stamp: | $(STAMPS)/base
+$(patsubst %,build/%/.stamp,clients localstack moto peers programs pynamodb search-suites): build/%/.stamp: | $(STAMPS)/base
 	@echo "$*: installing $(firstword $^)"
 	@$(INSTALL_LOCKED)
 	@touch $@

@@ -33,7 +33,7 @@ class Prerequisite:
             process = subprocess.run([text, self.version_argument], capture_output=True, text=True, check=False)
             text = process.stdout + process.stderr
         else:
-            text = text.removesuffix("-SNAPSHOT.jar").rpartition("-")[2]
+            text = text.removesuffix("-SNAPSHOT.jar").removesuffix(".dist-info").rpartition("-")[2]
         match = re.search(r"\d{1,4}(?:\.\d{1,4}){1,2}", text)
         return f"{self.name} {match[0]}" if match else None
 
@@ -51,6 +51,7 @@ ICEBERG = Prerequisite("Iceberg", "build/iceberg/lib/iceberg-core-*[0-9].jar", "
 JAEGER = Prerequisite("Jaeger", "build/jaeger/bin/jaeger-all-in-one", "make jaeger-peer", "version")
 JAVA = Prerequisite("Java", "java", "apt-get install default-jre-headless", "-version")
 KAFKA = Prerequisite("Kafka", "build/kafka/lib/kafka_2*.jar", "make kafka-peer", "")
+MOTO = Prerequisite("moto", "build/moto/lib/python*/site-packages/moto-*.dist-info", "make moto-peer", "")
 NGINX = Prerequisite("nginx", "nginx", "apt-get install nginx-light", "-v")
 NODE = Prerequisite("Node.js", "node", "apt-get install nodejs", "--version")
 OPENSEARCH = Prerequisite(
