@@ -18,6 +18,7 @@ from tests.conformance.s3.conftest import env_variables
 
 FOLDER = Path(__file__).parent
 COMMAND_S_MAX = 400
+SERVICES = "objects,broker,documents,scheduler,notifications"
 SLOW_MODULES = {"sqs"}
 """The modules that run only on request. The provider polls for two minutes after it deletes a queue."""
 PROVIDER = "plugins/*/hashicorp/aws/*/*/terraform-provider-aws*"
@@ -81,7 +82,7 @@ class OpenTofu:
 def cluster(data_dir: Path) -> Iterator[OrreryCluster]:
     if reason := orrery_skip_reason():
         pytest.skip(reason)
-    cluster = OrreryCluster(data_dir, services="objects,broker,documents,scheduler", options=("--profile", "small"))
+    cluster = OrreryCluster(data_dir, services=SERVICES, options=("--profile", "small"))
     yield cluster
     cluster.close()
 
