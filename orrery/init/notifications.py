@@ -1,7 +1,8 @@
 """Replaces mail catchers, and the emulators of only SNS or SES."""
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from orrery.init.compose import Container
@@ -11,7 +12,9 @@ from orrery.init.setup_commands import option, simple_commands
 _PRIVILEGED_PORTS = range(1024)
 _RELAY_SETTING = re.compile(r"RELAY|OUTGOING|MP_SMTP_FORWARD", re.IGNORECASE)
 _ACCEPTS_ANY_LOGIN = ("MP_SMTP_AUTH_ACCEPT_ANY", "MP_SMTP_AUTH_ALLOW_INSECURE")
-_MAILPIT_FEATURES = re.compile(r"MP_(?:\w*TLS\w*|WEBROOT|WEBHOOK_URL|TAG\w*|ENABLE_CHAOS|CHAOS_TRIGGERS|MAX_AGE)")
+_MAILPIT_FEATURES = re.compile(
+    r"MP_(?:(?:SMTP|UI)_(?:REQUIRE_)?(?:START)?TLS\w*|WEBROOT|WEBHOOK_URL|TAG\w*|ENABLE_CHAOS|CHAOS_TRIGGERS|MAX_AGE)"
+)
 """The variables of Mailpit that change what clients observe, and are not converted."""
 
 
@@ -33,7 +36,8 @@ class Listener(NamedTuple):
         return next(published, self.defaults[-1 if is_old else 0])
 
 
-class MailCatcher(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class MailCatcher:
     """An SMTP server that stores mail and serves it over HTTP."""
 
     name: str
@@ -63,7 +67,7 @@ MAILPIT = MailCatcher(
     Listener([1025], "MP_SMTP_BIND_ADDR", ["--smtp", "-s"]),
     Listener([8025], "MP_UI_BIND_ADDR", ["--listen", "-l"]),
 )
-MAIL_CATCHERS = {
+MAIL_CATCHERS: dict[str, Callable[[Container], Replacement]] = {
     "mailpit": MAILPIT,
     "mailhog": MailCatcher(
         "MailHog",

@@ -19,7 +19,7 @@ from services.notifications.sns.commands import TOPIC_SUBSCRIPTIONS_MAX
 from services.notifications.sns.records import Subscription, Topic
 
 _TOPIC_NAME = re.compile(r"[A-Za-z0-9_-]{1,256}|[A-Za-z0-9_-]{1,251}\.fifo")
-_ARN = re.compile(rb"Arn>([^<]+)<")
+_ARN = re.compile(rb"Arn>(arn:[^<>]{1,512})<")
 _DIFFERENT = "already exists with different attributes"
 
 
