@@ -29,7 +29,7 @@ _QUERY_VERSIONS = {
 _QUERY_ACTIONS = (
     (re.compile(r"Queue|Message").search, "sqs"),
     (re.compile(r"Topic|Publish|[Ss]ubscri").search, "sns"),
-    (re.compile(r"Email|SendQuota|VerifyDomain|IdentityVerification").search, "ses"),
+    (re.compile(r"Email|SendQuota|VerifyDomain|IdentityVerification|ListIdentities").search, "ses"),
     (re.compile(r"GetCallerIdentity|GetSessionToken|AssumeRole").match, STS),
 )
 """The APIs of requests without a `Version`, such as those typed for curl."""

@@ -16,7 +16,7 @@ from services.notifications.api.faults import SnsFaultSupport
 from services.notifications.sns.commands import CONFLICT
 from services.notifications.sns.store import TopicStore
 
-REQUEST_BYTES_MAX = 1 << 20
+REQUEST_BYTES_MAX = 4 << 20
 """The maximum size of a form. Percent-encoding can triple the size of a message."""
 CONFLICTS_MAX = 50
 GET_CERTIFICATE = "GetSigningCertificate"
@@ -24,6 +24,7 @@ _ACTIONS = sns_topics.ACTIONS | sns_subscriptions.ACTIONS | sns_publish.ACTIONS 
 _LINKS = ("ConfirmSubscription", "Unsubscribe", GET_CERTIFICATE)
 _TOPIC_PARAMETERS = ("TopicArn", "TargetArn", "ResourceArn", "SubscriptionArn", "Name")
 _match_topic = re.compile(r"(?:(?:[^:]*:){5})?([^:]{0,256})").match
+_find_non_xml = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]").search
 _STATUSES = {"NotFound": 404, "TopicLimitExceeded": 403, "SubscriptionLimitExceeded": 403}
 
 
@@ -60,6 +61,9 @@ class SnsApi(AwsHandler[SnsRequest, Call]):
         action, parameters = parse_query_request(request.http)
         if request.operation is self.unknown or action != request.operation.name:
             raise AwsError("InvalidAction", f"The action {action[:100]} is not supported.")
+        for name, value in parameters.items():  # Responses repeat all other parameters.
+            if not name.endswith(("Message", "StringValue")) and _find_non_xml(value):
+                raise AwsError("InvalidParameter", "Invalid parameter: a value contains a control character")
         if self.protocol.pipeline.is_active and action not in sns_mobile.ACTIONS:
             found = _match_topic(next((parameters[name] for name in _TOPIC_PARAMETERS if name in parameters), ""))
             request.add_resource(found[1] if found else "")

@@ -10,9 +10,9 @@ from services.notifications.api.sns_subscriptions import phone_number
 from services.notifications.permissions import INBOX
 from services.notifications.sns.attributes import parse_attributes
 from services.notifications.sns.commands import Receipt
-from services.notifications.sns.records import Message, sequence_number
+from services.notifications.sns.records import MESSAGE_BYTES_MAX, Message, sequence_number
 from services.notifications.sns.settings import parse_object
-from services.notifications.sns.store import MESSAGE_BYTES_MAX, invalid, message_size
+from services.notifications.sns.store import MessagesTooLong, invalid
 
 BATCH_ENTRIES_MAX, ENTRY_ID_CHARACTERS_MAX = 10, 80
 _PROTOCOLS = ("sqs", "http", "https", "email", "email-json", "sms")
@@ -98,10 +98,12 @@ async def _publish_batch(call: Call) -> Result:
                 "InvalidBatchEntryId", f"The Id of a batch entry in the batch request {reason}: {each[:200]}"
             )
     messages = [_parse_message(call, each, position) for position, each in enumerate(entries, 1)]
-    if sum(map(message_size, messages)) > MESSAGE_BYTES_MAX:
-        raise AwsError("BatchRequestTooLong", "The length of all the messages put together is more than the limit.")
     accepted = shortened_page_length(call.request, len(messages), may_be_empty=True)  # The fault `partial`.
-    receipts = await call.store.publish(name, messages[:accepted])
+    try:
+        receipts = await call.store.publish(name, messages[:accepted])
+    except MessagesTooLong:
+        reason = "The length of all the messages put together is more than the limit."
+        raise AwsError("BatchRequestTooLong", reason) from None
     successful = [("member", [("Id", each), *_render_receipt(name, done)]) for each, done in zip(ids, receipts)]  # noqa: B905
     failure: list[tuple[str, Content]] = [("Code", "InternalError"), ("Message", "Try again."), ("SenderFault", False)]
     if failed := [("member", [("Id", each), *failure]) for each in ids[len(receipts) :]]:

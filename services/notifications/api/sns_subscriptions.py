@@ -109,14 +109,14 @@ async def _subscribe(call: Call) -> Result:
     if protocol in ("sqs", "sms"):
         new = replace(new, state="confirmed", is_authenticated=True)
     existing = state.by_topic[topic.name].values()
-    old = next((each for each in existing if (each.protocol, each.endpoint) == (protocol, endpoint)), new)
+    old = next((each for each in existing if each.destination == new.destination), new)
     attributes = settings.subscription_attributes(old, call.input.mapping("Attributes"), is_creation=True)
     if old is not new and attributes != old.attributes:
         raise invalid("Attributes Reason: Subscription already exists with different attributes")
     # Subscribing again takes over a subscription whose deliveries are denied, and updates the address in its links.
     if _is_subscriber(call, old):
         new = replace(old, attributes=attributes, base_url=base_url, subscriber=new.subscriber)
-    elif subscriber_denial(call.store.access, old):
+    elif new.subscriber is None or subscriber_denial(call.store.access, old):
         new = replace(old, token=new.token, base_url=base_url, subscriber=new.subscriber)
     else:
         new = old

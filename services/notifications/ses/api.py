@@ -51,6 +51,7 @@ _STATELESS: dict[str, tuple[str, type[shapes.Shape], Callable[[Any], Any]]] = {
     "VerifyEmailAddress": ("", shapes.VerifyEmail, lambda _: None),
     "VerifyDomainIdentity": ("", shapes.VerifyDomain, lambda shape: _token(shape.domain)),
     "GetIdentityVerificationAttributes": ("", shapes.Identities, _verification_attributes),
+    "ListIdentities": ("", shapes.ListIdentities, lambda _: [("Identities", [])]),
     "GET account": ("GetAccount", shapes.Shape, lambda _: {**_ACCOUNT, "SendQuota": _QUOTA}),
     "POST identities": ("CreateEmailIdentity", shapes.CreateIdentity, _identity),
 }

@@ -169,6 +169,12 @@ class Identities(Shape):
     identities: Annotated[list[Name], Meta(max_length=100)] = []
 
 
+class ListIdentities(Shape):
+    identity_type: str = ""
+    max_items: str = ""
+    next_token: str = ""
+
+
 class CreateIdentity(Shape):
     email_identity: Name
     tags: msgspec.Raw = msgspec.Raw()

@@ -58,9 +58,7 @@ class PutSubscription(Command[SnsState, None], tag="PutSubscription"):
         if new.revision:
             is_outdated = new.id not in others or others[new.id].revision != new.revision
         else:
-            is_outdated = any(
-                (each.protocol, each.endpoint) == (new.protocol, new.endpoint) for each in others.values()
-            )
+            is_outdated = new.destination in (each.destination for each in others.values())
         if is_outdated:
             raise CommandRefused(CONFLICT, "The subscription was changed concurrently.")
         if not new.revision and len(others) >= TOPIC_SUBSCRIPTIONS_MAX:

@@ -12,6 +12,7 @@ from functools import partial
 from itertools import chain, count, islice, takewhile, zip_longest
 from typing import NamedTuple, TypeAlias, TypeVar
 
+from msgspec.structs import replace
 from prometheus_client import Counter
 
 from cluster.delivery import DeliveryFailed, HttpTarget, TargetSender
@@ -206,7 +207,14 @@ class Dispatcher:
     async def _move_to_dead_letter_queue(self, rendering: Rendering, items: list[_Item], error: str) -> list[Attempt]:
         subscription, discarded = rendering.subscription, [True] * len(items)
         if (queue := subscription.dead_letter_queue) and not await self._denial(subscription, queue):
-            discarded = [each is not None for each in await self._send_to_queue(rendering, queue, items)]
+            # The queue may reject a raw message for the same reason as the subscribed one, but accept its document.
+            wrapped = rendering._replace(subscription=replace(subscription, attributes={}))
+            for position, failure in enumerate(await self._send_to_queue(rendering, queue, items)):
+                discarded[position] = failure is not None
+                if failure is not None and subscription.is_raw and not failure.is_target_missing:
+                    item = items[position]
+                    item = item._replace(body=wrapped.body(item.message, item.delivery.sequence))
+                    discarded[position] = any(await self._send_to_queue(wrapped, queue, [item]))
         self._results.labels("dead-lettered").inc(discarded.count(False))
         if any(discarded):
             self._results.labels("discarded").inc(sum(discarded))

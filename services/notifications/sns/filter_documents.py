@@ -1,5 +1,6 @@
 """Indexes the attributes or the body of a message once, so that each filter policy needs only lookups."""
 
+import json
 import re
 from collections import defaultdict
 from contextlib import suppress
@@ -7,14 +8,12 @@ from functools import cached_property
 from ipaddress import ip_address
 from typing import Any
 
-import msgspec
-
 from services.notifications.sns.attributes import Attributes
 
 PATH_CHARACTERS_MAX = 1024
 """The maximum length of a policy's key, including its parent keys. Longer paths of a body are not indexed."""
 SEPARATOR = "\ud800"
-"""A lone surrogate, which neither UTF-8 nor the JSON decoder can produce."""
+"""A lone surrogate, which well-formed text does not contain."""
 _resembles_address = re.compile(r"(?:[0-9]{1,3}\.){3}[0-9]{1,3}|(?:[0-9A-Fa-f]{0,4}:){2,8}[0-9A-Fa-f.]{0,15}").fullmatch
 
 
@@ -105,7 +104,8 @@ def body_document(message: str) -> object:
 
 
 def _decode(text: str | bytes) -> object:
+    """Returns a JSON value, or None. Unlike msgspec, the standard library accepts lone surrogates and huge numbers."""
     try:
-        return msgspec.json.decode(text)
-    except (ValueError, msgspec.DecodeError, RecursionError):
+        return json.loads(text, parse_constant=int)  # `int` rejects NaN and Infinity.
+    except (ValueError, RecursionError):
         return None

@@ -24,7 +24,7 @@ __all__ = ["FilterPolicy", "attribute_document", "body_document"]
 POLICY_BYTES_MAX = 256 * 1024
 KEYS_MAX = 5
 COMBINATIONS_MAX = 150
-"""Also limits the depth, because a key's depth is a factor of its combinations."""
+"""This also limits the depth, because a key's depth is a factor of its combinations."""
 WILDCARDS_MAX = 3
 WILDCARD_POINTS_MAX = 100
 _STRING_OPERATORS = ("prefix", "suffix", "equals-ignore-case", "wildcard")

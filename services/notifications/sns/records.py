@@ -8,6 +8,7 @@ from cluster.aws.sts import ACCOUNT_ID
 from net.http.url import split_credentials
 from runtime import Randomness
 
+DEFAULT_MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX = 256 << 10, 1 << 20
 MessageType: TypeAlias = Literal["Notification", "SubscriptionConfirmation", "UnsubscribeConfirmation"]
 
 
@@ -31,6 +32,10 @@ class Topic(Struct, frozen=True, omit_defaults=True):
     @property
     def is_fifo(self) -> bool:
         return self.name.endswith(".fifo")
+
+    @property
+    def message_bytes_max(self) -> int:
+        return int(self.attributes.get("MaximumMessageSize", DEFAULT_MESSAGE_BYTES_MAX))
 
 
 class Subscriber(Struct, frozen=True, omit_defaults=True):
@@ -68,6 +73,11 @@ class Subscription(Struct, frozen=True, omit_defaults=True):
     @property
     def topic(self) -> str:
         return arn_resource(self.topic_arn)
+
+    @property
+    def destination(self) -> tuple[str, str]:
+        """The protocol and the endpoint, which are unique in a topic. A queue has an ARN in every region."""
+        return self.protocol, arn_resource(self.endpoint) if self.protocol == "sqs" else self.endpoint
 
     @property
     def is_http(self) -> bool:

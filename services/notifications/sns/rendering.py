@@ -12,6 +12,9 @@ from services.notifications.sns.records import Message, Subscription, sequence_n
 if TYPE_CHECKING:
     from services.notifications.sns.signing import Signer
 
+_RESERVED = ("aws.", "amazon.")
+"""The prefixes of attributes such as `AWS.SNS.SMS.SMSType`, which SQS rejects."""
+
 
 class Rendering(NamedTuple):
     """The renderer of one subscription's messages."""
@@ -65,11 +68,13 @@ class Rendering(NamedTuple):
             document["MessageAttributes"] = {
                 name: {"Type": kind, "Value": value} for name, (kind, value) in message.attributes.items()
             }
-        return msgspec.json.encode(document).decode()
+        # SQS rejects these two characters unless they are escaped.
+        return msgspec.json.encode(document).decode().replace("\ufffe", r"\ufffe").replace("\uffff", r"\uffff")
 
     def sqs_message(self, message: Message, body: str) -> SqsMessage:
         """Returns the message for the subscribed queue or the dead-letter queue."""
-        attributes = message.attributes if self.subscription.is_raw else {}
+        names = message.attributes if self.subscription.is_raw else ()
+        attributes = {name: message.attributes[name] for name in names if not name.lower().startswith(_RESERVED)}
         # A standard queue gets the group of a standard topic's message, but not that of a FIFO topic's.
         group = "" if message.deduplication_id and not self.subscription.endpoint.endswith(".fifo") else message.group
         # The queue must keep a message whose deduplication ID had expired at the topic, however late both arrive.

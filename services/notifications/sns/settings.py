@@ -9,7 +9,7 @@ import msgspec
 from cluster.aws.sts import ACCOUNT_ID
 from services.notifications.sns.delivery_policy import check_subscription_policy, check_topic_policy
 from services.notifications.sns.filter_policy import FilterPolicy
-from services.notifications.sns.records import Subscription, Topic, arn_resource
+from services.notifications.sns.records import MESSAGE_BYTES_MAX, Subscription, Topic, arn_resource
 
 ATTRIBUTE_CHARACTERS_MAX = 30_720
 _PREFIX = "Invalid parameter: "
@@ -23,9 +23,10 @@ _TOPIC_CHOICES = {
 }
 _FIFO_ATTRIBUTES = ("ContentBasedDeduplication", "FifoThroughputScope")
 _is_topic_text = re.compile(
-    r"DisplayName|Policy|DeliveryPolicy|KmsMasterKeyId"
+    r"DisplayName|Policy|DeliveryPolicy|KmsMasterKeyId|MaximumMessageSize"
     r"|(Application|Firehose|HTTP|Lambda|SQS)(SuccessFeedbackRoleArn|SuccessFeedbackSampleRate|FailureFeedbackRoleArn)"
 ).fullmatch
+_is_size = re.compile(r"[0-9]{4,7}").fullmatch
 is_queue_arn = re.compile(r"arn:[a-z-]+:sqs:[a-z0-9-]*:[0-9]*:[A-Za-z0-9_-]{1,80}(\.fifo)?").fullmatch
 DEFAULT_ACTIONS = (
     *("GetTopicAttributes", "SetTopicAttributes", "AddPermission", "RemovePermission", "DeleteTopic", "Subscribe"),
@@ -80,6 +81,8 @@ def _check_topic_attribute(topic: Topic, name: str, value: str, *, is_creation: 
         raise ValueError(f"{name}: Invalid value [{value[:100]}]. Must be {' or '.join(_TOPIC_CHOICES[name])}.")
     if name in _FIFO_ATTRIBUTES and value != "false" and not topic.is_fifo:
         raise ValueError(f"{name} is only valid for FIFO topics")
+    if name == "MaximumMessageSize" and value and not (_is_size(value) and 1024 <= int(value) <= MESSAGE_BYTES_MAX):
+        raise ValueError(f"{name} must be from 1024 to {MESSAGE_BYTES_MAX}")
     if name == "Policy" and value:
         parse_object(name, value)
 

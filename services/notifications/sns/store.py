@@ -7,7 +7,7 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from functools import cache, lru_cache
+from functools import cache, lru_cache, partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 
@@ -16,22 +16,26 @@ from msgspec.structs import replace
 from cluster.replica import Overloaded
 from cluster.replica.state import StateReplica
 from runtime import Randomness
-from runtime.pacing import CooperativeYielder
 from services.notifications.sns.attributes import attributes_size
 from services.notifications.sns.commands import Publication, Publish, Receipt, SetSigningKey
 from services.notifications.sns.filter_documents import attribute_document, body_document
 from services.notifications.sns.filter_policy import FilterPolicy
-from services.notifications.sns.records import Message, Subscription, Topic, new_id
+from services.notifications.sns.records import MESSAGE_BYTES_MAX, Message, Subscription, Topic, new_id
 from services.notifications.sns.state import SIGNING_KEY, SnsState
 
 if TYPE_CHECKING:
     from cluster.users.access import AccessControl
     from services.notifications.sns.signing import Signer
 
-MESSAGE_BYTES_MAX = 256 * 1024
+INLINE_FILTER_BYTES_MAX = 32 << 10
+"""The product of the size and the number of filter policies above which a thread evaluates them."""
 _is_subject = re.compile(r"[^\x00-\x1f\x7f]{0,100}").fullmatch
 _is_identifier = re.compile(r"[!-~]{0,128}").fullmatch
 _compile_filter = lru_cache(maxsize=1024)(FilterPolicy)
+
+
+class MessagesTooLong(ValueError):
+    """A message, or all messages of a batch together, exceed the maximum size of their topic."""
 
 
 def invalid(reason: str) -> ValueError:
@@ -40,7 +44,7 @@ def invalid(reason: str) -> ValueError:
 
 
 def message_size(message: Message) -> int:
-    """Returns the number of bytes that count toward MESSAGE_BYTES_MAX."""
+    """Returns the number of bytes that count toward a topic's maximum message size."""
     return sum(len(text.encode()) for text in (message.text, *message.texts.values())) + attributes_size(
         message.attributes
     )
@@ -88,11 +92,12 @@ class TopicStore:
         state = await self.shard.read()
         topic = state.require_topic(name)
         subscriptions = [each for each in state.by_topic[name].values() if each.state == "confirmed"]
-        publications, yielder = [], CooperativeYielder()
-        for message in [_complete(topic, each) for each in messages]:
-            is_per_group = topic.attributes.get("FifoThroughputScope") == "MessageGroup"
-            key = message.deduplication_id and f"{message.group if is_per_group else ''} {message.deduplication_id}"
-            publications.append(Publication(message, await _match(message, subscriptions, yielder), key))
+        if (size := sum(map(message_size, messages))) > topic.message_bytes_max:
+            raise MessagesTooLong("Invalid parameter: Message too long")
+        prepare = partial(_prepare, topic, subscriptions, messages)
+        policies = sum("FilterPolicy" in each.attributes for each in subscriptions)
+        is_slow = policies * (size + 256 * len(messages)) > INLINE_FILTER_BYTES_MAX
+        publications = await asyncio.get_running_loop().run_in_executor(None, prepare) if is_slow else prepare()
         self.require_free_space()
         return await self.shard.propose(Publish(name, topic.id, publications))
 
@@ -108,6 +113,14 @@ class TopicStore:
                 else:
                     self._signer = Signer(key)
         return self._signer
+
+
+def _prepare(topic: Topic, subscriptions: list[Subscription], messages: Sequence[Message]) -> list[Publication]:
+    publications, is_per_group = [], topic.attributes.get("FifoThroughputScope") == "MessageGroup"
+    for message in [_complete(topic, each) for each in messages]:
+        key = message.deduplication_id and f"{message.group if is_per_group else ''} {message.deduplication_id}"
+        publications.append(Publication(message, _match(message, subscriptions), key))
+    return publications
 
 
 def _complete(topic: Topic, message: Message) -> Message:
@@ -131,13 +144,12 @@ def _complete(topic: Topic, message: Message) -> Message:
     return replace(message, deduplication_id=deduplication_id, signature_version=version)
 
 
-async def _match(message: Message, subscriptions: list[Subscription], yielder: CooperativeYielder) -> list[str]:
+def _match(message: Message, subscriptions: list[Subscription]) -> list[str]:
     """Returns the IDs of the subscriptions whose filter policies accept a message."""
     matched, parse_body, attributes = [], None, None
     for each in subscriptions:
         if policy := each.attributes.get("FilterPolicy"):
             scope = each.attributes.get("FilterPolicyScope", "MessageAttributes")
-            await yielder.record_work(50 + (message_size(message) + len(policy)) // 10)
             if scope == "MessageBody":
                 parse_body = parse_body or cache(body_document)
                 document = parse_body(message.texts.get(each.protocol, message.text))

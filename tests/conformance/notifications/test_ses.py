@@ -68,6 +68,7 @@ def test_every_identity_is_verified(aws):
     identity = v2.create_email_identity(EmailIdentity="example.test", Tags=[{"Key": "a", "Value": "b"}])
     assert (identity["IdentityType"], identity["VerifiedForSendingStatus"]) == ("DOMAIN", True)
     assert ses.get_send_quota()["MaxSendRate"] == v2.get_account()["SendQuota"]["MaxSendRate"] > 0
+    assert ses.list_identities(IdentityType="Domain", MaxItems=5)["Identities"] == []
 
 
 def test_errors_are_in_the_format_of_each_version(aws):

@@ -168,3 +168,24 @@ def test_concurrent_deliveries_generate_one_key(monkeypatch):
         assert len(sns.queues) == 5
 
     simulate(test)
+
+
+def test_messages_that_a_queue_would_reject_are_adapted():
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        policy = {"FilterPolicy": {"k": ["v"]}, "FilterPolicyScope": "MessageBody"}
+        filtered = await sns.subscribe_queue(topic, "filtered", **policy)
+        assert await sns.subscribe(topic, "sqs", "arn:aws:sqs:eu-west-1:123456789012:filtered") == filtered
+        await sns.subscribe_queue(topic, "raw", RedrivePolicy=REDRIVE)
+        await sns.subscribe(topic, "sqs", queue_arn("wrapped"))
+        fields = {"Name": "AWS.SNS.SMS.SMSType", "Value.DataType": "String", "Value.StringValue": "Transactional"}
+        attribute = {f"MessageAttributes.entry.1.{name}": value for name, value in fields.items()}
+        texts = [r'{"k": "v", "cut": "\ud83d", "huge": 1e999}', "invalid", "\uffff"]
+        for text in texts:
+            await sns.publish(topic, text, **attribute)
+        await sns.drain()
+        assert [(each.body, each.attributes) for each in sns.queues["filtered"]] == [(texts[0], {})]
+        assert [json.loads(each)["Message"] for each in sns.bodies("dead")] == ["invalid"]
+        assert [json.loads(each)["Message"] for each in sns.bodies("wrapped") if each.isascii()] == texts
+
+    simulate(test)

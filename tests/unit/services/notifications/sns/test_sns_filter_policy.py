@@ -76,7 +76,7 @@ def test_attributes_are_matched_by_their_type():
     assert not FilterPolicy('{"b": [{"exists": false}]}', "MessageAttributes").matches(attribute_document({}))
 
 
-@pytest.mark.parametrize("body", ["text", "[{}]", '{"a":' * 100_000, '{"a":"\\ud800"}'], ids=range(4))
+@pytest.mark.parametrize("body", ["text", "[{}]", '{"a":' * 100_000, '{"a":NaN}'], ids=range(4))
 def test_only_the_empty_policy_matches_a_body_that_is_no_json_object(body):
     assert FilterPolicy("{}", "MessageBody").matches(body_document(body))
     assert not FilterPolicy('{"b": [{"exists": false}]}', "MessageBody").matches(body_document(body))

@@ -104,7 +104,10 @@ def test_deliveries_end_with_a_grant_or_the_user_but_not_with_a_password(access,
         await act_as(BOB, sns.subscribe_queue(topic, "q"))
         assert sns.state.subscriptions[before.id].token != before.token
         await act_as(None, sns.publish(topic, "b"))
-        assert sns.bodies("q") == ["a", "b"]
+        await act_as(None, sns.subscribe_queue(topic, "q"))
+        install(access)
+        await act_as(None, sns.publish(topic, "c"))
+        assert sns.bodies("q") == ["a", "b", "c"]
 
     simulate(test, access)
 

@@ -94,3 +94,21 @@ def test_random_parameters_never_cause_an_internal_error_or_block_a_delivery():
         assert sns.queues["q"]
 
     simulate(test)
+
+
+def test_a_topic_sets_the_maximum_size_and_stores_no_control_characters():
+    async def test(sns):
+        topics = {1 << 18: await sns.create_topic("t")}
+        topics |= {size: await sns.create_topic(f"t{size}", MaximumMessageSize=size) for size in (1024, 1 << 20)}
+        for size, topic in topics.items():
+            await sns.subscribe_queue(topic, "q", FilterPolicy={"k": [1]}, FilterPolicyScope="MessageBody")
+            await sns.publish(topic, '{"k": 1}'.ljust(size))
+            with pytest.raises(Rejected, match="Message too long"):
+                await sns.publish(topic, "a" * (size + 1))
+        await sns.drain()
+        assert [*map(len, sns.bodies("q"))] == [*topics]
+        for attributes in ({"MaximumMessageSize": 1023}, {"MaximumMessageSize": "1e4"}, {"DisplayName": "\x02"}):
+            with pytest.raises(Rejected, match="InvalidParameter"):
+                await sns.create_topic("u", **attributes)
+
+    simulate(test)
