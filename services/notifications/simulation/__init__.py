@@ -1,1 +1,1 @@
-"""Simulator scenarios of the notifications service."""
+"""The simulator scenarios, workload and checker of the notifications service."""

@@ -1,6 +1,6 @@
 """Signs messages as SNS does. It is imported on first use, because the library needs several megabytes.
 
-A key is stored as its two primes. Its size is then constant, so that a simulation does not depend on its value.
+A key is stored as its two primes.
 """
 
 from base64 import b64encode

@@ -1,0 +1,176 @@
+"""Scenarios of the notifications service, and the safety mechanisms that `--without` disables."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AbstractContextManager, suppress
+from functools import partial
+from typing import Any
+from unittest.mock import patch
+
+from cluster.delivery import DeliveryFailed, TargetSender
+from cluster.replica.shards import Shard
+from lab.sim.cluster import SimCluster
+from lab.sim.faults.schedule import inject_swarm_faults
+from lab.sim.histories import HistoryCollection
+from lab.sim.scenario_config import GuaranteeViolation, InvariantViolation, Patch, ScenarioConfig, liveness_deadline
+from net.s3.signature import Credentials
+from runtime import Runtime
+from runtime.sim import SimHost, SimLimits, SwarmOptions, World
+from services.notifications.mail.inbox import Inbox
+from services.notifications.mail.state import CHUNK, AddMessage
+from services.notifications.simulation.client import Client
+from services.notifications.simulation.workload import NotificationsWorkload, Worker
+from services.notifications.sns import commands, signing
+from services.notifications.sns.delivery_policy import DeliveryPolicy
+from services.notifications.sns.dispatcher import Dispatcher
+from services.notifications.sns.filter_policy import FilterPolicy
+from services.notifications.sns.records import Subscription
+from services.notifications.sns.state import DELIVERY, MESSAGE, REFERENCES, SnsState
+
+PAUSE_S_MAX, STEADY_S, FAULTS_S, RECOVERY_S_MAX, CLEAN_UP_S_MAX = 0.8, 2.0, 15.0, 900.0, 100
+
+
+class NotificationsCluster(SimCluster):
+    """The notifications nodes and their brokers. Its leader is that of the SNS group."""
+
+    async def leader(self) -> SimHost | None:
+        running = (
+            host for host in self.hosts_of_service("notifications") if host.process and host.name in self.services
+        )
+        return next((host for host in running if self.services[host.name].store.shard.replica.leadership.is_self), None)
+
+    async def run_client(self, work: Worker, runtime: Runtime) -> None:
+        addresses: dict[str, list[str]] = {}
+        for node in self.nodes.values():
+            for port in node.service.ports:
+                addresses.setdefault(f"{node.service.name}.{port}".removesuffix(".client"), []).append(
+                    node.address(port)
+                )
+        await work(Client(runtime, runtime.net, addresses, Credentials("root", "simulated")))
+
+    def has_stored_messages(self) -> bool:
+        """Returns whether any replica still has a record of a message, a delivery or a mail's content."""
+        services = [self.services[host.name] for host in self.hosts_of_service("notifications")]
+        prefixes = [(each.store.shard.state, key) for each in services for key in (MESSAGE, REFERENCES, DELIVERY)]
+        prefixes += [(each.mail.inbox.shard.state, CHUNK) for each in services]
+        return any(next(state.scan(key, bytes([key[0] + 1])), None) for state, key in prefixes)
+
+
+def _wrap(owner: object, name: str, wrapper: Callable[..., Any]) -> AbstractContextManager[object]:
+    """Replaces a method with `wrapper`, whose first argument is the original."""
+    original = getattr(owner, name)
+    return patch.object(owner, name, lambda *arguments, **options: wrapper(original, *arguments, **options))
+
+
+async def _fail_over(cluster: NotificationsCluster) -> None:
+    async def stall_last_step(propose: Callable[..., Any], shard: object, command: object) -> Any:
+        if isinstance(command, commands.RecordAttempts) or (isinstance(command, AddMessage) and command.number):
+            await asyncio.Event().wait()
+        return await propose(shard, command)
+
+    cluster.world.host("broker-1").kill()
+    await asyncio.sleep(STEADY_S)
+    cluster.boot_all()
+    await asyncio.sleep(2 * STEADY_S)
+    with _wrap(Shard, "propose", stall_last_step):
+        await asyncio.sleep(2 * STEADY_S)
+        while not cluster.services["notifications-1"].mail.inbox.shard.state.uploads:  # noqa: ASYNC110 - no event
+            await asyncio.sleep(STEADY_S)
+        for host in cluster.hosts_of_service("notifications"):
+            host.crash()
+
+
+async def run_scenario(
+    plan: Callable[[NotificationsCluster], Awaitable[None]], brokers: int, world: World, histories: HistoryCollection
+) -> None:
+    """Runs the workload under the faults of `plan`, and then checks the targets and the replicas."""
+    notifications = {
+        "notifications.snapshot_log_bytes": world.random.choice((32 << 10, 64 << 20)),
+        "notifications.snapshot_trailing_entries": world.random.choice((0, 5000)),
+    }
+    workload = NotificationsWorkload(histories.new_recorder("messages", "register"), "simulated", PAUSE_S_MAX)
+    workers = {f"client-{number}": work for number, work in enumerate(workload.workers, 1)}
+    settings = {"notifications": notifications, "broker": {"broker.shards": 1}}
+    cluster = NotificationsCluster(world, {"notifications": 3, "broker": brokers}, (*workers, "endpoints"), settings)
+
+    async def serve_endpoints(runtime: Runtime) -> None:
+        await workload.start_endpoints(runtime, "endpoints:8080")
+        await asyncio.Event().wait()
+
+    world.host("endpoints").boot(serve_endpoints)
+    cluster.boot_all()
+    async with liveness_deadline(world, RECOVERY_S_MAX, "the workload has not finished"):
+        await world.host("auditor").boot(partial(cluster.run_client, workload.prepare))
+        clients = [world.host(name).boot(partial(cluster.run_client, work)) for name, work in workers.items()]
+        await asyncio.sleep(STEADY_S)
+        await plan(cluster)
+        workload.stopping = True
+        cluster.heal()
+        await asyncio.gather(*clients)
+        await world.host("auditor").boot(partial(cluster.run_client, workload.audit))
+        await world.host("auditor").boot(partial(cluster.run_client, lambda each: each.delete_all("simulated", (), ())))
+    if cluster.broken:
+        raise InvariantViolation("invariants", "; ".join(cluster.broken))
+    for _ in range(CLEAN_UP_S_MAX):
+        await asyncio.sleep(1)
+        if not cluster.has_stored_messages():
+            return
+    raise GuaranteeViolation("a replica still stores delivered messages or the content of deleted mail")
+
+
+async def _skip_backlogs(run: Callable[..., Any], self: Dispatcher) -> None:
+    for backlog in (state := await self._store.shard.read()).backlogs.values():
+        backlog.first_sequence = state.last_sequence + 1
+    await run(self)
+
+
+async def _ignore_failure(send: Callable[..., Any], *arguments: Any) -> None:
+    with suppress(DeliveryFailed):
+        await send(*arguments)
+
+
+async def _deliver_in_turn(deliver: Callable[..., Any], self: Dispatcher, *arguments: Any) -> Any:
+    async with vars(self).setdefault("turn", asyncio.Lock()):
+        return await deliver(self, *arguments)
+
+
+async def _acknowledge_early(add: Callable[..., Any], *arguments: Any, **options: Any) -> str:
+    await asyncio.wait([asyncio.ensure_future(add(*arguments, **options))], timeout=1)
+    return "early"
+
+
+def _send_with_new_ids(send: Callable[..., Any], self: TargetSender, queue: str, batch: Any, timeout_s: float) -> Any:
+    batch = [each._replace(deduplication_id=self._runtime.random.bytes(8).hex()) for each in batch]
+    return send(self, queue, batch, timeout_s)
+
+
+SAFEGUARDS: Mapping[str, Patch] = {
+    "resume_backlogs": lambda: _wrap(Dispatcher, "run", _skip_backlogs),
+    "retry_queues": lambda: _wrap(TargetSender, "send_to_sqs", _ignore_failure),
+    "retry_endpoints": lambda: patch.object(DeliveryPolicy, "delay_s", lambda *_: None),
+    "subscription_dead_letters": lambda: patch.object(Subscription, "dead_letter_queue", ""),
+    "independent_subscriptions": lambda: _wrap(Dispatcher, "_deliver", _deliver_in_turn),
+    "filter_policies": lambda: patch.object(FilterPolicy, "matches", lambda *_: True),
+    "batch_order": lambda: _wrap(Dispatcher, "_send_to_queue", lambda send, *rest: send(*rest[:-1], rest[-1][::-1])),
+    "topic_deduplication": lambda: patch.object(commands, "_find_original", lambda *_: None),
+    "queue_deduplication": lambda: _wrap(TargetSender, "send_to_sqs", _send_with_new_ids),
+    "inbox_deduplication": lambda: _wrap(Inbox, "add", lambda add, *arguments, **_: add(*arguments)),
+    "delete_delivered": lambda: _wrap(SnsState, "delete", lambda do, self, key: key[:1] == MESSAGE or do(self, key)),
+    "store_mail_first": lambda: _wrap(Inbox, "add", _acknowledge_early),
+    "abort_uploads": lambda: patch.object(Inbox, "clean_up", lambda _: asyncio.Event().wait()),
+}
+"""docs/simulator.md describes the bug that each patch injects."""
+
+KEY = b"".join((2**1024 - offset).to_bytes(signing.PRIME_BYTES) for offset in (105, 179))
+"""A fixed signing key of two known primes. The library's keys do not depend on the seed, so traces would differ."""
+_configure = partial(
+    ScenarioConfig,
+    limits=SimLimits(virtual_s_max=1200.0),
+    safeguards=SAFEGUARDS,
+    always=lambda: patch.object(signing, "generate_key", lambda: KEY),
+)
+SETTINGS = {
+    "notifications": _configure(partial(run_scenario, partial(inject_swarm_faults, for_s=FAULTS_S), 3)),
+    "notifications-failover": _configure(partial(run_scenario, _fail_over, 1), options=SwarmOptions()),
+}
+"""The configuration of each simulation scenario, by scenario name."""

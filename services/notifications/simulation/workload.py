@@ -1,0 +1,199 @@
+"""The publishers, HTTP endpoints and checker that the simulator and `orrery chaos` run.
+
+The text of a message is RUN/KIND/NUMBER. Its kind determines the targets that must receive it, and no others may.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Container, Coroutine
+from itertools import count
+from typing import Any, TypeAlias
+
+from msgspec import json
+
+from lab.checkers.history import HistoryRecorder
+from lab.sim.scenario_config import GuaranteeViolation
+from net.http import HttpServer, Request, Response
+from runtime import Runtime
+from services.notifications.simulation.client import PHONE_NUMBER, Client, Outcome, arn
+
+ENDPOINTS, QUEUES = ("flaky", "hanging"), ("filtered", "ordered.fifo", "flaky")
+"""The queue `flaky` has the dead letters of that endpoint, which rejects every first attempt and the kind `dead`."""
+TARGETS = {
+    **dict.fromkeys(("plain", "dead"), ENDPOINTS),
+    "matching": (*ENDPOINTS, "filtered", "inbox"),
+    "invalid": (),
+    **dict.fromkeys(("group-a", "group-b"), ("ordered.fifo",)),
+    "mail": ("inbox",),
+}
+INBOX_MESSAGES_MAX = 1000
+"""The limit for a run, which is well below the number at which the inbox evicts messages by default."""
+LARGE_MAIL_LINES = 300
+DELAY_S_MAX = 10.0
+"""The time in which a message must reach the other targets while one hangs. It is less than the delivery timeout."""
+DRAIN_S_MAX = 200.0
+Worker: TypeAlias = Callable[[Client], Coroutine[Any, Any, None]]
+
+
+class NotificationsWorkload:
+    """Publishes messages and sends mail, and then checks what has arrived. Raises GuaranteeViolation."""
+
+    def __init__(self, history: HistoryRecorder, run: str, pause_s_max: float) -> None:
+        """Creates the workload. `run` is the prefix of its topics, queues and messages."""
+        self.stopping = False
+        self.workers: tuple[Worker, ...] = (self._publish_standard, *[self._publish_fifo] * 2, self._send_mail)
+        self._history, self._run, self._pause_s_max = history, run, pause_s_max
+        self._topic, self._fifo_topic, self._groups = arn("sns", run), arn("sns", f"{run}.fifo"), iter("ab")
+        self._numbers, self._inbox_messages, self._hang_ended = count(), count(), asyncio.Event()
+        self._outcomes: dict[str, Outcome] = {}
+        self._arrived: defaultdict[str, list[str]] = defaultdict(list)
+        self._tokens: dict[str, str] = {}
+        self._attempted: set[str] = set()
+
+    async def start_endpoints(self, runtime: Runtime, listen: str) -> None:
+        self._server = HttpServer(runtime.net, runtime.clock, listen, self._handle)
+        await self._server.start()
+
+    async def _handle(self, request: Request) -> Response:
+        endpoint, document = request.path[1:], json.decode(request.body)
+        if "Token" in document:
+            self._tokens[endpoint] = document["Token"]
+        elif endpoint == "hanging" and not self._hang_ended.is_set():
+            await self._hang_ended.wait()
+            return Response(503)
+        elif endpoint == "flaky" and (document["Message"] not in self._attempted or "/dead/" in document["Message"]):
+            self._attempted.add(document["Message"])
+            return Response(503)
+        else:
+            self._arrived[endpoint].append(document["Message"])
+        return Response(200)
+
+    async def prepare(self, client: Client) -> None:
+        """Creates the queues, the topics and their subscriptions."""
+        for name in QUEUES:
+            await client.create_queue(f"{self._run}-{name}")
+        await client.call("CreateTopic", Name=self._run)
+        await client.call("CreateTopic", {"FifoTopic": True}, Name=f"{self._run}.fifo")
+        filtered, ordered, dead_letters = (arn("sqs", f"{self._run}-{name}") for name in QUEUES)
+        raw, matching = {"RawMessageDelivery": True}, {"FilterPolicy": {"kind": ["matching"]}}
+        await client.call("Subscribe", {**raw, **matching}, TopicArn=self._topic, Protocol="sqs", Endpoint=filtered)
+        await client.call("Subscribe", matching, TopicArn=self._topic, Protocol="sms", Endpoint=PHONE_NUMBER)
+        await client.call("Subscribe", TopicArn=self._fifo_topic, Protocol="sqs", Endpoint=ordered)
+        redrive = {"RedrivePolicy": {"deadLetterTargetArn": dead_letters}}
+        for name, retries, more in (("flaky", 2, redrive), ("hanging", 100, {})):
+            policy = {"healthyRetryPolicy": {"minDelayTarget": 1, "maxDelayTarget": 1, "numRetries": retries}}
+            target = {"TopicArn": self._topic, "Protocol": "http", "Endpoint": f"http://{self._server.address}/{name}"}
+            while name not in self._tokens:
+                await client.call("Subscribe", {"DeliveryPolicy": policy, **more}, **target)
+                await asyncio.sleep(0.5)
+            await client.call("ConfirmSubscription", TopicArn=self._topic, Token=self._tokens[name])
+
+    async def _write(self, client: Client, kind: str, send: Callable[[str], Coroutine[Any, Any, Outcome]]) -> None:
+        text = f"{self._run}/{kind}/{next(self._numbers)}"
+        invocation = self._history.invoke(text, "write", text, text)
+        outcome = self._outcomes[text] = await send(text)
+        getattr(self._history, outcome)(invocation)
+        await asyncio.sleep(client.runtime.random.random() * self._pause_s_max)
+
+    async def _publish(self, client: Client, kind: str) -> None:
+        async def send(text: str) -> Outcome:
+            entry, attribute = "PublishBatchRequestEntries.member", "1.MessageAttributes.entry.1"
+            fields = {"1.Id": "1", "1.Message": text, f"{attribute}.Name": "kind"}
+            fields |= {f"{attribute}.Value.DataType": "String", f"{attribute}.Value.StringValue": kind}
+            if kind == "invalid":  # The second entry is valid only in a FIFO topic, so the batch is rejected.
+                fields |= {"2.Id": "2", "2.Message": text, "2.MessageDeduplicationId": text}
+            parameters = {"TopicArn": self._topic, **{f"{entry}.{name}": value for name, value in fields.items()}}
+            status, _ = await client.attempt("PublishBatch", parameters)
+            return "ok" if status == 200 else "fail" if status < 500 else "info"
+
+        await self._write(client, kind, send)
+
+    async def _publish_standard(self, client: Client) -> None:
+        while not self.stopping:
+            kind = ("plain", "dead", "invalid", "matching", "matching")[client.runtime.random.integer(0, 5)]
+            if kind != "matching" or next(self._inbox_messages) < INBOX_MESSAGES_MAX:
+                await self._publish(client, kind)
+
+    async def _publish_fifo(self, client: Client) -> None:
+        async def send(text: str) -> Outcome:
+            fields = {"TopicArn": self._fifo_topic, "MessageGroupId": group, "MessageDeduplicationId": text}
+            repeats = range(1 + (client.runtime.random.random() < 0.2))
+            if len({await client.call("Publish", {}, Message=text, **fields) for _ in repeats}) > 1:
+                raise GuaranteeViolation(f"the FIFO topic accepted {text} twice")
+            return "ok"
+
+        group = f"group-{next(self._groups)}"
+        while not self.stopping:
+            await self._write(client, group, send)
+
+    async def _send_mail(self, client: Client) -> None:
+        while not self.stopping and next(self._inbox_messages) < INBOX_MESSAGES_MAX:
+            await self._write(client, "mail", lambda text: client.send_mail(_mail_body(text)))
+            await asyncio.sleep(self._pause_s_max)
+
+    async def audit(self, client: Client) -> None:
+        """Measures the delay of new messages while one endpoint still hangs, and then checks all targets."""
+        await self._wait_for_deliveries(client, ignored=("hanging",))
+        delays_s, now_s = [], client.runtime.clock.monotonic_s
+        for _ in range(3):
+            began_s = now_s()
+            await self._publish(client, "matching")
+            await self._wait_for_deliveries(client, ignored=("hanging",))
+            delays_s.append(now_s() - began_s)
+        if (median_s := sorted(delays_s)[1]) > DELAY_S_MAX:
+            raise GuaranteeViolation(f"deliveries take {median_s:.0f} s while another endpoint hangs")
+        self._hang_ended.set()
+        await self._wait_for_deliveries(client)
+        for name in QUEUES:
+            bodies = await client.read_queue(f"{self._run}-{name}")
+            self._arrived[name] += bodies if name == "filtered" else [json.decode(each)["Message"] for each in bodies]
+        for body in await client.read_inbox(f"{self._run}/"):
+            self._arrived["inbox"].append(text := body.partition("\r\n")[0])
+            if "/mail/" in text and body != _mail_body(text):
+                raise GuaranteeViolation(f"the content of {text} has changed")
+        self._check_arrivals()
+
+    async def _wait_for_deliveries(self, client: Client, ignored: Container[str] = ()) -> None:
+        for name in (self._run, f"{self._run}.fifo"):
+            pause_s, end_s = 0.25, client.runtime.clock.monotonic_s() + DRAIN_S_MAX
+            while True:
+                topic = json.decode(await client.request("notifications", "GET", f"/v1/notifications/topics/{name}"))
+                checked = [each for each in topic["subscriptions"] if each["endpoint"].split("/")[-1] not in ignored]
+                if not (pending := [each for each in checked if int(each["pending"])]):
+                    break
+                if client.runtime.clock.monotonic_s() > end_s:
+                    raise GuaranteeViolation(f"a backlog remains after {DRAIN_S_MAX:g} s: {pending[0]}")
+                await asyncio.sleep(pause_s := min(5.0, pause_s * 1.2))
+
+    def _check_arrivals(self) -> None:
+        reached = defaultdict[str, set[str]](set)
+        for target, texts in self._arrived.items():
+            for text in texts:
+                if self._outcomes.get(text, "fail") == "fail" or target not in TARGETS[text.split("/")[1]]:
+                    raise GuaranteeViolation(f"{target} received {text!r}, which was rejected or does not match")
+                if target in reached[text] and target in ("ordered.fifo", "inbox"):
+                    raise GuaranteeViolation(f"{target} received {text} twice")
+                reached[text].add(target)
+        for text, outcome in self._outcomes.items():
+            # A message with an unknown outcome reaches all of its targets or none.
+            if (outcome == "ok" or reached[text]) and (missing := {*TARGETS[text.split("/")[1]]} - reached[text]):
+                raise GuaranteeViolation(f"{text} never reached {min(missing)}")
+            self._history.ok(self._history.invoke("auditor", "read", text, None), text if reached[text] else None)
+        for group in ("/group-a/", "/group-b/"):
+            numbers = [int(text.split("/")[2]) for text in self._arrived["ordered.fifo"] if group in text]
+            if numbers != sorted(numbers):
+                raise GuaranteeViolation(f"the messages of {group.strip('/')} arrived out of order")
+
+    async def clean_up(self, client: Client) -> None:
+        """Deletes the topics, the queues and the mail, and stops the endpoints."""
+        self._hang_ended.set()
+        try:
+            await client.delete_all(self._run, (self._topic, self._fifo_topic), QUEUES)
+        finally:
+            await self._server.stop()
+
+
+def _mail_body(text: str) -> str:
+    """Returns the body of a mail. Every fourth one is stored as two chunks."""
+    lines = 1 if int(text.split("/")[2]) % 4 else LARGE_MAIL_LINES
+    return f"{text}\r\n" + "".join(f"{number} {text}".ljust(900, "-") + "\r\n" for number in range(lines))
