@@ -149,13 +149,18 @@ def test_the_hold_ends_if_the_backup_process_dies():
     run(1, scenario, options=SwarmOptions())
 
 
-@pytest.mark.parametrize("service", ["objects", "scheduler"])
+@pytest.mark.parametrize("service", ["objects", "scheduler", "notifications"])
 def test_deliveries_to_queues_are_restored(monkeypatch, service):
     assert_passes(check_backup(monkeypatch, service, _stateful_services(["broker", service], [])))
 
 
 @pytest.mark.parametrize(
-    ("service", "problem"), [("objects", "events of restored objects"), ("scheduler", "runs of restored schedules")]
+    ("service", "problem"),
+    [
+        ("objects", "events of restored objects"),
+        ("scheduler", "runs of restored schedules"),
+        ("notifications", "messages to the queue"),
+    ],
 )
 def test_reading_the_broker_first_loses_deliveries(monkeypatch, service, problem):
     assert_detects(check_backup(monkeypatch, service, ["broker", service]), problem)

@@ -1,0 +1,43 @@
+"""Backups of the notifications service in the simulator. `orrery sim` has the scenarios with faults."""
+
+import asyncio
+
+from plugin.backup.source import PeerClient
+from services.notifications.operations.restore_check import NotificationsRestoreCheck
+from services.notifications.sns.dispatcher import Dispatcher
+from tests.sim.test_backup_in_transit import assert_detects, assert_passes, check_backup
+
+ORDER = ["notifications", "broker"]
+
+
+def test_messages_that_were_undelivered_in_the_backup_are_delivered_after_the_restore(monkeypatch):
+    verify, pending = NotificationsRestoreCheck.verify, []
+    deliver, is_restored = Dispatcher._deliver, False
+
+    async def deliver_after_the_restore(*arguments):
+        while not is_restored:
+            await asyncio.sleep(0.5)
+        return await deliver(*arguments)
+
+    def release_and_verify(check, site):
+        nonlocal is_restored
+        is_restored = True
+        return verify(check, site)
+
+    async def record_backlog(cluster, group):
+        pending.append(cluster.services["notifications-1"].store.shard.state.pending_deliveries)
+
+    monkeypatch.setattr(Dispatcher, "_deliver", deliver_after_the_restore)
+    monkeypatch.setattr(NotificationsRestoreCheck, "verify", release_and_verify)
+    assert_passes(check_backup(monkeypatch, "notifications", ORDER, record_backlog))
+    assert min(pending) >= 20
+
+
+def test_reading_the_inbox_first_loses_deliveries(monkeypatch):
+    list_groups = PeerClient.list_groups
+
+    async def list_in_reverse(source):
+        return (await list_groups(source))[:: -1 if source.service == "notifications" else 1]
+
+    monkeypatch.setattr(PeerClient, "list_groups", list_in_reverse)
+    assert_detects(check_backup(monkeypatch, "notifications", ORDER), "messages to the inbox")
