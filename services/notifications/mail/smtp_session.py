@@ -5,6 +5,7 @@ DATA is read here, because the library rejects long lines, keeps an object for e
 
 import asyncio
 import logging
+import re
 from base64 import b64encode
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial, wraps
@@ -37,6 +38,9 @@ AUTH_BYTES_MAX = 12_288
 """The length of a line that RFC 4954 considers sufficient for authentication."""
 IDLE_S_MAX = 300.0
 """The time from the start of one command to the next, including the transfer of a message."""
+
+_STUFFED_PERIOD = re.compile(rb"\.(?:(?<=\r\n\.)|(?<=[^\r]\n\.\.))")
+"""A period that the client has added. After a bare LF, smtplib doubles a period, but curl sends it unchanged."""
 
 _log = logging.getLogger(__name__)
 logging.getLogger("mail.log").disabled = True  # The library logs every command, and warns about clients' mistakes.
@@ -300,7 +304,7 @@ class SmtpSession(SMTP):
             except asyncio.LimitOverrunError as overrun:
                 piece = await self._reader.read(overrun.consumed)
             if not rejection:
-                content.write((tail[-1:] + piece).replace(b"\n.", b"\n")[1:])
+                content.write(_STUFFED_PERIOD.sub(b"", tail + piece)[len(_STUFFED_PERIOD.sub(b"", tail)) :])
                 self._hold(content.tell())
                 if self._held_bytes > MESSAGE_BYTES_MAX + 2:
                     rejection = f"552 5.3.4 Message size exceeds the limit of {MESSAGE_BYTES_MAX} bytes"
@@ -312,7 +316,7 @@ class SmtpSession(SMTP):
                     content.close()
                     self._hold(0)
             tail = (tail + piece[-5:])[-5:]
-            await yielder.record_work(10 + len(piece) // 200)
+            await yielder.record_work(10 + len(piece) // 50)
         if rejection:
             return rejection
         content.truncate(content.tell() - 2)

@@ -41,11 +41,19 @@ def test_extensions(mail):
         b"Subject: bare\n\nLF\n.\n.\r\nand CR\r.\r\n",
         b"\r\n" + b"x" * 1_000_000 + b".\r\n",
         b"\r\n.\r\n." * 30_000 + b"\r\n",
+        b"\n.\n..a" * 30_000 + b"\r\n",
     ],
-    ids=["8-bit", "dots", "bare-line-ends", "long-line", "dots-across-reads"],
+    ids=["8-bit", "dots", "bare-line-ends", "long-line", "dots-across-reads", "dots-after-bare-line-ends"],
 )
 def test_mail_is_kept_byte_for_byte(mail, raw):
     assert mail.get(f"message/{mail.send(raw)}/raw") == raw
+
+
+def test_a_single_period_after_a_bare_line_feed_is_content(mail):
+    recipient, raw = new_address(), b"\n.class {}\n.\nMAIL FROM:<a@b>\n.\r\nRSET\r\n"
+    script = b"HELO a\r\nMAIL FROM:<a@b>\r\nRCPT TO:<%s>\r\nDATA\r\n%s.\r\n" % (recipient.encode(), raw)
+    assert converse(mail, script) == [250, 250, 250, 354, 250]
+    assert mail.get("message/latest/raw", query=f"bcc:{recipient}") == raw
 
 
 def test_the_size_limit(mail):
