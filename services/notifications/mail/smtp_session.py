@@ -145,6 +145,13 @@ class SmtpSession(SMTP):
             _log.error("an SMTP command failed", exc_info=error)
         return "421 4.3.0 Internal error; see the node's log"
 
+    @syntax("STARTTLS", when="tls_context")
+    async def smtp_STARTTLS(self, arg: str) -> None:
+        if self._original_transport is None:
+            await super().smtp_STARTTLS(arg)
+        else:  # The library would start TLS inside TLS.
+            await self.push("503 5.5.1 TLS is already active")
+
     def _peer(self) -> str:
         return join_address(*cast("tuple[str, int]", self.session.peer)[:2]) if self.session.peer else ""
 

@@ -116,6 +116,7 @@ def test_a_secure_cluster_requires_tls_a_login_and_grants(tmp_path):
             smtp.ehlo()
         with mail.smtp() as smtp:
             smtp.starttls(context=tls)
+            assert smtp.docmd("STARTTLS")[0] == 503
             assert smtp.login("root", urlsplit(variables["SMTP_URL"]).password)[0] == 235
 
         root, path = {"authorization": f"Bearer {variables['ORRERY_TOKEN']}"}, "/api/v1/messages"
