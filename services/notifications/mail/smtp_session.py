@@ -62,6 +62,7 @@ class SmtpSession(SMTP):
     """A session, which is also the library's handler."""
 
     line_length_limit = AUTH_BYTES_MAX
+    command_size_limit = COMMAND_BYTES_MAX
     AuthLoginUsernameChallenge, AuthLoginPasswordChallenge = "Username:", "Password:"  # Some clients compare them.
     session: Session
     envelope: Envelope
