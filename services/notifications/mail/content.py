@@ -19,7 +19,8 @@ EMBEDDED_BYTES_MAX = 8 << 20
 _MEDIA_TYPE = re.compile(r"[\w.+-]{1,100}/[\w.+-]{1,100}", re.ASCII)
 _HTML_SLICE = re.compile(r".{1,16384}[^<]{0,16384}", re.DOTALL)
 _CONTENT_ID = re.compile(r"""(?<=["'=(])cid:([^"'\s<>)]{1,500})""", re.IGNORECASE)
-_LINK_TAG = re.compile("<(?=link)", re.IGNORECASE)
+_CONNECTING_TAG = re.compile("<(?=link|i?frame)", re.IGNORECASE)
+"""The elements to whose hosts a browser connects in advance, regardless of the content security policy."""
 _LIST_LINK = re.compile(r"<((?:mailto:|https?://)[^<>\s]+)>", re.IGNORECASE)
 
 
@@ -84,10 +85,10 @@ def _media_type(part: Part) -> str:
 
 
 async def part_response(mail: Mail, part_id: str) -> Response:
-    """Returns the content of a part. Raises HttpError."""
+    """Returns a part as a download, because HTML and SVG can contain `_CONNECTING_TAG`. Raises HttpError."""
     if (part := next((each for each in mail.parts if each.part_id == part_id), None)) is None:
         raise HttpError(404, "the message has no such part")
-    disposition = f'inline; filename="{quote((part.file_name or part.content_id)[:255], safe="")}"'
+    disposition = f'attachment; filename="{quote((part.file_name or part.content_id)[:255], safe="")}"'
     return Response(200, await _decode_part(mail, part), _media_type(part), (("content-disposition", disposition),))
 
 
@@ -111,7 +112,6 @@ async def html_response(mail: Mail) -> Response:
         return url if left >= 0 else reference[0]
 
     for piece in _HTML_SLICE.finditer(html):
-        # Browsers connect to the host of `<link rel=preconnect>` regardless of the content security policy.
-        page.write(_CONTENT_ID.sub(embed, _LINK_TAG.sub("<x-", piece[0])).encode())
+        page.write(_CONTENT_ID.sub(embed, _CONNECTING_TAG.sub("<x-", piece[0])).encode())
         await yielder.record_work(len(piece[0]) // 8)
     return Response(200, page.getvalue(), "text/html; charset=utf-8")

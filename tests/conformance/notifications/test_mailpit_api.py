@@ -56,7 +56,13 @@ def test_content_is_sandboxed(mail):
         assert response.headers["x-content-type-options"] == "nosniff"
     assert (b'src="data:image/gif;base64,R0lGODlh"' in html.data, b"<link" in html.data) == (True, False)
     assert (text.data, svg.data) == (b"Hi", b"<svg/>")
-    assert svg.headers["content-disposition"] == 'inline; filename="a%22%3B%20b.svg"'
+    assert svg.headers["content-disposition"] == 'attachment; filename="a%22%3B%20b.svg"'
+
+
+def test_the_html_view_has_no_frames(mail):
+    mail_id = mail.send(b"Content-Type: text/html\r\n\r\n<IFRAME src=//a.test></iframe><frame src=//a.test>\r\n")
+    html = mail.request("GET", f"/view/{mail_id}.html").data
+    assert html == b"<x-IFRAME src=//a.test></iframe><x-frame src=//a.test>\r\n"
 
 
 def test_pages_read_status_and_deletion(mail):
