@@ -14,9 +14,12 @@ HEADER_BYTES_MAX = 128 << 10
 FIELD_CHARS_MAX = 16 << 10
 PARAMETER_CHARS_MAX = 4 << 10
 ADDRESSES_MAX = 1000
+ADDRESS_DELIMITERS_MAX = 3000
+"""The number of delimiters in an address field that are parsed. The library takes quadratic time for a group."""
 
 _HEADER = re.compile(rb"((?:(?:[!-9;-~]+:|[ \t]|From )[^\n]*\n?){0,2000})(?:\r*\n)?")
 _ENCODED_WORDS = re.compile(r"=\?[^?\s]+\?[qQbB]\?[ ->@-~]*\?=(?:[ \t]*=\?[^?\s]+\?[qQbB]\?[ ->@-~]*\?=)*")
+_ADDRESSES = re.compile(rf'(?:[^][()<>@,:;"]*+.?){{0,{ADDRESS_DELIMITERS_MAX}}}')
 _SURROGATE = re.compile("[\ud800-\udfff]")
 _UNSAFE_CODECS = {"ascii", "mbcs", "rot_13", "utf_16", "utf_32", "utf_7"}
 _CODECS = {
@@ -97,7 +100,10 @@ class Header:
 
     def addresses(self, name: str) -> list[Address]:
         """Returns the addresses of a field. A malformed field is returned as a display name."""
-        value = ", ".join(self.fields.get(name, ()))[:FIELD_CHARS_MAX].strip(", ")
+        whole = ", ".join(self.fields.get(name, ())).strip(", ")
+        value = next(_ADDRESSES.finditer(whole, 0, FIELD_CHARS_MAX))[0]
+        if value != whole:
+            value = value.rpartition(",")[0] or value  # The last address may be incomplete.
         try:
             pairs = getaddresses([value])[:ADDRESSES_MAX]
         except RecursionError:  # Deeply nested comments or groups.

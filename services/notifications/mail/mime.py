@@ -31,7 +31,7 @@ TAGS_MAX = 10
 _NOT_BASE64 = bytes(byte for byte in range(256) if not (bytes([byte]).isalnum() or byte in b"+/"))
 _BOUNDARY_END = re.compile(rb"(--)?[ \t\r]{0,100}(?:\n|\Z)")
 _HTML_TOKEN = re.compile(
-    r"<(script|style|title)\b.*?(?:</\1\s*>|\Z)|<!--.*?(?:-->|\Z)|<(?P<tag>[/!]?[a-z]\w{0,20})(?P<rest>[^<>]*)>"
+    r"<(script|style|title)\b.*?(?:</\1\s*>|\Z)|<!--.*?(?:-->|\Z)|<(?P<tag>[/!]?[a-z]\w{0,20}+)(?P<rest>[^<>]*+)>"
     r"|(?P<text>&#?\w{1,32};|.[^<&]{0,4096})",
     re.DOTALL | re.IGNORECASE,
 )

@@ -74,6 +74,13 @@ async def test_summary():
     assert (await display(SAMPLE))["Inline"][0]["FileName"] == "ë"
 
 
+def test_a_long_address_field_is_truncated_between_addresses():
+    addresses = [f"customer-{number}@example.test" for number in range(1000)]
+    found = [each.address for each in Mail(f"To: {', '.join(addresses)}".encode()).header.addresses("to")]
+    assert len(found) > 500
+    assert found == addresses[: len(found)]
+
+
 @pytest.mark.parametrize("slice_bytes", [5, 6, 7, 64])
 @pytest.mark.parametrize(
     ("name", "encode"), [("base64", base64.encodebytes), ("quoted-printable", quopri.encodestring)]
@@ -114,22 +121,23 @@ HOSTILE = {
     "depth": lambda: b"".join(b"Content-Type: multipart/a; boundary=%d\n\n--%d\n" % (n, n) for n in range(5000)),
     "fields": lambda: b"a:\n" * (1 << 20),
     "addresses": lambda: b"".join(name + b": " + b"a," * 9000 + b"\n" for name in (b"To", b"Cc", b"Bcc", b"From")),
+    "group": lambda: b"To: g:" + b"@" * 20_000,
     "comments": lambda: b"To: " + b"(" * 100_000,
     "words": lambda: b"Subject: " + b"=?a?q?" * 9000 + b"\nTo: " + b"=?a?q?b?= " * 9000,
     "parameters": lambda: b'Content-Type: text/plain; a="' + b";" * 100_000,
     "html": lambda: b"Content-Type: text/html\n\n" + b"<link<a =cid:a&a" * 20_000 + b"<a" * 20_000,
+    "unclosed-tag": lambda: b"Content-Type: text/html\n\n<" + b"a" * (1 << 20),
     "invalid-text": lambda: b"\n" + b"\x81" * (1 << 20),
 }
 
 
 @pytest.mark.parametrize("name", HOSTILE)
 async def test_hostile_mail_does_not_hold_the_event_loop(name):
-    """Measures CPU time, with a margin for slow machines. Without the limits, a step takes seconds."""
+    """Measures CPU time, with a margin for slow machines. Without the limits, a step takes 0.2 s or more."""
     task, longest_s = asyncio.ensure_future(display(HOSTILE[name]())), 0.0
     while not task.done():
         before_s = time.thread_time()
         await asyncio.sleep(0)
         longest_s = max(longest_s, time.thread_time() - before_s)
     assert len((await task)["Attachments"]) <= mime.PARTS_MAX
-    print(name, round(longest_s * 1000), "ms")
-    assert longest_s < 0.25
+    assert longest_s < 0.15
