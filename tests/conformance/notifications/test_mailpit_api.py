@@ -91,6 +91,7 @@ def test_pages_read_status_and_deletion(mail):
         ("GET", "/api/v1/search", {"query": "after:2030-01-01", "tz": "../x"}, 400),
         ("GET", "/api/v1/messages", {"limit": "-1"}, 400),
         ("DELETE", "/api/v1/search", {"query": "to:"}, 400),
+        ("DELETE", "/api/v1/search", {"query": "-smaller:1g"}, 400),
         ("DELETE", "/api/v1/messages", {"body": b"{"}, 400),
         ("DELETE", "/api/v1/messages", {"body": {"ID": "a"}}, 400),
         ("PUT", "/api/v1/messages", {"body": b'{"IDs":' + b"[" * 100_000}, 400),
