@@ -202,7 +202,7 @@ async def decode_form(http: Request, shape: type[T]) -> T:
     parameters = {}
     for field in fields:
         name, _, value = field.partition(b"=")
-        if value and not _is_ignored(name := name[:_NAME_BYTES_MAX]):
+        if (value or name.endswith(b".Data")) and not _is_ignored(name := name[:_NAME_BYTES_MAX]):
             parameters[unquote_to_bytes(name).decode()] = await _unquote(value)
     return msgspec.convert(nest_parameters(parameters), shape)
 

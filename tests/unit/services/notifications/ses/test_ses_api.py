@@ -177,6 +177,12 @@ async def test_an_unavailable_inbox_gives_an_error_that_clients_retry():
     assert (await client.send(**ENVELOPE, Content=simple()))[0] == 503
 
 
+async def test_a_form_may_have_an_empty_subject():
+    client = Client()
+    assert (await client.post("/", urlencode(FORM | {"Message.Subject.Data": ""}).encode())).status == 200
+    assert (client.last["Subject"], client.last.get_content()) == ("", "Text")
+
+
 async def test_a_large_form_is_decoded_in_steps():
     client, text = Client(), "<é %+ a" * 100_000
     body = urlencode(FORM | {"Message.Body.Text.Data": text}).encode()
