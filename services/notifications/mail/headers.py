@@ -13,6 +13,7 @@ from services.notifications.mail.state import Address
 HEADER_BYTES_MAX = 128 << 10
 FIELD_CHARS_MAX = 16 << 10
 PARAMETER_CHARS_MAX = 4 << 10
+PARAMETERS_MAX = 100
 ADDRESSES_MAX = 1000
 ADDRESS_DELIMITERS_MAX = 3000
 """The number of delimiters in an address field that are parsed. The library takes quadratic time for a group."""
@@ -84,7 +85,8 @@ class Header:
             self.fields.setdefault(name.lower(), []).append(value.replace("\n", "").strip())
         for name in ("content-type", "content-disposition"):
             if name in self.fields:
-                self._message.replace_header(name, self.get(name)[:PARAMETER_CHARS_MAX])
+                parameters = self.get(name)[:PARAMETER_CHARS_MAX].split(";")[: 1 + PARAMETERS_MAX]
+                self._message.replace_header(name, ";".join(parameters))
         self.content_type = self._message.get_content_type()
         self.disposition = self._message.get_content_disposition()
 

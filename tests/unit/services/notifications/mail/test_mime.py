@@ -74,6 +74,12 @@ async def test_summary():
     assert (await display(SAMPLE))["Inline"][0]["FileName"] == "ë"
 
 
+@pytest.mark.parametrize(("before", "charset"), [(99, "koi8-r"), (100, "")])
+def test_the_number_of_parameters_is_limited(before, charset):
+    header = Mail(b"Content-Type: text/plain" + b"; a=b" * before + b"; charset=koi8-r").header
+    assert header.parameter("charset") == charset
+
+
 def test_a_long_address_field_is_truncated_between_addresses():
     addresses = [f"customer-{number}@example.test" for number in range(1000)]
     found = [each.address for each in Mail(f"To: {', '.join(addresses)}".encode()).header.addresses("to")]
