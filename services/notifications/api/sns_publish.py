@@ -85,6 +85,8 @@ async def _publish_to_endpoint(call: Call, path: str, message: Message) -> Resul
 
 async def _publish_batch(call: Call) -> Result:
     name, entries = call.topic_name("write"), call.input.members("PublishBatchRequestEntries")
+    if name not in call.store.shard.state.topics:  # A missing topic takes precedence over invalid entries.
+        await call.topic("write")
     if not entries:
         raise AwsError("EmptyBatchRequest", "The batch request doesn't contain any entries.")
     if len(entries) > BATCH_ENTRIES_MAX:

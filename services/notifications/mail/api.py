@@ -88,6 +88,7 @@ class MailpitApi(RestDispatcher):
         ]
         for route, name, handler in routes:
             self.add(route, name, handler, read if route.startswith("GET") else write)
+        self.add("GET /", "Mailpit/index", _index, PUBLIC, protocol=pipeline.protocol(HEALTH))
         for name in ("livez", "readyz"):
             self.add(f"GET /{name}", f"Mailpit/{name}", self._health, PUBLIC, protocol=pipeline.protocol(HEALTH))
 
@@ -264,3 +265,8 @@ def _decode_selection(body: bytes) -> _Selection:
         return msgspec.convert({name.lower(): value for name, value in fields.items()}, _Selection)
     except DECODE_ERRORS as error:
         raise HttpError(400, f"invalid request body: {error}") from None
+
+
+async def _index(_: HttpRequest) -> Response:
+    text = b"This is Orrery's Mailpit API. To read mail, open the Mail page of the console that `orrery up` prints.\n"
+    return Response(200, text, "text/plain")

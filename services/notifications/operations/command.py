@@ -24,6 +24,10 @@ _ACTIONS = {
 """The help text of each action, and the name, number and help text of its arguments."""
 
 
+class _Unavailable(OperatorError):
+    """The inbox has no leader."""
+
+
 def add_arguments(command: argparse.ArgumentParser) -> None:
     """Declares the subcommands and their arguments."""
     actions = command.add_subparsers(dest="action", metavar="|".join(_ACTIONS), required=True)
@@ -72,12 +76,12 @@ def _request(data_dir: str, path: str, method: str = "GET", body: bytes = b"") -
     from plugin.service_api import ServiceApiClient, call_blocking
 
     async def send(client: ServiceApiClient) -> tuple[int, bytes]:
-        client.port = "mail"
+        client.port, client.reads_from_ready_node = "mail", True
         return await client.forward(f"/api/v1/{path}", method, body)
 
     status, response = call_blocking("notifications", data_dir, send)
     if status != 200:
-        raise OperatorError(response.decode(errors="replace").strip())
+        raise (_Unavailable if status == 503 else OperatorError)(response.decode(errors="replace").strip())
     return response
 
 
@@ -89,11 +93,16 @@ def _search(data_dir: str, query: str, limit: int) -> Any:
 def _wait(data_dir: str, query: str, timeout_s: float) -> Any:
     """Returns the ID of the oldest of the newest 1,000 unread messages that match."""
     deadline_s = time.monotonic() + timeout_s
-    while not (messages := _search(data_dir, f"is:unread {query}", 1000)):
+    while True:
+        try:
+            if messages := _search(data_dir, f"is:unread {query}", 1000):
+                return messages[-1]["ID"]
+        except _Unavailable:
+            if time.monotonic() >= deadline_s:
+                raise
         if time.monotonic() >= deadline_s:
             raise OperatorError(f"no unread message matched within {timeout_s:g} s")
         time.sleep(POLL_INTERVAL_S)
-    return messages[-1]["ID"]
 
 
 def _row(message: Any) -> dict[str, object]:

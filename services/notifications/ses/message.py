@@ -28,7 +28,7 @@ _RESERVED_HEADERS = re.compile(r"from|to|cc|bcc|reply-to|return-path|subject|dat
 _HEADER_NAME = re.compile(r"[!-9;-~]{1,126}")
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _ADDRESS = re.compile(r"[\w.!#$%&'*+/=?^`{|}~-]+@[\w.-]+", re.ASCII)
-_PLACEHOLDER = re.compile(r"\{\{\{?([^{}]{1,200})\}\}\}?")
+_PLACEHOLDER = re.compile(r"\{\{(\{[^{}]{1,200}\}|[^{}]{1,200})\}\}")
 
 
 class Mail(NamedTuple):
@@ -177,7 +177,7 @@ async def _substitute(text: str, data: dict[str, Any]) -> str:
     pieces = _PLACEHOLDER.split(text)
     for index in range(1, len(pieces), 2):
         value: Any = data
-        for key in pieces[index].strip().split("."):
+        for key in pieces[index].strip("{}").strip().split("."):
             value = value.get(key, ...) if isinstance(value, dict) else ...
         if value is ... or isinstance(value, dict | list):
             raise ValueError(f"The template data has no text for {pieces[index]!a}. Only substitutions are supported.")

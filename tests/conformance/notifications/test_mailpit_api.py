@@ -42,7 +42,7 @@ def test_fields(mail):
     assert info["Messages"] == page["total"]
     assert info["RuntimeStats"]["SMTPAccepted"] >= 1
     assert "billing" in mail.get("tags")
-    assert [mail.request("GET", path).status for path in ("/livez", "/readyz")] == [200, 200]
+    assert [mail.request("GET", path).status for path in ("/", "/livez", "/readyz")] == [200, 200, 200]
 
 
 def test_content_is_sandboxed(mail):

@@ -154,7 +154,9 @@ async def test_a_raw_message_is_unchanged_and_its_headers_supply_the_envelope():
 
 async def test_each_bulk_entry_has_its_own_data_and_status():
     client = Client()
-    content = template({"name": "you", "order": {"id": 7}}, Subject="For {{ name }}", Html="{{{name}}} {{order.id}}")
+    content = template(
+        {"name": "you", "order": {"id": 7}}, Subject="For {{ name }}", Html="{{{name}}} {a:{{order.id}}}"
+    )
     replacement = {"ReplacementTemplate": {"ReplacementTemplateData": '{"name": "<Ann>"}'}}
     entry = {"Destination": ENVELOPE["Destination"]}
     entries = [entry, {"Destination": {"ToAddresses": ["ann"]}}, entry | {"ReplacementEmailContent": replacement}]

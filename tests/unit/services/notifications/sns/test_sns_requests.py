@@ -51,6 +51,8 @@ def test_listings_have_pages_and_records_have_limits(monkeypatch):
             await sns.create_topic("further")
         await sns.call("DeleteTopic", TopicArn=topics[0])
         await sns.create_topic("further")
+        with pytest.raises(Rejected, match="NotFound"):
+            await sns.call("PublishBatch", TopicArn=topics[0], **{"PublishBatchRequestEntries.member.1.Id": "empty"})
 
     simulate(test)
 
