@@ -22,7 +22,9 @@ MESSAGES_MAX = 1000
 """The number of the newest unread messages that are examined."""
 
 
-def wait_for_mail(env: Mapping[str, str], to: str | None, subject: str | None, query: str, timeout_s: float) -> Any:
+def wait_for_mail(
+    env: Mapping[str, str], to: str | None, subject: str | None, query: str, timeout_s: float
+) -> dict[str, Any]:
     """Implements `Cluster.wait_for_mail` for a cluster with the variables `env`."""
     __tracebackhide__ = True
     if "ORRERY_MAIL_URL" not in env:
@@ -45,7 +47,7 @@ def wait_for_mail(env: Mapping[str, str], to: str | None, subject: str | None, q
             unread = get("search?" + urlencode({"query": f"is:unread {query}", "limit": MESSAGES_MAX}))["messages"]
             for summary in reversed(unread):
                 if (to is None or to.lower() in _recipients(summary)) and (subject or "") in summary["Subject"]:
-                    return get(f"message/{summary['ID']}")
+                    return dict(get(f"message/{summary['ID']}"))
             newest = "".join(f"\n  {each['Subject']!r} to {_recipients(each)}" for each in unread[:5])
             detail = f"other unread messages: {len(unread)}{newest}"
         except (OSError, HTTPException) as error:

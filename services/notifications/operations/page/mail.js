@@ -68,7 +68,7 @@ export default function show(page) {
   const q = parameter("q").trim(), id = parameter("id"), start = Math.max(parseInt(parameter("start"), 10) || 0, 0);
   const link = (changes, properties, ...children) => make("a", { href: page.url("mail", { q, id, start: start || "", ...changes }), ...properties }, ...children);
   const query = make("input", { name: "q", type: "search", ariaLabel: "Query", value: q, maxLength: 500, spellcheck: false,
-    placeholder: 'to:ann subject:"your order" has:attachment' });
+    placeholder: 'to:ann subject:"your order"' });
   const submit = make("a", { hidden: true }), list = make("nav", { ariaLabel: "Messages" }), reader = make("article");
   const problem = make("p", { className: "problem", role: "status" });
   const form = make("form", { onsubmit(event) {
