@@ -140,7 +140,7 @@ async def _acknowledge_early(add: Callable[..., Any], *arguments: Any, **options
 
 
 def _send_with_new_ids(send: Callable[..., Any], self: TargetSender, queue: str, batch: Any, timeout_s: float) -> Any:
-    batch = [each._replace(deduplication_id=self._runtime.random.bytes(8).hex()) for each in batch]
+    batch = [each._replace(message_id=self._runtime.random.bytes(8).hex()) for each in batch]
     return send(self, queue, batch, timeout_s)
 
 
