@@ -164,7 +164,7 @@ async def test_each_bulk_entry_has_its_own_data_and_status():
     _, output = await client.send("outbound-bulk-emails", **request, BulkEmailEntries=entries)
     assert [each["Status"] for each in output["BulkEmailEntryResults"]] == ["SUCCESS", "INVALID_PARAMETER", "SUCCESS"]
     assert b"Subject: For you\r\n" in client.stored[0][0]
-    assert (client.last["Subject"], client.last.get_content()) == ("For <Ann>", "<Ann> 7")
+    assert (client.last["Subject"], client.last.get_content()) == ("For <Ann>", "<Ann> {a:7}")
     content["Template"]["Attachments"] = [attachment(bytes(1 << 20))]
     status, output = await client.send("outbound-bulk-emails", **request, BulkEmailEntries=[entry] * 50)
     assert (status, "25 MiB" in output["Message"], len(client.stored)) == (400, True, 2)
