@@ -150,7 +150,9 @@ class MemberService:
         others = [member for member in self._identity.others if member.name != name]
         answers = await asyncio.gather(*map(is_reachable, others))
         if silent := [member.name for member, answer in zip(others, answers, strict=True) if not answer]:
-            raise CommandRefused("Unhealthy", f"{', '.join(silent)} must run this release, or be removed first")
+            raise CommandRefused(
+                "Unhealthy", f"{', '.join(silent)} must be running, with this release, or be removed first"
+            )
 
 
 class MemberTableReconciler(MemberReconciler):

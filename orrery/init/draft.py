@@ -32,7 +32,7 @@ class Replacement:
     """The options of each bucket to create. Likewise for the other kinds of resources."""
     queues: dict[str, dict[str, Value]] = field(default_factory=dict)
     topics: dict[str, dict[str, Value | dict[str, str]]] = field(default_factory=dict)
-    sns_topics: dict[str, dict[str, list[str]]] = field(default_factory=dict)
+    sns_topics: dict[str, dict[str, Any]] = field(default_factory=dict)
     roles: dict[str, dict[str, Value]] = field(default_factory=dict)
     databases: dict[str, dict[str, Value]] = field(default_factory=dict)
     client_password: str = ""

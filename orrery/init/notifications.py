@@ -9,6 +9,8 @@ from orrery.init.compose import Container
 from orrery.init.draft import NotReplaceable, Replacement
 from orrery.init.setup_commands import option, simple_commands
 
+MESSAGES_MAX = 20_000
+"""The highest value of `mail.messages_max`."""
 _PRIVILEGED_PORTS = range(1024)
 _RELAY_SETTING = re.compile(r"RELAY|OUTGOING|MP_SMTP_FORWARD", re.IGNORECASE)
 _ACCEPTS_ANY_LOGIN = ("MP_SMTP_AUTH_ACCEPT_ANY", "MP_SMTP_AUTH_ALLOW_INSECURE")
@@ -91,9 +93,15 @@ MAIL_CATCHERS: dict[str, Callable[[Container], Replacement]] = {
 
 def _convert_mailpit(container: Container, into: Replacement) -> None:
     into.converted += _ACCEPTS_ANY_LOGIN
-    if re.fullmatch(r"[0-9]{1,9}", limit := container.environment.get("MP_MAX_MESSAGES", "")):
-        into.settings["notifications.mail.messages_max"] = int(limit)
-    if names := list(filter(_MAILPIT_FEATURES.fullmatch, container.environment)):
+    words = [word for command in simple_commands(container, "server") for word in command]
+    if re.fullmatch(r"[0-9]{1,9}", limit := option(words, "--max") or container.environment.get("MP_MAX_MESSAGES", "")):
+        into.settings["notifications.mail.messages_max"] = min(int(limit) or MESSAGES_MAX, MESSAGES_MAX)
+        if not 0 < int(limit) <= MESSAGES_MAX:
+            into.notes.append(f"the inbox keeps at most {MESSAGES_MAX:,} messages")
+    names = {name: name for name in container.environment}
+    for name in (word.partition("=")[0] for word in words if word.startswith("--")):
+        names[name] = f"MP_{name[2:].upper().replace('-', '_')}"
+    if names := {name: variable for name, variable in names.items() if _MAILPIT_FEATURES.fullmatch(variable)}:
         into.notes.append(f"not converted: {', '.join(names)}")
 
 

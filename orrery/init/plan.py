@@ -148,8 +148,10 @@ def _add(plan: Plan, project: ComposeProject, container: Container, part: Replac
     total.queues |= part.queues
     total.topics |= part.topics
     for name, topic in part.sns_topics.items():
-        queues = [*total.sns_topics.get(name, {}).get("subscriptions", ()), *topic.get("subscriptions", ())]
-        total.sns_topics[name] = {"subscriptions": list(dict.fromkeys(queues))} if queues else {}
+        merged = total.sns_topics.setdefault(name, {})
+        earlier = merged.get("subscriptions", [])
+        entries = [*earlier, *(each for each in topic.get("subscriptions", ()) if each not in earlier)]
+        merged |= topic | ({"subscriptions": entries} if entries else {})
     total.environment |= {name: value for name, value in part.environment.items() if name not in total.environment}
     total.settings |= {name: value for name, value in part.settings.items() if name not in total.settings}
 

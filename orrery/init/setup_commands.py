@@ -173,18 +173,22 @@ def _convert_aws(words: Sequence[str], into: Replacement) -> bool:
 
 
 def _convert_sns(words: Sequence[str], into: Replacement) -> bool:
-    """Converts a topic, or the subscription of one of the job's queues to one of its topics, without attributes."""
-    if any(word.startswith(("--attributes", "--data-protection-policy", "--cli-input")) for word in words):
+    """Converts a topic, or the subscription of one of the job's queues to one of its topics."""
+    pairs = [each.partition("=") for each in option(words, "--attributes").split(",") if each]
+    is_plain = all(name.isalpha() and value.isalnum() for name, _, value in pairs)
+    if not is_plain or any(word.startswith(("--data-protection-policy", "--cli-input")) for word in words):
         return False
+    options = {"attributes": {name: value for name, _, value in pairs}} if pairs else {}
     if "create-topic" in words:
         if is_literal := bool(_LITERAL_NAME.fullmatch(name := option(words, "--name"))):
-            into.sns_topics.setdefault(name, {})
+            into.sns_topics.setdefault(name, {}).update(options)
         return is_literal
     topic, queue = (re.split("[:/]", option(words, each))[-1] for each in ("--topic-arn", "--notification-endpoint"))
     if option(words, "--protocol") != "sqs" or topic not in into.sns_topics or queue not in into.queues:
         return False
-    if queue not in (queues := into.sns_topics[topic].setdefault("subscriptions", [])):
-        queues.append(queue)
+    entry = {"queue": queue, **options} if options else queue
+    if entry not in (entries := into.sns_topics[topic].setdefault("subscriptions", [])):
+        entries.append(entry)
     return True
 
 

@@ -22,6 +22,7 @@ from services.notifications.config import NotificationsConfig
 from services.notifications.mail.service import MailService
 from services.notifications.permissions import PERMISSIONS
 from services.notifications.ses.api import SesApi
+from services.notifications.ses.shapes import V2_PREFIX
 from services.notifications.sns.dispatcher import Dispatcher
 from services.notifications.sns.state import SnsState
 from services.notifications.sns.store import TopicStore
@@ -91,8 +92,8 @@ class NotificationsService(ShardedService[NotificationsConfig]):
         await super().close()
 
     def _serve_aws(self, http: Request) -> Awaitable[Response]:
-        is_ses = find_api(http.method, http.target, http.headers.get, http.body) == "ses"
-        return self._ses(http) if is_ses else self._sns(http)
+        api = find_api(http.method, http.target, http.headers.get, http.body)
+        return self._ses(http) if api == "ses" or http.target.startswith(V2_PREFIX) else self._sns(http)
 
     async def _dispatch(self, _: Shard[SnsState]) -> None:
         url, repeat_delivery = self.config.notifications.public_url.rstrip("/"), self._sns.faults.repeat_delivery

@@ -6,6 +6,6 @@ from services.notifications.permissions import INBOX, TOPIC
 GRANT_RULES = GrantRules(
     kinds={
         TOPIC: ResourceRules(allowed_characters=NAME_CHARACTERS),
-        INBOX: ResourceRules(check_name=lambda _grant, _name: "the inbox has no named resources"),
+        INBOX: ResourceRules(check_name=lambda _grant, name: name and "the inbox has no named resources"),
     }
 )

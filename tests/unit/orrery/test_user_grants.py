@@ -61,7 +61,8 @@ def test_the_actions_and_kinds_of_each_protocol_are_accepted(change):
     deny(change, "cache", "execute", "command", "eval")
     deny(change, "*", "*", "queue", "Jobs")
     deny(change, "console", "admin")
-    assert len(change.role("app").grants) == 4
+    deny(change, "notifications", "write", "inbox")
+    assert len(change.role("app").grants) == 5
 
 
 def test_an_invalid_grant_can_be_removed(change):

@@ -64,8 +64,8 @@ def test_a_script_that_calls_ses_adds_the_service():
     assert project["services"] == ["s3", "ses"]
 
 
-@pytest.mark.parametrize("options", ["", "--attributes RawMessageDelivery=true"])
-def test_a_job_is_converted_unless_it_sets_attributes(options, capsys):
+@pytest.mark.parametrize("options", ["", "--attributes file://filter.json"])
+def test_a_job_is_converted_unless_it_sets_complex_attributes(options, capsys):
     project = convert(f"""
         services:
           aws: {{image: localstack/localstack, environment: [SERVICES=sns]}}
@@ -80,3 +80,23 @@ def test_a_job_is_converted_unless_it_sets_attributes(options, capsys):
     created = {"queues": ["jobs"], "sns_topics": [{"name": "news", "subscriptions": ["jobs"]}]}
     assert project.get("create") == (None if options else created)
     assert ("`aws sns subscribe` cannot be converted" in capsys.readouterr().out) == bool(options)
+
+
+def test_simple_attributes_and_mailpit_options_are_converted(capsys):
+    project = convert("""
+        services:
+          aws: {image: localstack/localstack, environment: [SERVICES=sns]}
+          mail: {image: axllent/mailpit, command: --max 0 --webroot=/mail}
+          job:
+            image: amazon/aws-cli
+            entrypoint: [sh, -c]
+            command:
+              - aws sns create-topic --name news --attributes DisplayName=News,SignatureVersion=2;
+                aws sqs create-queue --queue-name jobs; aws sns subscribe --topic-arn news --protocol sqs
+                --notification-endpoint jobs --attributes RawMessageDelivery=true
+    """)
+    (topic,) = project["create"]["sns_topics"]
+    assert topic["attributes"] == {"DisplayName": "News", "SignatureVersion": "2"}
+    assert topic["subscriptions"] == [{"queue": "jobs", "attributes": {"RawMessageDelivery": "true"}}]
+    assert "20000" in str(project["settings"])
+    assert "not converted: --webroot" in capsys.readouterr().out
