@@ -11,6 +11,7 @@ import re
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from html import unescape
+from html.entities import html5
 
 from runtime.pacing import CooperativeYielder
 from services.notifications.mail.headers import Header, choose_codec, decode_words, valid_text
@@ -31,12 +32,20 @@ TAGS_MAX = 10
 _NOT_BASE64 = bytes(byte for byte in range(256) if not (bytes([byte]).isalnum() or byte in b"+/"))
 _BOUNDARY_END = re.compile(rb"(--)?[ \t\r]{0,100}(?:\n|\Z)")
 _HTML_TOKEN = re.compile(
-    r"<(script|style|title)\b.*?(?:</\1\s*>|\Z)|<!--.*?(?:-->|\Z)|<(?P<tag>[/!]?[a-z]\w{0,20}+)(?P<rest>[^<>]*+)>"
+    r"<(script|style|title)\b(?>[^<]+|<(?!/\1))*+|<!--(?>[^-]+|-(?!->))*+(?:-->)?"
+    r"""|<(?P<tag>[/!?]?[a-z]\w{0,15}+)(?P<rest>(?>[^>=]+|=\s*(?:"[^"]*"?|'[^']*'?)?)*+)>?"""
     r"|(?P<text>&#?\w{1,32};|.[^<&]{0,4096})",
     re.DOTALL | re.IGNORECASE,
 )
-_HREF = re.compile(r"""href\s*=\s*["']?([^"'\s]{1,4096})""", re.IGNORECASE)
+"""An unclosed element, comment or tag extends to the end, as in a browser, so no text is scanned twice."""
+_HREF = re.compile(r"""(?<![\w-])href\s*+=\s*+(?:"([^"]{0,4096})|'([^']{0,4096})|(\S{0,4096}))""", re.IGNORECASE)
+_NAMED_REFERENCE = re.compile(r"&([A-Za-z0-9]{1,32}[;=]?)")
 _BLOCK_TAG = re.compile(r"br|/?(?:p|div|tr|li|h\d|table|blockquote)")
+
+
+def _unescape_attribute(value: str) -> str:
+    """Expands character references, but not names such as those in `?a&copy=1&region` (HTML, section 13.2.5.73)."""
+    return unescape(_NAMED_REFERENCE.sub(lambda name: name[0] if name[1] in html5 else f"&amp;{name[1]}", value))
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,17 +169,17 @@ class Mail:
 
     async def html_as_text(self, html: str) -> str:
         """Returns the visible text of the start of an HTML document, with the address of each link after its text."""
-        lines, link = [list[str]()], None
+        lines, link = [list[str]()], ""
         for token in _HTML_TOKEN.finditer(html, 0, 2 * SEARCH_CHARS_MAX):
             await self._pace(5 + len(token[0]) // 8)
             tag = (token["tag"] or "").lower()
             if text := token["text"]:
                 lines[-1].append(unescape(text))
             elif tag == "a":
-                link = _HREF.search(token["rest"])
+                link = "".join(href.groups("")).strip() if (href := _HREF.search(token["rest"])) else ""
             elif tag == "/a" and link:
-                lines[-1].append(f" ( {unescape(link[1])} )")
-                link = None
+                lines[-1].append(f" ( {_unescape_attribute(link)} )")
+                link = ""
             elif tag == "td":
                 lines[-1].append(" ")
             elif lines[-1] and _BLOCK_TAG.fullmatch(tag):

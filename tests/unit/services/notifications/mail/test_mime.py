@@ -59,6 +59,19 @@ async def test_text(raw, text):
     assert (await display(raw))["Text"] == text
 
 
+@pytest.mark.parametrize(
+    ("html", "text"),
+    [
+        ('<a href="/?b=1&copy=3&region=eu&times;&#38;&notify">go</a>', "go ( /?b=1&copy=3&region=eu\xd7&&notify )"),
+        ("""<a data-href=x title='>' href=" /it's ">go</a><a href=/b>b</a><a href="">c</a>""", "go ( /it's )b ( /b )c"),
+        ('<img alt="a > b" src=x>1 < 2 &copy 3', "1 < 2 © 3"),
+        ("<?xml a?><STYLE>a<b{}</style >a<!-- - <p>b --->c<!-- d", "ac"),
+    ],
+)
+async def test_html_as_text(html, text):
+    assert await Mail(b"").html_as_text(html) == text
+
+
 def test_encoded_words():
     assert decode_words("é =?utf-8?b?ww==?= =?UTF-8?B?qQ==?= and =?iso-8859-1?q?=E9_?=") == "é é and é "
     assert decode_words("=?utf-8?b?a?=") == "=?utf-8?b?a?="
@@ -133,6 +146,10 @@ HOSTILE = {
     "parameters": lambda: b'Content-Type: text/plain; a="' + b";" * 100_000,
     "html": lambda: b"Content-Type: text/html\n\n" + b"<link<a =cid:a&a" * 20_000 + b"<a" * 20_000,
     "unclosed-tag": lambda: b"Content-Type: text/html\n\n<" + b"a" * (1 << 20),
+    **{
+        f"unclosed-{start}": lambda start=start: b"Content-Type: text/html\n\n" + start.encode() * 200_000
+        for start in ("<title", "<!--", "<a b='", "<a =")
+    },
     "invalid-text": lambda: b"\n" + b"\x81" * (1 << 20),
 }
 
