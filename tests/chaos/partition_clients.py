@@ -11,6 +11,7 @@ import asyncio
 import json
 import logging
 import os
+import smtplib
 import socket
 import subprocess
 import sys
@@ -244,6 +245,23 @@ def dns(address):
     return request
 
 
+def smtp(address):
+    client = smtplib.SMTP(local_hostname="localhost", timeout=TIMEOUT_S)
+
+    def request():
+        try:
+            if client.sock is None:
+                client.connect(address)
+                client.ehlo()
+            client.sendmail("shop@example.com", "ann@example.com", "Subject: Order\r\n\r\nShipped")
+        except smtplib.SMTPResponseException as error:
+            if error.smtp_code // 100 != 4:
+                raise
+            raise Retryable(error.smtp_code) from error
+
+    return request
+
+
 def create_table(client):
     client.create_table(
         TableName="items",
@@ -311,6 +329,16 @@ MOVING = {
         *("scheduler", "eventbridge", "AWS_ENDPOINT_URL_SCHEDULER"),
         aws("scheduler", lambda client: client.list_schedules()),
     ),
+    "SNS": (
+        *("notifications", "sns", "AWS_ENDPOINT_URL_SNS"),
+        aws(
+            "sns",
+            lambda client: client.publish(TopicArn="arn:aws:sns:us-east-1:000000000000:orders", Message="order"),
+            lambda client: client.create_topic(Name="orders"),
+        ),
+    ),
+    "SMTP": ("notifications", "smtp", "SMTP_URL", smtp),
+    "Mailpit": ("notifications", "mail", "ORRERY_MAIL_URL", http("GET", "/api/v1/messages")),
     "DynamoDB": (
         *("documents", "dynamodb", "AWS_ENDPOINT_URL_DYNAMODB"),
         aws("dynamodb", lambda client: client.put_item(TableName="items", Item={"id": {"S": "a"}}), create_table),

@@ -25,6 +25,7 @@ from tests.chaos.largest_inputs import (
     iceberg,
     kafka,
     lock,
+    notifications,
     opensearch,
     queues,
     redis,
@@ -58,6 +59,8 @@ CASES = {
     "etcd": ("kv", etcd.write),
     "otlp": ("telemetry", telemetry.write_records),
     "group": ("broker", kafka.write_group),
+    "sns": ("notifications", notifications.write),
+    "mail": ("notifications", notifications.write_mail),
     "webhook": ("scheduler", scheduler.write_http_target),
     "gateway": ("gateway", etcd.write_through_gateway),
 }

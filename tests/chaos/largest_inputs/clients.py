@@ -83,6 +83,7 @@ class Clients:
         self.variables = json.loads(command("env", "--json"))
         self._endpoints = {row["node"]: row["endpoints"] for row in json.loads(command("status", "--json"))}
         self.variables["ORRERY_TABLES_ENDPOINTS"] = self._endpoints["tables-1"]["tables"]
+        self.variables["ORRERY_NOTIFICATIONS_ENDPOINTS"] = self._endpoints["notifications-1"]["notifications"]
         self.token = self.variables["ORRERY_TOKEN"]
         self.metadata = [("authorization", f"Bearer {self.token}")]
         self._opened = []
@@ -93,7 +94,7 @@ class Clients:
 
     def address(self, variable: str) -> str:
         """Returns the first `host:port` in a variable of `orrery env`."""
-        return self.variables[variable].split(",")[0].rpartition("/")[2]
+        return self.variables[variable].split(",")[0].rpartition("/")[2].rpartition("@")[2]
 
     def metric(self, node: str, name: str) -> list:
         """Returns the samples of a metric that a node exports."""
