@@ -8,6 +8,9 @@ from plugin.pages import ServicePages
 PAGES = ServicePages(
     directory=Path(__file__).with_name("page"),
     titles={"mail": "Mail"},
-    api_paths=re.compile(r"/api/v1/(?:messages|search|message/[\w-]{1,100}(?:/headers|/raw|/part/[0-9.]{1,100})?)"),
+    api_paths=re.compile(
+        r"/api/v1/(?:messages|search|message/[\w-]{1,100}(?:/headers|/raw|/part/[0-9.]{1,100})?)"
+        r"|/view/[\w-]{1,100}\.html"
+    ),
     port="mail",
 )

@@ -126,12 +126,14 @@ async def test_the_console_shows_mail_without_scripts_or_requests(aws, handle, t
             <link rel="stylesheet" href="{url}/css"><style>@import "{url}/import"; h1 {{ color: rgb(1, 2, 3) }}</style>
             <body style="margin: 30px; background: url({url}/background)"><h1>Receipt</h1>
             <script>top.hasRun = true</script><script src="{url}/script"></script><svg onload="top.hasRun = true"></svg>
-            <img id="remote" src="{url}/image" onerror="top.hasRun = true"><img id="logo" src="cid:logo">
+            <img id="remote" src="{url}/image" onerror="top.hasRun = true"><img id="logo" src="CID:logo%40x">
+            <p id="css" style="background: url(cid:logo@x)"></p>
             <iframe src="{url}/frame"></iframe><video src="{url}/video" autoplay></video>
             <a id="script" href="javascript:top.hasRun = true">a</a><a id="web" href="{url}/link">b</a>
             <form action="{url}/form"><button>c</button></form>"""
-        logo = {"RawContent": PIXEL, "FileName": "logo.png", "ContentDisposition": "INLINE", "ContentId": "logo"}
-        sent = send(aws, to, MARKUP, MARKUP, html, [logo, {"RawContent": b"\xff\x00", "FileName": "receipt.bin"}])
+        text = f"{MARKUP} ({url}/a?b&c)."
+        logo = {"RawContent": PIXEL, "FileName": "logo.png", "ContentDisposition": "INLINE", "ContentId": "logo@x"}
+        sent = send(aws, to, MARKUP, text, html, [logo, {"RawContent": b"\xff\x00", "FileName": "receipt.bin"}])
         send(aws, f"x{to[1:]}", "Unrelated")
         async with browser(tmp_path / "profile") as session:
             await session.open("about:blank")
@@ -148,10 +150,12 @@ async def test_the_console_shows_mail_without_scripts_or_requests(aws, handle, t
             await until(lambda: session.evaluate(f"{FRAME}.querySelector('#remote').complete"), within_s=WITHIN_S)
             style = f"[getComputedStyle({FRAME}.querySelector('h1')).color, getComputedStyle({FRAME}.body).margin]"
             assert await session.evaluate(style) == ["rgb(1, 2, 3)", "30px"]
+            assert "data:image/png" in await session.evaluate(f"{FRAME}.querySelector('#css').style.backgroundImage")
             clicks = f"window.opened = []; open = url => opened.push(url); {FRAME}.querySelectorAll('a, button')"
             assert await session.evaluate(f"{clicks}.forEach(each => each.click()); opened") == [f"{url}/link"]
             await tab.click(".tabs button", "Text")
-            await tab.expect("article pre", MARKUP)
+            await tab.expect("article pre", text)
+            assert await tab.texts("article pre a") == [f"{url}/a?b&c"]
             await tab.click(".tabs button", "Headers")
             await tab.expect_text("article td", f"<{sent}@email.amazonses.com>")
             assert await tab.texts("#page img, #page b") == []

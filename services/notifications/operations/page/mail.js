@@ -2,25 +2,21 @@
 
 import { bytes, count, make, table } from "../../dom.js";
 
-const PAGE_MESSAGES = 50, REFRESH_MS = 2000, INLINE_IMAGES_MAX = 100;
+const PAGE_MESSAGES = 50, REFRESH_MS = 2000, LINKED_CHARS_MAX = 65536;
 
 const people = list => [list ?? []].flat().map(each => each.Name ? `${each.Name} <${each.Address}>` : each.Address).join(", ");
-const dataUrl = blob => new Promise(done => Object.assign(new FileReader(), { onload: event => done(event.target.result) }).readAsDataURL(blob));
+const withLinks = text => text.split(/(https?:\/\/[^\s<>"]*[^\s<>"'.,;:!?)\]])/i)
+  .map((piece, index) => index % 2 ? make("a", { href: piece, target: "_blank", rel: "noopener noreferrer" }, piece) : piece);
 
 /** Returns a frame that shows a message's HTML. The policy of frame.html blocks scripts and requests. */
-async function sandbox(page, message, path) {
-  const parts = [...message.Inline, ...message.Attachments].filter(part => part.ContentID && /^image\/[\w.+-]+$/.test(part.ContentType));
-  const images = new Map();
-  for (const part of parts.slice(0, INLINE_IMAGES_MAX)) {
-    images.set(`cid:${part.ContentID}`, await dataUrl(await page.getBlob(`${path}/part/${part.PartID}`, part.ContentType)));
-  }
+async function sandbox(page, id) {
+  const html = await (await page.getBlob(`/view/${encodeURIComponent(id)}.html?peek=true`)).text();  // It embeds the cid: images.
   const frame = make("iframe", { title: "HTML of the message", sandbox: "allow-same-origin", src: "frame.html" });
   frame.addEventListener("load", () => {
     const shown = frame.contentDocument, root = shown.implementation.createHTMLDocument().documentElement;
-    root.innerHTML = message.HTML;  // A document without a window loads nothing.
+    root.innerHTML = html;  // A document without a window loads nothing.
     // No policy prevents the connections that <link rel=preconnect> and nested frames open in advance.
     for (const element of root.querySelectorAll("link, meta, base, script, iframe, frame, object, embed")) Element.prototype.remove.call(element);
-    for (const image of root.querySelectorAll("img")) if (images.has(image.getAttribute("src"))) image.src = images.get(image.getAttribute("src"));
     shown.addEventListener("click", event => {
       event.preventDefault();
       const target = event.target.closest("a, area")?.getAttribute("href")?.trim() ?? "";
@@ -41,8 +37,8 @@ async function showMessage(page, id, element, report) {
   const path = `/api/v1/message/${encodeURIComponent(id)}`, message = await page.get(path, { peek: "true" });
   const file = (suffix, name, label) => make("button", { onclick: () => download(page, path + suffix, name).catch(report) }, make("bdi", {}, label));
   const views = {
-    HTML: message.HTML && (() => sandbox(page, message, path)),
-    Text: () => make("pre", { dir: "auto" }, message.Text),
+    HTML: message.HTML && (() => sandbox(page, message.ID)),
+    Text: () => make("pre", { dir: "auto" }, ...withLinks(message.Text.slice(0, LINKED_CHARS_MAX)), message.Text.slice(LINKED_CHARS_MAX)),
     Headers: async () => table(["Name", "Value"], Object.entries(await page.get(`${path}/headers`)).flatMap(([name, values]) => values.map(value => [name, value]))),
   };
   const content = make("div", { className: "content" });
