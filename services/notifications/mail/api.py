@@ -1,10 +1,11 @@
-"""Mailpit's HTTP API for listing, searching, reading and deleting mail."""
+"""Mailpit's HTTP API for sending, listing, searching, reading and deleting mail."""
 
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import chain
+from typing import Annotated, TypeVar
 from urllib.parse import parse_qsl
 
 import msgspec
@@ -13,7 +14,7 @@ from msgspec.structs import replace
 from cluster.pipeline import Pipeline
 from cluster.pipeline.core import HEALTH
 from cluster.pipeline.http_api import HttpRequest
-from cluster.pipeline.permissions import ANY_CLIENT, PUBLIC, READ, READ_WRITE
+from cluster.pipeline.permissions import ANY_CLIENT, PUBLIC, READ, READ_WRITE, WRITE
 from cluster.pipeline.rest import Parameters, RestDispatcher, RouteHandler
 from cluster.replica import ReplicaError
 from cluster.version import VERSION
@@ -43,6 +44,8 @@ SANDBOX_HEADERS = (
     ("cache-control", "no-store"),
 )
 
+T = TypeVar("T")
+_Fields = Annotated[dict[str, msgspec.Raw], msgspec.Meta(max_length=100)]
 _EPOCH = datetime.fromtimestamp(0, UTC)
 _OK = Response(200, b"ok")
 
@@ -85,9 +88,13 @@ class MailpitApi(RestDispatcher):
             ("GET /view/{name}", "ViewMessage", self._view),
             ("GET /api/v1/tags", "GetAllTags", self._list_tags),
             ("GET /api/v1/info", "AppInfo", self._info),
+            ("GET /api/v1/webui", "WebUIConfiguration", _web_ui),
+            ("GET /api/v1/chaos", "GetChaos", _chaos),
+            ("PUT /api/v1/chaos", "SetChaos", _chaos),
         ]
         for route, name, handler in routes:
             self.add(route, name, handler, read if route.startswith("GET") else write)
+        self.add("POST /api/v1/send", "SendMessage", self._send, WRITE.on(lambda _: None, INBOX))
         self.add("GET /", "Mailpit/index", _index, PUBLIC, protocol=pipeline.protocol(HEALTH))
         for name in ("livez", "readyz"):
             self.add(f"GET /{name}", f"Mailpit/{name}", self._health, PUBLIC, protocol=pipeline.protocol(HEALTH))
@@ -177,6 +184,14 @@ class MailpitApi(RestDispatcher):
             _terms(_query(request), selection.search) if selection.search else ()
         )
 
+    async def _send(self, request: HttpRequest) -> Response:
+        from services.notifications.mail.send import Message, send  # Imported lazily, to keep an idle node small.
+
+        try:
+            return _json({"ID": await send(self._inbox, _decode(request.http.body, Message), request.user)})
+        except (ValueError, *DECODE_ERRORS) as error:
+            return replace(_json({"Error": str(error)[:500]}), status=400)
+
     async def _set_read(self, request: HttpRequest) -> Response:
         selection = _decode_selection(request.http.body)
         await self._inbox.set_read(await self._select(request, selection), is_read=selection.read)
@@ -192,9 +207,9 @@ class MailpitApi(RestDispatcher):
         return _OK
 
     def _view(self, request: HttpRequest, name: str) -> Awaitable[Response]:
-        name, _, view = name.rpartition(".")
-        if view not in ("html", "txt"):
-            raise HttpError(404, "expected /view/ID.html or /view/ID.txt")
+        name, _, view = name.partition(".")
+        if view not in ("html", "txt", ""):
+            raise HttpError(404, "expected /view/ID, /view/ID.html or /view/ID.txt")
         return self._read(request, name, view=view)
 
     async def _read(self, request: HttpRequest, name: str, part_id: str = "", *, view: str) -> Response:
@@ -207,7 +222,7 @@ class MailpitApi(RestDispatcher):
         if (entry := self._inbox.shard.state.entries.get(mail_id)) is None:
             raise HttpError(404, "message not found")
         request.add_resource(mail_id)
-        if view in ("message", "html", "txt") and not entry.is_read and query.get("peek") not in ("1", "true"):
+        if view in ("message", "html", "txt", "") and not entry.is_read and query.get("peek") not in ("1", "true"):
             await self._inbox.set_read([mail_id], is_read=True)
         async with self._budget.reserve(READ_COPIES * entry.size):
             if (raw := await self._inbox.content(mail_id)) is None:
@@ -226,9 +241,9 @@ class MailpitApi(RestDispatcher):
         mail = await mime.Mail.parse(raw)
         if view == "part":
             return await content.part_response(mail, part_id)
-        if view == "html":
+        if view == "html" or (not view and await mail.body("text/html")):
             return await content.html_response(mail)
-        if view == "txt":
+        if view in ("txt", ""):
             return Response(200, (await content.text_of(mail)).encode())
         del fields["Read"], fields["Snippet"]
         return _json({"Date": fields.pop("Created"), **fields, "ReturnPath": sender, **await content.details_of(mail)})
@@ -258,13 +273,29 @@ def _terms(query: Mapping[str, str], search: str) -> list[Term]:
     return terms
 
 
+def _decode(body: bytes, shape: type[T]) -> T:
+    """Decodes a request body. As in Mailpit, field names are case-insensitive, and null is the same as absent."""
+    fields = msgspec.json.decode(body, type=_Fields | None) or {}
+    folded = {name.lower(): value for name, value in fields.items() if bytes(value) != b"null"}
+    return msgspec.json.decode(msgspec.json.encode(folded), type=shape)
+
+
 def _decode_selection(body: bytes) -> _Selection:
-    """Decodes a request body. As in Mailpit, the names of its fields are case-insensitive."""
     try:
-        fields = msgspec.json.decode(body, type=dict[str, object] | None) or {}
-        return msgspec.convert({name.lower(): value for name, value in fields.items()}, _Selection)
+        return _decode(body, _Selection)
     except DECODE_ERRORS as error:
         raise HttpError(400, f"invalid request body: {error}") from None
+
+
+async def _web_ui(_: HttpRequest) -> Response:
+    features = dict.fromkeys(("SpamAssassin", "ChaosEnabled", "DuplicatesIgnored", "HideDeleteAllButton"), False)
+    relay = ("SMTPServer", "ReturnPath", "AllowedRecipients", "BlockedRecipients", "OverrideFrom")
+    disabled = {"Enabled": False, "PreserveMessageIDs": False, **dict.fromkeys(relay, "")}
+    return _json({"Label": "", "MessageRelay": disabled, **features})
+
+
+async def _chaos(_: HttpRequest) -> Response:
+    return Response(400, b"Chaos is not enabled")
 
 
 async def _index(_: HttpRequest) -> Response:

@@ -11,6 +11,7 @@ from urllib.parse import quote, unquote
 
 from net.http import HttpError, Response
 from runtime.pacing import CooperativeYielder
+from services.notifications.mail.headers import decode_words
 from services.notifications.mail.mime import Mail, Part
 
 EMBEDDED_BYTES_MAX = 8 << 20
@@ -31,14 +32,14 @@ async def text_of(mail: Mail) -> str:
 
 async def details_of(mail: Mail) -> dict[str, object]:
     """Returns the fields of Mailpit's `Message` that are not in the summary. `Date` is omitted if it is invalid."""
-    unsubscribe = mail.header.get("list-unsubscribe")
-    links = _LIST_LINK.findall(unsubscribe)
+    unsubscribe = decode_words(mail.header.get("list-unsubscribe"))
+    links = _LIST_LINK.findall("".join(unsubscribe.split()))  # RFC 2369 ignores whitespace in a link.
     fields: dict[str, object] = {
         "ListUnsubscribe": {
             "Header": unsubscribe,
             "Links": links,
             "Errors": "no valid unsubscribe links found" if unsubscribe and not links else "",
-            "HeaderPost": mail.header.get("list-unsubscribe-post"),
+            "HeaderPost": decode_words(mail.header.get("list-unsubscribe-post")),
         },
         "Text": await text_of(mail),
         "HTML": await mail.body("text/html"),

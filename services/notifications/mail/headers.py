@@ -1,12 +1,11 @@
-"""Parses and decodes the header of a message or MIME part. It accepts any bytes, and limits what the library sees."""
+"""Parses and decodes the header of a message or MIME part. It accepts any bytes, within fixed limits."""
 
 import re
 from email.errors import HeaderParseError
 from email.header import decode_header
-from email.parser import HeaderParser
-from email.utils import getaddresses
-from encodings import normalize_encoding
+from email.message import Message
 from encodings.aliases import aliases
+from typing import Any
 
 from services.notifications.mail.state import Address
 
@@ -15,20 +14,49 @@ FIELD_CHARS_MAX = 16 << 10
 PARAMETER_CHARS_MAX = 4 << 10
 PARAMETERS_MAX = 100
 ADDRESSES_MAX = 1000
-ADDRESS_DELIMITERS_MAX = 3000
-"""The number of delimiters in an address field that are parsed. The library takes quadratic time for a group."""
 
-_HEADER = re.compile(rb"((?:(?:[!-9;-~]+:|[ \t]|From )[^\n]*\n?){0,2000})(?:\r*\n)?")
+_FIELD_START = r"([!-9;-~]++)[ \t]*+:"
+_LINE = rf"(?:{_FIELD_START}|[ \t]|From )[^\n]*\n?"
+_UNINDENTED_LINES = rf"(?:(?<=[;,]\n)|(?<=[;,]\r\n))[^\r\n]+\r*\n?|(?:[^\r\n]{{1,998}}+\r?\n){{1,4}}?(?={_FIELD_START})"
+"""Continuation lines without the leading space: they follow an incomplete list, or another field follows them."""
+_HEADER = re.compile(rf"(?:\xef\xbb\xbf)?((?:{_LINE}(?:{_LINE}|{_UNINDENTED_LINES}){{0,1999}})?)(?:\r*\n)?".encode())
+_FIELD = re.compile(rf"(?<![^\n]){_FIELD_START}")
 _ENCODED_WORDS = re.compile(r"=\?[^?\s]+\?[qQbB]\?[ ->@-~]*\?=(?:[ \t]*=\?[^?\s]+\?[qQbB]\?[ ->@-~]*\?=)*")
-_ADDRESSES = re.compile(rf'(?:[^][()<>@,:;"]*+.?){{0,{ADDRESS_DELIMITERS_MAX}}}')
+_MAILBOX = re.compile(
+    r'(?<![^,;])(?:[^"(<,;:@=\[]*+:)?'
+    r'((?>"(?>[^"\\]+|\\.)*+"?|\([^)<]*\)?|<[^>]*>?|[^"(<,;]+)*+)'
+)
+"""An item of an address list, without the name of its group."""
+_COMMENT = re.compile(r"\(((?>[^()]+|\([^()]*\)?)*+)\)?")
+_QUOTING = re.compile(r'\\(.)|"')
 _SURROGATE = re.compile("[\ud800-\udfff]")
-_UNSAFE_CODECS = {"ascii", "mbcs", "rot_13", "utf_16", "utf_32", "utf_7"}
+_LABEL_NOISE = re.compile(r"\A(?:x-)+|[^a-z0-9]")
+_UNSAFE_CODECS = {"ascii", "mbcs", "rot_13", "utf_32"}
+_SUPERSETS = {
+    "cp874": "tis_620 iso8859_11 windows-874 dos-874",
+    "cp932": "shift_jis windows-31j",
+    "cp949": "euc_kr windows-949 ks_c_5601-1989",
+    "cp950": "big5 cn-big5",
+    "cp1252": "latin_1",
+    "cp1254": "iso8859_9",
+    "euc_jis_2004": "euc_jp",
+    "gb18030": "gb2312 gbk gb_2312-80",
+    "iso2022_jp_ext": "iso2022_jp",
+    "iso8859_8": "iso-8859-8-i iso-8859-8-e",
+    "koi8_r": "koi8",
+    "koi8_u": "koi8-u koi8-ru",
+    "mac_cyrillic": "mac-ukrainian",
+    "mac_roman": "mac",
+    "utf_16_be": "utf_16",
+}
+"""Codecs, with the narrower codecs that senders name instead (as in WHATWG Encoding) and labels that Python lacks."""
+_PREFERRED = {name: codec for codec, names in _SUPERSETS.items() for name in names.split()}
 _CODECS = {
-    name: codec
-    for alias, codec in (aliases | {"koi8_u": "koi8_u", "windows_874": "cp874", "ks_c_5601_1987": "cp949"}).items()
+    _LABEL_NOISE.sub("", name): _PREFERRED.get(codec, codec)
+    for alias, codec in (aliases | _PREFERRED).items()
     for name in (alias, codec)
     if codec not in _UNSAFE_CODECS and not codec.endswith("_codec")
-} | {"gb2312": "gb18030", "gbk": "gb18030", "utf_16": "utf_16_be"}
+}
 """The codecs by charset name. Python's own lookup also finds codecs that are not charsets, and caches every name."""
 
 
@@ -36,7 +64,8 @@ def choose_codec(data: bytes, charset: str) -> str:
     """Returns the codec for text in `charset`. If that is unknown or ASCII, it is UTF-8 or else Windows-1252."""
     if data[:2] in (b"\xff\xfe", b"\xfe\xff") and charset.lower() == "utf-16":
         return "utf_16"
-    if codec := _CODECS.get(normalize_encoding(charset[:40].lower())):
+    codec = _CODECS.get(_LABEL_NOISE.sub("", charset[:40].lower()))
+    if codec and (codec != "utf_7" or len(data) <= HEADER_BYTES_MAX):  # Its incremental decoder takes quadratic time.
         return codec
     try:
         data.decode()
@@ -48,7 +77,7 @@ def choose_codec(data: bytes, charset: str) -> str:
 def decode_text(data: bytes, charset: str = "") -> str:
     """Decodes a short text, with replacement characters for invalid bytes."""
     try:
-        return data.decode(choose_codec(data, charset), "replace")
+        return valid_text(data.decode(choose_codec(data, charset), "replace"))
     except RuntimeError:  # The ISO 2022 codecs raise it for some escape sequences.
         return data.decode("cp1252", "replace")
 
@@ -80,13 +109,13 @@ class Header:
         self.end = match.end()
         self.fields: dict[str, list[str]] = {}
         """The unfolded values by lowercase name."""
-        self._message = HeaderParser().parsestr(decode_text(match[1].replace(b"\r", b"")))
-        for name, value in self._message.raw_items():
-            self.fields.setdefault(name.lower(), []).append(value.replace("\n", "").strip())
+        pieces = _FIELD.split(decode_text(match[1].replace(b"\r", b"")))
+        for name, value in zip(pieces[1::2], pieces[2::2], strict=True):
+            self.fields.setdefault(name.lower(), []).append(" ".join(map(str.strip, value.split("\n"))).strip())
+        self._message = Message()
         for name in ("content-type", "content-disposition"):
             if name in self.fields:
-                parameters = self.get(name)[:PARAMETER_CHARS_MAX].split(";")[: 1 + PARAMETERS_MAX]
-                self._message.replace_header(name, ";".join(parameters))
+                self._message[name] = ";".join(self.get(name)[:PARAMETER_CHARS_MAX].split(";")[: 1 + PARAMETERS_MAX])
         self.content_type = self._message.get_content_type()
         self.disposition = self._message.get_content_disposition()
 
@@ -95,20 +124,22 @@ class Header:
 
     def parameter(self, name: str, field: str = "content-type") -> str:
         try:
-            value = self._message.get_param(name, "", field)
+            values = [value for key, value in self._message.get_params([], field) if key.lower() == name]
         except (TypeError, ValueError):  # The library fails on some malformed continuations of RFC 2231.
             return ""
+        value: Any = min(values, key=lambda each: isinstance(each, str), default="")  # `name*` overrides `name`.
         return value if isinstance(value, str) else decode_text(value[2].encode("latin-1", "replace"), value[0] or "")
 
     def addresses(self, name: str) -> list[Address]:
-        """Returns the addresses of a field. A malformed field is returned as a display name."""
-        whole = ", ".join(self.fields.get(name, ())).strip(", ")
-        value = next(_ADDRESSES.finditer(whole, 0, FIELD_CHARS_MAX))[0]
-        if value != whole:
-            value = value.rpartition(",")[0] or value  # The last address may be incomplete.
-        try:
-            pairs = getaddresses([value])[:ADDRESSES_MAX]
-        except RecursionError:  # Deeply nested comments or groups.
-            pairs = []
-        found = [Address(decode_words(display_name), address) for display_name, address in pairs if address]
-        return found if found or not value or value.endswith(";") else [Address(decode_words(value), "")]
+        """Returns the addresses of a field. `getaddresses` returns none if any of them is malformed."""
+        whole, found = ", ".join(self.fields.get(name, ())), list[Address]()
+        mailboxes = [*filter(str.strip, _MAILBOX.findall(whole, 0, FIELD_CHARS_MAX))]
+        if len(whole) > FIELD_CHARS_MAX:
+            mailboxes = mailboxes[:-1] or mailboxes  # The last address may be incomplete.
+        for mailbox in mailboxes[:ADDRESSES_MAX]:
+            display_name, bracket, rest = mailbox.rpartition("<")
+            address, _, rest = rest.partition(">")
+            if not bracket or rest.strip()[:1] == ")":
+                display_name, address = " ".join(_COMMENT.findall(mailbox)), _COMMENT.sub("", mailbox)
+            found.append(Address(decode_words(_QUOTING.sub(r"\1", display_name.strip())), address.strip()))
+        return found

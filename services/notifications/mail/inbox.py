@@ -59,8 +59,8 @@ class Inbox:
         self.deleted = 0
         """The number of deletions that this process has requested."""
         self._limits = config.messages_max, config.bytes_max
-        self._clock = clock
-        self._random = random
+        self.clock = clock
+        self.random = random
         self._reject_reason = reject_reason
 
     async def add(
@@ -77,12 +77,12 @@ class Inbox:
             raise MessageTooLarge(f"the message has {len(raw)} bytes, and the limit is {MESSAGE_BYTES_MAX}")
         if reason := self._reject_reason():
             raise DiskFull(reason)
-        upload = self._random.bytes(12)
+        upload = self.random.bytes(12)
         mail_id = message_id or upload.hex()
         if not _MAIL_ID.fullmatch(mail_id):
             mail_id = hashlib.sha256(mail_id.encode(errors="replace")).hexdigest()[:24]
         mail = await Mail.parse(raw)
-        derived = await mail.summarize(sender, recipients, user, int(self._clock.wall_s() * 1000))
+        derived = await mail.summarize(sender, recipients, user, int(self.clock.wall_s() * 1000))
         last = max(len(raw) - 1, 0) // CHUNK_BYTES
         try:
             for number in range(last):

@@ -1,7 +1,7 @@
 """Finds and decodes the parts of a message in slices, between which other tasks run. It accepts any bytes.
 
-The standard library parses the headers. Its parser for whole messages is not used, because it keeps an object for
-every line, has no limits on depth or parts, and decodes a part in one step.
+The standard library's parser is not used, because it keeps an object for every line,
+has no limits on depth or parts, and decodes a part in one step.
 """
 
 import asyncio
@@ -29,17 +29,18 @@ SEARCH_CHARS_MAX = 256 << 10
 SNIPPET_CHARS = 200
 TAGS_MAX = 10
 
-_NOT_BASE64 = bytes(byte for byte in range(256) if not (bytes([byte]).isalnum() or byte in b"+/"))
+_NOT_BASE64 = bytes(byte for byte in range(256) if not (bytes([byte]).isalnum() or byte in b"+/="))
 _BOUNDARY_END = re.compile(rb"(--)?[ \t\r]{0,100}(?:\n|\Z)")
 _HTML_TOKEN = re.compile(
     r"<(script|style|title)\b(?>[^<]+|<(?!/\1))*+|<!--(?>[^-]+|-(?!->))*+(?:-->)?"
-    r"""|<(?P<tag>[/!?]?[a-z]\w{0,15}+)(?P<rest>(?>[^>=]+|=\s*(?:"[^"]*"?|'[^']*'?)?)*+)>?"""
+    r"""|<(?P<tag>[/!?]?[a-z]\w{0,15}+)(?P<rest>(?>[^>=]+|=\s*(?:"[^"]*"?|'[^']*'?)?){0,1000}+)>?"""
     r"|(?P<text>&#?\w{1,32};|.[^<&]{0,4096})",
     re.DOTALL | re.IGNORECASE,
 )
 """An unclosed element, comment or tag extends to the end, as in a browser, so no text is scanned twice."""
 _HREF = re.compile(r"""(?<![\w-])href\s*+=\s*+(?:"([^"]{0,4096})|'([^']{0,4096})|(\S{0,4096}))""", re.IGNORECASE)
 _NAMED_REFERENCE = re.compile(r"&([A-Za-z0-9]{1,32}[;=]?)")
+_META_CHARSET = re.compile(rb"""<meta\s[^<>]*?charset ?= ?["']?(?!utf-16)([\w-]{1,40})""", re.IGNORECASE)
 _BLOCK_TAG = re.compile(r"br|/?(?:p|div|tr|li|h\d|table|blockquote)")
 
 
@@ -89,8 +90,8 @@ class Mail:
 
     @property
     def inline(self) -> list[Part]:
-        others = (part for part in self.parts if not part.is_attachment and not part.is_body)
-        return [part for part in others if part.file_name or part.content_id]
+        others = (part for part in self.parts if not part.is_attachment)
+        return [part for part in others if part.file_name or (part.content_id and not part.is_body)]
 
     async def _add_parts(self, header: Header, start: int, end: int, path: tuple[int, ...]) -> None:
         await self._pace(200 + 2 * (header.end - start))
@@ -104,7 +105,8 @@ class Mail:
                 return
             kind = "text/plain"
         name = decode_words(header.parameter("filename", "content-disposition") or header.parameter("name"))
-        content_id, encoding = header.get("content-id").strip("<>"), header.get("content-transfer-encoding").lower()
+        content_id = decode_words(header.get("content-id")).strip("<>")
+        encoding = header.get("content-transfer-encoding").lower()
         is_file = bool(name) or kind == "application/octet-stream" or not (path or kind.startswith("text/"))
         is_attachment = header.disposition == "attachment" or (is_file and not header.disposition and not content_id)
         part_id, charset = ".".join(map(str, path)) or "0", header.parameter("charset")
@@ -136,9 +138,13 @@ class Mail:
             end = min(start + SLICE_BYTES, part.end)
             data = rest + self.raw[start:end]
             if part.encoding == "base64":
-                data = data.translate(None, _NOT_BASE64)
-                cut = len(data) if end == part.end and len(data) % 4 != 1 else len(data) // 4 * 4
-                data, rest = binascii.a2b_base64(data[:cut] + b"=="), data[cut:]
+                *blocks, last = data.translate(None, _NOT_BASE64).split(b"=")  # More data can follow the padding.
+                cut = len(last) if end == part.end else len(last) // 4 * 4
+                blocks, rest = [*filter(None, blocks), last[:cut]], last[cut:]
+                data = b"".join(
+                    binascii.a2b_base64(each[: len(each) - (len(each) % 4 == 1)] + b"==") for each in blocks
+                )
+                await self._pace(len(blocks))
             elif part.encoding == "quoted-printable":
                 escape = data.find(b"=", -2) if end < part.end else -1
                 cut = len(data) if escape < 0 else escape
@@ -147,21 +153,24 @@ class Mail:
             await self._pace(500)
 
     async def body(self, content_type: str) -> str:
-        """Returns the text of the parts that have this type and are not attachments."""
+        """Returns the text of the unnamed parts that have this type, or else of the first inline file that has it."""
         pieces, left = list[str](), TEXT_BYTES_MAX
-        for part in self.parts:
-            if not part.is_body or part.content_type != content_type or left <= 0:
-                continue
+        parts = [part for part in self.parts if part.is_body and part.content_type == content_type]
+        for part in [part for part in parts if not part.file_name] or parts[:1]:
+            if left <= 0:
+                break
             data = bytearray()
             async for piece in self.slices(part):
                 data += piece[: left - len(data)]
             left -= len(data)
             pieces += ["\n"] * bool(pieces)
-            decoder = codecs.getincrementaldecoder(choose_codec(bytes(data), part.charset))("replace")
+            meta = _META_CHARSET.search(data, 0, 4096) if content_type == "text/html" else None
+            codec = choose_codec(bytes(data), part.charset or (meta[1].decode() if meta else ""))
+            decoder = codecs.getincrementaldecoder(codec)("replace")
             for start in range(0, len(data), SLICE_BYTES):
                 encoded = bytes(data[start : start + SLICE_BYTES])
                 try:
-                    pieces.append(decoder.decode(encoded, start + SLICE_BYTES >= len(data)))
+                    pieces.append(valid_text(decoder.decode(encoded, start + SLICE_BYTES >= len(data))))
                 except (UnicodeError, RuntimeError):  # The ISO 2022 codecs raise them for some escape sequences.
                     pieces.append(encoded.decode("cp1252", "replace"))
                 await self._pace(len(encoded) // 8)
@@ -204,12 +213,13 @@ class Mail:
         text = (await self.body("text/plain"))[:SEARCH_CHARS_MAX]
         snippet = " ".join((html or text).split(maxsplit=SNIPPET_CHARS)[:SNIPPET_CHARS])
         snippet = snippet[:SNIPPET_CHARS] + "..." * (len(snippet) > SNIPPET_CHARS)
-        message_id, counts = header.get("message-id").strip("<>"), (len(self.attachments), len(self.inline))
+        message_id = decode_words(header.get("message-id")).strip("<>")
+        counts = len(self.attachments), len(self.inline)
         summary = Summary(sender, valid_text(user), created_ms, message_id, subject, addresses, snippet, *counts)
         everyone = [each for found in addresses.values() for each in found]
         words = [subject, sender, *(f"{each.name} {each.address}" for each in everyone)]
         words += [*(part.file_name for part in self.attachments), html, text]
-        tags = header.get("x-tags").split(",")
+        tags = decode_words(header.get("x-tags")).split(",")
         tags += [tag for each in everyone for tag in each.address.rpartition("@")[0].split("+")[1:]]
         tags = [" ".join(re.findall(r"[\w.@-]+", tag[:100], re.ASCII)) for tag in tags[: 10 * TAGS_MAX]]
         unique = {tag.lower(): tag for tag in tags if tag}

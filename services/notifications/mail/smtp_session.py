@@ -39,6 +39,8 @@ AUTH_BYTES_MAX = 12_288
 IDLE_S_MAX = 300.0
 """The time from the start of one command to the next, including the transfer of a message."""
 
+_IGNORED_PARAMETERS = ("AUTH=", "RET=", "ENVID=", "NOTIFY=", "ORCPT=")
+"""The parameters of RFC 4954, section 5, and of delivery status notifications, which some clients always send."""
 _STUFFED_PERIOD = re.compile(rb"\.(?:(?<=\r\n\.)|(?<=[^\r]\n\.\.))")
 """A period that the client has added. After a bare LF, smtplib doubles a period, but curl sends it unchanged."""
 
@@ -145,6 +147,15 @@ class SmtpSession(SMTP):
         else:
             _log.error("an SMTP command failed", exc_info=error)
         return "421 4.3.0 Internal error; see the node's log"
+
+    @syntax("HELO [hostname]")
+    async def smtp_HELO(self, hostname: str) -> None:
+        await super().smtp_HELO(hostname or "unknown")
+        self.session.extended_smtp = True  # As in Mailpit, AUTH and parameters do not require EHLO.
+
+    @syntax("EHLO [hostname]")
+    async def smtp_EHLO(self, hostname: str) -> None:
+        await super().smtp_EHLO(hostname or "unknown")
 
     @syntax("STARTTLS", when="tls_context")
     async def smtp_STARTTLS(self, arg: str) -> None:
@@ -261,9 +272,8 @@ class SmtpSession(SMTP):
             return None, None
 
     def _getparams(self, params: Sequence[str]) -> dict[str, str | bool] | None:
-        if not all(map(str.isascii, params)):  # The library fails on sizes such as "²".
-            return None
-        return super()._getparams([each for each in params if not each.startswith("AUTH=")])  # RFC 4954, section 5
+        params = [each for each in params if not each.startswith(_IGNORED_PARAMETERS)]
+        return super()._getparams(params) if all(map(str.isascii, params)) else None  # It fails on sizes such as "²".
 
     async def handle_MAIL(self, _: SMTP, session: Session, envelope: Envelope, address: str, options: object) -> str:
         async def execute() -> str:
@@ -290,7 +300,7 @@ class SmtpSession(SMTP):
         await self.push("354 End data with <CR><LF>.<CR><LF>")
         try:
             if isinstance(reply := await self._read_message(), bytes):
-                reply = await self._serve(envelope.rcpt_tos, partial(self._store, envelope, reply))
+                reply = await self._serve(envelope.rcpt_tos, partial(self._store, self._request, envelope, reply))
         finally:
             self._hold(0)
         self.envelope = Envelope()
@@ -330,10 +340,11 @@ class SmtpSession(SMTP):
         content.truncate(content.tell() - 2)
         return content.getvalue()
 
-    async def _store(self, envelope: Envelope, raw: bytes) -> str:
+    async def _store(self, request: ClientRequest | None, envelope: Envelope, raw: bytes) -> str:
         sender = "" if envelope.mail_from == "<>" else envelope.mail_from or ""
+        user = self._login.name or (request.user if request else "")  # A certificate identifies a user without a login.
         try:
-            mail_id = await self._port.inbox.add(raw, sender, envelope.rcpt_tos, user=self._login.name)
+            mail_id = await self._port.inbox.add(raw, sender, envelope.rcpt_tos, user=user)
         except DiskFull as error:
             return f"452 4.3.1 The message was not stored: {error}"
         except ReplicaError as error:

@@ -6,7 +6,7 @@
 import asyncio
 import re
 from base64 import b64encode, encodebytes
-from email.utils import encode_rfc2231, formataddr, formatdate, getaddresses, quote, unquote
+from email.utils import encode_rfc2231, formataddr, formatdate, quote, unquote
 from mimetypes import types_map
 from typing import Any, NamedTuple
 
@@ -66,22 +66,24 @@ def _recipients(addresses: list[str]) -> list[str]:
 
 def raw_mail(raw: bytes, source: str, destinations: list[str], message_id: str) -> Mail:
     """Returns an unchanged message. Its headers supply the parts of the envelope that the request omits."""
-    head = re.split(r"\r?\n\r?\n", raw[:RAW_HEADER_BYTES_MAX].decode("latin-1"), maxsplit=1)[0]
+    from services.notifications.mail.headers import Header  # Imported lazily, to keep an idle node small.
 
-    def addresses(names: str) -> list[str]:
-        found = re.findall(rf"(?im)^(?:{names}):(.*(?:\n[ \t].*)*)", head)
-        values = [" ".join(value.split()) for value in found if value.strip()]
-        if sum(map(len, values)) > RAW_ADDRESS_CHARACTERS_MAX:
+    header = Header(raw, 0, min(len(raw), RAW_HEADER_BYTES_MAX))
+
+    def addresses(*names: str) -> list[str]:
+        if sum(len(value) for name in names for value in header.fields.get(name, ())) > RAW_ADDRESS_CHARACTERS_MAX:
             raise ValueError(f"The addresses in the headers exceed {RAW_ADDRESS_CHARACTERS_MAX} characters.")
-        return [address for _, address in getaddresses(values) if address]
+        return [each.address for name in names for each in header.addresses(name) if each.address]
 
     if not (senders := [source] if source else addresses("from")):
         raise ValueError("Missing required header 'From'.")
-    recipients = _recipients(destinations or addresses("to|cc|bcc"))
+    recipients = _recipients(destinations or addresses("to", "cc", "bcc"))
     return Mail(raw, parse_address(senders[0])[1], recipients, message_id)
 
 
-async def compose(origin: Origin, destination: Destination, content: Simple, message_id: str, now_s: float) -> Mail:
+async def compose(
+    origin: Origin, destination: Destination, content: Simple, message_id: str, now_s: float, header_id: str = ""
+) -> Mail:
     """Returns a new message. `message_id` is random, so that no content contains the boundaries derived from it."""
     to, cc = destination.to_addresses, destination.cc_addresses
     recipients = _recipients(destination.addresses)
@@ -93,7 +95,7 @@ async def compose(origin: Origin, destination: Destination, content: Simple, mes
     lines += [
         _header("Subject", content.subject.data),
         _header("Date", formatdate(now_s, usegmt=True)),
-        _header("Message-ID", f"<{message_id}@email.amazonses.com>"),
+        _header("Message-ID", header_id or f"<{message_id}@email.amazonses.com>"),
         _header("MIME-Version", "1.0"),
     ]
     for header in content.headers:

@@ -126,3 +126,11 @@ def test_a_secure_cluster_requires_tls_a_login_and_grants(tmp_path):
             assert mail.request(method, path, headers=make_headers(basic_auth=f"ann:{password}")).status == 403
         assert mail.request("GET", path, headers=make_headers(basic_auth="ann:wrong")).status == 401
         assert mail.request("GET", "/readyz").status == 200
+
+        with mail.smtp() as smtp:
+            smtp.starttls(context=tls)
+            smtp.sendmail("a@example.test", ["b@example.test"], b"Subject: certificate\r\n\r\n")
+        body = {"From": {"Email": "a@example.test"}, "Bcc": ["b@example.test"]}
+        assert mail.request("POST", "/api/v1/send", body, make_headers(basic_auth=f"ann:{password}")).status == 200
+        messages = mail.request("GET", path, headers=root).json()["messages"]
+        assert [each["Username"] for each in messages] == ["ann", "root", "ann"]

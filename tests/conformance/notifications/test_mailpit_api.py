@@ -45,6 +45,57 @@ def test_fields(mail):
     assert [mail.request("GET", path).status for path in ("/", "/livez", "/readyz")] == [200, 200, 200]
 
 
+def test_send(mail):
+    files = [{"Content": "data:a/b;base64,aGk=", "Filename": "a.txt"}, {"content": "", "ContentID": "logo"}]
+    body = {
+        "From": {"Email": "shop@example.test", "Name": 'Zoë "<Z>"'},
+        "to": [{"email": "ann@example.test", "Name": None}],
+        "Cc": None,
+        "Bcc": ["bob@example.test"],
+        "ReplyTo": [{"Email": "help@example.test", "Name": "Help, EU"}],
+        "Subject": "Über",
+        "Text": "text",
+        "HTML": "<b>html</b>",
+        "Tags": ["a", "b"],
+        "Headers": {"X-A": "b", "Message-Id": "<1@a>"},
+        "Attachments": files,
+    }
+    mail_id = mail.request("POST", "/api/v1/send", body).json()["ID"]
+    message = mail.get(f"message/{mail_id}")
+    assert all(message[name] == body[name] for name in ("Subject", "Text", "HTML", "Tags"))
+    assert [
+        tuple(each.values()) for each in (message["From"], *message["To"], *message["Bcc"], *message["ReplyTo"])
+    ] == [
+        ('Zoë "<Z>"', "shop@example.test"),
+        ("", "ann@example.test"),
+        ("", "bob@example.test"),
+        ("Help, EU", "help@example.test"),
+    ]
+    assert (message["MessageID"], message["Inline"][0]["ContentID"]) == ("1@a", "logo")
+    assert mail.get(f"message/{mail_id}/part/{message['Attachments'][0]['PartID']}") == b"hi"
+    assert mail.get(f"message/{mail_id}/headers")["X-A"] == ["b"]
+    for change in (
+        {"From": None},
+        {"to": [], "Bcc": []},
+        {"to": [{"Email": "a"}]},
+        {"Subject": "a\r\nBcc: b@c"},
+        {"Headers": {"To": "a@b"}},
+        {"Headers": {"Message-ID": "a\nb"}},
+        {"Attachments": [{"Content": "!"}]},
+        {"Text": 1},
+    ):
+        response = mail.request("POST", "/api/v1/send", body | change)
+        assert (response.status, list(response.json())) == (400, ["Error"]), change
+    assert mail.request("GET", "/view/latest").data == b"<b>html</b>"
+    assert mail.request("GET", "/view/" + mail.send(b"\r\ntext\r\n")).data == b"text\r\n"
+
+
+def test_optional_features_are_reported_as_disabled(mail):
+    chaos, features = mail.request("GET", "/api/v1/chaos"), mail.get("webui")
+    assert (chaos.status, chaos.data) == (400, b"Chaos is not enabled")
+    assert (features["ChaosEnabled"], features["MessageRelay"]["Enabled"]) == (False, False)
+
+
 def test_content_is_sandboxed(mail):
     mail_id = mail.send(rich_message(new_address()))
     paths = [f"/view/{mail_id}.html", f"/view/{mail_id}.txt", f"/api/v1/message/{mail_id}/part/2"]
@@ -96,6 +147,7 @@ def test_pages_read_status_and_deletion(mail):
         ("DELETE", "/api/v1/messages", {"body": {"ID": "a"}}, 400),
         ("PUT", "/api/v1/messages", {"body": b'{"IDs":' + b"[" * 100_000}, 400),
         ("PUT", "/api/v1/messages", {"body": {"IDs": ["a"], "Search": "b"}}, 400),
+        ("POST", "/api/v1/send", {"body": b'{"To":' + b"[" * 100_000}, 400),
         ("GET", "/api/v1/message/missing/raw", {}, 404),
         ("GET", "/api/v1/message/latest/part/9", {}, 404),
         ("GET", "/view/latest.html", {}, 404),

@@ -96,6 +96,13 @@ def test_invalid_commands(mail, script, codes):
     assert converse(mail, b"EHLO a\r\n" + script) == [250, *codes]
 
 
+@pytest.mark.parametrize("greeting", [b"EHLO", b"HELO", b"HELO a"])
+def test_lenient_greetings_and_parameters(mail, greeting):
+    script = b"\r\nAUTH PLAIN AGEAYg==\r\nMAIL FROM:<a@b> RET=HDRS ENVID=1\r\n"
+    script += b"RCPT TO:<c@d> notify=NEVER ORCPT=rfc822;c@d\r\n"
+    assert converse(mail, greeting + script) == [250, 235, 250, 250]
+
+
 def test_random_commands_cause_no_internal_error(mail):
     generator = random.Random(1)
     verbs = [

@@ -48,6 +48,13 @@ async def display(raw):
         (b"Content-Type: text/plain; charset=us-ascii\r\n\r\n\xc3\xa9", "é"),
         (b"Content-Type: text/plain; charset=zlib\r\n\r\n\x80 \xe9", "€ é"),
         (b"Content-Transfer-Encoding: BASE64\n\naG\n!k", "hi"),
+        (b"Content-Transfer-Encoding: base64\n\naGVsbG8=\r\nd29ybGQhIQ==\r\nYQ", "helloworld!!a"),
+        (b"Content-Type: text/html\n\n<META charset='windows-1251'>\xcf\xf0\xe8", "При"),
+        (b"Content-Type: text/html; charset=utf-8\n\n<meta charset=koi8-r>\xc3\xa9", "é"),
+        (b"Content-Type: text/plain; charset=utf-7\n\n+2AA-", "\ufffd"),
+        (b"Content-Type: text/plain;\r\ncharset=koi8-r\r\n\r\n\xf0\xd2\xc9", "При"),
+        (b"Subject: a\r\nno empty line\r\n\r\nNote: b", "no empty line\r\n\r\nNote: b"),
+        (b"no header\r\nNote: a", "no header\r\nNote: a"),
         (b"no header\r\nat all", "no header\r\nat all"),
         (b"Subject: a\r\r\n\r\r\ntext", "text"),
         (MULTIPART + b"no boundary", "no boundary"),
@@ -70,6 +77,63 @@ async def test_text(raw, text):
 )
 async def test_html_as_text(html, text):
     assert await Mail(b"").html_as_text(html) == text
+
+
+@pytest.mark.parametrize(
+    ("labels", "codec", "text"),
+    [
+        ("ISO-8859-1 latin1 x-cp1252", "cp1252", "“5 €”"),
+        ("Shift_JIS windows-31j x-sjis", "cp932", "①髙㈱"),
+        ("euc-jp x-euc-jp", "euc_jis_2004", "①日本"),
+        ("iso-2022-jp", "iso2022_jp_ext", "日本ｶﾅ"),
+        ("euc-kr ks_c_5601-1987 windows-949", "cp949", "똠"),
+        ("big5 x-x-big5", "cp950", "碁恒€"),
+        ("gb2312 GBK x-gbk", "gbk", "镕"),
+        ("x-cp1250 cp-1250", "cp1250", "Příliš"),
+        ("iso-8859-8-i", "iso8859_8", "שלום"),
+        ("x-mac-cyrillic", "mac_cyrillic", "При"),
+        ("iso-8859-9", "cp1254", "“ğş”"),
+        ("tis-620 windows-874", "cp874", "สวัสดี…"),
+        ("utf-7 unicode-1-1-utf-7", "utf_7", "Grüße"),
+    ],
+)
+async def test_charsets(labels, codec, text):
+    for label in labels.split():
+        data = text.encode(codec)
+        assert decode_words(f"=?{label}?b?{base64.b64encode(data).decode()}?=") == text
+        assert (await display(b"Content-Type: text/plain; charset=%s\n\n%s" % (label.encode(), data)))["Text"] == text
+
+
+@pytest.mark.parametrize(
+    ("field", "expected"),
+    [
+        ("a@b <a@b>, c@d; e@f,", [("a@b", "a@b"), ("", "c@d"), ("", "e@f")]),
+        ("[Shop] (EU) Inc. <a@b> (c), d@e (f, (g))", [("[Shop] (EU) Inc.", "a@b"), ("f, (g)", "d@e")]),
+        (r'"a \"<b>\", c: d" <e@f>, "g;h"@i', [('a "<b>", c: d', "e@f"), ("", '"g;h"@i')]),
+        ("team: a@b, C <c@d>;, none:;, e@[IPv6:::1]", [("", "a@b"), ("C", "c@d"), ("", "e@[IPv6:::1]")]),
+        ("a@@b), C <c@d", [("", "a@@b)"), ("C", "c@d")]),
+    ],
+)
+def test_addresses(field, expected):
+    assert Mail(f"To: {field}".encode()).header.addresses("to") == [Address(*each) for each in expected]
+
+
+@pytest.mark.parametrize("start", [b"\xef\xbb\xbf", b"X-A : b\r\n", b"X-A: b\r\nnot indented\r\n", b"From a 10:00\n"])
+def test_irregular_lines_do_not_end_the_header(start):
+    header = Mail(start + b"Subject: one\r\n\ttwo \r\n   three\r\nTo: a@b\r\n\r\n").header
+    assert (header.get("subject"), header.get("to")) == ("one two three", "a@b")
+
+
+@pytest.mark.parametrize(("body", "html"), [(b"--b\nContent-Type: text/html\n\nbody\n", "body"), (b"", "file")])
+async def test_inline_text_files_are_listed(body, html):
+    file = b"--b\nContent-Type: text/html\nContent-Disposition: inline; filename=a; filename*=utf-8''%C3%A4\n\nfile\n"
+    details = await display(MULTIPART + file + body + file + b"--b--")
+    assert (details["HTML"], [each["FileName"] for each in details["Inline"]]) == (html, ["ä", "ä"])
+
+
+@pytest.mark.parametrize("value", [b"=?utf-8?q?=3Chttps=3A//a/?=\n =?utf-8?q?b=3E?=", b"<https://a/\n b>"])
+async def test_long_unsubscribe_links(value):
+    assert (await display(b"List-Unsubscribe: " + value))["ListUnsubscribe"]["Links"] == ["https://a/b"]
 
 
 def test_encoded_words():
@@ -150,6 +214,9 @@ HOSTILE = {
         f"unclosed-{start}": lambda start=start: b"Content-Type: text/html\n\n" + start.encode() * 200_000
         for start in ("<title", "<!--", "<a b='", "<a =")
     },
+    "padding": lambda: b"Content-Transfer-Encoding: base64\n\n" + b"aa=" * 200_000,
+    "unindented-lines": lambda: (b"a:\n" + b"b" * 900 + b"\n") * 2000,
+    "quoting": lambda: b"To: " + b'"' * 20_000 + b"\nCc: " + b"()" * 10_000 + b"\nBcc: " + b"," * 20_000,
     "invalid-text": lambda: b"\n" + b"\x81" * (1 << 20),
 }
 

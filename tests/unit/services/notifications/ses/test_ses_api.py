@@ -13,6 +13,7 @@ import pytest
 from cluster.replica import Overloaded
 from net.http import Headers, Request
 from services.notifications.ses.api import SesApi
+from services.notifications.ses.message import raw_mail
 from tests.unit.cluster.aws.fixed_user import FixedUser
 from tests.unit.cluster.pipeline.standalone import new_pipeline
 
@@ -209,3 +210,8 @@ async def test_mutated_requests_never_cause_a_server_error():
         body = text[:start].encode() + piece + text[start + draw.randrange(4) :].encode()
         statuses.add((await client.post(target, body)).status)
     assert statuses == {200, 400}
+
+
+def test_the_envelope_of_a_raw_message_accepts_irregular_addresses():
+    mail = raw_mail(b"From: a@b <a@b>\r\nTo: c@d; e@f\r\n\r\n", "", [], "id")
+    assert (mail.sender, mail.recipients) == ("a@b", ["c@d", "e@f"])
