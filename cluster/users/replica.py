@@ -15,7 +15,7 @@ from cluster.clients.kv import KvError, prefix_end
 from cluster.jobs import spawn_job
 from cluster.pb.etcd.mvccpb.kv_pb2 import Event
 from cluster.users.access import AccessControl
-from cluster.users.directory import Directory
+from cluster.users.directory import VERSION_KEY, Directory
 from cluster.users.records import FORMAT
 from cluster.users.store import PREFIX, UserStore
 from runtime import Clock, Disk
@@ -58,6 +58,15 @@ class UserReplica:
             async with asyncio.timeout(FIRST_LOAD_S_MAX):
                 values, _ = await self._store.read()
             self._apply(values)
+
+    async def is_current(self) -> bool:
+        """Returns whether kv confirms that the copy has every change that was committed before the call."""
+        try:
+            values, _ = await self._store.read(PREFIX + VERSION_KEY)
+        except KvError:
+            return False
+        directory = self._access.directory
+        return directory is not None and directory.version >= int(values.get(b"", b"0"))
 
     async def run(self) -> None:
         """Follows kv until it is cancelled."""

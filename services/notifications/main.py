@@ -67,6 +67,7 @@ class NotificationsService(ShardedService[NotificationsConfig]):
             lambda: self.full_disks.reject_reason,
             self.mail.inbox.add_notification,
             None if process.users is None else process.users.access,
+            self._are_users_current,
             self.config.http_scheme,
         )
         NotificationsApi(self.store, self._port.server)
@@ -90,6 +91,9 @@ class NotificationsService(ShardedService[NotificationsConfig]):
     async def close(self) -> None:
         await self._sender.close()
         await super().close()
+
+    async def _are_users_current(self) -> bool:
+        return self.process.users is None or await self.process.users.replica.is_current()
 
     def _serve_aws(self, http: Request) -> Awaitable[Response]:
         api = find_api(http.method, http.target, http.headers.get, http.body)

@@ -116,7 +116,7 @@ async def _subscribe(call: Call) -> Result:
     # Subscribing again takes over a subscription whose deliveries are denied, and updates the address in its links.
     if _is_subscriber(call, old):
         new = replace(old, attributes=attributes, base_url=base_url, subscriber=new.subscriber)
-    elif new.subscriber is None or subscriber_denial(call.store.access, old):
+    elif new.subscriber is None or (subscriber_denial(call.store.access, old) and await call.store.are_users_current()):
         new = replace(old, token=new.token, base_url=base_url, subscriber=new.subscriber)
     else:
         new = old

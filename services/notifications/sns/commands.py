@@ -170,6 +170,9 @@ class RecordAttempts(Command[SnsState, None], tag="RecordAttempts"):
     def apply(self, state: SnsState) -> None:
         if (backlog := state.backlogs.get(self.subscription_id)) is None:
             return
+        if not all(each.delivery.due_ms for each in self.attempts):
+            oldest = next(state.first_attempts(self.subscription_id), None)
+            backlog.first_sequence = oldest.sequence if oldest else state.last_sequence
         if any(each.delivery.due_ms for each in self.attempts):
             backlog.first_due_ms = next((each.due_ms for each in state.retries(self.subscription_id)), 1)
         for each in self.attempts:

@@ -7,7 +7,7 @@ and a FIFO queue discards a repeated batch, which keeps groups in order.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from itertools import chain, count, islice, takewhile, zip_longest
 from typing import NamedTuple, TypeAlias, TypeVar
@@ -68,7 +68,7 @@ class Dispatcher:
         repeat_delivery: RepeatDelivery,
     ) -> None:
         """Creates the dispatcher of one term. `results` counts attempts by their label `result`."""
-        self._store, self._sender, self._access = store, sender, store.access
+        self._store, self._sender = store, sender
         self._public_url, self._results, self._repeat_delivery = public_url, results, repeat_delivery
         self._state = store.shard.state
         self._wakeups: dict[str, asyncio.Event] = {}
@@ -116,52 +116,79 @@ class Dispatcher:
         await asyncio.sleep(BACKOFF.delay_s(min(failures, 10), self._store.random))
 
     async def _drain(self, subscription_id: str) -> None:
-        state, wakeup, abandonment = self._state, self._wakeups[subscription_id], ""
-        while (backlog := state.backlogs.get(subscription_id)) is not None and backlog.pending:
-            wakeup.clear()
-            subscription = state.subscriptions[subscription_id]
-            policy = state.delivery_policy(subscription)
-            due, wait_s = self._select(subscription, policy)
-            if not due:
-                await wait_for_event(wakeup, wait_s)
-                continue
-            attempts, error = await self._deliver(subscription, policy, due, abandonment)
-            abandonment = error if subscription.is_http and subscription.state == "deleted" else ""
-            await self._record(subscription, attempts, error)
-            if subscription.is_http and policy.receives_per_s_max and not abandonment:
-                await asyncio.sleep(len(attempts) / policy.receives_per_s_max)
-        del self._wakeups[subscription_id]
+        """Sends one batch at a time, except to an HTTP endpoint, where a slow request must not delay the others."""
+        state, wakeup, busy, abandonment = self._state, self._wakeups[subscription_id], dict[int, int](), ""
+
+        async def attempt(rendering: Rendering, policy: DeliveryPolicy, items: list[_Item]) -> None:
+            nonlocal abandonment
+            attempts, error = await self._deliver(rendering, policy, items, abandonment)
+            if rendering.subscription.is_http and rendering.subscription.state == "deleted":
+                abandonment = abandonment or error
+            await self._record(rendering.subscription, attempts, error)
+            for each in items:
+                busy.pop(each.delivery.sequence, None)
+            wakeup.set()
+
+        async with TaskScope("subscription") as scope:
+            while ((backlog := state.backlogs.get(subscription_id)) is not None and backlog.pending) or busy:
+                wakeup.clear()
+                if not (backlog and backlog.pending):
+                    await wakeup.wait()
+                    continue
+                subscription = state.subscriptions[subscription_id]
+                policy = state.delivery_policy(subscription)
+                bytes_max = min(BATCH_BYTES_MAX, LOADED_BYTES_MAX // len(self._wakeups)) - sum(busy.values())
+                due, wait_s = self._select(subscription, policy, busy)
+                if not due or bytes_max <= 0:
+                    await wait_for_event(wakeup, wait_s)
+                    continue
+                rendering, items = await self._render(subscription, due, bytes_max)
+                if not subscription.is_http:
+                    await attempt(rendering, policy, items)
+                    continue
+                for item in items:
+                    busy[item.delivery.sequence] = len(item.body)
+                    scope.spawn(attempt(rendering, policy, [item]), name="request")
+                if policy.receives_per_s_max and not abandonment:
+                    await asyncio.sleep(len(items) / policy.receives_per_s_max)
+            del self._wakeups[subscription_id]
 
     async def _record(self, subscription: Subscription, attempts: list[Attempt], error: str) -> None:
         await self._persist(partial(self._store.shard.propose, RecordAttempts(subscription.id, attempts, error)))
 
-    async def _denial(self, subscription: Subscription, queue: str = "") -> str:
-        """Returns `subscriber_denial` once the users are known. Without them, all grants appear to be revoked."""
-        while self._access and subscription.subscriber and self._access.directory is None:  # noqa: ASYNC110 - it is rare
+    async def _denial(self, subscription: Subscription, queue: str = "") -> DeliveryFailed | None:
+        """Returns a denial only if the users are current, because an outdated copy may lack a new user or grant."""
+        check = partial(subscriber_denial, self._store.access, subscription, queue)
+        while check() and not await self._store.are_users_current():  # noqa: ASYNC110 - kv is unreachable
             await asyncio.sleep(WAIT_S_MAX)
-        return subscriber_denial(self._access, subscription, queue)
+        return DeliveryFailed(reason, retryable=False) if (reason := check()) else None
 
-    def _select(self, subscription: Subscription, policy: DeliveryPolicy) -> tuple[list[Delivery], float]:
-        """Returns the deliveries that are due, and the time to wait if there are none."""
-        fresh = self._state.first_attempts(subscription.id)
+    def _select(
+        self, subscription: Subscription, policy: DeliveryPolicy, busy: Collection[int]
+    ) -> tuple[list[Delivery], float]:
+        """Returns the deliveries that are due and whose sequences are not `busy`, and the time to wait for more."""
+        fresh = (each for each in self._state.first_attempts(subscription.id) if each.sequence not in busy)
         if not subscription.is_http:
             return [*islice(fresh, BATCH_MESSAGES_MAX)], WAIT_S_MAX
         share = max(1, REQUESTS_MAX // len(self._wakeups))
-        limit = min(ENDPOINT_REQUESTS_MAX, share, policy.receives_per_s_max or share)
-        retries, now_ms = [*islice(self._state.retries(subscription.id), limit)], self._store.now_ms()
+        limit = max(0, min(ENDPOINT_REQUESTS_MAX, share, policy.receives_per_s_max or share) - len(busy))
+        retries = [*islice((each for each in self._state.retries(subscription.id) if each.sequence not in busy), limit)]
+        now_ms = self._store.now_ms()
         due = takewhile(lambda each: each.due_ms <= now_ms or subscription.state == "deleted", retries)
         alternating = filter(None, chain.from_iterable(zip_longest(due, fresh)))
-        wait_s = (retries[0].due_ms - now_ms) / 1000 if retries else WAIT_S_MAX
-        return [*islice(alternating, limit)], min(WAIT_S_MAX, max(0.001, wait_s))
+        wait_s = (retries[0].due_ms - now_ms) / 1000 if retries and retries[0].due_ms > now_ms else WAIT_S_MAX
+        return [*islice(alternating, limit)], min(WAIT_S_MAX, wait_s)
 
-    async def _render(self, subscription: Subscription, due: list[Delivery]) -> tuple[Rendering, list[_Item]]:
-        """Returns the messages of the first deliveries, up to the subscription's share of the memory."""
+    async def _render(
+        self, subscription: Subscription, due: list[Delivery], bytes_left: int
+    ) -> tuple[Rendering, list[_Item]]:
+        """Returns the messages of the first deliveries that fit into `bytes_left`, and at least one."""
         has_document = subscription.is_http or not (subscription.is_raw or subscription.protocol in ("email", "sms"))
         is_signed = has_document and not subscription.topic.endswith(".fifo")
         signer = await self._persist(self._store.signer) if is_signed else None
         base_url = self._public_url or subscription.base_url
-        rendering = Rendering(subscription, base_url, signer, links_have_token=self._access is not None)
-        items, bytes_left = list[_Item](), min(BATCH_BYTES_MAX, LOADED_BYTES_MAX // len(self._wakeups))
+        rendering = Rendering(subscription, base_url, signer, links_have_token=self._store.access is not None)
+        items: list[_Item] = []
         async with self._rendering:
             for delivery in due:
                 if (message := self._state.message(delivery.sequence)) is None:
@@ -175,13 +202,13 @@ class Dispatcher:
         return rendering, items
 
     async def _deliver(
-        self, subscription: Subscription, policy: DeliveryPolicy, due: list[Delivery], abandonment: str
+        self, rendering: Rendering, policy: DeliveryPolicy, items: list[_Item], abandonment: str
     ) -> tuple[list[Attempt], str]:
-        """Attempts the first deliveries, or fails them with `abandonment`. Returns the results and the last error."""
-        rendering, items = await self._render(subscription, due)
+        """Attempts deliveries, or fails them with `abandonment`. Returns the results and the last error."""
+        subscription = rendering.subscription
         failures: Failures
-        if reason := abandonment or await self._denial(subscription):
-            failures = [DeliveryFailed(reason, retryable=False)] * len(items)
+        if abandonment:
+            failures = [DeliveryFailed(abandonment, retryable=False)] * len(items)
         else:
             failures = await self._send(rendering, policy, items)
         attempts, undeliverable, error, is_deleted = [], [], "", subscription.state == "deleted"
@@ -206,7 +233,7 @@ class Dispatcher:
 
     async def _move_to_dead_letter_queue(self, rendering: Rendering, items: list[_Item], error: str) -> list[Attempt]:
         subscription, discarded = rendering.subscription, [True] * len(items)
-        if (queue := subscription.dead_letter_queue) and not await self._denial(subscription, queue):
+        if queue := subscription.dead_letter_queue:
             # The queue may reject a raw message for the same reason as the subscribed one, but accept its document.
             wrapped = rendering._replace(subscription=replace(subscription, attributes={}))
             for position, failure in enumerate(await self._send_to_queue(rendering, queue, items)):
@@ -228,13 +255,16 @@ class Dispatcher:
         if subscription.protocol == "sqs":
             return await self._send_to_queue(rendering, arn_resource(subscription.endpoint), items)
         if subscription.is_http:
-            return await asyncio.gather(*(self._post(rendering, policy, item) for item in items))
-        for _, message, body in items:
-            is_notification = message.type == "Notification"
-            subject = "AWS Notification Message" if is_notification else "AWS Notification - Subscription Confirmation"
-            mail = f"{message.id}.{subscription.id}", subscription.endpoint, message.subject or subject, body
-            await self._persist(partial(self._store.store_mail, *mail))
-        return [None] * len(items)
+            return [await self._denial(subscription) or await self._post(rendering, policy, item) for item in items]
+        return [await self._persist(partial(self._store_mail, subscription, item)) for item in items]
+
+    async def _store_mail(self, subscription: Subscription, item: _Item) -> DeliveryFailed | None:
+        message, is_notification = item.message, item.message.type == "Notification"
+        subject = "AWS Notification Message" if is_notification else "AWS Notification - Subscription Confirmation"
+        if (denial := await self._denial(subscription)) is None:
+            mail_id = f"{message.id}.{subscription.id}"
+            await self._store.store_mail(mail_id, subscription.endpoint, message.subject or subject, item.body)
+        return denial
 
     async def _send_to_queue(self, rendering: Rendering, queue: str, items: Sequence[_Item]) -> Failures:
         """Waits until the queue has accepted or permanently rejected each item, in order."""
@@ -243,6 +273,8 @@ class Dispatcher:
             rendering.subscription,
         )
         for failures in count():
+            if denial := await self._denial(subscription, queue):
+                return [denial] * len(items)
             try:
                 await self._sender.send_to_sqs(queue, messages, QUEUE_TIMEOUT_S)
                 break

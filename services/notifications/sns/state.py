@@ -175,8 +175,6 @@ class SnsState(RecordState):
             return False
         self.delete(key)
         backlog = self.backlogs[subscription_id]
-        if not old.due_ms:  # A batch has the oldest first attempts, and one command records all of them.
-            backlog.first_sequence = max(backlog.first_sequence, old.sequence + 1)
         if new is not None:
             backlog.first_due_ms = min(backlog.first_due_ms, new.due_ms)
             self.save(_delivery_key(subscription_id, new.due_ms, new.sequence), new)

@@ -61,7 +61,9 @@ class TopicStore:
     """Returns a message while the disks are too full for new data."""
     store_mail: Callable[[str, str, str, str], Awaitable[None]]
     """Adds a text to the inbox, given its ID, recipient, subject and text."""
-    access: "AccessControl | None" = None
+    access: "AccessControl | None"
+    are_users_current: Callable[[], Awaitable[bool]]
+    """Returns whether the users in `access` are confirmed to be current."""
     scheme: str = "http://"
     _signer: "Signer | None" = None
     _signer_lock: asyncio.Lock = field(default_factory=asyncio.Lock)

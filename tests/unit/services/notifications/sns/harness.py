@@ -38,16 +38,26 @@ class Sns:
     def __init__(self, runtime, access):
         self.queues, self.requests, self.mail = defaultdict(list), defaultdict(list), []
         self.is_broker_down, self.full_disk, self.user = False, "", FixedUser()
+        self.are_users_current = True
         machine = in_memory_state_machine(SnsState)
         self.state, shard = machine.state, StateReplica(LocalReplica(machine), machine)
         self.store = TopicStore(
-            shard, runtime.clock.wall_s, runtime.random, lambda: self.full_disk, self._store_mail, access
+            shard,
+            runtime.clock.wall_s,
+            runtime.random,
+            lambda: self.full_disk,
+            self._store_mail,
+            access,
+            self._is_current,
         )
         self.api = SnsApi(new_pipeline(clock=runtime.clock), self.user, self.store)
 
     def start_dispatcher(self):
         results = Counter("results", "", ("result",), registry=CollectorRegistry())
         return asyncio.create_task(Dispatcher(self.store, self, "", results, self.api.faults.repeat_delivery).run())
+
+    async def _is_current(self):
+        return self.are_users_current
 
     async def _store_mail(self, _message_id, *mail):
         self.mail.append(mail)

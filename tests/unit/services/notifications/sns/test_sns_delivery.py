@@ -44,7 +44,9 @@ def test_a_hanging_endpoint_and_a_retry_delay_no_other_delivery():
         await sns.subscribe_queue(topic, "q")
         for number in range(40):
             await sns.publish(topic, str(number))
+            await asyncio.sleep(0.01)
         await asyncio.sleep(1)
+        assert len(sns.requests["/hang"]) == 16
         assert sns.bodies("q") == [*map(str, range(40))]
         assert len(sns.requests["/503"]) == 40
 

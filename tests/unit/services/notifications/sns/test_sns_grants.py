@@ -112,13 +112,14 @@ def test_deliveries_end_with_a_grant_or_the_user_but_not_with_a_password(access,
     simulate(test, access)
 
 
-def test_deliveries_wait_until_the_users_are_loaded(access):
+def test_a_denial_waits_until_the_users_are_current(access):
     async def test(sns):
         topic = await sns.create_topic("t")
         sns.user.principal = access.principal(ANN)
         await sns.subscribe_queue(topic, "q")
         sns.user.principal = None
-        access.install(None)
+        sns.are_users_current = False
+        install(access, BOB)
         await sns.publish(topic, "a")
         await asyncio.sleep(60)
         install(access, ANN)
@@ -139,5 +140,21 @@ def test_an_administrator_changes_a_subscription_but_cannot_redirect_it(access):
             await change(
                 AttributeName="RedrivePolicy", AttributeValue=json.dumps({"deadLetterTargetArn": queue_arn("r")})
             )
+
+    simulate(test, access)
+
+
+def test_a_revocation_applies_to_a_delivery_that_waits_for_the_broker(access):
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        sns.user.principal = access.principal(ANN)
+        await sns.subscribe_queue(topic, "q")
+        sns.user.principal, sns.is_broker_down = None, True
+        await sns.publish(topic, "a")
+        await asyncio.sleep(60)
+        install(access, replace(ANN, grants=(READ,)))
+        sns.is_broker_down = False
+        await sns.drain()
+        assert not sns.queues
 
     simulate(test, access)
