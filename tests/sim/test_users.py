@@ -219,3 +219,21 @@ def test_a_restarted_node_never_rejects_a_valid_token() -> None:
                 await asyncio.sleep(0.001)
 
     simulate(1, script)
+
+
+def test_a_copy_is_current_only_if_kv_confirms_its_version() -> None:
+    async def script(scenario: Scenario) -> None:
+        await scenario.add_user("ann")
+        users = scenario.cluster.services["lock-1"].process.users
+        copy = UserReplica(scenario.store, users.access, scenario.runtime.clock, None, "client", 0)
+        outdated = users.access.directory
+        await scenario.add_user("bob")
+        assert await copy.is_current()
+        users.access.install(outdated)
+        assert not await copy.is_current()
+        await scenario.add_user("cat")
+        for node in KV:
+            scenario.world.host(node).crash()
+        assert not await copy.is_current()
+
+    simulate(1, script)
