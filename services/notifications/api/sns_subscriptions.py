@@ -100,7 +100,7 @@ def _confirmation(call: Call, topic: Topic, kind: MessageType, text: str) -> Mes
 
 
 async def _subscribe(call: Call) -> Result:
-    (topic, state), protocol = await call.topic("read"), call.input.text("Protocol")
+    (topic, state), protocol = await call.topic("read"), call.input.text("Protocol").lower()
     endpoint = _checked_endpoint(topic, protocol, call.input.text("Endpoint"))
     host = call.request.http.headers.get("host", "")
     base_url = f"{call.store.scheme}{host if _is_host(host) else 'localhost'}"

@@ -2,7 +2,6 @@
 
 from plugin.views import ApiTable, ApiView
 
-_SUBSCRIPTION_COLUMNS = ("protocol", "endpoint", "confirmed", "pending", "discarded", "error")
 VIEWS = (
     ApiView(
         "SNS topics",
@@ -12,7 +11,15 @@ VIEWS = (
         none="There are no topics. `aws sns create-topic` creates one.",
         next="next_page_token",
         details=ApiTable(
-            "/v1/notifications/topics/{name}", "subscriptions", {each.title(): each for each in _SUBSCRIPTION_COLUMNS}
+            "/v1/notifications/topics/{name}",
+            "subscriptions",
+            {
+                "Pending": lambda each: each["pending"] if each["confirmed"] else "not confirmed",
+                "Discarded": "discarded",
+                "Endpoint": "endpoint",
+                "Error": "error",
+                "ARN": "arn",
+            },
         ),
     ),
 )
