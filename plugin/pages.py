@@ -26,6 +26,8 @@ class ServicePages:
     """A map from served file names to files of installed Python packages, given as `package/path`."""
     port: str = ""
     """The name of the port that serves `api_paths`, if it is not the service's usual JSON port."""
+    kind: str = ""
+    """The kind of resource that `api_paths` reveal, if a `read` grant for that kind is sufficient."""
 
     def find_file(self, name: str) -> Path | None:
         """Returns the file that is served as `name`, or None if there is none. Packages are not imported."""

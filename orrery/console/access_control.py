@@ -70,11 +70,11 @@ class AccessControl:
         """Returns the stored user on whose behalf a request is made, or None."""
         return None if self.users is None or self.has_valid_key(request) else self.users.find_principal(request)
 
-    def require_grant(self, request: Request, action: str, *services: str) -> None:
-        """Rejects a stored user who may not perform `action` on all resources of `services`."""
+    def require_grant(self, request: Request, action: str, *services: str, kind: str = "") -> None:
+        """Rejects a stored user who may not perform `action` on all resources of `services`, or all of one kind."""
         if self.users is not None and (user := self.find_user(request)) is not None:
             for service in services:
-                self.users.require(request, user, action, service)
+                self.users.require(request, user, action, service, kind)
 
     @property
     def relying_party(self) -> "RelyingParty | None":

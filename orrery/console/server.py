@@ -187,8 +187,8 @@ class Console(RestDispatcher):
 
     async def _forward_page_request(self, request: Request) -> Response:
         service, _, path = request.path.removeprefix(_SERVICE_APIS).partition("/")
-        self._access.require_grant(request, "read", service)
         pages = pages_by_service().get(service)
+        self._access.require_grant(request, "read", service, kind=pages.kind if pages else "")
         if pages is None or not pages.api_paths.fullmatch(f"/{path}"):
             raise HttpError(404, "not found")
         api = self._service_api_client(service, self._page_http)

@@ -86,17 +86,19 @@ class ConsoleUsers:
         token = token if scheme.lower() == "bearer" else self._session_token(request)
         return self._access.find_token(token) if token else None
 
-    def allows(self, principal: Principal, action: str, service: str = SERVICE) -> bool:
-        """Returns whether a user may perform an action on all resources of a service."""
+    def allows(self, principal: Principal, action: str, service: str = SERVICE, kind: str = "") -> bool:
+        """Returns whether a user may perform an action on all resources of a service, or all of one kind."""
         policy = self._access.granted_policy(principal, service) if principal.policy is not None else None
-        if policy is None or not policy.allows(action):
+        if policy is None or not policy.allows(action, None, kind):
             return False
         # `read` implies the broker's `describe`, which can be denied separately.
-        return action != "read" or not policy.denies("describe", (b"", b""))
+        return action != "read" or not policy.denies("describe", (b"", b""), kind)
 
-    def require(self, request: Request, principal: Principal, action: str, service: str = SERVICE) -> None:
+    def require(
+        self, request: Request, principal: Principal, action: str, service: str = SERVICE, kind: str = ""
+    ) -> None:
         """Raises HttpError, and records the denial, unless `allows` is true."""
-        if not self.allows(principal, action, service):
+        if not self.allows(principal, action, service, kind):
             self._access.audit.record(DENIED, principal.name, request.peer, f"{request.method} {request.path}")
             raise HttpError(403, f"your account does not have the {action} permission for {service}")
 

@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 from plugin.pages import ServicePages
+from services.notifications.permissions import INBOX
 
 PAGES = ServicePages(
     directory=Path(__file__).with_name("page"),
@@ -13,4 +14,5 @@ PAGES = ServicePages(
         r"|/view/[\w-]{1,100}\.html"
     ),
     port="mail",
+    kind=INBOX,
 )
