@@ -6,6 +6,7 @@ This module is also part of the package in clients/pytest, so it must run on Pyt
 from __future__ import annotations
 
 import json
+import re
 import ssl
 import time
 from collections.abc import Mapping
@@ -19,7 +20,7 @@ from orrery.testing.command import ClusterError
 
 POLL_INTERVAL_S = 0.05
 MESSAGES_MAX = 1000
-"""The number of the newest unread messages that are examined."""
+"""The number of the newest unread search results that are examined."""
 
 
 def wait_for_mail(
@@ -42,14 +43,21 @@ def wait_for_mail(
         with opener.open(request, timeout=max(deadline_s - time.monotonic(), 1.0)) as response:
             return json.load(response)
 
+    def search(terms: str, limit: int) -> Any:
+        return get("search?" + urlencode({"query": f"is:unread {terms}", "limit": limit}))
+
+    # The search narrows the candidates by the start of each value that needs no escaping or Unicode case folding.
+    address, words = (re.split(r"[^ !#-~]", (value or "")[:200])[0] for value in (to, subject))
     while True:
         try:
-            unread = get("search?" + urlencode({"query": f"is:unread {query}", "limit": MESSAGES_MAX}))["messages"]
-            for summary in reversed(unread):
+            for summary in reversed(
+                search(f'addressed:"{address}" subject:"{words}" {query}', MESSAGES_MAX)["messages"]
+            ):
                 if (to is None or to.lower() in _recipients(summary)) and (subject or "") in summary["Subject"]:
                     return dict(get(f"message/{summary['ID']}"))
-            newest = "".join(f"\n  {each['Subject']!r} to {_recipients(each)}" for each in unread[:5])
-            detail = f"other unread messages: {len(unread)}{newest}"
+            unread = search(query, 5)
+            newest = "".join(f"\n  {each['Subject']!r} to {_recipients(each)}" for each in unread["messages"])
+            detail = f"other unread messages: {unread['messages_count']}{newest}"
         except (OSError, HTTPException) as error:
             if isinstance(error, HTTPError) and error.code in (400, 401, 403):
                 raise ClusterError(f"the inbox rejected the search: {error.read().decode().strip()}") from None

@@ -18,7 +18,7 @@ _ACTIONS = {
     "search": ("list the newest messages that match a query", "QUERY", "+", _QUERY),
     "show": ("print the headers, text and attachment names of a message", "ID", 1, _ID),
     "raw": ("print a message as it was received", "ID", 1, _ID),
-    "delete": ("delete messages", "ID", "*", "the ID of a message"),
+    "delete": ("delete messages", "ID", "*", _ID),
     "wait": ("print the oldest matching unread message when there is one, and mark it as read", "QUERY", "*", _QUERY),
 }
 """The help text of each action, and the name, number and help text of its arguments."""
@@ -41,7 +41,15 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
             parser.add_argument("--all", dest="deletes_all", action="store_true", help="delete every message")
         elif action == "wait":
             parser.add_argument("--timeout", metavar="SECONDS", type=float, default=30.0, help="(default: 30)")
+        if name == "QUERY":
+            _accept_negated_terms(parser)
         add_data_dir(parser)
+
+
+def _accept_negated_terms(parser: Any) -> None:
+    """Makes words such as `-has:attachment` positional. argparse has no public interface for that."""
+    parse = parser._parse_optional
+    parser._parse_optional = lambda word: parse(word) if word.startswith("--") or word == "-h" else None
 
 
 def run(action: str, data_dir: str, *, json: bool, **options: Any) -> int:
@@ -55,7 +63,8 @@ def run(action: str, data_dir: str, *, json: bool, **options: Any) -> int:
     elif action == "delete":
         if bool(words) == options["deletes_all"]:
             raise OperatorError("give either the IDs of messages or --all", code=2)
-        _request(data_dir, "messages", "DELETE", dumps({"IDs": words}).encode())
+        ids = [loads(_request(data_dir, f"message/{quote(word, safe='')}?peek=true"))["ID"] for word in words]
+        _request(data_dir, "messages", "DELETE", dumps({"IDs": ids}).encode())
     elif action == "raw":
         raw = _request(data_dir, f"message/{quote(words[0], safe='')}/raw")
         if json or sys.stdout.isatty():
@@ -111,15 +120,16 @@ def _row(message: Any) -> dict[str, object]:
         "received": message["Created"][:19] + "Z",
         "read": "yes" if message["Read"] else "no",
         "from": (message["From"] or {}).get("Address"),
-        "to": [each["Address"] for each in message["To"] or ()],
+        "to": [each["Address"] for each in message["To"] or message["Cc"] or message["Bcc"] or ()],
         "subject": message["Subject"],
     }
 
 
 def _format(message: Any) -> str:
     lines = [f"ID: {message['ID']}", f"Date: {message['Date']}"]
+    sender = message["From"] if any(message["From"].values()) else {"Name": "", "Address": message["ReturnPath"]}
     for name in ("From", "To", "Cc", "Bcc", "ReplyTo"):
-        addresses = [message[name]] if name == "From" else message[name] or ()
+        addresses = [sender] if name == "From" else message[name] or ()
         if text := ", ".join("{Name} <{Address}>".format(**each).strip() for each in addresses if each):
             lines.append(f"{name}: {text}")
     lines.append(f"Subject: {message['Subject']}")

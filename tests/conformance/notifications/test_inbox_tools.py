@@ -7,8 +7,10 @@ import subprocess
 import threading
 from base64 import b64decode
 from contextlib import closing, suppress
+from functools import partial
 
 import pytest
+import urllib3
 from botocore.exceptions import ClientError
 
 from examples.notify.channels import send as send_notification
@@ -16,7 +18,7 @@ from examples.notify.people import Person
 from orrery.testing import Cluster, ClusterError
 from tests.conformance.clusters import ORRERY, wait_for
 from tests.conformance.faults.aws_cluster import AwsCluster, failure_of
-from tests.conformance.notifications.mail_client import new_address
+from tests.conformance.notifications.mail_client import MailClient, new_address
 from tests.conformance.telemetry.test_console_pages import MARKUP, WITHIN_S, Tab
 from tests.unit.orrery.console.browser import CHROMIUM, browser
 from tests.waiting import until
@@ -67,6 +69,15 @@ def test_the_command_lists_shows_waits_and_deletes(aws, to):
     assert [mail(aws, "show", each).returncode for each in (first, second)] == [1, 0]
 
 
+def test_the_command_uses_the_envelope_negated_terms_and_latest(aws, to):
+    sent = MailClient(aws.env).send(b"Subject: bare\r\n\r\n", to)
+    assert "From: <shop@example.test>" in aws.command("mail", "show", "latest")
+    assert to in aws.command("mail", "search", "-has:attachment", f"bcc:{to}", "-is:read", "--limit", "1")
+    assert mail(aws, "delete", sent, "missing").returncode == 1
+    assert mail(aws, "delete", "latest").returncode == 0
+    assert mail(aws, "show", sent).returncode == 1
+
+
 def test_the_fixture_returns_each_matching_message_once(aws, handle, to):
     send(aws, f"other-{to}", "Welcome")
     sent = [send(aws, to, subject) for subject in ("Welcome", 'Your "code"', "Welcome again")]
@@ -80,6 +91,13 @@ def test_the_fixture_returns_each_matching_message_once(aws, handle, to):
     later.start()
     assert handle.wait_for_mail(to=to, timeout=60)["Subject"] == "Late"
     later.join()
+
+
+def test_the_fixture_finds_mail_behind_newer_messages(aws, handle, to, monkeypatch):
+    monkeypatch.setattr("orrery.testing.mail.MESSAGES_MAX", 1)
+    sent = [send(aws, to, "First"), send(aws, new_address(), f"{to} für"), send(aws, new_address(), "Last")]
+    assert handle.wait_for_mail(to=to, timeout=0)["ID"] == sent[0]
+    assert handle.wait_for_mail(subject=f"{to} für", timeout=0)["ID"] == sent[1]
 
 
 def test_the_notify_example_sends_its_mail_to_the_inbox(aws, handle, to, monkeypatch):
@@ -116,6 +134,23 @@ def test_the_tools_and_ses_work_with_tls_and_users(tmp_path, to, monkeypatch):
         aws.command("users", "grants", "add", "sender", "notifications", "write", "--kind=inbox")
         wait_for("the grant has arrived", send_as_ann, 30)
         assert json.loads(aws.command("mail", "wait", "--json"))["Username"] == "ann"
+
+        console, tls = aws.env["ORRERY_CONSOLE_URL"].partition("#")[0].rstrip("/"), aws.env["ORRERY_CA_FILE"]
+        pool = urllib3.PoolManager(ca_certs=tls, cert_file=certificate[0], key_file=certificate[1], timeout=60)
+        aws.command("users", "grants", "add", "sender", "console", "read")
+        login = urllib3.make_headers(basic_auth=f"ann:{ann['password']}")
+        log_in = partial(pool.request, "POST", f"{console}/api/login", headers=login)
+        wait_for("the login succeeds", lambda: log_in().status == 200, 30)
+        cookie = log_in().headers["set-cookie"].partition(";")[0]
+
+        def status(path):
+            return pool.request("GET", f"{console}/api/{path}", headers={"cookie": cookie}).status
+
+        wait_for("the console has the grant", lambda: status("pages") == 200, 30)
+        assert status("services/notifications/api/v1/messages") == 403
+        aws.command("users", "grants", "add", "sender", "notifications", "read", "--kind=inbox")
+        wait_for("the page can read", lambda: status("services/notifications/api/v1/messages") == 200, 30)
+        assert status("views/notifications/0") == 403
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
