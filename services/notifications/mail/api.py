@@ -27,7 +27,8 @@ from services.notifications.mail.search import Term, parse_query
 from services.notifications.mail.state import Address
 from services.notifications.permissions import INBOX
 
-LIMITS = HttpLimits(body_bytes_max=1 << 20, buffered_bytes_max=16 << 20)
+LIMITS = HttpLimits(body_bytes_max=8 << 20, buffered_bytes_max=32 << 20)
+JSON_ITEMS_MAX = 50_000
 PAGE_MESSAGES = 50
 LIST_CHUNK_BYTES = 64 << 10
 READ_COPIES = 3
@@ -190,7 +191,7 @@ class MailpitApi(RestDispatcher):
         try:
             return _json({"ID": await send(self._inbox, _decode(request.http.body, Message), request.user)})
         except (ValueError, *DECODE_ERRORS) as error:
-            return replace(_json({"Error": str(error)[:500]}), status=400)
+            return replace(_json({"Error": str(error)[:500].replace("RawContent", "Content")}), status=400)
 
     async def _set_read(self, request: HttpRequest) -> Response:
         selection = _decode_selection(request.http.body)
@@ -223,7 +224,11 @@ class MailpitApi(RestDispatcher):
             raise HttpError(404, "message not found")
         request.add_resource(mail_id)
         if view in ("message", "html", "txt", "") and not entry.is_read and query.get("peek") not in ("1", "true"):
-            await self._inbox.set_read([mail_id], is_read=True)
+            try:
+                await self._inbox.set_read([mail_id], is_read=True)
+            except ReplicaError:
+                if not self._inbox.reject_reason():  # Reads continue on full disks.
+                    raise
         async with self._budget.reserve(READ_COPIES * entry.size):
             if (raw := await self._inbox.content(mail_id)) is None:
                 raise HttpError(404, "message not found")
@@ -275,6 +280,8 @@ def _terms(query: Mapping[str, str], search: str) -> list[Term]:
 
 def _decode(body: bytes, shape: type[T]) -> T:
     """Decodes a request body. As in Mailpit, field names are case-insensitive, and null is the same as absent."""
+    if (body.count(b'"') - body.count(b'\\"')) // 2 + body.count(b"{") > JSON_ITEMS_MAX:
+        raise msgspec.DecodeError(f"a request can have at most {JSON_ITEMS_MAX} strings and objects")
     fields = msgspec.json.decode(body, type=_Fields | None) or {}
     folded = {name.lower(): value for name, value in fields.items() if bytes(value) != b"null"}
     return msgspec.json.decode(msgspec.json.encode(folded), type=shape)

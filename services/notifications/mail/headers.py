@@ -17,9 +17,12 @@ ADDRESSES_MAX = 1000
 
 _FIELD_START = r"([!-9;-~]++)[ \t]*+:"
 _LINE = rf"(?:{_FIELD_START}|[ \t]|From )[^\n]*\n?"
-_UNINDENTED_LINES = rf"(?:(?<=[;,]\n)|(?<=[;,]\r\n))[^\r\n]+\r*\n?|(?:[^\r\n]{{1,998}}+\r?\n){{1,4}}?(?={_FIELD_START})"
-"""Continuation lines without the leading space: they follow an incomplete list, or another field follows them."""
-_HEADER = re.compile(rf"(?:\xef\xbb\xbf)?((?:{_LINE}(?:{_LINE}|{_UNINDENTED_LINES}){{0,1999}})?)(?:\r*\n)?".encode())
+_UNINDENTED_LINES = rf"(?:(?<=;\n)|(?<=;\r\n))[^\r\n]+\r*\n?|(?:[^\r\n]{{1,998}}+\r?\n){{1,4}}?(?={_FIELD_START})"
+"""Continuation lines without the leading space: they follow a semicolon, or another field follows them."""
+_HEADER, _STRICT_HEADER = (
+    re.compile(rf"(?:\xef\xbb\xbf)?((?:{_LINE}(?:{line}){{0,1999}})?)(?P<empty_line>\r*\n)?".encode())
+    for line in (f"{_LINE}|{_UNINDENTED_LINES}", _LINE)
+)
 _FIELD = re.compile(rf"(?<![^\n]){_FIELD_START}")
 _ENCODED_WORDS = re.compile(r"=\?[^?\s]+\?[qQbB]\?[ ->@-~]*\?=(?:[ \t]*=\?[^?\s]+\?[qQbB]\?[ ->@-~]*\?=)*")
 _MAILBOX = re.compile(
@@ -105,6 +108,8 @@ class Header:
 
     def __init__(self, raw: bytes, start: int, end: int) -> None:
         match = _HEADER.match(raw, start, min(end, start + HEADER_BYTES_MAX))
+        if match and not match["empty_line"]:  # The unindented lines are the body.
+            match = _STRICT_HEADER.match(raw, start, match.end())
         assert match is not None, "the pattern matches an empty header"
         self.end = match.end()
         self.fields: dict[str, list[str]] = {}

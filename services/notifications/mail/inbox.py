@@ -61,7 +61,7 @@ class Inbox:
         self._limits = config.messages_max, config.bytes_max
         self.clock = clock
         self.random = random
-        self._reject_reason = reject_reason
+        self.reject_reason = reject_reason
 
     async def add(
         self, raw: bytes, sender: str, recipients: Sequence[str], *, user: str = "", message_id: str = ""
@@ -75,7 +75,7 @@ class Inbox:
 
         if len(raw) > MESSAGE_BYTES_MAX:
             raise MessageTooLarge(f"the message has {len(raw)} bytes, and the limit is {MESSAGE_BYTES_MAX}")
-        if reason := self._reject_reason():
+        if reason := self.reject_reason():
             raise DiskFull(reason)
         upload = self.random.bytes(12)
         mail_id = message_id or upload.hex()

@@ -1,5 +1,7 @@
 """Mailpit's send request, which is translated to the input of SES."""
 
+import asyncio
+import re
 from email.utils import quote
 from typing import Annotated, Any
 
@@ -9,6 +11,7 @@ from services.notifications.mail.inbox import Inbox
 from services.notifications.ses.message import Origin, compose
 from services.notifications.ses.shapes import Destination, Simple
 
+_RESERVED = re.compile(r"from|to|b?cc|reply-to|subject|date|mime-version|content-(?:type|transfer-encoding)")
 _Object = Annotated[dict[str, str | None], msgspec.Meta(max_length=10)]
 _People = Annotated[list[_Object], msgspec.Meta(max_length=50)]
 
@@ -38,14 +41,20 @@ def _addresses(*people: dict[str, Any]) -> list[str]:
     return [f'"{quote(each.get("name", ""))}" <{each.get("email", "")}>' for each in map(_fold, people)]
 
 
+def _base64(content: str) -> str:
+    """Strips the prefix of a data URL, and line breaks."""
+    return content.rpartition(",")[2].replace("\r", "").replace("\n", "")
+
+
 async def send(inbox: Inbox, message: Message, user: str) -> str:
     """Stores the message of a request, and returns its ID. Raises ValueError, DECODE_ERRORS or ReplicaError."""
+    await asyncio.sleep(0)
     mail_id, headers = inbox.random.bytes(12).hex(), message.headers
     if message.tags:
         headers["X-Tags"] = ", ".join(message.tags)
     attachments = [
         {
-            "RawContent": each.get("content", "").rpartition(",")[2],  # It can be a data URL.
+            "RawContent": _base64(each.get("content", "")),
             "FileName": each.get("filename", ""),
             "ContentType": each.get("contenttype", ""),
             "ContentId": each.get("contentid", ""),
@@ -59,10 +68,11 @@ async def send(inbox: Inbox, message: Message, user: str) -> str:
         "Headers": [{"Name": name, "Value": value} for name, value in headers.items() if name.lower() != "message-id"],
         "Attachments": attachments,
     }
+    await asyncio.sleep(0)
     origin = Origin(_addresses(message.sender)[0], _addresses(*message.replyto), "")
     destination = Destination(_addresses(*message.to), _addresses(*message.cc), message.bcc)
     header_id = _fold(headers).get("message-id", f"<{mail_id}@orrery>")
     mail = await compose(
-        origin, destination, msgspec.convert(content, Simple), mail_id, inbox.clock.wall_s(), header_id
+        origin, destination, msgspec.convert(content, Simple), mail_id, inbox.clock.wall_s(), header_id, _RESERVED
     )
     return await inbox.add(mail.raw, mail.sender, mail.recipients, user=user, message_id=mail_id)

@@ -82,7 +82,13 @@ def raw_mail(raw: bytes, source: str, destinations: list[str], message_id: str) 
 
 
 async def compose(
-    origin: Origin, destination: Destination, content: Simple, message_id: str, now_s: float, header_id: str = ""
+    origin: Origin,
+    destination: Destination,
+    content: Simple,
+    message_id: str,
+    now_s: float,
+    header_id: str = "",
+    reserved: re.Pattern[str] = _RESERVED_HEADERS,
 ) -> Mail:
     """Returns a new message. `message_id` is random, so that no content contains the boundaries derived from it."""
     to, cc = destination.to_addresses, destination.cc_addresses
@@ -99,7 +105,7 @@ async def compose(
         _header("MIME-Version", "1.0"),
     ]
     for header in content.headers:
-        if not _HEADER_NAME.fullmatch(header.name) or _RESERVED_HEADERS.fullmatch(header.name.lower()):
+        if not _HEADER_NAME.fullmatch(header.name) or reserved.fullmatch(header.name.lower()):
             raise ValueError(f"The header name {header.name[:130]!a} is invalid or reserved.")
         lines.append(_header(header.name, header.value))
     texts = [(kind, text.data) for kind, text in (("plain", content.body.text), ("html", content.body.html)) if text]

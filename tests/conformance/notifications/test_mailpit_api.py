@@ -46,7 +46,10 @@ def test_fields(mail):
 
 
 def test_send(mail):
-    files = [{"Content": "data:a/b;base64,aGk=", "Filename": "a.txt"}, {"content": "", "ContentID": "logo"}]
+    files = [
+        {"Content": "data:a/b;base64,aG\r\nk=", "Filename": "a.txt"},
+        {"content": "A" * (3 << 20), "ContentID": "logo"},
+    ]
     body = {
         "From": {"Email": "shop@example.test", "Name": 'Zoë "<Z>"'},
         "to": [{"email": "ann@example.test", "Name": None}],
@@ -57,7 +60,7 @@ def test_send(mail):
         "Text": "text",
         "HTML": "<b>html</b>",
         "Tags": ["a", "b"],
-        "Headers": {"X-A": "b", "Message-Id": "<1@a>"},
+        "Headers": {"X-A": "b", "Content-Language": "de", "Return-Path": "<a@b>", "Message-Id": "<1@a>"},
         "Attachments": files,
     }
     mail_id = mail.request("POST", "/api/v1/send", body).json()["ID"]
@@ -83,6 +86,7 @@ def test_send(mail):
         {"Headers": {"Message-ID": "a\nb"}},
         {"Attachments": [{"Content": "!"}]},
         {"Text": 1},
+        {"Unknown": [{}] * 50_000},
     ):
         response = mail.request("POST", "/api/v1/send", body | change)
         assert (response.status, list(response.json())) == (400, ["Error"]), change

@@ -3,12 +3,14 @@
 import random
 from contextlib import suppress
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from cluster.replica import CommandRefused, LocalReplica
+from cluster.replica import CommandRefused, LocalReplica, Overloaded
 from cluster.replica.record_machine import in_memory_state_machine
 from cluster.replica.state import StateReplica
+from services.notifications.mail.api import MailpitApi
 from services.notifications.mail.config import MESSAGE_BYTES_MAX, MailSection
 from services.notifications.mail.inbox import CHUNK_BYTES, DiskFull, Inbox, MessageTooLarge
 from services.notifications.mail.search import parse_query
@@ -34,6 +36,17 @@ async def test_a_repeated_id_is_stored_once_and_deletion_leaves_no_records():
     assert (await inbox.content("a-1"), record_kinds(inbox)) == (LARGE, b"cccest")
     await inbox.delete(["a-1", "a-1"])
     assert (await inbox.content("a-1"), record_kinds(inbox), inbox.shard.state.size) == (None, b"", 0)
+
+
+async def test_a_read_succeeds_without_its_flag_only_on_full_disks():
+    inbox = new_inbox()
+    mail_id = await inbox.add(b"\ntext", "", [])
+    inbox.set_read = AsyncMock(side_effect=Overloaded("timeout"))
+    api = MailpitApi(MagicMock(), inbox, MagicMock(), bool, dict)
+    with pytest.raises(Overloaded):
+        await api._view(MagicMock(http=SimpleNamespace(query="")), f"{mail_id}.txt")
+    inbox.reject_reason = lambda: "the disk is full"
+    assert (await api._view(MagicMock(http=SimpleNamespace(query="")), f"{mail_id}.txt")).body == b"text"
 
 
 async def test_an_aborted_upload_cannot_continue():

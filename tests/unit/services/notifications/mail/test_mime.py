@@ -54,6 +54,8 @@ async def display(raw):
         (b"Content-Type: text/plain; charset=utf-7\n\n+2AA-", "\ufffd"),
         (b"Content-Type: text/plain;\r\ncharset=koi8-r\r\n\r\n\xf0\xd2\xc9", "При"),
         (b"Subject: a\r\nno empty line\r\n\r\nNote: b", "no empty line\r\n\r\nNote: b"),
+        (b"Subject: Hi\r\nHello\r\nCode: 1\r\nBye", "Hello\r\nCode: 1\r\nBye"),
+        (b"Subject: Hi,\r\ncode 1\r\n\r\nBye", "code 1\r\n\r\nBye"),
         (b"no header\r\nNote: a", "no header\r\nNote: a"),
         (b"no header\r\nat all", "no header\r\nat all"),
         (b"Subject: a\r\r\n\r\r\ntext", "text"),
