@@ -27,7 +27,7 @@ from services.notifications.mail.search import Term, parse_query
 from services.notifications.mail.state import Address
 from services.notifications.permissions import INBOX
 
-LIMITS = HttpLimits(body_bytes_max=8 << 20, buffered_bytes_max=32 << 20)
+LIMITS = HttpLimits(body_bytes_max=4 << 20, buffered_bytes_max=16 << 20)
 JSON_ITEMS_MAX = 50_000
 PAGE_MESSAGES = 50
 LIST_CHUNK_BYTES = 64 << 10
@@ -186,10 +186,13 @@ class MailpitApi(RestDispatcher):
         )
 
     async def _send(self, request: HttpRequest) -> Response:
+        from cluster.users.authenticator import parse_basic
         from services.notifications.mail.send import Message, send  # Imported lazily, to keep an idle node small.
 
+        basic = parse_basic(request.http.headers.get("authorization", ""))
+        user = request.user or (basic[0][:256] if basic else "")  # Without users, any name is accepted, as in SMTP.
         try:
-            return _json({"ID": await send(self._inbox, _decode(request.http.body, Message), request.user)})
+            return _json({"ID": await send(self._inbox, _decode(request.http.body, Message), user)})
         except (ValueError, *DECODE_ERRORS) as error:
             return replace(_json({"Error": str(error)[:500].replace("RawContent", "Content")}), status=400)
 
@@ -296,7 +299,7 @@ def _decode_selection(body: bytes) -> _Selection:
 
 async def _web_ui(_: HttpRequest) -> Response:
     features = dict.fromkeys(("SpamAssassin", "ChaosEnabled", "DuplicatesIgnored", "HideDeleteAllButton"), False)
-    relay = ("SMTPServer", "ReturnPath", "AllowedRecipients", "BlockedRecipients", "OverrideFrom")
+    relay = ("SMTPServer", "ReturnPath", "AllowedRecipients", "BlockedRecipients", "OverrideFrom", "RecipientAllowlist")
     disabled = {"Enabled": False, "PreserveMessageIDs": False, **dict.fromkeys(relay, "")}
     return _json({"Label": "", "MessageRelay": disabled, **features})
 

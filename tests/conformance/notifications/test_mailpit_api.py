@@ -63,7 +63,7 @@ def test_send(mail):
         "Headers": {"X-A": "b", "Content-Language": "de", "Return-Path": "<a@b>", "Message-Id": "<1@a>"},
         "Attachments": files,
     }
-    mail_id = mail.request("POST", "/api/v1/send", body).json()["ID"]
+    mail_id = mail.request("POST", "/api/v1/send", body, {"authorization": "Basic YW5uOmI="}).json()["ID"]
     message = mail.get(f"message/{mail_id}")
     assert all(message[name] == body[name] for name in ("Subject", "Text", "HTML", "Tags"))
     assert [
@@ -74,7 +74,7 @@ def test_send(mail):
         ("", "bob@example.test"),
         ("Help, EU", "help@example.test"),
     ]
-    assert (message["MessageID"], message["Inline"][0]["ContentID"]) == ("1@a", "logo")
+    assert (message["MessageID"], message["Inline"][0]["ContentID"], message["Username"]) == ("1@a", "logo", "ann")
     assert mail.get(f"message/{mail_id}/part/{message['Attachments'][0]['PartID']}") == b"hi"
     assert mail.get(f"message/{mail_id}/headers")["X-A"] == ["b"]
     for change in (
