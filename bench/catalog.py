@@ -104,7 +104,7 @@ BENCHMARKS = {
         "SNS",
         "bench.notifications",
         "16 HTTP/1.1 connections publish 256-byte messages to a topic with five subscribed queues, with raw delivery "
-        "or in the JSON envelope. A round has 1,000 messages, or 100 for moto, and ends when all five queues have "
+        "or in the JSON envelope. A round has 160 messages, and ends when all five queues have "
         "every message. A message counts once. Orrery runs three notifications nodes and three brokers, verifies each "
         "request's signature, syncs each message and each copy on a majority, and computes one RSA signature per "
         "message for the envelopes. moto's server is one process that keeps messages in memory, ignores the signatures "
@@ -112,7 +112,7 @@ BENCHMARKS = {
         "response. Values are medians of three alternating rounds, and CPU time is the sum over all server processes. "
         "Memory is read after two idle seconds. Each mail message has 10 kB.",
         "",
-        "--messages 20 --peer-messages 20 --rounds 1 --settle-seconds 0",
+        "--messages 20 --rounds 1 --settle-seconds 0",
         (needs.MOTO,),
         timeout_s=300,
     ),

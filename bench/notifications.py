@@ -156,14 +156,14 @@ async def measure_round(server: Server, messages: int, batch: int, *, is_raw: bo
     return Sample(messages / elapsed_s, cpu_s * 1e6 / messages)
 
 
-async def compare(servers: Sequence[Server], counts: Sequence[int], rounds: int) -> None:
-    """Measures Orrery and moto in alternating rounds of `counts` messages, and prints the medians."""
+async def compare(servers: Sequence[Server], messages: int, rounds: int) -> None:
+    """Measures Orrery and moto in alternating rounds of equal size, and prints the medians."""
     rows = []
     for batch in BATCH_SIZES:
         for is_raw in (True, False):
             samples: tuple[list[Sample], ...] = ([], [])
             for _ in range(rounds):
-                for server, messages, results in zip(servers, counts, samples, strict=True):
+                for server, results in zip(servers, samples, strict=True):
                     results.append(await measure_round(server, messages, batch, is_raw=is_raw))
             rates = [median(each.messages_per_s for each in results) for results in samples]
             costs = [median(each.cpu_us_per_message for each in results) for results in samples]
@@ -194,7 +194,7 @@ def moto(http: HttpClient) -> Iterator[Server]:
             process.kill()
 
 
-async def run(cluster: OrreryCluster, counts: Sequence[int], rounds: int, settle_s: float) -> None:
+async def run(cluster: OrreryCluster, messages: int, rounds: int, settle_s: float) -> None:
     variables, nodes = json.decode(cluster.command("env", "--json")), cluster.status()
     sns, sqs = (urlsplit(variables[f"AWS_ENDPOINT_URL_{api}"]).netloc for api in ("SNS", "SQS"))
     credentials = Credentials(variables["AWS_ACCESS_KEY_ID"], variables["AWS_SECRET_ACCESS_KEY"])
@@ -214,7 +214,7 @@ async def run(cluster: OrreryCluster, counts: Sequence[int], rounds: int, settle
         await asyncio.to_thread(send_mail, variables["SMTP_URL"])
         await record_memory(f"after those and {MAILS} mail messages")
         with moto(http) as peer:
-            await compare((ours, peer), counts, rounds)
+            await compare((ours, peer), messages, rounds)
         await record_memory("after all rounds")
     print_table(("idle notifications node", "median PSS (MB)", "largest PSS (MB)"), rows)
 
@@ -222,16 +222,14 @@ async def run(cluster: OrreryCluster, counts: Sequence[int], rounds: int, settle
 def main() -> None:
     """Runs the benchmark on temporary servers."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--messages", type=int, default=1000, help="Orrery's messages per round")
-    parser.add_argument("--peer-messages", type=int, default=100, help="moto's messages per round")
+    parser.add_argument("--messages", type=int, default=160, help="the messages per round")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--settle-seconds", type=float, default=2.0, help="idle time before each reading of memory")
     arguments = parser.parse_args()
     needs.require(needs.MOTO)
-    counts = arguments.messages, arguments.peer_messages
     with tempfile.TemporaryDirectory() as folder:
         with closing(OrreryCluster(Path(folder), services="notifications,broker")) as cluster:
-            uvloop.run(run(cluster, counts, arguments.rounds, arguments.settle_seconds))
+            uvloop.run(run(cluster, arguments.messages, arguments.rounds, arguments.settle_seconds))
 
 
 if __name__ == "__main__":

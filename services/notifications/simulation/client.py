@@ -84,6 +84,8 @@ class Client(NamedTuple):
                             return "fail"
                         transport.write(f"{line}\r\n".encode())
                     code = (await reader.readline())[:3]
+                    if code.startswith(b"5"):
+                        raise GuaranteeViolation(f"valid mail was rejected with the reply {code.decode()}")
                     return "ok" if code == b"250" else "info" if code in (b"", b"421") else "fail"
         return "info"
 

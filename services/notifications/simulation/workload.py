@@ -88,14 +88,15 @@ class NotificationsWorkload:
                 await asyncio.sleep(0.5)
             await client.call("ConfirmSubscription", TopicArn=self._topic, Token=self._tokens[name])
 
-    async def _write(self, client: Client, kind: str, send: Callable[[str], Coroutine[Any, Any, Outcome]]) -> None:
+    async def _write(self, client: Client, kind: str, send: Callable[[str], Coroutine[Any, Any, Outcome]]) -> Outcome:
         text = f"{self._run}/{kind}/{next(self._numbers)}"
         invocation = self._history.invoke(text, "write", text, text)
         outcome = self._outcomes[text] = await send(text)
         getattr(self._history, outcome)(invocation)
         await asyncio.sleep(client.runtime.random.random() * self._pause_s_max)
+        return outcome
 
-    async def _publish(self, client: Client, kind: str) -> None:
+    async def _publish(self, client: Client, kind: str) -> Outcome:
         async def send(text: str) -> Outcome:
             entry, attribute = "PublishBatchRequestEntries.member", "1.MessageAttributes.entry.1"
             fields = {"1.Id": "1", "1.Message": text, f"{attribute}.Name": "kind"}
@@ -103,10 +104,12 @@ class NotificationsWorkload:
             if kind == "invalid":  # The second entry is valid only in a FIFO topic, so the batch is rejected.
                 fields |= {"2.Id": "2", "2.Message": text, "2.MessageDeduplicationId": text}
             parameters = {"TopicArn": self._topic, **{f"{entry}.{name}": value for name, value in fields.items()}}
-            status, _ = await client.attempt("PublishBatch", parameters)
+            status, body = await client.attempt("PublishBatch", parameters)
+            if status < 500 and (status == 200) == (kind == "invalid"):
+                raise GuaranteeViolation(f"the batch of {text} got the status {status}: {body[:300]!r}")
             return "ok" if status == 200 else "fail" if status < 500 else "info"
 
-        await self._write(client, kind, send)
+        return await self._write(client, kind, send)
 
     async def _publish_standard(self, client: Client) -> None:
         while not self.stopping:
@@ -134,12 +137,15 @@ class NotificationsWorkload:
     async def audit(self, client: Client) -> None:
         """Measures the delay of new messages while one endpoint still hangs, and then checks all targets."""
         await self._wait_for_deliveries(client, ignored=("hanging",))
-        delays_s, now_s = [], client.runtime.clock.monotonic_s
-        for _ in range(3):
+        delays_s, now_s = list[float](), client.runtime.clock.monotonic_s
+        retried = len(self._arrived["flaky"])
+        while len(delays_s) < 3:
             began_s = now_s()
-            await self._publish(client, "matching")
-            await self._wait_for_deliveries(client, ignored=("hanging",))
-            delays_s.append(now_s() - began_s)
+            if await self._publish(client, "matching") == "ok":
+                await self._wait_for_deliveries(client, ignored=("hanging",))
+                delays_s.append(now_s() - began_s)
+        if len(self._arrived["flaky"]) == retried:
+            raise GuaranteeViolation("messages never reached flaky, which accepts their second attempt")
         if (median_s := sorted(delays_s)[1]) > DELAY_S_MAX:
             raise GuaranteeViolation(f"deliveries take {median_s:.0f} s while another endpoint hangs")
         self._hang_ended.set()

@@ -8,6 +8,7 @@ and a FIFO queue discards a repeated batch, which keeps groups in order.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import chain, count, islice, takewhile, zip_longest
 from typing import NamedTuple, TypeAlias, TypeVar
@@ -41,6 +42,7 @@ ENDPOINT_REQUESTS_MAX, REQUESTS_MAX = 16, 1024
 LOADED_BYTES_MAX = 32 << 20
 """The total size of the batches, which the subscriptions share. Each may always have one message."""
 HTTP_TIMEOUT_S, QUEUE_TIMEOUT_S = 15.0, 5.0
+USERS_RETRY_S = 5.0
 WAIT_S_MAX = 1.0
 """The longest sleep before the clock is read again, because the clock can be stepped."""
 BACKOFF = Backoff(base_delay_s=0.1, delay_s_max=2.0)
@@ -48,6 +50,10 @@ REPORT_AFTER, REPORT_INTERVAL = 5, 100
 """The number of consecutive failures before the first report, and between reports."""
 
 _log = logging.getLogger(__name__)
+
+
+class _Outdated(Exception):
+    """The subscriber or the dead-letter queue has changed since the messages were rendered."""
 
 
 class _Item(NamedTuple):
@@ -121,10 +127,11 @@ class Dispatcher:
 
         async def attempt(rendering: Rendering, policy: DeliveryPolicy, items: list[_Item]) -> None:
             nonlocal abandonment
-            attempts, error = await self._deliver(rendering, policy, items, abandonment)
-            if rendering.subscription.is_http and rendering.subscription.state == "deleted":
-                abandonment = abandonment or error
-            await self._record(rendering.subscription, attempts, error)
+            with suppress(_Outdated):  # The deliveries stay pending, and are selected again.
+                attempts, error = await self._deliver(rendering, policy, items, abandonment)
+                if rendering.subscription.is_http and rendering.subscription.state == "deleted":
+                    abandonment = abandonment or error
+                await self._record(rendering.subscription, attempts, error)
             for each in items:
                 busy.pop(each.delivery.sequence, None)
             wakeup.set()
@@ -157,11 +164,25 @@ class Dispatcher:
         await self._persist(partial(self._store.shard.propose, RecordAttempts(subscription.id, attempts, error)))
 
     async def _denial(self, subscription: Subscription, queue: str = "") -> DeliveryFailed | None:
-        """Returns a denial only if the users are current, because an outdated copy may lack a new user or grant."""
-        check = partial(subscriber_denial, self._store.access, subscription, queue)
-        while check() and not await self._store.are_users_current():  # noqa: ASYNC110 - kv is unreachable
-            await asyncio.sleep(WAIT_S_MAX)
-        return DeliveryFailed(reason, retryable=False) if (reason := check()) else None
+        """Returns a denial only if the users are current, because an outdated copy may lack a new user or grant.
+
+        It precedes every attempt, and raises _Outdated if the stored subscription has changed.
+        """
+        access = self._store.access
+        self._require_unchanged(subscription)
+        while access and (reason := subscriber_denial(access, subscription, queue)):
+            directory, is_current = access.directory, await self._store.are_users_current()
+            if not is_current:
+                await asyncio.sleep(USERS_RETRY_S)
+            self._require_unchanged(subscription)
+            if is_current and access.directory is directory:
+                return DeliveryFailed(reason, retryable=False)
+        return None
+
+    def _require_unchanged(self, old: Subscription) -> None:
+        new = self._state.subscriptions.get(old.id, old)
+        if new is not old and (new.subscriber, new.dead_letter_queue) != (old.subscriber, old.dead_letter_queue):
+            raise _Outdated
 
     def _select(
         self, subscription: Subscription, policy: DeliveryPolicy, busy: Collection[int]
@@ -232,22 +253,30 @@ class Dispatcher:
         return attempts, error
 
     async def _move_to_dead_letter_queue(self, rendering: Rendering, items: list[_Item], error: str) -> list[Attempt]:
-        subscription, discarded = rendering.subscription, [True] * len(items)
-        if queue := subscription.dead_letter_queue:
-            # The queue may reject a raw message for the same reason as the subscribed one, but accept its document.
-            wrapped = rendering._replace(subscription=replace(subscription, attributes={}))
-            for position, failure in enumerate(await self._send_to_queue(rendering, queue, items)):
-                discarded[position] = failure is not None
-                if failure is not None and subscription.is_raw and not failure.is_target_missing:
-                    item = items[position]
-                    item = item._replace(body=wrapped.body(item.message, item.delivery.sequence))
-                    discarded[position] = any(await self._send_to_queue(wrapped, queue, [item]))
+        subscription = rendering.subscription
+        discarded = [not await self._send_dead_letter(rendering, item) for item in items]
         self._results.labels("dead-lettered").inc(discarded.count(False))
         if any(discarded):
             self._results.labels("discarded").inc(sum(discarded))
             fields = {"subscription": subscription.arn, "messages": sum(discarded), "reason": error}
             _log.warning("undeliverable SNS messages were discarded", extra=fields)
         return [Attempt(item.delivery, None, each) for item, each in zip(items, discarded, strict=True)]
+
+    async def _send_dead_letter(self, rendering: Rendering, item: _Item) -> bool:
+        """Returns whether the dead-letter queue has accepted a message, as raw text or as a document.
+
+        It may reject one form for the same reason as the subscribed queue, such as a character or the size.
+        """
+        subscription = rendering.subscription
+        if not (queue := subscription.dead_letter_queue):
+            return False
+        (failure,) = await self._send_to_queue(rendering, queue, [item])
+        if failure is not None and not failure.is_target_missing:
+            attributes = {**subscription.attributes, "RawMessageDelivery": str(not subscription.is_raw).lower()}
+            rendering = rendering._replace(subscription=replace(subscription, attributes=attributes))
+            item = item._replace(body=rendering.body(item.message, item.delivery.sequence))
+            (failure,) = await self._send_to_queue(rendering, queue, [item])
+        return failure is None
 
     async def _send(self, rendering: Rendering, policy: DeliveryPolicy, items: Sequence[_Item]) -> Failures:
         """Returns the failure of each item, or None. Only an HTTP endpoint has retryable failures."""

@@ -106,6 +106,10 @@ def body_document(message: str) -> object:
 def _decode(text: str | bytes) -> object:
     """Returns a JSON value, or None. Unlike msgspec, the standard library accepts lone surrogates and huge numbers."""
     try:
-        return json.loads(text, parse_constant=int)  # `int` rejects NaN and Infinity.
+        return json.loads(text, parse_int=_parse_integer, parse_constant=int)  # `int` rejects NaN and Infinity.
     except (ValueError, RecursionError):
         return None
+
+
+def _parse_integer(text: str) -> float:
+    return int(text) if len(text) < 1000 else float(text)  # `int` limits the number of digits.

@@ -12,6 +12,7 @@ import tempfile
 import xml.etree.ElementTree as ET
 from collections import Counter, defaultdict
 from dataclasses import dataclass
+from ipaddress import ip_network
 from pathlib import Path
 
 from tests.conformance.clients import ROOT
@@ -124,7 +125,10 @@ def main(suite: Suite, checkout: Path, options: list[str]) -> int:
     report = ENVIRONMENT / f"{suite.api}_report.xml"
     report.unlink(missing_ok=True)
     with tempfile.TemporaryDirectory() as directory:
-        cluster = OrreryCluster(Path(directory), services=suite.services)
+        # Another commit of the suite may subscribe hosts that the list of exclusions does not cover.
+        remote = [*map(str, ip_network("0.0.0.0/0").address_exclude(ip_network("127.0.0.0/8"))), "2000::/3", "fc00::/6"]
+        settings = ["--set", f"notifications.networks_denied={json.dumps(remote)}"] if suite.api == "sns" else []
+        cluster = OrreryCluster(Path(directory), services=suite.services, options=settings)
         try:
             run_suite(suite, checkout, json.loads(cluster.command("env", "--json")), report, options)
         finally:

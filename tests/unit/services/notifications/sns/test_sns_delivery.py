@@ -182,12 +182,37 @@ def test_messages_that_a_queue_would_reject_are_adapted():
         await sns.subscribe(topic, "sqs", queue_arn("wrapped"))
         fields = {"Name": "AWS.SNS.SMS.SMSType", "Value.DataType": "String", "Value.StringValue": "Transactional"}
         attribute = {f"MessageAttributes.entry.1.{name}": value for name, value in fields.items()}
-        texts = [r'{"k": "v", "cut": "\ud83d", "huge": 1e999}', "invalid", "\uffff"]
+        texts = [r'{"k": "v", "cut": "\ud83d", "huge": [1e999, ' + "9" * 5000 + "]}", "invalid", "\uffff"]
         for text in texts:
             await sns.publish(topic, text, **attribute)
         await sns.drain()
         assert [(each.body, each.attributes) for each in sns.queues["filtered"]] == [(texts[0], {})]
         assert [json.loads(each)["Message"] for each in sns.bodies("dead")] == ["invalid"]
         assert [json.loads(each)["Message"] for each in sns.bodies("wrapped") if each.isascii()] == texts
+
+    simulate(test)
+
+
+def test_a_new_redrive_policy_ends_the_wait_for_a_full_queue():
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        arn = await sns.subscribe_queue(topic, "missing", RedrivePolicy={"deadLetterTargetArn": queue_arn("full")})
+        await sns.publish(topic, "a")
+        await asyncio.sleep(60)
+        change = {"AttributeName": "RedrivePolicy", "AttributeValue": json.dumps(REDRIVE)}
+        await sns.call("SetSubscriptionAttributes", SubscriptionArn=arn, **change)
+        await sns.drain()
+        assert sns.bodies("dead") == ["a"]
+
+    simulate(test)
+
+
+def test_a_message_whose_document_is_too_large_is_dead_lettered_as_raw_text():
+    async def test(sns):
+        topic = await sns.create_topic("t", MaximumMessageSize=1 << 20)
+        await sns.subscribe(topic, "sqs", queue_arn("q"), RedrivePolicy=REDRIVE)
+        await sns.publish(topic, "a" * (1 << 20))
+        await sns.drain()
+        assert [*map(len, sns.bodies("dead"))] == [1 << 20]
 
     simulate(test)

@@ -144,7 +144,8 @@ def test_an_administrator_changes_a_subscription_but_cannot_redirect_it(access):
     simulate(test, access)
 
 
-def test_a_revocation_applies_to_a_delivery_that_waits_for_the_broker(access):
+@pytest.mark.parametrize("is_taken_over", [False, True])
+def test_a_delivery_that_waits_for_the_broker_has_the_current_grants(access, is_taken_over):
     async def test(sns):
         topic = await sns.create_topic("t")
         sns.user.principal = access.principal(ANN)
@@ -152,9 +153,11 @@ def test_a_revocation_applies_to_a_delivery_that_waits_for_the_broker(access):
         sns.user.principal, sns.is_broker_down = None, True
         await sns.publish(topic, "a")
         await asyncio.sleep(60)
+        if is_taken_over:
+            await sns.subscribe_queue(topic, "q")
         install(access, replace(ANN, grants=(READ,)))
         sns.is_broker_down = False
         await sns.drain()
-        assert not sns.queues
+        assert sns.bodies("q") == ["a"] * is_taken_over
 
     simulate(test, access)
