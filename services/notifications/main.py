@@ -87,6 +87,7 @@ class NotificationsService(ShardedService[NotificationsConfig]):
         super().start_tasks(scope)
         self.mail.start_tasks(scope)
         scope.spawn(self.topics.run_on_leaders(self._dispatch, "dispatcher"), name="dispatcher")
+        scope.spawn(self.space_reclaimer.run(self.topics, lambda shard: shard.state.live_bytes()), name="SNS space")
 
     async def close(self) -> None:
         await self._sender.close()

@@ -4,7 +4,8 @@
 |---|---|
 | `t` NAME, `s` ID | a `Topic`, a `Subscription` |
 | `r` PATH | a `Resource` |
-| `m` SEQUENCE, `n` SEQUENCE | a `Message`, and the number of its pending deliveries |
+| `m` SEQUENCE, `n` SEQUENCE | a `Message`, and the number of its pending deliveries with its size |
+| `z` | a counter of the size of all messages |
 | `d` ID DUE_MS SEQUENCE | a pending `Delivery` of a subscription |
 | `b` ID | the subscription's `Backlog` |
 | `u` PERIOD TOPIC_ID KEY | the first message with a deduplication ID |
@@ -30,10 +31,10 @@ _Definition: TypeAlias = Topic | Subscription | Resource
 
 FORMAT_VERSION = b"\x01"
 TOPIC, SUBSCRIPTION, MESSAGE, REFERENCES, DELIVERY, BACKLOG, DEDUPLICATION = b"t", b"s", b"m", b"n", b"d", b"b", b"u"
-SEQUENCE, PERIOD, SIGNING_KEY, RESOURCE = b"q", b"p", b"k", b"r"
+SEQUENCE, PERIOD, SIGNING_KEY, RESOURCE, MESSAGE_BYTES = b"q", b"p", b"k", b"r", b"z"
 DEFINITION_BYTES_MAX = 32 << 20
 """The maximum total size of the topics, subscriptions and resources. Each counts as at least RECORD_BYTES_MIN."""
-RECORD_BYTES_MIN = 1024
+RECORD_BYTES_MIN, DELIVERY_BYTES = 1024, 64
 
 
 class Backlog(Struct, array_like=True, gc=False):
@@ -91,6 +92,10 @@ class SnsState(RecordState):
     @property
     def pending_deliveries(self) -> int:
         return sum(each.pending for each in self.backlogs.values())
+
+    def live_bytes(self) -> int:
+        """Returns the approximate size of the records."""
+        return self.count(MESSAGE_BYTES) + self._definition_bytes + DELIVERY_BYTES * self.pending_deliveries
 
     def require_topic(self, name: str) -> Topic:
         """Returns a topic. Raises CommandRefused if it does not exist."""
@@ -160,8 +165,9 @@ class SnsState(RecordState):
         sequence = self.last_sequence = self.last_sequence + 1
         self.save(SEQUENCE, sequence)
         if subscription_ids:
-            self.save(MESSAGE + sequence.to_bytes(8), message)
-            self.save(REFERENCES + sequence.to_bytes(8), len(subscription_ids))
+            self.put(MESSAGE + sequence.to_bytes(8), data := FORMAT_VERSION + encode(message))
+            self.save(REFERENCES + sequence.to_bytes(8), (len(subscription_ids), len(data)))
+            self.add(MESSAGE_BYTES, len(data))
         value = FORMAT_VERSION + encode(Delivery(sequence))
         for each in subscription_ids:
             self.put(_delivery_key(each, 0, sequence), value)
@@ -180,9 +186,11 @@ class SnsState(RecordState):
             self.save(_delivery_key(subscription_id, new.due_ms, new.sequence), new)
             return True
         backlog.pending -= 1
-        if (references := self.load(REFERENCES + suffix, int) or 0) > 1:
-            self.save(REFERENCES + suffix, references - 1)
+        references, size = self.load(REFERENCES + suffix, tuple[int, int]) or (0, 0)
+        if references > 1:
+            self.save(REFERENCES + suffix, (references - 1, size))
         else:
+            self.add(MESSAGE_BYTES, -size)
             self.delete(REFERENCES + suffix)
             self.delete(MESSAGE + suffix)
         return True

@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 
 from services.notifications.sns import signing
-from services.notifications.sns.state import DEDUPLICATION, SnsState
+from services.notifications.sns.state import DEDUPLICATION, MESSAGE_BYTES, RECORD_BYTES_MIN, SnsState
 from tests.unit.services.notifications.sns.harness import Rejected, queue_arn, simulate
 
 REDRIVE = {"deadLetterTargetArn": queue_arn("dead")}
@@ -88,11 +88,12 @@ def test_messages_outlive_their_topic_and_a_restart_and_are_then_removed():
         reloaded = SnsState(sns.state.engine)
         for name in ("topics", "subscriptions", "backlogs", "by_topic", "last_sequence", "_definition_bytes"):
             assert getattr(reloaded, name) == getattr(sns.state, name)
-        sns.dispatcher = sns.start_dispatcher()
+        backlog_bytes, sns.dispatcher = sns.state.live_bytes(), sns.start_dispatcher()
         await sns.drain()
         assert sns.bodies("q") == sns.bodies("small") == sns.bodies("dead") == [*map(str, range(100))]
         assert len(sns.requests["/hang"]) == 16
-        assert stored_kinds(sns) == {b"t", b"q", b"k"}
+        assert stored_kinds(sns) - {MESSAGE_BYTES} == {b"t", b"q", b"k"}
+        assert sns.state.live_bytes() == RECORD_BYTES_MIN < backlog_bytes - 100 * 50
 
     simulate(test)
 
