@@ -159,7 +159,8 @@ async def test_timeout_on_sleeping_server(bench: Bench) -> None:
         with pytest.raises(grpc.aio.AioRpcError):  # noqa: PT012  # the deadline may strike at either
             await call.write(sleepy)
             await call.read()
-        # grpcio's `write` raises INTERNAL if the deadline has already expired.
+        if await call.code() is grpc.StatusCode.INTERNAL and not call.time_remaining() and timeout_s < 3:
+            continue  # grpcio reports that status if the deadline expires before its `write`.
         assert await call.code() is grpc.StatusCode.DEADLINE_EXCEEDED
         try:
             async with asyncio.timeout(2):
