@@ -4,14 +4,16 @@ import asyncio
 import hashlib
 import hmac
 import ssl
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import urljoin
 
 import grpc
 import grpc.aio
 
+from cluster.delivery.request_slots import RequestSlots
 from cluster.delivery.targets import (
     ID_HEADER,
     NOTIFICATIONS,
@@ -34,6 +36,7 @@ from net.http.url import Url, parse_url
 from net.resilience.balancers import RoundRobin
 from net.security.egress_filter import EgressFilterNet, Network
 from runtime import Net, Runtime
+from runtime.open_files import connection_limit
 
 if TYPE_CHECKING:
     from cluster.delivery.sns_client import SnsClient
@@ -48,7 +51,7 @@ ERROR_CHARACTERS_MAX = 200
 DEDUPLICATION_ID_CHARACTERS_MAX = 128
 
 _LIMITS = ClientLimits(connections_max=4096, idle_max=64, idle_s_max=4.0, reply_s_max=TIMEOUT_S_MAX)
-"""The caller limits concurrency. Idle connections are closed before the common server timeout of 5 seconds."""
+"""`RequestSlots` limits concurrency. Idle connections are closed before the common server timeout of 5 seconds."""
 _PERMANENT_CODES = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.NOT_FOUND, grpc.StatusCode.PERMISSION_DENIED)
 _EMPTY_REQUEST_ERROR = "0 messages;"
 """The start of the error of a release 0.4 broker, which does not know `sqs_messages` and so stores nothing."""
@@ -112,6 +115,8 @@ class TargetSender:
         self._runtime, self._brokers, self._broker_net, self._ca_file = runtime, brokers, broker_net, ca_file
         self._webhook_net = EgressFilterNet(runtime.net, denied)
         self._http_clients: dict[str, HttpClient] = {}
+        requests_max = min(_LIMITS.connections_max, connection_limit() // 2)
+        self._slots, self._limits = RequestSlots(requests_max), replace(_LIMITS, total_idle_max=requests_max // 4)
         self._channel: BalancedChannel | None = None
         self._presence = presence
         self._sns: SnsClient | None = None
@@ -126,17 +131,25 @@ class TargetSender:
         deduplication_id: str = "",
         *,
         sqs_rules: bool = False,
+        admit: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """Returns once the target has accepted the message. Raises DeliveryFailed.
 
         `message_id` is sent as `Idempotency-Key`, and is the default of a queue's `deduplication_id`. `headers` must
         not be secret. With `sqs_rules`, a queue treats the message like one from SQS's SendMessage.
         An SNS message has only `headers` as its attributes, and no `Idempotency-Key`.
+
+        A webhook first waits for a slot, which does not count toward the timeout. `admit` is called after that wait.
         """
         fields, deduplication_id = [(ID_HEADER, message_id), *headers], deduplication_id or message_id
         async with _attempt(timeout_s) as timeout:
             if isinstance(target, HttpTarget):
-                await self._call_webhook(target, message_id, body, fields, timeout)
+                timeout.reschedule(None)
+                async with self._slots.hold(parse_url(target.url)):
+                    if admit is not None:
+                        await admit()
+                    timeout.reschedule(asyncio.get_running_loop().time() + timeout_s)
+                    await self._call_webhook(target, message_id, body, fields, timeout)
             elif isinstance(target, SnsTarget):
                 await self._sns_client().publish(target, body.decode(), _shorten_id(deduplication_id), headers)
             else:
@@ -185,7 +198,9 @@ class TargetSender:
             private.append((SIGNATURE_HEADER, sign(target.secret, int(self._runtime.clock.wall_s()), message_id, body)))
         for _ in range(REDIRECTS_MAX + 1):
             client = self._http_client(url.scheme)
-            async with await client.request(target.method, url, [*public, *private], body) as response:
+            async with await client.request(
+                target.method, url, [*public, *private], body, is_idempotent=True
+            ) as response:
                 status, location, remaining = response.status, response.headers.get("location"), RESPONSE_BYTES_MAX
                 if 200 <= status < 300 and not timeout.expired():
                     timeout.reschedule(None)  # The target has accepted the message, however slow the body is.
@@ -207,7 +222,7 @@ class TargetSender:
     def _http_client(self, scheme: str) -> HttpClient:
         if scheme not in self._http_clients:
             tls = ssl.create_default_context(cafile=self._ca_file or None) if scheme == "https" else None
-            self._http_clients[scheme] = HttpClient(self._webhook_net, _LIMITS, tls=tls)
+            self._http_clients[scheme] = HttpClient(self._webhook_net, self._limits, tls=tls)
         return self._http_clients[scheme]
 
     def _broker_channel(self) -> BalancedChannel:

@@ -28,6 +28,8 @@ class ClientLimits:
     connections_max: int = 64
     """Maximum concurrent connections. Further requests wait for a free connection."""
     idle_max: int = 16
+    total_idle_max: int = sys.maxsize
+    """Maximum idle connections to all origins together."""
     idle_s_max: float = 30.0
     """Seconds that an idle connection is kept. Should be less than the server's idle timeout."""
     lifetime_s_max: float = 600.0
@@ -71,6 +73,7 @@ class HttpClient:
         body: bytes | AsyncIterator[bytes | memoryview] = b"",
         *,
         length: int | None = None,
+        is_idempotent: bool = False,
     ) -> StreamedResponse:
         """Sends a request and returns the response as soon as its headers have arrived.
 
@@ -78,7 +81,8 @@ class HttpClient:
         the framing headers.
 
         The server may have closed a pooled connection. If the connection ends before the first response byte, an
-        idempotent request with a `bytes` body is retried once on a new connection.
+        idempotent request with a `bytes` body is retried once on a new connection. `is_idempotent` declares
+        that for a request with any method.
 
         Raises ValueError for an invalid request, and OSError (including BadResponse and TimeoutError).
         """
@@ -94,7 +98,7 @@ class HttpClient:
         try:
             return await connection.send_request(method, head, body, length=length, reply_s_max=reply_s_max)
         except NoResponse:
-            if not (was_reused and isinstance(body, bytes) and method in _IDEMPOTENT_METHODS):
+            if not (was_reused and isinstance(body, bytes) and (is_idempotent or method in _IDEMPOTENT_METHODS)):
                 raise
         connection = await self.acquire_connection(url, is_new=True)
         return await connection.send_request(method, head, body, reply_s_max=reply_s_max)
@@ -157,10 +161,17 @@ class HttpClient:
         if not connection.is_open:
             return
         age_s = connection.idle_since_s - connection.opened_s
-        if self._is_closed or len(origin.idle) >= self._limits.idle_max or age_s > self._limits.lifetime_s_max:
+        if self._is_closed or self._has_enough_idle(origin) or age_s > self._limits.lifetime_s_max:
             connection.abort()
         else:
             origin.idle.append(connection)
+
+    def _has_enough_idle(self, origin: _OriginPool) -> bool:
+        limits = self._limits
+        if len(origin.idle) >= limits.idle_max:
+            return True
+        may_exceed = len(self._origins) * limits.idle_max > limits.total_idle_max
+        return may_exceed and sum(len(each.idle) for each in self._origins.values()) >= limits.total_idle_max
 
     def _schedule_idle_sweep(self) -> None:
         if self._sweep_timer is None and not self._is_closed:

@@ -108,16 +108,23 @@ async def _subscribe(call: Call) -> Result:
     new = Subscription(*identity, _subscriber(call))
     if protocol in ("sqs", "sms"):
         new = replace(new, state="confirmed", is_authenticated=True)
+    if endpoint.endswith(".fifo") and protocol == "sqs":
+        deleted = (each for each in state.subscriptions.values() if each.state == "deleted")
+        earlier = (each.id for each in deleted if (each.topic, each.destination) == (topic.name, new.destination))
+        new = replace(new, predecessors=tuple(sorted(earlier)))
     existing = state.by_topic[topic.name].values()
     old = next((each for each in existing if each.destination == new.destination), new)
-    attributes = settings.subscription_attributes(old, call.input.mapping("Attributes"), is_creation=True)
+    changes, is_own = call.input.mapping("Attributes"), _is_subscriber(call, old)
+    if not is_own and subscriber_denial(call.store.access, old) and await call.store.are_users_current():
+        # The caller takes over a subscription whose deliveries are denied, without its subscriber's attributes.
+        old = new = replace(old, attributes={}, token=new.token, base_url=base_url, subscriber=new.subscriber)
+    attributes = settings.subscription_attributes(old, changes, is_creation=True)
     if old is not new and attributes != old.attributes:
         raise invalid("Attributes Reason: Subscription already exists with different attributes")
-    # Subscribing again takes over a subscription whose deliveries are denied, and updates the address in its links.
-    if _is_subscriber(call, old):
+    if old is new or is_own:
         new = replace(old, attributes=attributes, base_url=base_url, subscriber=new.subscriber)
-    elif new.subscriber is None or (subscriber_denial(call.store.access, old) and await call.store.are_users_current()):
-        new = replace(old, token=new.token, base_url=base_url, subscriber=new.subscriber)
+    elif new.subscriber is None and ("RedrivePolicy" in changes or not old.dead_letter_queue):
+        new = replace(old, token=new.token, base_url=base_url, subscriber=None)
     else:
         new = old
     _require_targets(call, new, "", new.dead_letter_queue)

@@ -37,8 +37,8 @@ RepeatDelivery: TypeAlias = Callable[[str, Callable[[], Awaitable[object]]], Awa
 """Gets the topic of each delivered message, and a function that delivers it again. Fault rules may call that."""
 
 BATCH_MESSAGES_MAX = 100
-ENDPOINT_REQUESTS_MAX, REQUESTS_MAX = 16, 1024
-"""The concurrent requests to one HTTP endpoint, and the total that the subscriptions share. Each has at least one."""
+ENDPOINT_REQUESTS_MAX, SHARED_REQUESTS = 16, 1024
+"""A subscription starts at most its share of the requests, and at least one. The sender limits their total."""
 LOADED_BYTES_MAX = 32 << 20
 """The total size of the batches, which the subscriptions share. Each may always have one message."""
 HTTP_TIMEOUT_S, QUEUE_TIMEOUT_S = 15.0, 5.0
@@ -146,7 +146,7 @@ class Dispatcher:
                 policy = state.delivery_policy(subscription)
                 bytes_max = min(BATCH_BYTES_MAX, LOADED_BYTES_MAX // len(self._wakeups)) - sum(busy.values())
                 due, wait_s = self._select(subscription, policy, busy)
-                if not due or bytes_max <= 0:
+                if not due or bytes_max <= 0 or any(each in state.subscriptions for each in subscription.predecessors):
                     await wait_for_event(wakeup, wait_s)
                     continue
                 rendering, items = await self._render(subscription, due, bytes_max)
@@ -191,8 +191,8 @@ class Dispatcher:
         fresh = (each for each in self._state.first_attempts(subscription.id) if each.sequence not in busy)
         if not subscription.is_http:
             return [*islice(fresh, BATCH_MESSAGES_MAX)], WAIT_S_MAX
-        share = max(1, REQUESTS_MAX // len(self._wakeups))
-        limit = max(0, min(ENDPOINT_REQUESTS_MAX, share, policy.receives_per_s_max or share) - len(busy))
+        share = max(1, SHARED_REQUESTS // len(self._wakeups))
+        limit = max(0, min(min(ENDPOINT_REQUESTS_MAX, share) - len(busy), policy.receives_per_s_max or share))
         retries = [*islice((each for each in self._state.retries(subscription.id) if each.sequence not in busy), limit)]
         now_ms = self._store.now_ms()
         due = takewhile(lambda each: each.due_ms <= now_ms or subscription.state == "deleted", retries)
@@ -284,7 +284,7 @@ class Dispatcher:
         if subscription.protocol == "sqs":
             return await self._send_to_queue(rendering, arn_resource(subscription.endpoint), items)
         if subscription.is_http:
-            return [await self._denial(subscription) or await self._post(rendering, policy, item) for item in items]
+            return [await self._post(rendering, policy, item) for item in items]
         return [await self._persist(partial(self._store_mail, subscription, item)) for item in items]
 
     async def _store_mail(self, subscription: Subscription, item: _Item) -> DeliveryFailed | None:
@@ -322,8 +322,13 @@ class Dispatcher:
     async def _post(self, rendering: Rendering, policy: DeliveryPolicy, item: _Item) -> DeliveryFailed | None:
         url, credentials = split_credentials(rendering.subscription.endpoint)
         target = HttpTarget(url, headers=rendering.http_headers(item.message, policy.content_type, credentials))
+
+        async def admit() -> None:
+            if denial := await self._denial(rendering.subscription):
+                raise denial
+
         try:
-            await self._sender.send(target, item.message.id, item.body.encode(), HTTP_TIMEOUT_S)
+            await self._sender.send(target, item.message.id, item.body.encode(), HTTP_TIMEOUT_S, admit=admit)
         except DeliveryFailed as error:
             return error
         return None

@@ -62,6 +62,8 @@ class Subscription(Struct, frozen=True, omit_defaults=True):
     """None stands for the root key."""
     attributes: dict[str, str] = {}
     state: Literal["pending", "confirmed", "deleted"] = "pending"
+    predecessors: tuple[str, ...] = ()
+    """The deleted subscriptions of the same FIFO queue, whose backlogs are delivered first."""
     is_authenticated: bool = False
     """Whether only a signed request can unsubscribe an endpoint that needed a confirmation."""
     revision: int = 0

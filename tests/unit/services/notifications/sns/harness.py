@@ -71,8 +71,9 @@ class Sns:
             raise DeliveryFailed("rejected", retryable=False, is_target_missing=queue.startswith("missing"))
         self.queues[queue] += messages
 
-    async def send(self, target, _message_id, body, timeout_s):
+    async def send(self, target, _message_id, body, timeout_s, admit):
         """Responds to a notification with the status in the URL's path, and not at all for `/hang`."""
+        await admit()
         headers, path = dict(target.headers), urlsplit(target.url).path
         self.requests[path].append((asyncio.get_running_loop().time(), headers, body.decode()))
         if headers["x-amz-sns-message-type"] == "Notification" and path != "/200":

@@ -217,3 +217,20 @@ def test_a_message_whose_document_is_too_large_is_dead_lettered_as_raw_text():
         assert [*map(len, sns.bodies("dead"))] == [1 << 20]
 
     simulate(test)
+
+
+def test_a_new_subscription_of_a_fifo_queue_follows_the_backlog_of_the_deleted_one():
+    async def test(sns):
+        topic = await sns.create_topic("t.fifo", FifoTopic="true", ContentBasedDeduplication="true")
+        sns.is_broker_down = True
+        for first in (0, 150, 300):
+            subscription = await sns.subscribe_queue(topic, "q.fifo")
+            for number in range(first, first + 150):
+                await sns.publish(topic, str(number), MessageGroupId="g")
+            await asyncio.sleep(10)
+            await sns.call("Unsubscribe", SubscriptionArn=subscription)
+        sns.is_broker_down = False
+        await sns.drain()
+        assert sns.bodies("q.fifo") == [*map(str, range(450))]
+
+    simulate(test)

@@ -161,3 +161,24 @@ def test_a_delivery_that_waits_for_the_broker_has_the_current_grants(access, is_
         assert sns.bodies("q") == ["a"] * is_taken_over
 
     simulate(test, access)
+
+
+@pytest.mark.parametrize("successor", [BOB, None])
+def test_a_takeover_never_keeps_the_former_subscribers_dead_letter_queue(access, successor):
+    async def test(sns):
+        topic, private = await sns.create_topic("t"), Grant("broker", ("write",), kind="queue").for_name(b"private")
+        install(access, replace(ANN, grants=(READ, SEND, private)), BOB)
+        sns.user.principal = access.principal(ANN)
+        await sns.subscribe_queue(topic, "q", RedrivePolicy={"deadLetterTargetArn": queue_arn("private")})
+        sns.user.principal = None
+        await sns.subscribe_queue(topic, "q")
+        install(access, BOB)
+        sns.user.principal = successor and access.principal(successor)
+        await sns.subscribe_queue(topic, "q")
+        sns.user.principal = None
+        for text in ("invalid", "a"):
+            await sns.publish(topic, text)
+        await sns.drain()
+        assert {name: sns.bodies(name) for name in sns.queues} == {"q": ["a"]}
+
+    simulate(test, access)
