@@ -286,3 +286,20 @@ def test_bodies_cross_simulated_networks_both_ways(seed: int) -> None:
         await asyncio.gather(*(one(client, url, size) for size in range(0, 100_000, 10_000)))
 
     simulated(work, ClientLimits(connections_max=3), seed)
+
+
+async def test_a_post_that_is_declared_idempotent_is_retried_on_a_stale_connection() -> None:
+    opened: list[None] = []
+    client = HttpClient(EventLoopNet())
+    async with serving(drop_first_connection(opened)) as port, asyncio.timeout(20):
+        for _ in range(2):
+            async with await client.request("POST", parse_url(f"http://127.0.0.1:{port}"), is_idempotent=True) as reply:
+                assert await reply.stream.read(10) == b"ok"
+        assert len(opened) == 2
+        client.close()
+
+
+async def test_idle_connections_have_a_total_limit() -> None:
+    async with client_and_server(ClientLimits(total_idle_max=1)) as (client, kept), client_and_server() as (_, other):
+        peers = [await peer_of(client, url) for url in (kept, other, kept, other)]
+        assert (peers[0] == peers[2], peers[1] == peers[3]) == (True, False)
