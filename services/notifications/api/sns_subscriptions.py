@@ -127,6 +127,7 @@ async def _subscribe(call: Call) -> Result:
         new = replace(old, token=new.token, base_url=base_url, subscriber=None)
     else:
         new = old
+    settings.check_large_topic(topic, (state.by_topic.get(topic.name, {}) | {new.id: new}).values())
     _require_targets(call, new, "", new.dead_letter_queue)
     text = f"subscribe to the topic {topic.arn}.\nTo confirm the subscription"
     is_pending = new.state == "pending"

@@ -34,6 +34,7 @@ def _tags(call: Call, old: dict[str, str]) -> dict[str, str]:
 
 
 async def _save(call: Call, topic: Topic) -> None:
+    settings.check_large_topic(topic, call.store.shard.state.by_topic.get(topic.name, {}).values())
     call.store.require_free_space()
     await call.store.shard.propose(PutTopic(topic))
 

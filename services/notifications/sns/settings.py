@@ -1,7 +1,7 @@
 """Validates the attributes of topics and subscriptions. The functions raise ValueError."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 import msgspec
@@ -9,9 +9,16 @@ import msgspec
 from cluster.aws.sts import ACCOUNT_ID
 from services.notifications.sns.delivery_policy import check_subscription_policy, check_topic_policy
 from services.notifications.sns.filter_policy import FilterPolicy
-from services.notifications.sns.records import MESSAGE_BYTES_MAX, Subscription, Topic, arn_resource
+from services.notifications.sns.records import (
+    DEFAULT_MESSAGE_BYTES_MAX,
+    MESSAGE_BYTES_MAX,
+    Subscription,
+    Topic,
+    arn_resource,
+)
 
 ATTRIBUTE_CHARACTERS_MAX = 30_720
+LARGE_TOPIC_QUEUES_MAX = 100
 _PREFIX = "Invalid parameter: "
 _BOOLEAN = ("true", "false")
 _TOPIC_CHOICES = {
@@ -85,6 +92,14 @@ def _check_topic_attribute(topic: Topic, name: str, value: str, *, is_creation: 
         raise ValueError(f"{name} must be from 1024 to {MESSAGE_BYTES_MAX}")
     if name == "Policy" and value:
         parse_object(name, value)
+
+
+def check_large_topic(topic: Topic, subscriptions: Collection[Subscription]) -> None:
+    """Applies the limits of a topic for large messages, of which each delivery holds a copy in memory."""
+    is_within = len(subscriptions) <= LARGE_TOPIC_QUEUES_MAX and all(each.protocol == "sqs" for each in subscriptions)
+    if topic.message_bytes_max > DEFAULT_MESSAGE_BYTES_MAX and not is_within:
+        limit = f"at most {LARGE_TOPIC_QUEUES_MAX} subscriptions, all of them queues"
+        raise ValueError(f"{_PREFIX}a topic with a MaximumMessageSize above {DEFAULT_MESSAGE_BYTES_MAX} has {limit}")
 
 
 def subscription_attributes(

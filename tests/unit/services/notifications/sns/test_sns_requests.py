@@ -109,6 +109,14 @@ def test_a_topic_sets_the_maximum_size_and_stores_no_control_characters():
                 await sns.publish(topic, "a" * (size + 1))
         await sns.drain()
         assert [*map(len, sns.bodies("q"))] == [*topics]
+        await sns.subscribe(topics[1024], "sms", "+15550100")
+        change = {"AttributeName": "MaximumMessageSize", "AttributeValue": 1 << 20}
+        for request in (
+            sns.subscribe(topics[1 << 20], "sms", "+15550100"),
+            sns.call("SetTopicAttributes", TopicArn=topics[1024], **change),
+        ):
+            with pytest.raises(Rejected, match="all of them queues"):
+                await request
         for attributes in ({"MaximumMessageSize": 1023}, {"MaximumMessageSize": "1e4"}, {"DisplayName": "\x02"}):
             with pytest.raises(Rejected, match="InvalidParameter"):
                 await sns.create_topic("u", **attributes)
