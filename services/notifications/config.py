@@ -36,7 +36,7 @@ class NotificationsSection(ReplicationSection, frozen=True, forbid_unknown_field
     """Networks to which HTTP subscriptions may not connect, also after a redirect. The default covers cloud metadata
     services."""
     public_url: str = ""
-    """The address of SNS in the links of delivered messages. Defaults to the one that each subscriber used if empty."""
+    """The address of SNS in the links of delivered messages. If empty, the one at which a subscription was created."""
     target_ca_file: str = ""
     """The CA certificates that verify HTTPS subscriptions. Defaults to the system's certificates if empty."""
 

@@ -180,9 +180,8 @@ class Dispatcher:
             try:
                 body = schedule.render_body(run)
                 sqs_rules = bool(schedule.eventbridge)
-                send = partial(
-                    self._sender.send, target, run.id, body, schedule.timeout_s, headers, sqs_rules=sqs_rules
-                )
+                send = partial(self._sender.send, target, run.id, body, schedule.timeout_s, headers)
+                send = partial(send, sqs_rules=sqs_rules, admit=partial(self._require_pending, run.id))
                 await send(deduplication_id)
                 failure = None
                 if self._repeat_delivery is not None and not run.exhausted:
@@ -195,6 +194,10 @@ class Dispatcher:
                 _log.warning("a run failed", extra={"run": run.id, "target": repr(target), "reason": str(failure)})
             return result
         return replace(run, state="dead-lettered" if run.exhausted else "succeeded", time_ms=self._now_ms())
+
+    async def _require_pending(self, run_id: str) -> None:
+        if self._state.pending_run(run_id) is None:
+            raise DeliveryFailed("the schedule was deleted while the run waited for a connection", retryable=False)
 
     async def _record_results(self) -> None:
         while True:

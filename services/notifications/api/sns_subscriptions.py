@@ -1,4 +1,4 @@
-"""The SNS actions on subscriptions, which their subscribers and the administrators of their topics can change."""
+"""The SNS actions on subscriptions, which their owners and the administrators of their topics can change."""
 
 import re
 from hmac import compare_digest
@@ -14,12 +14,12 @@ from services.notifications.api.call import Action, Call, Result, attributes_res
 from services.notifications.permissions import TOPIC
 from services.notifications.sns import settings
 from services.notifications.sns.commands import PutSubscription
-from services.notifications.sns.grants import subscriber_denial
+from services.notifications.sns.grants import user_denial
 from services.notifications.sns.records import Message, MessageType, Subscriber, Subscription, Topic, new_id
 from services.notifications.sns.store import invalid
 
 ENDPOINT_CHARACTERS_MAX = 2048
-FILTER_POLICIES_MAX = 200
+FILTER_POLICIES_MAX, SUBSCRIBERS_MAX = 200, 16
 _is_address = re.compile(r"[^\s@<>,;\x00-\x1f\x7f]{1,64}@[\w.-]{1,253}").fullmatch
 _is_phone_number = re.compile(r"\+?[0-9]+(?:[./-][0-9]+)*").fullmatch
 _is_host = re.compile(r"[A-Za-z0-9._:\[\]-]{1,260}").fullmatch
@@ -71,17 +71,26 @@ def _subscriber(call: Call) -> Subscriber | None:
     return Subscriber(principal.name, principal.user_id, principal.generation, principal.role)
 
 
-def _is_subscriber(call: Call, subscription: Subscription) -> bool:
-    caller, stored = _subscriber(call), subscription.subscriber
+def _is_caller(call: Call, stored: Subscriber | None) -> bool:
+    caller = _subscriber(call)
     return replace(caller, generation=0) == replace(stored, generation=0) if caller and stored else caller is stored
 
 
-def _require_targets(call: Call, subscription: Subscription, *queues: str) -> None:
-    """Requires that the caller may send the topic's messages to queues. An empty name stands for the endpoint."""
-    for queue in dict.fromkeys(queues):
-        if denial := subscriber_denial(call.store.access, replace(subscription, subscriber=_subscriber(call)), queue):
-            call.request.denial = denial  # The check has written the audit entry.
-            raise AwsError("AuthorizationError", denial, 403)
+def _add_caller(call: Call, subscription: Subscription, *, is_dead_letter: bool) -> Subscription:
+    """Lets deliveries to the endpoint or the dead-letter queue use the caller's grants, which it must have."""
+    if denial := user_denial(call.store.access, _subscriber(call), subscription, is_dead_letter=is_dead_letter):
+        call.request.denial = denial  # The check has written the audit entry.
+        raise AwsError("AuthorizationError", denial, 403)
+    field = "redrivers" if is_dead_letter else "subscribers"
+    others = [each for each in getattr(subscription, field) if not _is_caller(call, each)]
+    return replace(subscription, **{field: (_subscriber(call), *others[: SUBSCRIBERS_MAX - 1])})
+
+
+def _with_changes(call: Call, old: Subscription, changes: dict[str, str], *, is_creation: bool) -> Subscription:
+    new = replace(old, attributes=settings.subscription_attributes(old, changes, is_creation=is_creation))
+    if new.dead_letter_queue != old.dead_letter_queue:
+        new = replace(new, redrivers=())
+    return _add_caller(call, new, is_dead_letter=True) if new.dead_letter_queue and "RedrivePolicy" in changes else new
 
 
 async def _save(call: Call, subscription: Subscription, confirmation: Message | None = None) -> None:
@@ -114,21 +123,13 @@ async def _subscribe(call: Call) -> Result:
         new = replace(new, predecessors=tuple(sorted(earlier)))
     existing = state.by_topic[topic.name].values()
     old = next((each for each in existing if each.destination == new.destination), new)
-    changes, is_own = call.input.mapping("Attributes"), _is_subscriber(call, old)
-    if not is_own and subscriber_denial(call.store.access, old) and await call.store.are_users_current():
-        # The caller takes over a subscription whose deliveries are denied, without its subscriber's attributes.
-        old = new = replace(old, attributes={}, token=new.token, base_url=base_url, subscriber=new.subscriber)
-    attributes = settings.subscription_attributes(old, changes, is_creation=True)
-    if old is not new and attributes != old.attributes:
+    changed = _with_changes(call, old, call.input.mapping("Attributes"), is_creation=True)
+    if old is not new and changed.attributes != old.attributes:
         raise invalid("Attributes Reason: Subscription already exists with different attributes")
-    if old is new or is_own:
-        new = replace(old, attributes=attributes, base_url=base_url, subscriber=new.subscriber)
-    elif new.subscriber is None and ("RedrivePolicy" in changes or not old.dead_letter_queue):
-        new = replace(old, token=new.token, base_url=base_url, subscriber=None)
-    else:
-        new = old
+    new = _add_caller(call, changed, is_dead_letter=False)
+    if _is_caller(call, new.owner):
+        new = replace(new, base_url=base_url)
     settings.check_large_topic(topic, (state.by_topic.get(topic.name, {}) | {new.id: new}).values())
-    _require_targets(call, new, "", new.dead_letter_queue)
     text = f"subscribe to the topic {topic.arn}.\nTo confirm the subscription"
     is_pending = new.state == "pending"
     await _save(call, new, _confirmation(call, topic, "SubscriptionConfirmation", text) if is_pending else None)
@@ -162,8 +163,10 @@ async def _find(call: Call, *, is_change: bool) -> tuple[Topic, Subscription] | 
         raise invalid("SubscriptionId")
     state = await call.store.shard.read()
     found = state.by_topic.get(name, {}).get(rest[0])
-    if found is None or not _is_subscriber(call, found):
-        call.request.require("admin" if is_change and found else "read", name, TOPIC)
+    needs_admin = (
+        is_change and found and not (_is_caller(call, found.owner) and call.request.allows("read", name, TOPIC))
+    )
+    call.request.require("admin" if needs_admin else "read", name, TOPIC)
     return None if found is None else (state.topics[name], found)
 
 
@@ -179,7 +182,12 @@ async def _unsubscribe(call: Call) -> Result:
     (topic, subscription), confirmation = found, None
     if call.request.is_link:
         needs_signature = subscription.is_authenticated and subscription.protocol not in ("sqs", "sms")
-        if needs_signature or (call.store.access is not None and not _has_token(call, subscription)):
+        if (access := call.store.access) is not None:  # The link acts as the owner.
+            is_valid = _has_token(call, subscription)
+            needs_signature |= not is_valid or bool(
+                user_denial(access, subscription.owner, subscription, is_dead_letter=False)
+            )
+        if needs_signature:
             call.request.deny("Unsubscribe needs a signature")
             raise AwsError("AuthorizationError", "Only a signed request can delete this subscription.", 403)
         if subscription.is_http:
@@ -201,7 +209,7 @@ def _summary(subscription: Subscription) -> dict[str, str]:
 
 async def _get_subscription_attributes(call: Call) -> Result:
     _, subscription = await _require(call, is_change=False)
-    user = subscription.subscriber.name if subscription.subscriber else "root"
+    user = subscription.owner.name if subscription.owner else "root"
     attributes: dict[str, str | int] = {
         **_summary(subscription),
         "SubscriptionPrincipal": f"arn:aws:iam::{ACCOUNT_ID}:user/{user}",
@@ -221,10 +229,7 @@ async def _get_subscription_attributes(call: Call) -> Result:
 async def _set_subscription_attributes(call: Call) -> Result:
     _, subscription = await _require(call, is_change=True)
     changes = {call.input.text("AttributeName"): call.input.text("AttributeValue")}
-    changed = replace(subscription, attributes=settings.subscription_attributes(subscription, changes))
-    if changed.dead_letter_queue not in ("", subscription.dead_letter_queue):
-        _require_targets(call, changed, changed.dead_letter_queue)
-    await _save(call, changed)
+    await _save(call, _with_changes(call, subscription, changes, is_creation=False))
     return None
 
 

@@ -151,7 +151,9 @@ SAFEGUARDS: Mapping[str, Patch] = {
     "subscription_dead_letters": lambda: patch.object(Subscription, "dead_letter_queue", ""),
     "independent_subscriptions": lambda: _wrap(Dispatcher, "_deliver", _deliver_in_turn),
     "filter_policies": lambda: patch.object(FilterPolicy, "matches", lambda *_: True),
-    "batch_order": lambda: _wrap(Dispatcher, "_send_to_queue", lambda send, *rest: send(*rest[:-1], rest[-1][::-1])),
+    "batch_order": lambda: _wrap(
+        Dispatcher, "_send_to_queue", lambda send, *rest, **more: send(*rest[:-1], rest[-1][::-1], **more)
+    ),
     "topic_deduplication": lambda: patch.object(commands, "_find_original", lambda *_: None),
     "queue_deduplication": lambda: _wrap(TargetSender, "send_to_sqs", _send_with_new_ids),
     "inbox_deduplication": lambda: _wrap(Inbox, "add", lambda add, *arguments, **_: add(*arguments)),

@@ -8,7 +8,6 @@ and a FIFO queue discards a repeated batch, which keeps groups in order.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence
-from contextlib import suppress
 from functools import partial
 from itertools import chain, count, islice, takewhile, zip_longest
 from typing import NamedTuple, TypeAlias, TypeVar
@@ -26,7 +25,7 @@ from runtime.pacing import CooperativeYielder
 from runtime.tasks import TaskScope, wait_for_event
 from services.notifications.sns.commands import Attempt, RecordAttempts
 from services.notifications.sns.delivery_policy import DeliveryPolicy
-from services.notifications.sns.grants import subscriber_denial
+from services.notifications.sns.grants import delivery_denial
 from services.notifications.sns.records import Delivery, Message, Subscription, arn_resource
 from services.notifications.sns.rendering import Rendering
 from services.notifications.sns.store import TopicStore, message_size
@@ -50,10 +49,6 @@ REPORT_AFTER, REPORT_INTERVAL = 5, 100
 """The number of consecutive failures before the first report, and between reports."""
 
 _log = logging.getLogger(__name__)
-
-
-class _Outdated(Exception):
-    """The subscriber or the dead-letter queue has changed since the messages were rendered."""
 
 
 class _Item(NamedTuple):
@@ -127,11 +122,10 @@ class Dispatcher:
 
         async def attempt(rendering: Rendering, policy: DeliveryPolicy, items: list[_Item]) -> None:
             nonlocal abandonment
-            with suppress(_Outdated):  # The deliveries stay pending, and are selected again.
-                attempts, error = await self._deliver(rendering, policy, items, abandonment)
-                if rendering.subscription.is_http and rendering.subscription.state == "deleted":
-                    abandonment = abandonment or error
-                await self._record(rendering.subscription, attempts, error)
+            attempts, error = await self._deliver(rendering, policy, items, abandonment)
+            if rendering.subscription.is_http and rendering.subscription.state == "deleted":
+                abandonment = abandonment or error
+            await self._record(rendering.subscription, attempts, error)
             for each in items:
                 busy.pop(each.delivery.sequence, None)
             wakeup.set()
@@ -163,26 +157,22 @@ class Dispatcher:
     async def _record(self, subscription: Subscription, attempts: list[Attempt], error: str) -> None:
         await self._persist(partial(self._store.shard.propose, RecordAttempts(subscription.id, attempts, error)))
 
-    async def _denial(self, subscription: Subscription, queue: str = "") -> DeliveryFailed | None:
-        """Returns a denial only if the users are current, because an outdated copy may lack a new user or grant.
+    def _current(self, subscription: Subscription) -> Subscription:
+        """Returns the stored version of a subscription, which may have changed while a delivery waited."""
+        return self._state.subscriptions.get(subscription.id, subscription)
 
-        It precedes every attempt, and raises _Outdated if the stored subscription has changed.
-        """
+    async def _denial(self, subscription: Subscription, *, is_dead_letter: bool = False) -> DeliveryFailed | None:
+        """Returns a denial only if the users are current, because an outdated copy may lack a new user or grant."""
         access = self._store.access
-        self._require_unchanged(subscription)
-        while access and (reason := subscriber_denial(access, subscription, queue)):
-            directory, is_current = access.directory, await self._store.are_users_current()
-            if not is_current:
+        while access:
+            checked, directory = self._current(subscription), access.directory
+            if not (reason := delivery_denial(access, checked, is_dead_letter=is_dead_letter)):
+                break
+            if not await self._store.are_users_current():
                 await asyncio.sleep(USERS_RETRY_S)
-            self._require_unchanged(subscription)
-            if is_current and access.directory is directory:
+            elif access.directory is directory and self._current(subscription) is checked:
                 return DeliveryFailed(reason, retryable=False)
         return None
-
-    def _require_unchanged(self, old: Subscription) -> None:
-        new = self._state.subscriptions.get(old.id, old)
-        if new is not old and (new.subscriber, new.dead_letter_queue) != (old.subscriber, old.dead_letter_queue):
-            raise _Outdated
 
     def _select(
         self, subscription: Subscription, policy: DeliveryPolicy, busy: Collection[int]
@@ -268,15 +258,16 @@ class Dispatcher:
         It may reject one form for the same reason as the subscribed queue, such as a character or the size.
         """
         subscription = rendering.subscription
-        if not (queue := subscription.dead_letter_queue):
-            return False
-        (failure,) = await self._send_to_queue(rendering, queue, [item])
-        if failure is not None and not failure.is_target_missing:
-            attributes = {**subscription.attributes, "RawMessageDelivery": str(not subscription.is_raw).lower()}
-            rendering = rendering._replace(subscription=replace(subscription, attributes=attributes))
-            item = item._replace(body=rendering.body(item.message, item.delivery.sequence))
-            (failure,) = await self._send_to_queue(rendering, queue, [item])
-        return failure is None
+        while queue := self._current(subscription).dead_letter_queue:
+            (failure,) = await self._send_to_queue(rendering, queue, [item], is_dead_letter=True)
+            if failure is not None and not failure.is_target_missing:
+                attributes = {"RawMessageDelivery": str(not subscription.is_raw).lower()}
+                other = rendering._replace(subscription=replace(subscription, attributes=attributes))
+                converted = item._replace(body=other.body(item.message, item.delivery.sequence))
+                (failure,) = await self._send_to_queue(other, queue, [converted], is_dead_letter=True)
+            if failure is None or queue == self._current(subscription).dead_letter_queue:
+                return failure is None
+        return False
 
     async def _send(self, rendering: Rendering, policy: DeliveryPolicy, items: Sequence[_Item]) -> Failures:
         """Returns the failure of each item, or None. Only an HTTP endpoint has retryable failures."""
@@ -295,15 +286,17 @@ class Dispatcher:
             await self._store.store_mail(mail_id, subscription.endpoint, message.subject or subject, item.body)
         return denial
 
-    async def _send_to_queue(self, rendering: Rendering, queue: str, items: Sequence[_Item]) -> Failures:
-        """Waits until the queue has accepted or permanently rejected each item, in order."""
-        messages, subscription = (
-            [rendering.sqs_message(each.message, each.body) for each in items],
-            rendering.subscription,
-        )
+    async def _send_to_queue(
+        self, rendering: Rendering, queue: str, items: Sequence[_Item], *, is_dead_letter: bool = False
+    ) -> Failures:
+        """Waits until the queue has accepted or permanently rejected each item, in order. Dead letters come singly."""
+        subscription = rendering.subscription
+        messages = [rendering.sqs_message(each.message, each.body) for each in items]
         for failures in count():
-            if denial := await self._denial(subscription, queue):
+            if denial := await self._denial(subscription, is_dead_letter=is_dead_letter):
                 return [denial] * len(items)
+            if is_dead_letter and queue != self._current(subscription).dead_letter_queue:
+                return [DeliveryFailed("the dead-letter queue was replaced", retryable=False, is_target_missing=True)]
             try:
                 await self._sender.send_to_sqs(queue, messages, QUEUE_TIMEOUT_S)
                 break
@@ -312,7 +305,9 @@ class Dispatcher:
                 if len(items) > 1 and (error.is_target_full or not (error.retryable or error.is_target_missing)):
                     first = await self._send_to_queue(rendering, queue, items[: len(items) // 2])
                     return first + await self._send_to_queue(rendering, queue, items[len(items) // 2 :])
-                if not error.retryable:
+                # The redrive policy of a deleted subscription cannot be changed, so it would block its successor.
+                is_stuck = is_dead_letter and error.is_target_full and self._current(subscription).state == "deleted"
+                if not error.retryable or is_stuck:
                     return [error] * len(items)
                 if failures % REPORT_INTERVAL == REPORT_AFTER:
                     await self._record(subscription, [], str(error))

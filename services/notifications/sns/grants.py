@@ -1,28 +1,40 @@
-"""Checks the subscriber's current grants, when it subscribes and before each delivery."""
+"""Checks the current grants of a subscription's users, when they subscribe and before each delivery."""
 
 from typing import TYPE_CHECKING
 
 from cluster.delivery import QueueTarget
 from cluster.delivery.permissions import may_send
 from services.notifications.permissions import INBOX, TOPIC
-from services.notifications.sns.records import Subscription, arn_resource
+from services.notifications.sns.records import Subscriber, Subscription, arn_resource
 
 if TYPE_CHECKING:
     from cluster.users.access import AccessControl
 
 
-def subscriber_denial(access: "AccessControl | None", subscription: Subscription, queue: str = "") -> str:
-    """Returns why the subscriber may not send the topic's messages to `queue`, by default to the subscription's
-    endpoint, or an empty string if it may. A changed password does not end a subscription.
+def delivery_denial(access: "AccessControl | None", subscription: Subscription, *, is_dead_letter: bool) -> str:
+    """Returns an empty string if any user who has requested a delivery may still make it, and else the reason."""
+    reason = "the subscription has no dead-letter queue"
+    for each in subscription.redrivers if is_dead_letter else subscription.subscribers:
+        if not (reason := user_denial(access, each, subscription, is_dead_letter=is_dead_letter)):
+            break
+    return reason
+
+
+def user_denial(
+    access: "AccessControl | None", stored: Subscriber | None, subscription: Subscription, *, is_dead_letter: bool
+) -> str:
+    """Returns why a user may not send the topic's messages to the endpoint or the dead-letter queue, or an empty
+    string if it may. None stands for the root key. A changed password does not end a subscription.
     """
-    if access is None or (stored := subscription.subscriber) is None:
+    if access is None or stored is None:
         return ""
     from cluster.users.access import Principal
 
     user = access.find_user(stored.name) if stored.user_id else None
     principal = Principal(access, stored.name, stored.user_id, user.generation if user else stored.generation)
     principal.role = stored.role
-    queue = queue or (arn_resource(subscription.endpoint) if subscription.protocol == "sqs" else "")
+    queue = arn_resource(subscription.endpoint) if subscription.protocol == "sqs" else ""
+    queue = subscription.dead_letter_queue if is_dead_letter else queue
     if not principal.authorize("read", subscription.topic, TOPIC):
         return f"user {stored.name} may not read topic {subscription.topic}"
     if queue and not may_send(access, principal, QueueTarget(queue)):

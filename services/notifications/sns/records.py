@@ -39,7 +39,7 @@ class Topic(Struct, frozen=True, omit_defaults=True):
 
 
 class Subscriber(Struct, frozen=True, omit_defaults=True):
-    """The user with whose grants a subscription's messages are delivered. The fields are those of a `Principal`."""
+    """A user with whose grants a subscription's messages are delivered. The fields are those of a `Principal`."""
 
     name: str
     user_id: str = ""
@@ -57,9 +57,12 @@ class Subscription(Struct, frozen=True, omit_defaults=True):
     token: str
     """The secret in the subscription's links."""
     base_url: str
-    """The address of the SNS API that the subscriber used."""
-    subscriber: Subscriber | None = None
-    """None stands for the root key."""
+    """The address of the SNS API that the owner used."""
+    owner: Subscriber | None = None
+    """The user who created the subscription. None stands for the root key."""
+    subscribers: tuple[Subscriber | None, ...] = ()
+    redrivers: tuple[Subscriber | None, ...] = ()
+    """The users who have subscribed the endpoint, and who have named the dead-letter queue, latest first."""
     attributes: dict[str, str] = {}
     state: Literal["pending", "confirmed", "deleted"] = "pending"
     predecessors: tuple[str, ...] = ()

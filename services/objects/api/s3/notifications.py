@@ -101,7 +101,10 @@ async def _send_test_event(call: S3Request, rule: Rule) -> S3Error | None:
         return S3Error(ErrorCode.NOT_IMPLEMENTED)
     message = validation_message(call.bucket, call.store.now_ms(), call.request_id)
     try:
-        await call.store.sender.send(rule.target, call.request_id, message, VALIDATION_S_MAX)
+        async with asyncio.timeout(2 * VALIDATION_S_MAX):  # A webhook may first wait for a slot.
+            await call.store.sender.send(rule.target, call.request_id, message, VALIDATION_S_MAX)
+    except TimeoutError:
+        return S3Error(ErrorCode.SERVICE_UNAVAILABLE, "Too many webhook requests are in progress.")
     except DeliveryFailed as error:
         if error.retryable and not isinstance(rule.target, HttpTarget):
             service = "notifications service" if isinstance(rule.target, SnsTarget) else "broker"

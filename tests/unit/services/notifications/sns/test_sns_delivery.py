@@ -234,3 +234,20 @@ def test_a_new_subscription_of_a_fifo_queue_follows_the_backlog_of_the_deleted_o
         assert sns.bodies("q.fifo") == [*map(str, range(450))]
 
     simulate(test)
+
+
+def test_a_deleted_subscription_does_not_wait_for_a_full_dead_letter_queue():
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        arn = await sns.subscribe_queue(topic, "q", RedrivePolicy={"deadLetterTargetArn": queue_arn("full")})
+        sns.is_broker_down = True
+        for text in ("first", "a", "invalid", "b"):
+            await sns.publish(topic, text)
+            await asyncio.sleep(1)
+        sns.is_broker_down = False
+        await asyncio.sleep(60)
+        await sns.call("Unsubscribe", SubscriptionArn=arn)
+        await sns.drain()
+        assert sns.bodies("q") == ["first", "a", "b"]
+
+    simulate(test)

@@ -96,16 +96,12 @@ def test_deliveries_end_with_a_grant_or_the_user_but_not_with_a_password(access,
         topic = await sns.create_topic("t")
         await act_as(ANN, sns.subscribe_queue(topic, "q"))
         install(access, replace(ANN, generation=5), BOB)
-        await act_as(BOB, sns.subscribe_queue(topic, "q"))  # It does not take over a working subscription.
         await act_as(None, sns.publish(topic, "a"))
         install(access, BOB, *filter(None, [changed]))
         await act_as(None, sns.publish(topic, "denied"))
-        (before,) = sns.state.subscriptions.values()
         await act_as(BOB, sns.subscribe_queue(topic, "q"))
-        assert sns.state.subscriptions[before.id].token != before.token
         await act_as(None, sns.publish(topic, "b"))
-        await act_as(None, sns.subscribe_queue(topic, "q"))
-        install(access)
+        install(access, ANN)
         await act_as(None, sns.publish(topic, "c"))
         assert sns.bodies("q") == ["a", "b", "c"]
 
@@ -144,8 +140,8 @@ def test_an_administrator_changes_a_subscription_but_cannot_redirect_it(access):
     simulate(test, access)
 
 
-@pytest.mark.parametrize("is_taken_over", [False, True])
-def test_a_delivery_that_waits_for_the_broker_has_the_current_grants(access, is_taken_over):
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_a_delivery_that_waits_for_the_broker_has_the_current_grants(access, is_shared):
     async def test(sns):
         topic = await sns.create_topic("t")
         sns.user.principal = access.principal(ANN)
@@ -153,28 +149,32 @@ def test_a_delivery_that_waits_for_the_broker_has_the_current_grants(access, is_
         sns.user.principal, sns.is_broker_down = None, True
         await sns.publish(topic, "a")
         await asyncio.sleep(60)
-        if is_taken_over:
+        if is_shared:
             await sns.subscribe_queue(topic, "q")
         install(access, replace(ANN, grants=(READ,)))
         sns.is_broker_down = False
         await sns.drain()
-        assert sns.bodies("q") == ["a"] * is_taken_over
+        assert sns.bodies("q") == ["a"] * is_shared
 
     simulate(test, access)
 
 
 @pytest.mark.parametrize("successor", [BOB, None])
-def test_a_takeover_never_keeps_the_former_subscribers_dead_letter_queue(access, successor):
+def test_a_revoked_owner_gets_no_dead_letters_and_cannot_end_a_shared_subscription(access, successor):
     async def test(sns):
         topic, private = await sns.create_topic("t"), Grant("broker", ("write",), kind="queue").for_name(b"private")
         install(access, replace(ANN, grants=(READ, SEND, private)), BOB)
         sns.user.principal = access.principal(ANN)
-        await sns.subscribe_queue(topic, "q", RedrivePolicy={"deadLetterTargetArn": queue_arn("private")})
-        sns.user.principal = None
-        await sns.subscribe_queue(topic, "q")
-        install(access, BOB)
+        arn = await sns.subscribe_queue(topic, "q", RedrivePolicy={"deadLetterTargetArn": queue_arn("private")})
         sns.user.principal = successor and access.principal(successor)
         await sns.subscribe_queue(topic, "q")
+        install(access, replace(ANN, grants=(SEND, private)), BOB)
+        link = f"/?Action=Unsubscribe&SubscriptionArn={arn}&Token={sns.state.subscriptions[arn[-36:]].token}"
+        for user in (ANN, BOB):
+            sns.user.principal = access.principal(user)
+            for request in (sns.call("Unsubscribe", SubscriptionArn=arn), sns.follow(link)):
+                with pytest.raises(Rejected, match="AuthorizationError"):
+                    await request
         sns.user.principal = None
         for text in ("invalid", "a"):
             await sns.publish(topic, text)
