@@ -115,7 +115,8 @@ class TargetSender:
         self._runtime, self._brokers, self._broker_net, self._ca_file = runtime, brokers, broker_net, ca_file
         self._webhook_net = EgressFilterNet(runtime.net, denied)
         self._http_clients: dict[str, HttpClient] = {}
-        requests_max = min(_LIMITS.connections_max, connection_limit() // 2)
+        # The small profile has three senders in one process, beside a listener with half of the descriptors.
+        requests_max = min(_LIMITS.connections_max, connection_limit() // 6)
         self._slots, self._limits = RequestSlots(requests_max), replace(_LIMITS, total_idle_max=requests_max // 4)
         self._channel: BalancedChannel | None = None
         self._presence = presence
