@@ -107,16 +107,19 @@ class TargetSender:
         broker_net: Net,
         ca_file: str = "",
         presence: "Presence | None" = None,
+        *,
+        is_colocated: bool = False,
     ) -> None:
         """Creates a sender. Webhooks use `runtime.net` except for the `denied` networks, and trust the certificates in
         `ca_file`, or the system's if it is empty. `brokers` are gRPC addresses on `broker_net`. SNS targets
-        need `presence`, which finds the notifications service on the same network.
+        need `presence`, which finds the notifications service on the same network. `is_colocated` says that
+        other services share the operating system process.
         """
         self._runtime, self._brokers, self._broker_net, self._ca_file = runtime, brokers, broker_net, ca_file
         self._webhook_net = EgressFilterNet(runtime.net, denied)
         self._http_clients: dict[str, HttpClient] = {}
         # The small profile has three senders in one process, beside a listener with half of the descriptors.
-        requests_max = min(_LIMITS.connections_max, connection_limit() // 6)
+        requests_max = min(_LIMITS.connections_max, connection_limit() // (6 if is_colocated else 2))
         self._slots, self._limits = RequestSlots(requests_max), replace(_LIMITS, total_idle_max=requests_max // 4)
         self._channel: BalancedChannel | None = None
         self._presence = presence

@@ -47,7 +47,12 @@ class NotificationsService(ShardedService[NotificationsConfig]):
         self.mail = MailService(self, config.mail, section.smtp_listen, section.mail_listen)
         denied = [*map(ip_network, section.networks_denied)]
         self._sender = TargetSender(
-            process.runtime, denied, section.brokers, process.cluster_net, section.target_ca_file
+            process.runtime,
+            denied,
+            section.brokers,
+            process.cluster_net,
+            section.target_ca_file,
+            is_colocated=process.colocation is not None,
         )
         description = "Attempts to deliver an SNS message to a subscription, by their result."
         self._results = Counter("orrery_sns_deliveries", description, ("result",), registry=process.metrics)

@@ -109,7 +109,13 @@ class ObjectsService(ShardedService[ObjectsConfig]):
         denied = [*map(ip_network, section.networks_denied)]
         brokers = section.brokers or PolledSource(lambda: process.presence.member_addresses("broker", "grpc"))
         self._sender = TargetSender(
-            process.runtime, denied, brokers, process.cluster_net, section.target_ca_file, process.presence
+            process.runtime,
+            denied,
+            brokers,
+            process.cluster_net,
+            section.target_ca_file,
+            process.presence,
+            is_colocated=process.colocation is not None,
         )
 
     async def open(self) -> None:

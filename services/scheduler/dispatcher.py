@@ -156,7 +156,7 @@ class Dispatcher:
 
     async def _attempt(self, run: Run, schedule: Schedule) -> Run:
         """Makes one attempt, and returns the new state of the run."""
-        headers = [("Orrery-Due-Time", format_time(run.due_ms))]
+        pending, headers = run, [("Orrery-Due-Time", format_time(run.due_ms))]
         if run.exhausted:
             target, run = schedule.dead_letter, replace(run, dead_letter_attempts=run.dead_letter_attempts + 1)
             headers.append(("Orrery-Error", ascii(run.error)[1:-1]))
@@ -181,7 +181,7 @@ class Dispatcher:
                 body = schedule.render_body(run)
                 sqs_rules = bool(schedule.eventbridge)
                 send = partial(self._sender.send, target, run.id, body, schedule.timeout_s, headers)
-                send = partial(send, sqs_rules=sqs_rules, admit=partial(self._require_pending, run.id))
+                send = partial(send, sqs_rules=sqs_rules, admit=partial(self._require_pending, pending))
                 await send(deduplication_id)
                 failure = None
                 if self._repeat_delivery is not None and not run.exhausted:
@@ -195,8 +195,8 @@ class Dispatcher:
             return result
         return replace(run, state="dead-lettered" if run.exhausted else "succeeded", time_ms=self._now_ms())
 
-    async def _require_pending(self, run_id: str) -> None:
-        if self._state.pending_run(run_id) is None:
+    async def _require_pending(self, run: Run) -> None:
+        if self._state.pending_run(run.id) is not run:
             raise DeliveryFailed("the schedule was deleted while the run waited for a connection", retryable=False)
 
     async def _record_results(self) -> None:

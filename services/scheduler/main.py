@@ -52,7 +52,13 @@ class SchedulerService(ShardedService[SchedulerConfig]):
         )
         denied = [*map(ip_network, section.networks_denied)]
         self._sender = TargetSender(
-            process.runtime, denied, section.brokers, process.cluster_net, section.target_ca_file, process.presence
+            process.runtime,
+            denied,
+            section.brokers,
+            process.cluster_net,
+            section.target_ca_file,
+            process.presence,
+            is_colocated=process.colocation is not None,
         )
         self._metrics = SchedulerMetrics(process.metrics)
 

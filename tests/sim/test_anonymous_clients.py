@@ -40,12 +40,21 @@ PUBLIC_ROUTES = {
     },
     "registry": {"GET /", "GET /v1/status/leader"},
     "telemetry": {"GET /-/healthy", "GET /-/ready"},
+    "notifications": {f"{method} /{page}" for method in ("GET", "HEAD") for page in ("", "livez", "readyz")},
 }
-AWS_MODELS = {"sqs": ("sqs",), "dynamodb": ("dynamodb", "dynamodbstreams"), "eventbridge": ("scheduler",)}
+AWS_MODELS = {
+    "sqs": ("sqs",),
+    "dynamodb": ("dynamodb", "dynamodbstreams"),
+    "eventbridge": ("scheduler",),
+    "sns": ("sns", "ses", "sesv2"),
+}
+SNS_LINKS = ("ConfirmSubscription", "Unsubscribe")
+"""They take a token instead of a signature. tests/unit/services/notifications/sns/test_sns_grants.py checks it."""
 PORTS_TESTED_ELSEWHERE = {
     "broker": {"client"},
     "cache": {"client", "sentinel", "cluster"},
     "objects": {"client"},
+    "notifications": {"smtp"},  # tests/conformance/notifications
     "registry": {"dns"},  # tests/conformance/users/test_consul_tokens.py
     "gateway": {"client"},  # Each route chooses its own authentication, and the default routes forward credentials.
 }
@@ -62,13 +71,13 @@ def aws_requests(port: str) -> Iterator[tuple[str, str, list[tuple[str, str]], b
     for name in (*AWS_MODELS[port], "sts"):
         model = botocore.session.Session().get_service_model(name)
         for operation in model.operation_names:
-            if name in ("sqs", "sts"):
+            if name in ("sqs", "sts", "sns", "ses") and operation not in SNS_LINKS:
                 body = f"Action={operation}&Version={model.api_version}".encode()
                 yield "POST", "/", [("content-type", "application/x-www-form-urlencoded")], body
             if prefix := model.metadata.get("targetPrefix"):
                 target = ("x-amz-target", f"{prefix}.{operation}")
                 yield "POST", "/", [("content-type", "application/x-amz-json-1.0"), target], b"{}"
-            elif name != "sts":
+            elif name not in ("sts", "sns", "ses"):
                 http = model.operation_model(operation).http
                 yield http["method"], example_path(http["requestUri"]), [], b""
 
@@ -110,8 +119,9 @@ class Survey:
                     await self._check_grpc_port(runtime, address, port, process.grpc_interceptor)
                 elif name == "admin":
                     await self._check_routes(address, self._routes(is_admin=True) - PUBLIC_ADMIN_ROUTES)
-                elif name == "iceberg":
-                    await self._check_routes(address, self._routes(is_admin=False))
+                elif name in ("iceberg", "mail"):
+                    public = PUBLIC_ROUTES.get(self.service, set())
+                    await self._check_routes(address, self._routes(is_admin=False) - public)
                 elif name in AWS_MODELS:
                     for request in aws_requests(name):
                         await self._check_request(address, *request)
@@ -140,7 +150,7 @@ class Survey:
                 body = b"{}" if binding.body == "*" else b""
                 await self._check_request(address, binding.http_method, example_path(binding.template.text), [], body)
         routes = self._routes(is_admin=False) - PUBLIC_ROUTES["kv"]  # Every cluster with users has kv.
-        if self.service == "kv" or (routes and self.service != "tables"):
+        if self.service == "kv" or (routes and self.service not in ("tables", "notifications")):
             unknown = {"GET /unknown", "OPTIONS /unknown", "GET /v3/kv/range"}
             await self._check_routes(address, routes - PUBLIC_ROUTES.get(self.service, set()) | unknown)
 

@@ -8,31 +8,43 @@ from services.notifications.permissions import INBOX, TOPIC
 from services.notifications.sns.records import Subscriber, Subscription, arn_resource
 
 if TYPE_CHECKING:
-    from cluster.users.access import AccessControl
+    from cluster.users.access import AccessControl, Principal
 
 
-def delivery_denial(access: "AccessControl | None", subscription: Subscription, *, is_dead_letter: bool) -> str:
+def delivery_denial(access: "AccessControl", subscription: Subscription, *, is_dead_letter: bool) -> str:
     """Returns an empty string if any user who has requested a delivery may still make it, and else the reason."""
-    reason = "the subscription has no dead-letter queue"
-    for each in subscription.redrivers if is_dead_letter else subscription.subscribers:
+
+    def may_read(stored: Subscriber | None) -> bool:
+        return stored is None or _principal(access, stored).allows("read", subscription.topic, TOPIC)
+
+    if not any(map(may_read, subscription.subscribers)):  # A dead letter must not bypass a revocation.
+        return user_denial(access, subscription.subscribers[0], subscription, is_dead_letter=False)
+    reason = "no user who has set the dead-letter queue may read the topic"
+    for each in filter(may_read, subscription.redrivers if is_dead_letter else subscription.subscribers):
         if not (reason := user_denial(access, each, subscription, is_dead_letter=is_dead_letter)):
             break
     return reason
+
+
+def _principal(access: "AccessControl", stored: Subscriber) -> "Principal":
+    """Returns a stored user as it is now. A changed password does not end a subscription."""
+    from cluster.users.access import Principal
+
+    user = access.find_user(stored.name) if stored.user_id else None
+    principal = Principal(access, stored.name, stored.user_id, user.generation if user else stored.generation)
+    principal.role = stored.role
+    return principal
 
 
 def user_denial(
     access: "AccessControl | None", stored: Subscriber | None, subscription: Subscription, *, is_dead_letter: bool
 ) -> str:
     """Returns why a user may not send the topic's messages to the endpoint or the dead-letter queue, or an empty
-    string if it may. None stands for the root key. A changed password does not end a subscription.
+    string if it may. None stands for the root key.
     """
     if access is None or stored is None:
         return ""
-    from cluster.users.access import Principal
-
-    user = access.find_user(stored.name) if stored.user_id else None
-    principal = Principal(access, stored.name, stored.user_id, user.generation if user else stored.generation)
-    principal.role = stored.role
+    principal = _principal(access, stored)
     queue = arn_resource(subscription.endpoint) if subscription.protocol == "sqs" else ""
     queue = subscription.dead_letter_queue if is_dead_letter else queue
     if not principal.authorize("read", subscription.topic, TOPIC):

@@ -182,3 +182,21 @@ def test_a_revoked_owner_gets_no_dead_letters_and_cannot_end_a_shared_subscripti
         assert {name: sns.bodies(name) for name in sns.queues} == {"q": ["a"]}
 
     simulate(test, access)
+
+
+def test_a_dead_letter_queue_that_root_has_set_does_not_bypass_a_revocation(access):
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        sns.user.principal = access.principal(ANN)
+        arn = await sns.subscribe_queue(topic, "q")
+        sns.user.principal, policy = None, json.dumps({"deadLetterTargetArn": queue_arn("dead")})
+        await sns.call(
+            "SetSubscriptionAttributes", SubscriptionArn=arn, AttributeName="RedrivePolicy", AttributeValue=policy
+        )
+        for text, grants in (("no queue", (READ,)), ("no topic", (SEND,))):
+            install(access, replace(ANN, grants=grants))
+            await sns.publish(topic, text)
+            await sns.drain()
+        assert {name: sns.bodies(name) for name in sns.queues} == {"dead": ["no queue"]}
+
+    simulate(test, access)
