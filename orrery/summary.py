@@ -11,6 +11,7 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import Self
 
+from cluster.deployment.catalog import default_services
 from cluster.deployment.topology import Node, client_certificate
 from orrery.status import DEV_MODE_NOTICE, StatusReport, StatusRow
 from plugin.local.discovery import default_data_dir
@@ -114,7 +115,8 @@ def format_summary(
         bundle = CertificateAuthority(directory.certificates).write_pkcs12_bundle("client")
         lines.append("Browsers warn about the cluster's own certificate authority. Other pages need a certificate:")
         lines.append(f"import {bundle}, password {BUNDLE_PASSWORD.decode()}.")
-    lines += ["", "Try:"] if lines[-1] else ["Try:"]
+    has_room = len(lines) + 2 + len(default_services()) + 3 <= LINES_MAX  # With an example for each default service.
+    lines += ["", "Try:"] if lines[-1] and has_room else ["Try:"]
     where = (
         ""
         if directory.root == Path(default_data_dir()).absolute()

@@ -196,11 +196,11 @@ tests:
       - {series: 'orrery_sns_pending_deliveries{node="notifications-1"}', values: '20000x40'}
     alert_rule_test:
       - eval_time: 12m
-        alertname: NotificationsBacklog
-        exp_alerts: [{exp_labels: {node: notifications-1}}]
-      - eval_time: 12m
         alertname: NotificationsDiscarded
         exp_alerts: [{exp_labels: {result: discarded, node: notifications-1}}]
+      - eval_time: 12m
+        alertname: NotificationsBacklog
+        exp_alerts: [{exp_labels: {node: notifications-1}}]
   - interval: 30s
     input_series:
       - {series: 'orrery_tables_requests_total{status="503", node="tables-1"}', values: '0+1x40'}

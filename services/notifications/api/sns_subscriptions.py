@@ -71,9 +71,12 @@ def _subscriber(call: Call) -> Subscriber | None:
     return Subscriber(principal.name, principal.user_id, principal.generation, principal.role)
 
 
+def _is_same(one: Subscriber | None, other: Subscriber | None) -> bool:
+    return replace(one, generation=0) == replace(other, generation=0) if one and other else one is other
+
+
 def _is_caller(call: Call, stored: Subscriber | None) -> bool:
-    caller = _subscriber(call)
-    return replace(caller, generation=0) == replace(stored, generation=0) if caller and stored else caller is stored
+    return _is_same(_subscriber(call), stored)
 
 
 def _add_caller(call: Call, subscription: Subscription, *, is_dead_letter: bool) -> Subscription:
@@ -83,7 +86,9 @@ def _add_caller(call: Call, subscription: Subscription, *, is_dead_letter: bool)
         raise AwsError("AuthorizationError", denial, 403)
     field = "redrivers" if is_dead_letter else "subscribers"
     others = [each for each in getattr(subscription, field) if not _is_caller(call, each)]
-    return replace(subscription, **{field: (_subscriber(call), *others[: SUBSCRIBERS_MAX - 1])})
+    # Later users must not displace the owner or the root key.
+    pinned = [each for each in others[SUBSCRIBERS_MAX - 1 :] if _is_same(each, subscription.owner) or each is None]
+    return replace(subscription, **{field: (_subscriber(call), *others[: SUBSCRIBERS_MAX - 1], *pinned)})
 
 
 def _with_changes(call: Call, old: Subscription, changes: dict[str, str], *, is_creation: bool) -> Subscription:

@@ -18,7 +18,7 @@ from runtime.timers import aligned_delay_s
 from services.notifications.mail.api import LIMITS, MailpitApi
 from services.notifications.mail.config import MailSection
 from services.notifications.mail.inbox import Inbox
-from services.notifications.mail.smtp_port import SmtpPort
+from services.notifications.mail.smtp_port import Session, SmtpPort
 from services.notifications.mail.state import EVICTED, InboxState
 
 IDLE_CHECK_INTERVAL_S = 5.0
@@ -46,7 +46,9 @@ class MailService(Collector):
         process.metrics.register(self)
         pipeline, budget, is_secure = process.pipeline, process.budget, process.tls is not None
         net, tls = process.runtime.net, self._tls_context()
-        self._smtp = SmtpPort(net, self._smtp_listen, pipeline, self.inbox, budget, tls, requires_tls=is_secure)
+        self._smtp = SmtpPort(
+            net, self._smtp_listen, pipeline, self.inbox, budget, _new_session, tls, requires_tls=is_secure
+        )
         process.ports.append(self._smtp)
         api = MailpitApi(pipeline, self.inbox, budget, process.is_ready, self._statistics)
         handler: Handler = with_origin_check(api, ())
@@ -100,3 +102,9 @@ class MailService(Collector):
         yield GaugeMetricFamily("orrery_inbox_messages", "Number of messages in the inbox.", len(state.entries))
         yield GaugeMetricFamily("orrery_inbox_bytes", "Total size of the messages in the inbox.", state.size)
         yield CounterMetricFamily("orrery_inbox_evicted", "Messages that retention has deleted.", state.count(EVICTED))
+
+
+def _new_session(port: SmtpPort) -> Session:
+    from services.notifications.mail.smtp_session import SmtpSession  # Imported lazily, to keep an idle node small.
+
+    return SmtpSession(port)

@@ -3,8 +3,8 @@
 import asyncio
 import ssl
 from collections import Counter
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Sequence
+from typing import Protocol, cast
 
 from cluster.pipeline import ClientRequest, Pipeline
 from cluster.pipeline.core import UNKNOWN, FaultSupport, Operation
@@ -17,9 +17,6 @@ from runtime.open_files import connection_limit
 from runtime.tasks import wait_for_event
 from services.notifications.mail.inbox import Inbox
 from services.notifications.permissions import INBOX
-
-if TYPE_CHECKING:
-    from services.notifications.mail.smtp_session import SmtpSession
 
 CONNECTIONS_MAX = 256
 OTHER_COMMANDS = ("HELO", "EHLO", "STARTTLS", "AUTH", "RSET", "NOOP", "QUIT", "VRFY", "EXPN", "HELP")
@@ -62,6 +59,14 @@ class _RejectedConnection(asyncio.Protocol):
         transport.close()
 
 
+class Session(Protocol):
+    """The asyncio protocol of a connection."""
+
+    def close_when_idle(self, reason: str, *, finishes_transaction: bool) -> None: ...
+
+    def abort(self) -> None: ...
+
+
 class SmtpPort:
     """A listener that stores all mail in the inbox."""
 
@@ -72,12 +77,14 @@ class SmtpPort:
         pipeline: Pipeline,
         inbox: Inbox,
         budget: ResponseBudget,
+        new_session: Callable[["SmtpPort"], Session],
         tls: ssl.SSLContext | None = None,
         *,
         requires_tls: bool = False,
     ) -> None:
         """Creates the port. With `tls`, it offers STARTTLS."""
         self._net = net
+        self._new_session = new_session
         self._address = split_address(address)
         self.pipeline = pipeline
         self.inbox = inbox
@@ -91,7 +98,7 @@ class SmtpPort:
         self.operations |= {name: protocol.operation(name, write, is_write=name == "DATA") for name in FAULT_CODES}
         self.counts = Counter[str]()
         """The statistics of the port, by their names in Mailpit's API."""
-        self._sessions: dict[SmtpSession, None] = {}
+        self._sessions: dict[Session, None] = {}
         self._none_left = asyncio.Event()
         self._server: asyncio.Server | None = None
 
@@ -99,16 +106,14 @@ class SmtpPort:
         self._server = await self._net.listen(self._accept, *self._address)
 
     def _accept(self) -> asyncio.Protocol:
-        from services.notifications.mail.smtp_session import SmtpSession  # Imported lazily, to keep an idle node small.
-
         if len(self._sessions) >= connection_limit(CONNECTIONS_MAX):
             return _RejectedConnection()
-        session = SmtpSession(self)
+        session = self._new_session(self)
         self._sessions[session] = None
         self._none_left.clear()
-        return session
+        return cast(asyncio.Protocol, session)
 
-    def on_disconnected(self, session: "SmtpSession") -> None:
+    def on_disconnected(self, session: Session) -> None:
         self._sessions.pop(session, None)
         if not self._sessions:
             self._none_left.set()

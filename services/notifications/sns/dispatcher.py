@@ -161,6 +161,10 @@ class Dispatcher:
         """Returns the stored version of a subscription, which may have changed while a delivery waited."""
         return self._state.subscriptions.get(subscription.id, subscription)
 
+    def _has_successor(self, subscription: Subscription) -> bool:
+        others = self._state.by_topic.get(subscription.topic, {}).values()
+        return any(subscription.id in each.predecessors for each in others)
+
     async def _denial(self, subscription: Subscription, *, is_dead_letter: bool = False) -> DeliveryFailed | None:
         """Returns a denial only if the users are current, because an outdated copy may lack a new user or grant."""
         access = self._store.access
@@ -239,21 +243,27 @@ class Dispatcher:
             else:
                 attempts.append(Attempt(delivery))
         if undeliverable:
-            attempts += await self._move_to_dead_letter_queue(rendering, undeliverable, error)
+            moved, error = await self._move_to_dead_letter_queue(rendering, undeliverable, error)
+            attempts += moved
         return attempts, error
 
-    async def _move_to_dead_letter_queue(self, rendering: Rendering, items: list[_Item], error: str) -> list[Attempt]:
+    async def _move_to_dead_letter_queue(
+        self, rendering: Rendering, items: list[_Item], error: str
+    ) -> tuple[list[Attempt], str]:
         subscription = rendering.subscription
-        discarded = [not await self._send_dead_letter(rendering, item) for item in items]
+        failures = [await self._send_dead_letter(rendering, item) for item in items]
+        discarded = [each is not None for each in failures]
+        if subscription.dead_letter_queue and any(discarded):
+            error += f"; dead letter: {next(filter(None, failures))}"
         self._results.labels("dead-lettered").inc(discarded.count(False))
         if any(discarded):
             self._results.labels("discarded").inc(sum(discarded))
             fields = {"subscription": subscription.arn, "messages": sum(discarded), "reason": error}
             _log.warning("undeliverable SNS messages were discarded", extra=fields)
-        return [Attempt(item.delivery, None, each) for item, each in zip(items, discarded, strict=True)]
+        return [Attempt(item.delivery, None, each) for item, each in zip(items, discarded, strict=True)], error
 
-    async def _send_dead_letter(self, rendering: Rendering, item: _Item) -> bool:
-        """Returns whether the dead-letter queue has accepted a message, as raw text or as a document.
+    async def _send_dead_letter(self, rendering: Rendering, item: _Item) -> DeliveryFailed | None:
+        """Returns None if the dead-letter queue has accepted a message, as raw text or as a document.
 
         It may reject one form for the same reason as the subscribed queue, such as a character or the size.
         """
@@ -266,8 +276,8 @@ class Dispatcher:
                 converted = item._replace(body=other.body(item.message, item.delivery.sequence))
                 (failure,) = await self._send_to_queue(other, queue, [converted], is_dead_letter=True)
             if failure is None or queue == self._current(subscription).dead_letter_queue:
-                return failure is None
-        return False
+                return failure
+        return DeliveryFailed("there is no dead-letter queue", retryable=False)
 
     async def _send(self, rendering: Rendering, policy: DeliveryPolicy, items: Sequence[_Item]) -> Failures:
         """Returns the failure of each item, or None. Only an HTTP endpoint has retryable failures."""
@@ -306,8 +316,9 @@ class Dispatcher:
                     first = await self._send_to_queue(rendering, queue, items[: len(items) // 2])
                     return first + await self._send_to_queue(rendering, queue, items[len(items) // 2 :])
                 # The redrive policy of a deleted subscription cannot be changed, so it would block its successor.
-                is_stuck = is_dead_letter and error.is_target_full and self._current(subscription).state == "deleted"
-                if not error.retryable or is_stuck:
+                if not error.retryable or (
+                    is_dead_letter and error.is_target_full and self._has_successor(subscription)
+                ):
                     return [error] * len(items)
                 if failures % REPORT_INTERVAL == REPORT_AFTER:
                     await self._record(subscription, [], str(error))

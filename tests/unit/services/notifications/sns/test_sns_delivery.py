@@ -236,18 +236,17 @@ def test_a_new_subscription_of_a_fifo_queue_follows_the_backlog_of_the_deleted_o
     simulate(test)
 
 
-def test_a_deleted_subscription_does_not_wait_for_a_full_dead_letter_queue():
+def test_a_deleted_subscription_waits_for_a_full_dead_letter_queue_until_it_has_a_successor():
     async def test(sns):
-        topic = await sns.create_topic("t")
-        arn = await sns.subscribe_queue(topic, "q", RedrivePolicy={"deadLetterTargetArn": queue_arn("full")})
-        sns.is_broker_down = True
-        for text in ("first", "a", "invalid", "b"):
-            await sns.publish(topic, text)
-            await asyncio.sleep(1)
-        sns.is_broker_down = False
-        await asyncio.sleep(60)
+        topic = await sns.create_topic("t.fifo", FifoTopic="true", ContentBasedDeduplication="true")
+        arn = await sns.subscribe_queue(topic, "q.fifo", RedrivePolicy={"deadLetterTargetArn": queue_arn("full.fifo")})
+        for text in ("a", "invalid", "b"):
+            await sns.publish(topic, text, MessageGroupId="g")
         await sns.call("Unsubscribe", SubscriptionArn=arn)
+        await asyncio.sleep(60)
+        assert sns.state.pending_deliveries
+        await sns.subscribe_queue(topic, "q.fifo")
         await sns.drain()
-        assert sns.bodies("q") == ["first", "a", "b"]
+        assert sns.bodies("q.fifo") == ["a", "b"]
 
     simulate(test)

@@ -200,3 +200,24 @@ def test_a_dead_letter_queue_that_root_has_set_does_not_bypass_a_revocation(acce
         assert {name: sns.bodies(name) for name in sns.queues} == {"dead": ["no queue"]}
 
     simulate(test, access)
+
+
+def test_later_subscribers_never_displace_the_owner_and_a_denied_dead_letter_has_its_reason(access):
+    async def test(sns):
+        topic, users = await sns.create_topic("t"), [replace(BOB, name=f"u{n}", id=f"u{n}") for n in range(20)]
+        dead = Grant("broker", ("write",), kind="queue").for_name(b"dead")
+        install(access, replace(ANN, grants=(READ, SEND, dead)), *users)
+        sns.user.principal = access.principal(ANN)
+        arn = await sns.subscribe_queue(topic, "q", RedrivePolicy={"deadLetterTargetArn": queue_arn("dead")})
+        for user in users:
+            sns.user.principal = access.principal(user)
+            await sns.subscribe_queue(topic, "q")
+        install(access, ANN)
+        sns.user.principal = None
+        for text in ("a", "invalid"):
+            await sns.publish(topic, text)
+        await sns.drain()
+        assert sns.bodies("q") == ["a"]
+        assert sns.state.backlogs[arn[-36:]].error.endswith("dead letter: user ann may not write to queue dead")
+
+    simulate(test, access)
