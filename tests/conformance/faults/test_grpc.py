@@ -57,8 +57,18 @@ def receive(queues, name, **fields):
     return queues.Receive(broker_pb2.ReceiveRequest(queue=name, **fields), timeout=WAIT_S, wait_for_ready=True).messages
 
 
+def read(method, request):
+    """Repeats a read once, because grpcio can send it on a connection that a fault has just closed."""
+    try:
+        return method(request, timeout=WAIT_S, wait_for_ready=True)
+    except grpc.RpcError as error:
+        if "Stream removed" not in error.details():
+            raise
+    return method(request, timeout=WAIT_S, wait_for_ready=True)
+
+
 def is_held(locks, name):
-    return bool(locks.Inspect(pb.InspectRequest(name=name), timeout=WAIT_S, wait_for_ready=True).queue)
+    return bool(read(locks.Inspect, pb.InspectRequest(name=name)).queue)
 
 
 def open_session(locks):
@@ -193,6 +203,7 @@ def test_nth_counts_only_the_responses_of_receives_with_messages(cluster, queues
         send(queues, name)
         with pytest.raises(grpc.RpcError, match="UNAVAILABLE"):
             receive(queues, name)
+        read(queues.Describe, broker_pb2.QueueRequest(queue=name))
         with pytest.raises(grpc.RpcError, match="NOT_FOUND"):
             receive(queues, "missing")
     assert queues.Describe(broker_pb2.QueueRequest(queue=name), timeout=WAIT_S).leased == 2
