@@ -221,3 +221,18 @@ def test_later_subscribers_never_displace_the_owner_and_a_denied_dead_letter_has
         assert sns.state.backlogs[arn[-36:]].error.endswith("dead letter: user ann may not write to queue dead")
 
     simulate(test, access)
+
+
+def test_an_unsigned_confirmation_needs_the_token(access):
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        arn = await sns.subscribe(topic, "email", "ann@example.test")
+        link = f"/?Action=ConfirmSubscription&TopicArn={topic}&Token="
+        for token in ("", "0" * 64):
+            with pytest.raises(Rejected, match="InvalidParameter"):
+                await sns.follow(link + token)
+        assert (pending := sns.state.subscriptions[arn[-36:]]).state == "pending"
+        await sns.follow(link + pending.token)
+        assert sns.state.subscriptions[pending.id].state == "confirmed"
+
+    simulate(test, access)
