@@ -231,7 +231,8 @@ def test_an_unsigned_confirmation_needs_the_token(access):
         for token in ("", "0" * 64):
             with pytest.raises(Rejected, match="InvalidParameter"):
                 await sns.follow(link + token)
-        assert (pending := sns.state.subscriptions[arn[-36:]]).state == "pending"
+        pending = sns.state.subscriptions[arn[-36:]]
+        assert pending.state == "pending"
         await sns.follow(link + pending.token)
         assert sns.state.subscriptions[pending.id].state == "confirmed"
 
