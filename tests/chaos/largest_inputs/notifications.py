@@ -43,27 +43,34 @@ def write(clients: Clients, content: Content) -> Verify:
         (content.name(80), {"RedrivePolicy": json.dumps({"deadLetterTargetArn": ARN + dead})}),  # A missing queue.
     ):
         sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=ARN + queue, Attributes=attributes)
-    sns.subscribe(TopicArn=topic, Protocol="sms", Endpoint=phone_number)
+    sms_topic = sns.create_topic(Name=(sms_name := content.name(256)))["TopicArn"]  # Only queues get larger messages.
+    sns.subscribe(TopicArn=sms_topic, Protocol="sms", Endpoint=phone_number)
     attributes = {key: {"DataType": "String." + content.text(249), "StringValue": "v"}}
     texts = [content.text(64 * KIB - 513) + '"' * (192 * KIB) for _ in range(MESSAGES)]
     largest = [content.text(MIB - 513) for _ in range(MESSAGES)]  # Their documents are too large for a queue.
     for text in texts + largest:
         sns.publish(TopicArn=topic, Message=text, Subject=content.wide(100), MessageAttributes=attributes)
-    admin = clients.http("ORRERY_NOTIFICATIONS_ENDPOINTS")
-    eventually(
-        "the messages are delivered", lambda: not int(admin("GET", f"/v1/notifications/topics/{name}")["pending"])
+    for text in texts:
+        sns.publish(TopicArn=sms_topic, Message=text, Subject=content.wide(100), MessageAttributes=attributes)
+    admin, paths = (
+        clients.http("ORRERY_NOTIFICATIONS_ENDPOINTS"),
+        [f"/v1/notifications/topics/{each}" for each in (name, sms_name)],
     )
+    eventually("the messages are delivered", lambda: not any(int(admin("GET", path)["pending"]) for path in paths))
 
     def verify() -> None:
         found = sns.list_tags_for_resource(ResourceArn=topic)["Tags"]
         assert_same("tags", {each["Key"]: each["Value"] for each in found}, tags)
         small, expected = ({digest(text.encode()) for text in each} for each in (texts, texts + largest))
         assert_same("raw messages", {digest(each.body) for each in drain(clients, raw)}, expected)
-        for queue in (wrapped, dead):
-            documents = (json.loads(each.body) for each in drain(clients, queue))
-            assert_same("documents", {digest(each["Message"].encode()) for each in documents}, small)
+        for queue, wanted in ((wrapped, small), (dead, expected)):  # The largest dead letters are raw text.
+            received = (each.body for each in drain(clients, queue))
+            unwrapped = (
+                json.loads(each)["Message"].encode() if each.startswith(b'{"Type"') else each for each in received
+            )
+            assert_same("documents", set(map(digest, unwrapped)), wanted)
         bodies = (each.partition(b"\r\n\r\n")[2] for each in _read_inbox(clients, phone_number))
-        assert_same("SMS messages", set(map(digest, bodies)), expected)
+        assert_same("SMS messages", set(map(digest, bodies)), small)
 
     return verify
 
