@@ -274,7 +274,7 @@ wheels: setup ## download the locked packages to build/wheels, for an offline im
 
 ##@ Benchmarks
 
-bench: bench-peers ## run the benchmarks on an idle machine, in at most 45 minutes, and write docs/figures.md (ONLY=kv)
+bench: bench-peers ## run the benchmarks on an idle machine, in at most 50 minutes, and write docs/figures.md (ONLY=kv)
 	@$(BIN)/python -m bench.figures $(ONLY)
 
 bench-smoke: bench-peers ## run every benchmark briefly to check that it works, and record nothing (ONLY=kv)
