@@ -188,6 +188,9 @@ shop-test: setup ## explore examples/shop with its bugs and with their fixes, an
 aws-sdk-tests: setup clients ## test the AWS APIs with the AWS CLI, boto3, the JavaScript and Java SDKs and Spring Cloud AWS (needs npm, java, mvn)
 	@$(PYTEST) --timeout 900 tests/conformance/aws_sdks/*_suite.py
 
+search-rest-tests: setup opensearch-peer build/rest-spec/.stamp ## run the document and search tests of Elasticsearch's YAML suite (needs mvn, micromamba)
+	@$(BIN)/python -m tests.conformance.search.rest_spec
+
 search-peer: setup ## compare the search engine with OpenSearch on random requests (OPENSEARCH_PEER_URL=URL, a disposable server)
 	@$(BIN)/python -m tests.conformance.search.peer
 
@@ -443,8 +446,9 @@ require_program = command -v $1 >/dev/null || { echo "$(PEER)-peer: $1 not found
 build/elasticmq/.stamp: bench/sqs/pom.xml
 build/iceberg/.stamp: tests/conformance/tables/pom.xml
 build/kafka/.stamp: bench/broker/pom.xml
+build/rest-spec/.stamp: tests/conformance/search/rest_spec/pom.xml
 
-build/elasticmq/.stamp build/iceberg/.stamp build/kafka/.stamp:
+build/elasticmq/.stamp build/iceberg/.stamp build/kafka/.stamp build/rest-spec/.stamp:
 	@$(call require_program,mvn,apt-get install maven)
 	@mvn --quiet --batch-mode --file $^ dependency:copy-dependencies -DoutputDirectory="$$PWD/build/$(PEER)/lib"
 	@touch $@
