@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from cluster.pipeline import AccessDenied
 from services.search.api.documents import INVALID, SOURCE_PARAMETERS, source_filter
+from services.search.api.integer_totals import AS_INTEGER, encoded_with_integer_totals, track_all, use_integer_totals
 from services.search.api.rest import (
     EXPANSION_OPTIONS,
     EXPANSION_PARAMETERS,
@@ -123,13 +124,20 @@ class SearchApi:
         self._searches = searches
         query = f"{SOURCE_PARAMETERS} q df analyze_wildcard default_operator allow_partial_search_results"
         hits = "from size sort docvalue_fields stored_fields explain seq_no_primary_term version track_total_hits"
+        hits += f" {AS_INTEGER}"
         rest.add_operation(
             "search", "GET POST", "/_search /{index}/_search", self.search, f"{query} {hits} scroll typed_keys"
         )
-        rest.add_operation("msearch", "GET POST", "/_msearch /{index}/_msearch", self.msearch, "typed_keys")
+        rest.add_operation(
+            "msearch", "GET POST", "/_msearch /{index}/_msearch", self.msearch, f"typed_keys {AS_INTEGER}"
+        )
         rest.add_operation("count", "GET POST", "/_count /{index}/_count", self.count, query)
         rest.add_operation(
-            "scroll", "GET POST", "/_search/scroll /_search/scroll/{name}", self.scroll, "scroll scroll_id"
+            "scroll",
+            "GET POST",
+            "/_search/scroll /_search/scroll/{name}",
+            self.scroll,
+            f"scroll scroll_id {AS_INTEGER}",
         )
         rest.add_operation(
             "clear_scroll",
@@ -156,6 +164,8 @@ class SearchApi:
         is_count: bool = False,
         page_bytes_max: int = 0,
     ) -> tuple[Scroll, Any]:
+        if as_integer := call.flag(AS_INTEGER):
+            body = track_all(body)
         catalog, joined = await self._searches.rounds.join(index)
         expansion = call.expansion(default, None if options is call.options else options.unread)
         targets = catalog.resolve(index, call.caller, "read", expansion)
@@ -192,6 +202,8 @@ class SearchApi:
         )
         if failures := page["_shards"].get("failures"):
             call.failure = call.failure or failures[0]["reason"]
+        if as_integer:
+            use_integer_totals(page)
         return search, {"took": call.elapsed_ms(), **page}
 
     async def search(self, call: Call, index: str = "") -> Any:
@@ -211,6 +223,10 @@ class SearchApi:
         lines, responses, size = call.body.rstrip().split(b"\n", 2 * MSEARCH_ITEMS_MAX), [], 0
         if len(lines) % 2:
             raise SearchError(INVALID, f"_msearch requires 1 to {MSEARCH_ITEMS_MAX} pairs of header and body")
+        if call.flag(AS_INTEGER):  # As in OpenSearch, this error fails the whole request.
+            for body in lines[1::2]:
+                if b"track_total_hits" in body:
+                    track_all(decode_object(body))
         unavailable: SearchError | None = None
         for header, body in zip(lines[::2], lines[1::2], strict=True):
             options = Options("header", decode_object(header.strip() or b"{}"))
@@ -236,7 +252,8 @@ class SearchApi:
         seconds = _keep_alive_s(text) if (text := options.text("scroll", "")) else None
         if (name := name or options.text("scroll_id")) == "_all":
             raise SearchError(ILLEGAL_ARGUMENT, "Cannot parse scroll id")
-        return msgspec.Raw(await self._searches.scroll(ScrollRequest(name, call.caller.user, seconds), call.caller))
+        page = await self._searches.scroll(ScrollRequest(name, call.caller.user, seconds), call.caller)
+        return encoded_with_integer_totals(page) if call.flag(AS_INTEGER) else msgspec.Raw(page)
 
     async def clear_scroll(self, call: Call, name: str = "") -> Any:
         names = name.split(",") if name else Options("scroll", call.options.unread | call.json()).texts("scroll_id")
