@@ -12,10 +12,9 @@ from runtime import Disk
 from runtime.real import RealDisk
 from runtime.tasks import TaskScope
 from services.search.api.admin import AdminApi
-from services.search.api.documents import DocumentApi
+from services.search.api.data_routes import add_data_routes
 from services.search.api.indexes import IndexApi
 from services.search.api.rest import BODY_BYTES_MAX, RestApi
-from services.search.api.searches import SearchApi
 from services.search.catalog import Catalog, Index
 from services.search.catalog_store import CatalogStore
 from services.search.config import SearchConfig
@@ -100,8 +99,7 @@ class SearchService(ShardedService[SearchConfig]):
         )
         self.searches.register_rpc(self.internal_port.server)
         AdminApi(catalog, feeder).register(self._port.server)
-        DocumentApi(self.rest, catalog, documents)
-        SearchApi(self.rest, documents, self.searches)
+        add_data_routes(self.rest, catalog, documents, self.searches)
         IndexApi(self.rest, catalog, documents, feeder, self._health)
 
     def start_tasks(self, scope: TaskScope) -> None:

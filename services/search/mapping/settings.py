@@ -9,11 +9,55 @@ from services.search.options import Options, as_text, glob_matches
 SHARDS_MAX = 64
 WINDOW_MAX = 10_000
 KEY_DEPTH_MAX = 8
-_STATIC = ("number_of_shards", "analysis.*", "codec")
-_DYNAMIC = (
-    "number_of_replicas", "auto_expand_replicas", "refresh_interval", "max_result_window", "max_ngram_diff",
-    "mapping.total_fields.limit", "query.default_field",
+LIMITS = {
+    "analyze.max_token_count": 10_000,
+    "highlight.max_analyzed_offset": 1_000_000,
+    "mapping.depth.limit": 20,
+    "mapping.field_name_length.limit": 2**63 - 1,
+    "mapping.nested_fields.limit": 50,
+    "mapping.nested_objects.limit": 10_000,
+    "mapping.total_fields.limit": 1000,
+    "max_adjacency_matrix_filters": 100,
+    "max_docvalue_fields_search": 100,
+    "max_inner_result_window": 100,
+    "max_ngram_diff": 1,
+    "max_refresh_listeners": 1000,
+    "max_regex_length": 1000,
+    "max_rescore_window": WINDOW_MAX,
+    "max_result_window": WINDOW_MAX,
+    "max_script_fields": 32,
+    "max_shingle_diff": 3,
+    "max_slices_per_pit": 1024,
+    "max_slices_per_scroll": 1024,
+    "max_terms_count": 65_536,
+    "query.max_nested_depth": 20,
+}
+"""The limits that an index can set, with their defaults."""
+FLAGS = {"knn": False, "mapping.coerce": True, "mapping.ignore_malformed": False, "query_string.lenient": False}
+"""The boolean settings, with their defaults."""
+_POSITIVE_LIMITS = ("max_result_window", "mapping.total_fields.limit")
+_STATIC = (
+    "number_of_shards", "analysis.*", "codec", "codec.*", "knn", "load_fixed_bitset_filters_eagerly", "mapping.coerce",
+    "mapping.ignore_malformed", "number_of_routing_shards", "queries.cache.enabled", "query_string.lenient",
+    "replication.type", "shard.check_on_startup", "similarity.*", "soft_deletes.*", "store.*",
 )  # fmt: skip
+_DYNAMIC = (
+    *LIMITS, "allocation.max_retries", "auto_expand_replicas", "compound_format", "gc_deletes", "indexing.slowlog.*",
+    "knn.*", "merge.*", "merge_on_flush.*", "number_of_replicas", "priority", "query.default_field", "refresh_interval",
+    "requests.cache.enable", "routing.allocation.*", "routing.rebalance.enable", "search.concurrent*",
+    "search.idle.after", "search.slowlog.*", "translog.*", "unassigned.node_left.delayed_timeout", "warmer.enabled",
+    "write.wait_for_active_shards",
+)  # fmt: skip
+_ONLY_DEFAULTS = {
+    "default_pipeline": "_none",
+    "final_pipeline": "_none",
+    "hidden": "false",
+    "query.parse.allow_unmapped_fields": "true",
+    "routing_partition_size": "1",
+    "search.default_pipeline": "_none",
+}
+"""The settings of which only the default value is supported."""
+_BM25 = {"type": "BM25", "k1": "1.2", "b": "0.75", "discount_overlaps": "true"}
 _DEFAULTS = {"number_of_shards": "1", "number_of_replicas": "1"}
 
 
@@ -33,27 +77,69 @@ def flatten_settings(settings: Any, prefix: str = "") -> dict[str, Any]:
     return flat
 
 
+def _lookup(settings: Any, name: str) -> Any:
+    for key in name.split("."):
+        settings = settings.get(key) if isinstance(settings, dict) else None
+    return settings
+
+
+def setting_limit(settings: dict[str, Any], name: str) -> int:
+    """Returns the value of one of `LIMITS`."""
+    return LIMITS[name] if (value := _lookup(settings, name)) is None else int(float(value))
+
+
+def setting_flag(settings: dict[str, Any], name: str) -> bool:
+    """Returns the value of one of `FLAGS`."""
+    return FLAGS[name] if (value := _lookup(settings, name)) is None else bool(value.lower() == "true")
+
+
+def _matches(patterns: tuple[str, ...], name: str) -> bool:
+    return any(glob_matches(pattern, name) for pattern in patterns)
+
+
+def _validate_setting(name: str, value: Any) -> None:
+    """Raises SearchError unless a setting is supported. A value of None resets it."""
+    options = Options("settings", {name: value}, ILLEGAL_ARGUMENT)
+    default = _BM25.get(name.rpartition(".")[2], "") if name.startswith("similarity.") else _ONLY_DEFAULTS.get(name)
+    if default is not None:
+        if value not in (None, default):
+            raise unsupported(f"the setting [index.{name}] with the value [{value}]")
+    elif not _matches(_STATIC + _DYNAMIC, name):
+        raise unsupported(f"the setting [index.{name}]")
+    elif name in LIMITS:
+        options.integer(name, 0, int(name in _POSITIVE_LIMITS), max(LIMITS[name], 2**31 - 1))
+    elif name in FLAGS:
+        options.flag(name)
+
+
+def nest_settings(flat: dict[str, Any]) -> dict[str, Any]:
+    """Returns settings as nested objects. As in OpenSearch, a key keeps its dot if its parent has a value."""
+    nested: dict[str, Any] = {}
+    for name, value in sorted(flat.items()):
+        node, (key, *children) = nested, name.split(".")
+        for child in children:
+            if isinstance(node.setdefault(key, {}), dict):
+                node, key = node[key], child
+            elif name.startswith("analysis."):
+                raise SearchError(ILLEGAL_ARGUMENT, f"the setting [index.{name}] conflicts with [{key}]")
+            else:
+                key += f".{child}"
+        node[key] = value
+    return nested
+
+
 def merge_settings(current: dict[str, Any], update: Any, *, static: bool = True) -> dict[str, Any]:
     """Returns validated settings with `update` applied. Without `static`, only dynamic settings may change."""
     before, changes = _DEFAULTS | flatten_settings(current), flatten_settings(update)
     for name, value in changes.items():
-        if not any(glob_matches(pattern, name) for pattern in _STATIC + _DYNAMIC):
-            raise unsupported(f"the setting [index.{name}]")
-        if not static and name not in _DYNAMIC and value != before.get(name):
+        _validate_setting(name, value)
+        if not static and _matches(_STATIC, name) and value != before.get(name):
             raise SearchError(ILLEGAL_ARGUMENT, f"Can't update non dynamic settings [[index.{name}]] for open indices")
     flat = _DEFAULTS | {name: value for name, value in (before | changes).items() if value is not None}
     options = Options("settings", flat, ILLEGAL_ARGUMENT)
-    flat["number_of_shards"] = str(options.integer("number_of_shards", 1, 1, SHARDS_MAX))
+    flat["number_of_shards"] = str(shards := options.integer("number_of_shards", 1, 1, SHARDS_MAX))
+    options.integer("number_of_routing_shards", shards, shards)
     options.integer("number_of_replicas", 1)
-    options.integer("max_result_window", WINDOW_MAX, 1)
-    options.integer("mapping.total_fields.limit", 1, 1)
-    nested: dict[str, Any] = {}
-    for name, value in sorted(flat.items()):
-        *parents, leaf = name.split(".")
-        node = nested
-        for parent in parents:
-            if not isinstance(node := node.setdefault(parent, {}), dict):
-                raise SearchError(ILLEGAL_ARGUMENT, f"the setting [index.{name}] conflicts with [{parent}]")
-        node[leaf] = value
+    nested = nest_settings(flat)
     Analysis(nested.get("analysis", {}))
     return nested
