@@ -1,16 +1,20 @@
 """Compiles the query DSL to the query tree of `services.search.engine.query`."""
 
+from base64 import b64decode
+from functools import partial
 from typing import Any
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from services.search.engine import query as q
 from services.search.errors import PARSING, QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.fields import MARKS, NESTED_MARK, NODE, PARENT, ROOT, Field
 from services.search.mapping.mapping import Mapping
-from services.search.options import Options, as_list
+from services.search.options import Options, as_list, decode_json, reject_duplicate_keys
 from services.search.query import leaves as build
 from services.search.query.query_string import parse_query_string
+from services.search.query.scoring import SCORING_QUERIES, compile_scoring
 from services.search.query.strict import check_options
 
 _MATCH_KINDS = {
@@ -51,6 +55,31 @@ def _unmapped(name: str) -> Field:
     return Field(name, "keyword", f"k:{name}")
 
 
+def _unwrap(encoded: str) -> Any:
+    """Returns the query in the Base64 text of a `wrapper` query."""
+    try:
+        data = b64decode("".join(encoded.split()), validate=True)
+    except ValueError:
+        raise SearchError(PARSING, "[wrapper] option [query] must be Base64 text") from None
+    reject_duplicate_keys(data, body := decode_json(data))
+    return body
+
+
+class InnerHitsRequest(Struct, frozen=True):
+    """The option `inner_hits` of a `nested` query."""
+
+    path: str
+    query: q.Query
+    """Selects and scores the nested documents at `path`."""
+    link: str
+    """The field of those documents that holds the `NODE` of the enclosing hit."""
+    body: dict[str, Any]
+    """The options, which have not been validated."""
+    named: dict[str, q.Query]
+    """The named queries within `query`."""
+    children: "list[InnerHitsRequest]"
+
+
 class QueryCompiler:
     """Compiles the queries of one request. `scope` is the nested path whose documents a query selects."""
 
@@ -59,6 +88,10 @@ class QueryCompiler:
         self.leaves = build.Leaves(mapping, now_ms, is_strict=is_strict)
         self.highlight_bytes = 0
         """The encoded size of the clauses of all highlighted fields so far."""
+        self.named: dict[str, q.Query] = {}
+        """The queries with a `_name` so far."""
+        self.inner_hits: list[InnerHitsRequest] = []
+        """The outermost requests for inner hits so far."""
 
     def compile(self, body: Any, scope: str = "", depth: int = 0) -> q.Query:
         if depth > build.DEPTH_MAX:
@@ -70,6 +103,7 @@ class QueryCompiler:
             name, value = options.only_entry()
             key = "query" if kind in _MATCH_KINDS else "value"
             options = Options(kind, value if isinstance(value, dict) or kind == "range" else {key: value})
+        label = options.text("_name", "")
         if self.leaves.is_strict:
             check_options(kind, options)
         if name is None:
@@ -85,6 +119,8 @@ class QueryCompiler:
             return q.NOTHING
         query = build.boosted(query, options.number("boost", 1, 0, build.BOOST_MAX))
         options.finish("rewrite")
+        if label:
+            self.named[label] = query
         return query
 
     def _on_field(self, kind: str, field: Field, options: Options) -> q.Query:
@@ -157,6 +193,12 @@ class QueryCompiler:
                 return parse_query_string(self.leaves, options)
             case "nested":
                 return self._nested(options, scope, depth)
+            case "wrapper":
+                return self.compile(_unwrap(options.text("query")), scope, depth)
+            case "script":
+                raise SearchError(PARSING, "the query [script] is not supported, because Painless scripts are not")
+        if kind in SCORING_QUERIES:
+            return compile_scoring(self.leaves, kind, options, partial(self.compile, scope=scope, depth=depth))
         raise unsupported(f"the query [{kind}]", PARSING)
 
     def _multi_match(self, options: Options) -> q.Query:
@@ -190,14 +232,25 @@ class QueryCompiler:
     def _nested(self, options: Options, scope: str, depth: int) -> q.Query:
         path, body, ignore_unmapped = options.text("path"), options.required("query"), options.flag("ignore_unmapped")
         mode: Any = options.choice("score_mode", ("avg", "sum", "min", "max", "none"), "avg")
+        inner_hits = options.get("inner_hits")
         if path not in self.mapping.objects or not self.mapping.objects[path].is_nested:
             if ignore_unmapped:
                 if self.leaves.is_strict:
                     self._validate_unmapped(body, scope, depth)
                 return q.NOTHING
             raise SearchError(QUERY_SHARD, f"[nested] failed to find nested object under path [{path}]")
-        children = q.filtered(self.compile(body, path, depth), in_scope(path))
-        return q.Join(children, self.link(path, scope), NODE, mode)
+        outer_named, outer_requests = self.named, self.inner_hits
+        self.named, self.inner_hits = {}, []
+        try:
+            children, link = q.filtered(self.compile(body, path, depth), in_scope(path)), self.link(path, scope)
+            if inner_hits is None:
+                outer_requests += self.inner_hits
+            else:
+                own = Options("inner_hits", inner_hits).unread
+                outer_requests.append(InnerHitsRequest(path, children, link, own, self.named, self.inner_hits))
+        finally:
+            self.named, self.inner_hits = outer_named | self.named, outer_requests
+        return q.Join(children, link, NODE, mode)
 
     def _validate_unmapped(self, body: Any, scope: str, depth: int) -> None:
         """Checks the syntax of the query of a missing nested path. The paths within it are missing too."""

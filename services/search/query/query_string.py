@@ -25,6 +25,7 @@ _COMPARISON = re.compile(r"([<>]=?)([^\s()^=][^\s()^]*)")
 _CONJUNCTION = re.compile(r"(?:AND|OR)(?![^\s(])|&&|\|\|")
 _MODIFIER = re.compile(r"NOT(?![^\s(])|[-+!](?!\s)")
 _SUFFIX = re.compile(r"([~^])([\d.]{0,9})")
+_SPECIAL = re.compile(r'[-\\+!():^\[\]"{}~*?|&/]')
 _SPACE = re.compile(r"\s+")
 _KEYWORDS = ("AND", "OR", "NOT", "&&", "||")
 _OPERATORS = {">": "gt", ">=": "gte", "<": "lt", "<=": "lte"}
@@ -42,6 +43,8 @@ class _Parser:
     def __init__(self, leaves: build.Leaves, options: Options) -> None:
         self._leaves = leaves
         self._text = options.text("query")
+        if options.flag("escape"):
+            self._text = _SPECIAL.sub(r"\\\g<0>", self._text)
         self._at = 0
         self.fields, self._all_fields = self._resolve(options.texts("default_field"), options.texts("fields"))
         self._fuzziness = options.text("fuzziness", "AUTO")
@@ -49,7 +52,11 @@ class _Parser:
         self._tie_breaker = options.number("tie_breaker", 0, 0, 1)
         self._analyzes_prefixes = options.flag("analyze_wildcard")
         self._forbids_leniency = leaves.forbids_leniency(options)
-        self._options = leaves.match_options(options, "default_operator")
+        self._options = replace(
+            leaves.match_options(options, "default_operator"),
+            prefix_length=options.integer("fuzzy_prefix_length", 0),
+            expansions=options.integer("fuzzy_max_expansions", q.DEFAULT_EXPANSIONS, 1),
+        )
         if len(self._text) > build.QUERY_TEXT_LENGTH_MAX:
             raise unsupported(f"a query text of more than {build.QUERY_TEXT_LENGTH_MAX} characters")
 
@@ -210,6 +217,8 @@ def parse_query_string(leaves: build.Leaves, options: Options) -> q.Query:
     """Compiles the body of a `query_string` query."""
     minimum = options.text("minimum_should_match", "").strip()
     options.choice("allow_leading_wildcard", ("true",), "true")
+    options.choice("enable_position_increments", ("true",), "true")
+    options.integer("max_determinized_states", 0)
     options.choice("type", ("best_fields",), "best_fields")
     parser = _Parser(leaves, options)
     query = parser.group(parser.fields, 0)

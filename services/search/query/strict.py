@@ -8,6 +8,7 @@ from services.search.engine.query import DEFAULT_EXPANSIONS
 from services.search.errors import PARSING, unsupported
 from services.search.options import Options
 
+_EXPANSIONS = ("max_expansions", "fuzzy_max_expansions")
 _FUZZY = "fuzziness fuzzy_rewrite fuzzy_transpositions"
 _TERMS = f"query analyzer operator minimum_should_match max_expansions prefix_length {_FUZZY}"
 _MATCH = f"{_TERMS} auto_generate_synonyms_phrase_query lenient zero_terms_query"
@@ -19,7 +20,8 @@ _OPTIONS = {
     "multi_match": f"{_MATCH} fields slop tie_breaker type",
     "query_string": (
         f"query allow_leading_wildcard analyze_wildcard analyzer auto_generate_synonyms_phrase_query default_field "
-        f"default_operator fields lenient minimum_should_match phrase_slop rewrite tie_breaker type {_FUZZY}"
+        f"default_operator fields lenient minimum_should_match phrase_slop rewrite tie_breaker type {_FUZZY} "
+        f"enable_position_increments escape fuzzy_max_expansions fuzzy_prefix_length max_determinized_states"
     ),
     "fuzzy": "value fuzziness max_expansions prefix_length rewrite transpositions",
     "term": "value case_insensitive",
@@ -43,7 +45,7 @@ def check_options(kind: str, body: Options) -> None:
     if kind == "terms":  # Its keys are the names of fields.
         return
     problem = ""
-    if options.integer("max_expansions", DEFAULT_EXPANSIONS) < DEFAULT_EXPANSIONS:
+    if min(options.integer(key, DEFAULT_EXPANSIONS) for key in _EXPANSIONS) < DEFAULT_EXPANSIONS:
         problem = f"[max_expansions] below {DEFAULT_EXPANSIONS}"
     elif any(options.text(key, "").startswith("top_terms") for key in ("rewrite", "fuzzy_rewrite")):
         problem = "a [top_terms] rewrite"
