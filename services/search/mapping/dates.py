@@ -4,12 +4,15 @@ import calendar
 import re
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
+from decimal import Decimal
 from functools import lru_cache
 from zoneinfo import ZoneInfo
 
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 
 DEFAULT_FORMAT = "strict_date_optional_time||epoch_millis"
+NANOS_FORMAT = "strict_date_optional_time_nanos||epoch_millis"
+NANOS_PER_MS = 1_000_000
 UNIT_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "H": 3_600_000, "d": 86_400_000, "w": 604_800_000}
 _UNIT_MONTHS = {"M": 1, "q": 3, "y": 12}
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -88,42 +91,51 @@ def check_format(formats: str) -> str:
     return formats
 
 
-def parse_date(text: str, formats: str, zone: tzinfo = UTC, round_up: bool = False) -> int:
-    """Parses a date, or raises ValueError. With `round_up`, missing time components have their highest values."""
+def parse_date(text: str, formats: str, zone: tzinfo = UTC, round_up: bool = False, *, nanos: bool = False) -> int:
+    """Parses a date, or raises ValueError. With `round_up`, missing time components have their highest values.
+
+    With `nanos`, the result is in nanoseconds.
+    """
     for name in formats.split("||"):
         try:
             if name in _EPOCH_SCALE:
                 scale = _EPOCH_SCALE[name]
                 ms = int(round(float(text) * scale, 3)) if "." in text else int(text) * scale + round_up * (scale - 1)
-                return _to_ms(_to_datetime(ms, UTC))
+                ms = _to_ms(_to_datetime(ms, UTC))
+                if nanos and "." in text:
+                    return int(Decimal(text) * scale * NANOS_PER_MS)
+                return ms * NANOS_PER_MS + round_up * (NANOS_PER_MS - 1) if nanos else ms
             if match := _pattern(name).fullmatch(text):
                 found = match.groupdict()
                 defaults = (1970, 1, 1, 23, 59, 59) if round_up else (1970, 1, 1, 0, 0, 0)
                 y, mo, d, h, m, s = (int(found.get(key) or n) for key, n in zip("yMdHms", defaults, strict=True))
-                ms = int((found.get("S") or ("999" if round_up else "0")).ljust(3, "0")[:3])
+                fraction = int((found.get("S") or ("999999999" if round_up else "0")).ljust(9, "0"))
                 own_zone = time_zone(found["zone"]) if found.get("zone") else zone
-                return _to_ms(datetime(y, mo, d, h, m, s, ms * 1000, own_zone))
+                ms = _to_ms(datetime(y, mo, d, h, m, s, 0, own_zone))
+                return ms * NANOS_PER_MS + fraction if nanos else ms + fraction // NANOS_PER_MS
         except (ValueError, OverflowError, SearchError):
             continue
     raise ValueError(f"failed to parse date field [{text}] with format [{formats}]")
 
 
-def parse_date_math(text: str, formats: str, zone: tzinfo, round_up: bool, now_ms: int) -> int:
-    """Parses a date or an expression such as `now-1d/d` or `2024-01-01||+1M`."""
+def parse_date_math(text: str, formats: str, zone: tzinfo, round_up: bool, now_ms: int, *, nanos: bool = False) -> int:
+    """Parses a date or an expression such as `now-1d/d` or `2024-01-01||+1M`. With `nanos`, returns nanoseconds."""
+    rest = 0
     if text.startswith("now"):
         ms, math = now_ms, text[3:]
     else:
         anchor, separator, math = text.partition("||")
-        ms = parse_date(anchor, formats, zone, round_up and not separator)
+        ms = parse_date(anchor, formats, zone, round_up and not separator, nanos=nanos)
+        ms, rest = divmod(ms, NANOS_PER_MS) if nanos else (ms, 0)
     if len(math) > _LENGTH_MAX or _MATH.sub("", math):
         raise ValueError(f"failed to parse the date math [{math}]")
     for amount, unit in _MATH.findall(math):
         if amount:
             ms = add_units(ms, int(amount), unit, zone)
         else:
-            ms = round_down(ms, unit, zone)
+            ms, rest = round_down(ms, unit, zone), 0
             ms = add_units(ms, 1, unit, zone) - 1 if round_up else ms
-    return ms
+    return ms * NANOS_PER_MS + rest if nanos else ms
 
 
 def _out_of_range() -> SearchError:
@@ -176,15 +188,18 @@ def round_down(ms: int, unit: str, zone: tzinfo) -> int:
     return shift + _to_ms(day - timedelta(days=day.weekday() if unit == "w" else 0))
 
 
-def format_date(ms: int, formats: str, zone: tzinfo = UTC) -> str:
-    """Formats a date with the first of the formats."""
+def format_date(date: int, formats: str, zone: tzinfo = UTC, *, nanos: bool = False) -> str:
+    """Formats a date with the first of the formats. With `nanos`, the date is in nanoseconds."""
     name = formats.partition("||")[0]
+    ms, rest = divmod(date, NANOS_PER_MS) if nanos else (date, 0)
     if name in _EPOCH_SCALE:
-        return str(ms / _EPOCH_SCALE[name]).removesuffix(".0")
+        return f"{(Decimal(ms * NANOS_PER_MS + rest) / NANOS_PER_MS / _EPOCH_SCALE[name]).normalize():f}"
     moment = _to_datetime(ms - _cycles(ms) * _CYCLE_MS, zone)
     year = moment.year + _cycles(ms) * _CYCLE_YEARS
     iso = moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
     if _pattern(name) is _ISO:
+        if name.endswith("_nanos"):
+            iso = iso[:23] + f"{rest:06}".rstrip("0") + iso[23:]
         return (f"{year:04}" if 0 <= year <= 9999 else f"{year:+05}") + iso[4:]
     numbers = dict(zip("yMdHms", moment.timetuple(), strict=False)) | {"y": year}
 
@@ -192,7 +207,7 @@ def format_date(ms: int, formats: str, zone: tzinfo = UTC) -> str:
         if piece[0] in numbers:
             return str(numbers[piece[0]]).zfill(len(piece))
         if piece[0] == "S":
-            return iso[20:23].ljust(9, "0")[: len(piece)]
+            return f"{iso[20:23]}{rest:06}"[: len(piece)]
         if piece[0] in "XZ":
             return iso[23:] if piece[0] == "X" else moment.strftime("%z")
         return piece.strip("[]").strip("'")

@@ -2,6 +2,8 @@
 
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import product, starmap
+from math import inf
 from operator import itemgetter
 from typing import Any
 
@@ -16,14 +18,19 @@ from services.search.mapping.fields import (
     NESTED_MARK,
     NODE,
     PARENT,
+    RANGES_MAX,
     ROOT,
+    STRUCTURED_TYPES,
     TERM_BYTES_MAX,
     UNCHECKED_TEXT_LENGTH_MAX,
     Field,
     is_negative,
     parse_number,
+    range_keys,
 )
+from services.search.mapping.geo import encode_point
 from services.search.mapping.mapping import DEPTH_MAX, FIELDS_MAX, Mapping
+from services.search.mapping.structured import is_one_value, parse_structured
 from services.search.options import as_list, decode_json
 from services.search.result_size import ResultSize
 
@@ -118,6 +125,10 @@ class _Parser(msgspec.Struct, gc=False):
                     values[key] = [value]
                 else:
                     self._visit("", key, value, root)
+        if self._mapping.completions and not self._lenient and not self.new:
+            for node, field in product(self.nodes, self._mapping.completions):
+                if field.name in node.values:
+                    self.completion_keywords(field, node)
         return self
 
     def _visit(self, parent: str, key: str, value: Any, node: _Node, is_copy: bool = False) -> None:
@@ -167,12 +178,18 @@ class _Parser(msgspec.Struct, gc=False):
         return self.size <= self._size_max
 
     def _add(self, field: Field, value: Any, node: _Node, is_copy: bool) -> None:
-        if isinstance(value, list):
+        if isinstance(value, list) and not is_one_value(field, value):
             for each in value:
                 self._add(field, each, node, is_copy)
             return
         for each in (field, *field.multi_fields):
             own = each.null_value if value is None else value
+            if each.type in STRUCTURED_TYPES:
+                self._add_structured(each, own, node)
+                continue
+            if field.completion is not None and isinstance(own, dict):
+                self._add(each, own.get("input"), node, True)
+                continue
             if own is None or each.key[0] == "-" or (own == "" and each.key[0] in "if" and each.type != "boolean"):
                 continue
             if type(own) is str and len(own) > each.ignore_above:
@@ -200,6 +217,45 @@ class _Parser(msgspec.Struct, gc=False):
         if self._copies and not is_copy and value is not None:
             for name in field.copy_to:
                 self._copy(name, value, node)
+
+    def _add_structured(self, field: Field, value: Any, node: _Node) -> None:
+        if value is None:
+            return
+        self.size += VALUE_SIZE * (len(value) if isinstance(value, list) else 1)
+        if not self._count_path(field.name, field.name not in node.values):
+            return
+        try:
+            parsed = parse_structured(field, value)
+            limit = 1 if field.vector else RANGES_MAX if field.bound else inf
+            if len(node.values.get(field.name, ())) >= limit:
+                raise ValueError(f"a document can have at most {limit} values in this field")
+        except ValueError as error:
+            if not field.ignore_malformed:
+                self._reject(f"failed to parse field [{field.name}] of type [{field.type}]: {error}")
+            return
+        if parsed:
+            node.values.setdefault(field.name, []).extend(parsed)
+
+    def completion_keywords(self, field: Field, node: _Node) -> list[str]:
+        """Returns the keywords of a completion field, whose contexts can depend on the node's other fields."""
+        assert field.completion is not None
+        assert field.analyzer is not None
+
+        keywords: list[str] = []
+        for suggestion in node.values[field.name]:
+            try:
+                own = field.completion.keywords(field.analyzer, suggestion, node.values)
+                if any(len(each.encode()) > TERM_BYTES_MAX for each in own):
+                    raise ValueError(f"an input and its contexts are longer than {TERM_BYTES_MAX} bytes")
+            except (ValueError, SearchError) as error:
+                self._reject(f"failed to parse field [{field.name}] of type [completion]: {error}", ILLEGAL_ARGUMENT)
+                break
+            self.size += VALUE_SIZE + sum(map(len, own))
+            if self.size > self._size_max:
+                self._reject_size()
+                break
+            keywords += own
+        return keywords
 
     def _check_terms(self, analyzer: Analyzer, text: str) -> None:
         """Raises SearchError if a text produces too many terms. A document's first short texts are not analyzed."""
@@ -306,6 +362,7 @@ def may_expand(mapping: Mapping) -> bool:
     return mapping.has_nested or any(
         len(field.multi_fields) > 1
         or field.copy_to
+        or field.completion
         or field.null_value is not None
         or (field.analyzer is not None and not field.analyzer.is_standard)
         for field in mapping.fields.values()
@@ -335,6 +392,20 @@ def index_entries(mapping: Mapping, document: Document, add_cost: Callable[[int]
         marks, sortable = [NESTED_MARK, f"path:{node.scope}"] if node.parent else [], {}
         for name, values in node.values.items():
             field = mapping.fields[name]
+            if field.type in STRUCTURED_TYPES:
+                if field.key[0] in "rv":
+                    marks.append(f"has:{field.key}")
+                    if field.vector is not None:
+                        sortable[field.key] = values
+                    else:
+                        for keys, bounds in zip(range_keys(field), values, strict=False):
+                            fields[keys[0]], fields[keys[1]] = [bounds[0]], [bounds[1]]
+                    continue
+                own = parser.completion_keywords(field, node) if field.completion else starmap(encode_point, values)
+                if indexed := sorted(set(own) if field.completion else own):
+                    fields[field.key] = sortable[field.key] = indexed
+                    marks += [f"many:{field.key}"] * (len(indexed) > 1)
+                continue
             if field.type != "text":
                 if len(values) > 1:
                     values[:] = sorted(set(values) if field.key[0] == "k" else values)

@@ -1,4 +1,8 @@
-"""Field types and the conversion of JSON values to indexed values."""
+"""Field types and the conversion of JSON values to indexed values.
+
+A `date_nanos` is an integer of nanoseconds since the epoch. A `rank_feature` is a positive float with Lucene's 9
+significant bits. `geo.py`, `vectors.py` and `completion.py` describe their types, and `range_keys` describes ranges.
+"""
 
 import ipaddress
 import math
@@ -11,7 +15,10 @@ from typing import Any
 from services.search.engine.query import Value
 from services.search.errors import MAPPER_PARSING, unsupported
 from services.search.mapping.analysis import Analysis, Analyzer
+from services.search.mapping.completion import Completion, build_completion, decode_suggestion
 from services.search.mapping.dates import DEFAULT_FORMAT, check_format, format_date, parse_date
+from services.search.mapping.geo import decode_point
+from services.search.mapping.vectors import VectorSpace, unpack_vector, vector_space
 from services.search.options import Options, as_text
 
 TERM_BYTES_MAX = 32_766
@@ -19,14 +26,25 @@ UNCHECKED_TEXT_LENGTH_MAX = 32_768
 """Validation analyzes a longer text, because the index omits a value that exceeds the analyzer's limit on tokens."""
 _CHARACTER_BYTES_MAX = 4
 INTEGER_BITS = {"long": 64, "integer": 32, "short": 16, "byte": 8}
+RANGE_TYPES = tuple(f"{each}_range" for each in ("integer", "long", "float", "double", "date", "ip"))
+RANGES_MAX = 16
+"""The limit on the values of one range field in a document."""
+STRUCTURED_TYPES = frozenset(("geo_point", "completion", "knn_vector", *RANGE_TYPES))
+"""The types of which one value can be an object or an array."""
+_EQUIVALENT_TYPES = {"dense_vector": "knn_vector"}
 _KINDS = {
     "text": "t",
-    **dict.fromkeys(("keyword", "ip", "join"), "k"),
-    **dict.fromkeys((*INTEGER_BITS, "boolean", "date"), "i"),
-    **dict.fromkeys(("double", "float", "half_float", "scaled_float"), "f"),
+    **dict.fromkeys(("keyword", "ip", "join", "completion"), "k"),
+    **dict.fromkeys((*INTEGER_BITS, "boolean", "date", "date_nanos", "geo_point"), "i"),
+    **dict.fromkeys(("double", "float", "half_float", "scaled_float", "rank_feature"), "f"),
+    **dict.fromkeys(RANGE_TYPES, "r"),
+    "knn_vector": "v",
     **dict.fromkeys(("binary", "rank_features"), "-"),
 }
-"""The kind of index field for each type. Values of the kind `-` are kept only in the source."""
+"""The kind of index field for each type. Values of the kind `-` are kept only in the source.
+
+The kinds `r` and `v` have no index field under their own key. Like a text, they are marked with `has:KEY`.
+"""
 _HINTS = (
     "fields", "norms", "index_options", "term_vector", "eager_global_ordinals", "meta", "relations", "index_prefixes",
     "index_phrases",
@@ -71,11 +89,22 @@ class Field:
     """The length up to which a string is valid, needs no conversion and belongs to no other field."""
     plain_bits: int = 0
     """The same limit for the bit length of an integer, exclusive."""
+    declared_type: str = ""
+    """The type in the mapping. `type` differs from it if the field behaves like a field of another type."""
+    vector: VectorSpace | None = None
+    completion: Completion | None = None
+    bound: "Field | None" = None
+    """For a range type, a field that converts one bound."""
+    ignore_z_value: bool = True
+    positive_score_impact: bool = True
+    """If false, a `rank_feature` is indexed as its reciprocal."""
 
     def convert(self, value: Any) -> Value:
         """Returns the indexed form of a JSON value. Raises ValueError if the value does not fit the type."""
         if self.type == "join" and isinstance(value, dict):
             value = value.get("name")
+        if self.type in STRUCTURED_TYPES:
+            raise ValueError(f"a field of type [{self.type}] does not support this operation")
         if value is None or isinstance(value, dict | list):
             raise ValueError("expected a string, number or boolean")
         match self.type:
@@ -86,6 +115,10 @@ class Field:
                 return text
             case "date":
                 return parse_date(as_text(value), self.format)
+            case "date_nanos":
+                if not 0 <= (nanos := parse_date(as_text(value), self.format, nanos=True)) < 2**63:
+                    raise ValueError(f"date [{value}] is not between the years 1970 and 2262")
+                return nanos
             case "boolean":
                 return ("false", "true").index(as_text(value) or "false")
             case "ip":
@@ -100,6 +133,8 @@ class Field:
         try:
             if self.type == "scaled_float":
                 return math.floor(float(number) * self.scaling_factor + 0.5) / self.scaling_factor
+            if self.type == "rank_feature":
+                return _feature(float(number), self.positive_score_impact)
             code = {"double": "<d", "float": "<f", "half_float": "<e"}[self.type]
             return float(struct.unpack(code, struct.pack(code, float(number)))[0]) or 0.0  # See `MARKS` for -0.0.
         except OverflowError:
@@ -108,6 +143,24 @@ class Field:
     @property
     def has_signed_zero(self) -> bool:
         return self.type in ("double", "float", "half_float")
+
+
+def _feature(number: float, is_positive: bool) -> float:
+    if (
+        number <= 0
+        or not (bits := struct.unpack("<I", struct.pack("<f", number if is_positive else 1 / number))[0]) >> 23
+    ):
+        raise ValueError(f"the value must be a positive normal float, but found [{number}]")
+    return float(struct.unpack("<f", struct.pack("<I", bits >> 15 << 15))[0])
+
+
+def range_keys(field: Field) -> list[tuple[str, str]]:
+    """Returns the index fields of the lower and upper bound of a document's first range, its second, and so on.
+
+    Both bounds are inclusive, and an open bound is the type's extreme value. Separate fields keep the bounds paired.
+    """
+    assert field.bound is not None
+    return [(f"{field.bound.key}..gte{at}", f"{field.bound.key}..lte{at}") for at in range(RANGES_MAX)]
 
 
 def is_negative(value: Any) -> bool:
@@ -138,27 +191,45 @@ def display_value(field_type: str, value: Any, date_format: str = DEFAULT_FORMAT
         return str(address.ipv4_mapped or address)
     if field_type == "date":
         return format_date(int(value), date_format)
+    if field_type == "date_nanos":
+        return format_date(int(value), date_format, nanos=True)
+    if field_type == "geo_point":
+        return "{}, {}".format(*decode_point(value))
+    if field_type == "knn_vector":
+        return unpack_vector(value)
+    if field_type == "completion":
+        return decode_suggestion(value)[1].text
     return bool(value) if field_type == "boolean" else value
 
 
 def source_value(field: Field, value: Any) -> Any:
-    """Returns an indexed value as `fields` shows it. A float has the fewest digits that identify it."""
+    """Returns a result of `field_values` as `fields` shows it. A float has the fewest digits that identify it."""
     if field.type in ("float", "half_float"):
         for digits in range(1, 10):
             with suppress(ValueError):  # Rounding can exceed the type's range.
                 if field.convert(rounded := float(f"{value:.{digits}g}")) == value:
                     return rounded
+    if field.type == "geo_point":
+        return {"type": "Point", "coordinates": value[::-1]}
+    if field.type == "completion":
+        return value.text
+    if field.bound is not None:
+        return {key: source_value(field.bound, each) for key, each in zip(("gte", "lte"), value, strict=True)}
     return display_value(field.type, value, field.format)
 
 
 def build_field(name: str, definition: Any, scope: str, analysis: Analysis, is_multi_field: bool = False) -> Field:
     """Validates the definition of a leaf and returns its field."""
     options = Options(name, definition, MAPPER_PARSING)
-    if (kind := options.text("type")) not in _KINDS:
+    declared = options.text("type")
+    if (kind := _EQUIVALENT_TYPES.get(declared, declared)) not in _KINDS:
         raise unsupported(f"the type [{kind}] of field [{name}]", MAPPER_PARSING)
     analyzer = search_analyzer = None
-    if kind == "text":
-        own, search = options.text("analyzer", ""), options.text("search_analyzer", "")
+    if kind in ("text", "completion"):
+        own, search = (
+            options.text("analyzer", "simple" if kind == "completion" else ""),
+            options.text("search_analyzer", ""),
+        )
         analyzer = analysis.analyzer(own or "default")
         search_analyzer = analysis.analyzer(search or own) if search or own else analysis.default_search_analyzer()
     elif kind == "keyword" and (normalizer := options.text("normalizer", "")):
@@ -188,9 +259,27 @@ def build_field(name: str, definition: Any, scope: str, analysis: Analysis, is_m
         options.flag("fielddata"),
         options.number("scaling_factor", 1.0, 1e-9),
         is_stored,
+        declared_type=declared,
     )
+    field = _with_type_parameters(field, options)
     options.finish(*_HINTS)
     return _with_plain_limits(field)
+
+
+def _with_type_parameters(field: Field, options: Options) -> Field:
+    match field.type:
+        case "knn_vector":
+            return replace(field, vector=vector_space(field.declared_type, options), searchable=True)
+        case "completion":
+            return replace(field, completion=build_completion(options))
+        case "geo_point":
+            return replace(field, ignore_z_value=options.flag("ignore_z_value", True))
+        case "rank_feature":
+            return replace(field, positive_score_impact=options.flag("positive_score_impact", True))
+        case _ if field.type in RANGE_TYPES:
+            kind = field.type.removesuffix("_range")
+            return replace(field, bound=replace(field, type=kind, key=f"{_KINDS[kind]}:{field.name}"))
+    return field
 
 
 def _with_plain_limits(field: Field) -> Field:

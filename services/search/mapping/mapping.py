@@ -77,6 +77,7 @@ class Mapping:
         limit = int(float(settings.get("mapping", {}).get("total_fields", {}).get("limit", FIELDS_MAX)))
         if len(self.fields) + len(self.objects) - 1 > (limit := min(limit, 10 * FIELDS_MAX)):
             raise SearchError(ILLEGAL_ARGUMENT, f"Limit of total fields [{limit}] has been exceeded")
+        self.completions = [each for each in self.fields.values() if each.completion]
         self.has_nested = any(each.is_nested for each in self.objects.values())
 
     def field(self, name: str) -> Field | None:

@@ -1,0 +1,72 @@
+"""Parsing of the values that can be objects or arrays: points, vectors, ranges and completion inputs."""
+
+import ipaddress
+import math
+import struct
+from datetime import UTC
+from typing import Any
+
+from services.search.mapping.dates import parse_date_math
+from services.search.mapping.fields import INTEGER_BITS, Field, encode_address
+from services.search.mapping.geo import encode_point, normalize_point, parse_point
+from services.search.options import as_text
+
+
+def is_one_value(field: Field, array: list[Any]) -> bool:
+    """Returns whether an array is a single value of a field."""
+    return field.type == "knn_vector" or (field.type == "geo_point" and bool(array) and type(array[0]) in (int, float))
+
+
+def parse_structured(field: Field, value: Any) -> list[Any]:
+    """Returns a latitude and longitude, a packed vector, two bounds, or any number of inputs. Raises ValueError."""
+    if field.vector is not None:
+        return [field.vector.pack(value)]
+    if field.completion is not None:
+        return field.completion.parse(value)
+    if field.bound is not None:
+        return [_parse_range(field.bound, value)]
+    point = parse_point(value, ignore_z_value=field.ignore_z_value)
+    encode_point(*(point := normalize_point(*point) if field.ignore_malformed else point))
+    return [point]
+
+
+def _extremes(kind: str) -> tuple[Any, Any]:
+    if kind == "ip":
+        return "0" * 32, "f" * 32
+    if kind in ("float", "double"):
+        return -math.inf, math.inf
+    limit = 2 ** (INTEGER_BITS.get(kind, 64) - 1)
+    return -limit, limit - 1
+
+
+def _adjacent(kind: str, value: Any, step: int) -> Any:
+    """Returns the next value of a type in the direction of `step`, which is 1 or -1."""
+    if kind == "ip":
+        return f"{min(max(int(value, 16) + step, 0), 2**128 - 1):032x}"
+    if kind == "float":
+        bits = struct.unpack("<I", struct.pack("<f", abs(value)))[0] + (1 if value * step >= 0 else -1)
+        return math.copysign(struct.unpack("<f", struct.pack("<I", bits))[0], value or step)
+    return math.nextafter(value, step * math.inf) if kind == "double" else value + step
+
+
+def _parse_range(bound: Field, value: Any) -> tuple[Any, Any]:
+    if bound.type == "ip" and isinstance(value, str) and "/" in value:
+        network = ipaddress.ip_network(value, strict=False)
+        return encode_address(network[0]), encode_address(network[-1])
+    if not isinstance(value, dict) or value.keys() - {"gt", "gte", "lt", "lte"}:
+        raise ValueError("expected an object with [gt], [gte], [lt] or [lte]")
+    bounds = list(_extremes(bound.type))
+    for operator, each in value.items():
+        if each is None:
+            continue
+        if bound.type != "date" or not isinstance(each, str):
+            converted = bound.convert(each)
+        elif each.startswith("now"):  # Each node indexes the document at another time.
+            raise ValueError("a bound cannot be relative to [now]")
+        else:
+            converted = parse_date_math(as_text(each), bound.format, UTC, False, 0)
+        is_upper = operator[0] == "l"
+        bounds[is_upper] = converted if operator[-1] == "e" else _adjacent(bound.type, converted, 1 - 2 * is_upper)
+    if bounds[0] > bounds[1]:
+        raise ValueError("the lower bound is greater than the upper bound")
+    return bounds[0], bounds[1]

@@ -1,0 +1,79 @@
+"""The types `knn_vector` and `dense_vector`.
+
+A vector is packed as little-endian float32 and kept in `Stored.values` under its field's key. Searches are exact, so
+the parameters of approximate indexes have no effect.
+"""
+
+import math
+import struct
+from dataclasses import dataclass
+from typing import Any
+
+from services.search.errors import MAPPER_PARSING
+from services.search.options import Options
+
+DIMENSION_MAX = 16_000
+_SPACES = ("l2", "l1", "linf", "cosinesimil", "innerproduct")
+_SIMILARITIES = {
+    "l2_norm": "l2",
+    "cosine": "cosinesimil",
+    "dot_product": "dot_product",
+    "max_inner_product": "innerproduct",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class VectorSpace:
+    """The parameters of a vector field. `space` is a `space_type` of OpenSearch, or Elasticsearch's `dot_product`."""
+
+    dimension: int
+    space: str
+    engine: str = "faiss"
+    is_bytes: bool = False
+
+    def pack(self, value: Any) -> bytes:
+        """Returns a JSON array as packed float32. Raises ValueError if it is not a valid vector of this space."""
+        if not isinstance(value, list):
+            raise ValueError("expected an array of numbers")
+        if len(value) != self.dimension:
+            raise ValueError(f"Vector dimension mismatch. Expected: {self.dimension}, Given: {len(value)}")
+        try:
+            numbers = list(map(float, value))
+            packed = struct.pack(f"<{self.dimension}f", *numbers)
+        except (TypeError, OverflowError):
+            raise ValueError("expected an array of 32-bit floats") from None
+        if bool in map(type, value) or not math.isfinite(sum(numbers)):
+            raise ValueError("expected an array of finite numbers")
+        if self.is_bytes and not all(each.is_integer() and -128 <= each <= 127 for each in numbers):
+            raise ValueError("the values of a byte vector must be integers between -128 and 127")
+        if self.space == "cosinesimil" and not any(unpack_vector(packed)):
+            raise ValueError("zero vector is not supported when space type is [cosinesimil]")
+        return packed
+
+
+def unpack_vector(packed: bytes) -> tuple[float, ...]:
+    """Returns the numbers of a packed vector."""
+    return struct.unpack(f"<{len(packed) // 4}f", packed)
+
+
+def vector_space(kind: str, options: Options) -> VectorSpace:
+    """Reads the parameters of a vector field."""
+    size_key, type_key = ("dims", "element_type") if kind == "dense_vector" else ("dimension", "data_type")
+    if not (dimension := options.integer(size_key, 0, 1, DIMENSION_MAX)):
+        raise options.error(f"requires [{size_key}]")
+    is_bytes = options.choice(type_key, ("float", "byte"), "float") == "byte"
+    if kind == "dense_vector":
+        space = _SIMILARITIES[options.choice("similarity", _SIMILARITIES, "cosine")]
+        return VectorSpace(dimension, space, "lucene", is_bytes)
+    method = Options("method", options.object("method"), MAPPER_PARSING)
+    is_explicit = "space_type" in options.unread
+    outer = options.choice("space_type", _SPACES, "l2")
+    if (space := method.choice("space_type", _SPACES, outer)) != outer and is_explicit:
+        raise options.error("has different values for [space_type] and [method.space_type]")
+    method.choice("name", ("hnsw", "ivf", "flat"), "hnsw")
+    engine = method.choice("engine", ("faiss", "lucene", "nmslib"), "faiss")
+    method.object("parameters")
+    method.finish()
+    options.choice("mode", ("in_memory", "on_disk"), "in_memory")
+    options.get("compression_level")
+    return VectorSpace(dimension, space, engine, is_bytes)
