@@ -53,6 +53,8 @@ class Page(Struct, frozen=True):
     """The names in `fields` that only `stored_fields` selects."""
     docvalue_fields: list[str] = []
     """The names in `fields` that only `docvalue_fields` selects."""
+    formats: dict[str, list[str]] = {}
+    """The date or number formats of the names in `fields`. An empty format is the field's own."""
 
 
 class Aggregation(Struct, frozen=True):

@@ -13,8 +13,9 @@ from services.search.execution.highlighting import highlight
 from services.search.execution.ranking import BY_SCORE, Ranked, sort_items
 from services.search.execution.source_filter import SourceFilter
 from services.search.mapping.documents import Stored, decode_stored, field_values, values_at
-from services.search.mapping.fields import display_value, source_value
+from services.search.mapping.fields import Field, display_value, source_value
 from services.search.mapping.mapping import Mapping
+from services.search.number_format import format_number
 from services.search.plan import Hit, Hits, Page
 from services.search.query.page import missing_sort_value
 from services.search.result_size import ResultSize
@@ -59,6 +60,12 @@ def _encode_values(pairs: Iterable[tuple[str, list[Any]]], size: ResultSize) -> 
     return found or None
 
 
+def _formatted(field: Field, value: Any, pattern: str) -> Any:
+    if pattern and not field.type.startswith("date"):
+        return format_number(value, pattern)
+    return display_value(field.type, value, pattern or field.format)
+
+
 def _fields(mapping: Mapping, page: Page, stored: Stored, source: Any) -> Iterator[tuple[str, list[Any]]]:
     """Yields the requested fields of a hit. Doc values are sorted, and all other values have the source's order."""
     scope = stored.nested[-1][0] if stored.nested else ""
@@ -71,7 +78,10 @@ def _fields(mapping: Mapping, page: Page, stored: Stored, source: Any) -> Iterat
         if field.key[0] == "-":
             values = values_at(source, field.name)
         elif field.name in docvalue_names and field.type != "text":
-            values = [display_value(field.type, value, field.format) for value in stored.values.get(field.key, ())]
+            own = stored.values.get(field.key, ())
+            values = [_formatted(field, value, each) for each in page.formats.get(field.name, [""]) for value in own]
+        elif formats := page.formats.get(field.name):
+            values = [_formatted(field, value, formats[0]) for value in parsed(copies=False).get(field.name, ())]
         else:
             values = [source_value(field, value) for value in parsed(copies=is_stored).get(field.name, ())]
         yield field.name, values

@@ -5,8 +5,10 @@ from typing import Any
 
 from services.search.engine.query import NOTHING, Query
 from services.search.errors import ILLEGAL_ARGUMENT, QUERY_SHARD, SearchError, unsupported
+from services.search.mapping.dates import check_format
 from services.search.mapping.fields import NODE, Field
 from services.search.mapping.mapping import Mapping
+from services.search.number_format import check_number_format
 from services.search.options import Options, as_list, as_text
 from services.search.plan import SCORE, Highlight, Page, SortKey
 from services.search.query.dsl import QueryCompiler
@@ -15,8 +17,10 @@ from services.search.query.leaves import LONG_MAX
 
 SORT_KEYS_MAX = 16
 PATTERNS_MAX = 1024
+FORMATS_MAX = 16
 HIGHLIGHT_BYTES_MAX = 16 << 20
 """The limit on the encoded clauses of all highlighted fields."""
+_HIGHLIGHT_HINTS = ("boundary_chars", "boundary_max_scan", "boundary_scanner_locale", "force_source", "phrase_limit")
 _HIT_OPTIONS = frozenset((
     "_source", "docvalue_fields", "fields", "highlight", "search_after", "seq_no_primary_term", "sort", "stored_fields",
     "track_scores", "version",
@@ -105,7 +109,7 @@ def _highlights(compiler: QueryCompiler, body: dict[str, Any], query: Query) -> 
             options.integer("no_match_size", 0),
             options.choice("encoder", ("default", "html"), "default") == "html",
         )
-        options.finish("type", "order", "boundary_scanner", "fragmenter", "max_analyzer_offset")
+        options.finish("type", "order", "boundary_scanner", "fragmenter", "max_analyzer_offset", *_HIGHLIGHT_HINTS)
         for field in compiler.mapping.matching(pattern):
             if field.type in ("text", "keyword"):
                 own_clauses, sizes[field.name] = clauses.get(ANY_FIELD if any_field else field.key, (NOTHING, 0))
@@ -118,13 +122,32 @@ def _highlights(compiler: QueryCompiler, body: dict[str, Any], query: Query) -> 
     return list(found.values())
 
 
-def _field_patterns(options: Options, key: str) -> list[str]:
+def _field_patterns(options: Options, key: str) -> list[tuple[str, str]]:
+    """Returns each requested pattern with its format, which is empty by default."""
     patterns = []
     for each in as_list(options.get(key)):
         own = Options(key, each if isinstance(each, dict) else {"field": each})
-        patterns.append(own.text("field"))
+        patterns.append((own.text("field"), own.text("format", "").replace("use_field_mapping", "")))
         own.finish()
     return patterns
+
+
+def _formats(mapping: Mapping, patterns: list[tuple[str, str]], *, is_doc_value: bool) -> dict[str, list[str]]:
+    """Returns the formats of the selected fields. Doc values are returned once for each format."""
+    found: dict[str, list[str]] = {}
+    for pattern, own in dict.fromkeys(patterns):
+        for name in _field_names(mapping, [pattern]):
+            field = mapping.fields[name]
+            if own and field.type.startswith("date"):
+                check_format(own)
+            elif own and is_doc_value and field.key[0] in "if" and field.type != "boolean":
+                check_number_format(own)
+            elif own:
+                raise SearchError(ILLEGAL_ARGUMENT, f"Field [{name}] of type [{field.type}] doesn't support formats.")
+            found[name] = [*found.get(name, ()), own] if is_doc_value else [own]
+            if len(found[name]) > FORMATS_MAX:
+                raise unsupported(f"more than {FORMATS_MAX} formats for the field [{name}]")
+    return found
 
 
 def _field_names(mapping: Mapping, patterns: list[str]) -> set[str]:
@@ -136,6 +159,9 @@ def _field_names(mapping: Mapping, patterns: list[str]) -> set[str]:
 def compile_page(compiler: QueryCompiler, options: Options, query: Query, size: int, window: int) -> Page:
     """Reads the options of a search request or a `top_hits` aggregation that concern its hits."""
     mapping = compiler.mapping
+    options.choice("explain", ("false",), "false")
+    if options.get("script_fields"):
+        raise unsupported("[script_fields], which requires Painless scripts,")
     start, size = options.integer("from", 0), options.integer("size", size)
     if start + size > window:
         reason = f"Result window is too large, from + size must be at most [{window}] but was [{start + size}]"
@@ -162,7 +188,8 @@ def compile_page(compiler: QueryCompiler, options: Options, query: Query, size: 
     patterns, docvalue_patterns = _field_patterns(options, "fields"), _field_patterns(options, "docvalue_fields")
     if sum(map(len, (includes, excludes, stored_patterns, patterns, docvalue_patterns))) > PATTERNS_MAX:
         raise unsupported(f"a request with more than {PATTERNS_MAX} field patterns")
-    fields, docvalue_fields = _field_names(mapping, patterns), _field_names(mapping, docvalue_patterns)
+    fields = _formats(mapping, patterns, is_doc_value=False)
+    docvalue_fields = _formats(mapping, docvalue_patterns, is_doc_value=True)
     stored_fields = {name for name in _field_names(mapping, stored_patterns) if mapping.fields[name].is_stored}
     return Page(
         start,
@@ -172,11 +199,12 @@ def compile_page(compiler: QueryCompiler, options: Options, query: Query, size: 
         source is not False or "_source" in stored_patterns,
         includes,
         excludes,
-        sorted(fields | stored_fields | docvalue_fields),
+        sorted({*fields, *stored_fields, *docvalue_fields}),
         _highlights(compiler, options.object("highlight"), query),
         options.flag("version"),
         options.flag("seq_no_primary_term"),
         options.flag("track_scores") or not sort or any(key.key == SCORE for key in sort),
-        sorted(stored_fields - fields - docvalue_fields),
-        sorted(docvalue_fields - fields),
+        sorted(stored_fields.difference(fields, docvalue_fields)),
+        sorted(docvalue_fields.keys() - fields),
+        {name: formats for name, formats in (docvalue_fields | fields).items() if any(formats)},
     )

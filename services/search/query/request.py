@@ -28,7 +28,8 @@ def compile_search(
     if isinstance(options.unread.get("track_total_hits"), bool):
         total_max = 2**63 - 1 if options.flag("track_total_hits") else None
     else:
-        total_max = options.integer("track_total_hits", 10_000)
+        total_max = options.integer("track_total_hits", 10_000, -1)
+        total_max = None if total_max < 0 else total_max
     plan = Plan(
         index,
         q.filtered(own, *filters),
@@ -38,6 +39,10 @@ def compile_search(
         total_max,
     )
     if options.unread:
-        options.choice("explain", ("false",), "false")
+        options.choice("profile", ("false",), "false")
+        options.choice("terminate_after", ("0",), "0")
+        for key in ("ext", "indices_boost", "rescore", "runtime_mappings", "suggest"):
+            if not options.unread.get(key):
+                options.get(key)
         options.finish("timeout", "stats")
     return plan
