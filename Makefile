@@ -26,7 +26,7 @@ DOCUMENTED_TARGETS := $(shell awk -F : '/$(DOCUMENTED_TARGET)/ {print $$1}' Make
 # Returns the stamps of the packages that the services in $1 need, and of those that are already installed, so that
 # they also follow changes of the lock files. The development dependencies include every extra.
 EXTRAS := $(basename $(notdir $(wildcard requirements/extras/*.lock)))
-extra_stamps = $(addprefix $(STAMPS)/extra-,$(filter $1 $(if $(filter all,$1),$(filter-out postgres,$(EXTRAS))),$(EXTRAS)))
+extra_stamps = $(addprefix $(STAMPS)/extra-,$(filter $1 $(if $(filter opensearch elasticsearch,$1),search) $(if $(filter all,$1),$(filter-out postgres,$(EXTRAS))),$(EXTRAS)))
 runtime_stamps = $(STAMPS)/proto $(or $(wildcard $(STAMPS)/dependencies),$(call extra_stamps,$1) $(wildcard $(call extra_stamps,$(EXTRAS))))
 
 up: setup-runtime ## start a local cluster and print its addresses (SERVICES=all adds the optional services)

@@ -63,6 +63,8 @@ class EnvironmentVariable:
     """The setting whose value, if it has one, the URL includes as the password of the user `default`."""
     is_token: bool = False
     """Whether the variable holds root's token. Set only in a cluster with users."""
+    if_setting: str = ""
+    """The boolean setting that must be true for the variable to be set, or empty if it is always set."""
 
 
 AWS_ROOT_ACCESS_KEY = "orrery"
@@ -163,6 +165,8 @@ class ServiceSpec:
     """The name of the setting that holds the URL of the cluster's console, or empty if there is none."""
     environment: tuple[EnvironmentVariable, ...] = ()
     """The variables that `orrery env` prints for clients."""
+    alias_settings: Mapping[str, str] = field(default_factory=dict)
+    """The boolean setting that an alias of the service turns on when it selects the service, by alias."""
     examples: tuple[str, ...] = ()
     """Example client commands. `{protocol}` is replaced by one process's address for that protocol."""
     command: str = ""

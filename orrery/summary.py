@@ -138,7 +138,7 @@ def _client_addresses(node: Node, variables: Mapping[str, str]) -> str:
     """Returns the addresses that `orrery env` gives the original systems' clients, or else the first endpoint."""
     protocols = {each.endpoint for each in node.service.standard_ports}
     names = [each.name for each in node.service.environment if each.endpoint in protocols]
-    addresses = list(dict.fromkeys(variables[name].partition(",")[0] for name in names))
+    addresses = list(dict.fromkeys(variables[name].partition(",")[0] for name in names if name in variables))
     return " ".join(addresses[:ADDRESSES_MAX]) or next(iter(node.endpoints.values()))
 
 

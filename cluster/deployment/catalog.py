@@ -1,5 +1,6 @@
 """The catalog of services. To add one, create its folder in `services/` and list its name here."""
 
+from collections.abc import Iterable
 from importlib import import_module, util
 from types import ModuleType
 from typing import TYPE_CHECKING, cast
@@ -67,6 +68,12 @@ SERVICES: dict[str, ServiceSpec] = {
 def service_name(name: str) -> str:
     """Returns the service that an alias such as `redis` stands for. Any other name is returned unchanged."""
     return ALIASES.get(name, name)
+
+
+def implied_settings(names: Iterable[str]) -> list[str]:
+    """Returns the settings, in the form of `--set`, that the aliases in a list of services turn on."""
+    settings = {alias: setting for spec in SERVICES.values() for alias, setting in spec.alias_settings.items()}
+    return [f"{settings[name]}=true" for name in names if name in settings]
 
 
 def default_services() -> list[str]:

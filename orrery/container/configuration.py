@@ -4,7 +4,7 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
-from cluster.deployment.catalog import SERVICES, service_name
+from cluster.deployment.catalog import SERVICES, implied_settings, service_name
 from orrery import layout
 from orrery.project.file import Project, load_project
 from plugin.errors import OperatorError
@@ -34,6 +34,7 @@ def container_project(environment: Mapping[str, str]) -> Project:
     without_file = Project(Path(tempfile.gettempdir(), PROJECT_FILE), "")
     project = load_project(MOUNTED_PROJECT) if MOUNTED_PROJECT.exists() else without_file
     project.services = _chosen_services(environment) or project.services or list(DEFAULT_SERVICES)
+    project.settings[:0] = implied_settings(environment.get("ORRERY_SERVICES", "").replace(",", " ").split())
     if not isinstance(project.ports, dict):
         project.ports = {}
     listed = {(project.path.parent / entry).resolve() for entry in project.init}

@@ -215,9 +215,12 @@ def _replace_opensearch(container: Container) -> Replacement:
 
 
 def _replace_elasticsearch(container: Container) -> Replacement:
-    if not re.search(r":7\.(?:[0-9]|1[0-3])\b", container.image):
-        raise NotReplaceable("Orrery implements OpenSearch's API, which only clients of Elasticsearch 7.0 to 7.13 use")
-    return _serve("opensearch", "opensearch", 9200, container)
+    if re.search(r":[1-6]\.", container.image):
+        raise NotReplaceable("Orrery does not serve the clients of Elasticsearch 6 and earlier")
+    variables = container.environment
+    is_plain = ":7." in container.image or variables.get("xpack.security.enabled") == "false"
+    note = "" if is_plain else "it uses HTTPS and a password by default, and Orrery serves HTTP"
+    return _serve("elasticsearch", "opensearch", 9200, container, note)
 
 
 def _replace_jaeger(container: Container) -> Replacement:

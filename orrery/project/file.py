@@ -10,7 +10,14 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from cluster.deployment.catalog import ALIASES, SERVICES, default_services, import_service_module, service_name
+from cluster.deployment.catalog import (
+    ALIASES,
+    SERVICES,
+    default_services,
+    implied_settings,
+    import_service_module,
+    service_name,
+)
 from orrery import layout
 from orrery.project.templates import find_references, is_variable_name
 from orrery.settings import parse_settings
@@ -98,6 +105,7 @@ def parse_project(text: str, path: Path = Path(PROJECT_FILE)) -> Project:
     _reject_unknown_keys(project, (), document, KEYS)
     if "services" in document:
         project.services = _parse_services(project, document["services"])
+        project.settings += implied_settings(document["services"])
     if "profile" in document:
         project.profile = _require(project, ("profile",), document["profile"], str)
         if project.profile not in layout.PROFILES:

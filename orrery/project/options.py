@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from contextlib import chdir
 from dataclasses import dataclass
 
-from cluster.deployment.catalog import SERVICES, default_services, service_name
+from cluster.deployment.catalog import SERVICES, default_services, implied_settings, service_name
 from net.http.address import is_wildcard_address
 from orrery import layout
 from orrery.project.environment import require_defined_variables
@@ -59,7 +59,7 @@ def combine_options(
     """
     names = layout.parse_services(services)
     wanted = None if names is None else [service_name(name) for name in names]
-    changes = [setting_with_service_name(text) for text in settings]
+    changes = [*implied_settings(names or ()), *map(setting_with_service_name, settings)]
     if project is None:
         return ClusterOptions(wanted, profile, dev, ports, parse_settings(changes))
     check_project(project)

@@ -49,6 +49,8 @@ def client_environment(directory: ClusterDirectory, state: ClusterState) -> dict
         for variable in SERVICES[service].environment:
             if not (variable.endpoint or variable.value or variable.file):
                 continue
+            if variable.if_setting and chosen_value(state, variable.if_setting).lower() != "true":
+                continue
             if variable.file:
                 if certificate is not None:
                     variables[variable.name] = getattr(certificate, variable.file)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from cluster.pipeline import Caller
 from cluster.replica import Command, CommandRefused, Query, Steps
 from runtime.decode_errors import DECODE_ERRORS
-from services.search.errors import ILLEGAL_ARGUMENT, SearchError
+from services.search.errors import ILLEGAL_ARGUMENT, REASON_LENGTH_MAX, SearchError
 from services.search.options import glob_matches
 from services.search.permissions import reject_denied_alias
 from services.search.records import shard_key
@@ -21,6 +21,26 @@ EXPRESSION_PARTS_MAX = 1000
 COMPARISONS_MAX = 50_000
 """The maximum comparisons of an expression's patterns with the names that contain their longest literal part."""
 DECODED_BYTES_PER_STEP = 256 << 10
+
+
+class Block(NamedTuple):
+    """A setting under `index.blocks`, with the operations that it rejects."""
+
+    id: int
+    description: str
+    levels: tuple[str, ...]
+
+    def error(self, index: str) -> SearchError:
+        status, label = (429, "TOO_MANY_REQUESTS") if self.id == 12 else (403, "FORBIDDEN")
+        reason = f"index [{index}] blocked by: [{label}/{self.id}/{self.description}];"
+        return SearchError("cluster_block_exception", reason, status)
+
+
+BLOCKS = {
+    "read_only": Block(5, "index read-only (api)", ("write", "metadata_write")),
+    "write": Block(8, "index write (api)", ("write",)),
+    "read_only_allow_delete": Block(12, "index read-only / allow delete (api)", ("write", "metadata_write")),
+}
 
 
 class Index(Struct, frozen=True):
@@ -42,6 +62,12 @@ class Index(Struct, frozen=True):
     @property
     def shard_keys(self) -> list[bytes]:
         return [shard_key(self.id, number) for number in range(int(self.settings["number_of_shards"]))]
+
+    @property
+    def blocks(self) -> list[str]:
+        """The keys of `BLOCKS` that are set."""
+        own = self.settings.get("blocks", {})
+        return [name for name in BLOCKS if own.get(name, "").lower() == "true"] if own else []
 
     def route(self, routing: str) -> bytes:
         """Returns the key of the shard for a routing value or document ID."""
@@ -78,7 +104,9 @@ class Expansion(NamedTuple):
 
 def index_not_found(name: str) -> SearchError:
     """Returns the error for a missing index."""
-    return SearchError("index_not_found_exception", f"no such index [{name}]", 404)
+    name = name[:REASON_LENGTH_MAX]
+    details = {"index": name, "resource.id": name, "resource.type": "index_or_alias", "index_uuid": "_na_"}
+    return SearchError("index_not_found_exception", f"no such index [{name}]", 404, details)
 
 
 def require_open(index: Index) -> None:
@@ -105,8 +133,9 @@ class _Comparisons:
         return glob_matches(pattern, name)
 
 
-def _distinct(filters: Iterable[Any]) -> list[Any]:
-    return [*{encode(each): each for each in filters}.values()]
+def _any_of(filters: Iterable[Any]) -> Any:
+    distinct = [*{encode(each): each for each in filters}.values()]
+    return distinct[0] if len(distinct) == 1 else {"bool": {"should": distinct}}
 
 
 def _visible_names(allowed: list[Index], caller: Caller, action: str, expansion: Expansion) -> list[tuple[str, Index]]:
@@ -126,7 +155,7 @@ class Catalog(Struct):
     version: int = 0
     indexes: dict[str, Index] = {}
     templates: dict[str, dict[str, Any]] = {}
-    """The templates by `_template/NAME` or `_index_template/NAME`."""
+    """The templates by `KIND/NAME`, such as `_template/logs`, and the settings of the cluster."""
 
     def named(self, name: str) -> list[Target]:
         """Returns the index with this name, or the indexes of the alias with this name."""
@@ -185,9 +214,7 @@ class Catalog(Struct):
             for target in targets:
                 found.setdefault(target.entry.name, {})[id(target.filter)] = target.filter
         return [
-            Target(
-                self.indexes[name], None if id(None) in filters else {"bool": {"should": _distinct(filters.values())}}
-            )
+            Target(self.indexes[name], None if id(None) in filters else _any_of(filters.values()))
             for name, filters in sorted(found.items())
         ]
 
@@ -229,18 +256,36 @@ class Catalog(Struct):
 
         Raises SearchError and AccessDenied.
         """
+        index = self.write_index(name, caller, action) if action == "write" else self._only_index(name, caller, action)
+        if index is not None:
+            require_open(index)
+            if action == "write" and (blocks := index.blocks):
+                raise BLOCKS[blocks[0]].error(index.name)
+        return index
+
+    def write_index(self, name: str, caller: Caller, action: str) -> Index | None:
+        """Returns the index with this name, the write index of an alias, or None. Raises SearchError, AccessDenied."""
         reject_denied_alias(caller, action, name)
         indexes = [target.entry for target in self.named(name)]
-        if action == "write" and indexes and name not in self.indexes:
+        if indexes and name not in self.indexes:
             flags = [(each, each.aliases[name].get("is_write_index", len(indexes) == 1)) for each in indexes]
             if not (indexes := [each for each, is_write_index in flags if is_write_index]):
                 caller.require(action, name)
-                raise SearchError(ILLEGAL_ARGUMENT, f"no write index is defined for alias [{name}]")
+                raise SearchError(
+                    ILLEGAL_ARGUMENT,
+                    f"no write index is defined for alias [{name}]. The write index may be explicitly disabled using "
+                    "is_write_index=false or the alias points to multiple indices without one being designated as a "
+                    "write index",
+                )
+        caller.require(action, indexes[0].name if indexes else name)
+        return indexes[0] if indexes else None
+
+    def _only_index(self, name: str, caller: Caller, action: str) -> Index | None:
+        reject_denied_alias(caller, action, name)
+        indexes = [target.entry for target in self.named(name)]
         caller.require(action, indexes[0].name if indexes else name)
         if len(indexes) > 1:
             raise SearchError(ILLEGAL_ARGUMENT, f"alias [{name}] has more than one index associated with it")
-        for index in indexes:
-            require_open(index)
         return indexes[0] if indexes else None
 
 

@@ -13,7 +13,8 @@ from cluster.pipeline import Caller
 from cluster.replica import NoLeader, ReplicaError
 from cluster.replica.state import ReplicatedState
 from runtime import Runtime
-from services.search.catalog import Catalog, ChangeCatalog, Index, ReadCatalog
+from services.search.catalog import BLOCKS, Catalog, ChangeCatalog, Index, ReadCatalog
+from services.search.cluster_settings import require_auto_creation
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import merge_settings
@@ -122,6 +123,14 @@ def _validate(catalog: Catalog) -> None:
             writable.add(alias)
 
 
+def _reject_blocked_change(old: Index, new: Index | None) -> None:
+    """Raises SearchError if a read-only index is changed by a request that keeps its blocks."""
+    for name in old.blocks:
+        is_allowed = name == "read_only_allow_delete" if new is None else new.blocks != old.blocks
+        if "metadata_write" in BLOCKS[name].levels and not is_allowed:
+            raise BLOCKS[name].error(old.name)
+
+
 class ChangeSize:
     """Limits the size of a change, which contains each changed index or template whole."""
 
@@ -217,6 +226,8 @@ class CatalogStore:
                 _validate(new)
                 size = ChangeSize()
                 for name, index in indexes.items():
+                    if name in old.indexes:
+                        _reject_blocked_change(old.indexes[name], index)
                     if index is not None:
                         indexes[name] = new.indexes[name] = replace(index, version=new.version)
                 encoded = {name: size.add(name, index) for name, index in indexes.items()}
@@ -227,24 +238,35 @@ class CatalogStore:
                 await asyncio.sleep(0.01 * attempt * self._runtime.random.random())
         raise SearchError("rejected_execution_exception", "too many concurrent changes of the catalog", 429)
 
-    async def create(self, name: str, body: Any, caller: Caller, *, if_missing: bool = False) -> Catalog:
-        """Creates an index from the matching templates and `body`. The caller needs `admin` for aliases in `body`."""
+    async def build(self, catalog: Catalog, name: str, body: Any, caller: Caller) -> Index:
+        """Builds an index from the matching templates and `body`. The caller needs `admin` for aliases in `body`."""
+        self._check_creation(name, body, caller)
+        if catalog.named(name):
+            raise SearchError("resource_already_exists_exception", f"index [{name}] already exists")
+        build = partial(_build_from_templates, catalog, name, body)
+        return replace(
+            await self.budget().run(build, [body, *catalog.templates.values()]),
+            id=int.from_bytes(self._runtime.random.bytes(8), "big") >> 1,
+            created_ms=int(self._runtime.clock.wall_s() * 1000),
+        )
+
+    def _check_creation(self, name: str, body: Any, caller: Caller) -> None:
         validate_name(name)
         self.require_free_space()
         for alias in Options("index", body).object("aliases"):
             caller.require("admin", alias.replace("{index}", name))
 
-        async def edit(catalog: Catalog) -> None:
-            if not catalog.named(name):
-                build = partial(_build_from_templates, catalog, name, body)
-                catalog.indexes[name] = replace(
-                    await self.budget().run(build, [body, *catalog.templates.values()]),
-                    id=int.from_bytes(self._runtime.random.bytes(8), "big") >> 1,
-                    created_ms=int(self._runtime.clock.wall_s() * 1000),
-                )
-            elif not if_missing:
-                raise SearchError("resource_already_exists_exception", f"index [{name}] already exists")
+    async def create(self, name: str, body: Any, caller: Caller, *, if_missing: bool = False) -> Catalog:
+        """Adds a new index to the catalog. `if_missing` is set for the first write to an unknown name."""
 
+        async def edit(catalog: Catalog) -> None:
+            if if_missing:
+                if catalog.named(name):
+                    return
+                require_auto_creation(catalog, name)
+            catalog.indexes[name] = await self.build(catalog, name, body, caller)
+
+        self._check_creation(name, body, caller)  # An invalid request does not wait for other changes.
         return await self.change(edit)
 
 

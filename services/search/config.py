@@ -22,6 +22,10 @@ class SearchSection(ReplicationSection, frozen=True, forbid_unknown_fields=True,
     """
     timeout_ms: Annotated[int, Meta(ge=1, le=3_600_000)] = 30_000
     """Milliseconds that a search may queue and run on one shard. A request can lower the limit with `timeout`."""
+    elasticsearch_clients: bool = False
+    """Whether to send the product header, version and media types that the clients of Elasticsearch 7.14 to 9 require.
+    `--services elasticsearch` turns it on.
+    """
 
     def __post_init__(self) -> None:
         super().__post_init__()

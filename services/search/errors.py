@@ -12,15 +12,17 @@ REASON_LENGTH_MAX = 1000
 class SearchError(Exception):
     """A rejected request, with OpenSearch's error type and an HTTP status."""
 
-    def __init__(self, error_type: str, reason: str, status: int = 400) -> None:
+    def __init__(self, error_type: str, reason: str, status: int = 400, details: dict[str, Any] | None = None) -> None:
         super().__init__(reason[:REASON_LENGTH_MAX])
         self.error_type = error_type
         self.reason = reason[:REASON_LENGTH_MAX]
         self.status = status
+        self.details = details or {}
+        """Further fields of the error object."""
 
     def cause(self) -> dict[str, Any]:
         """Returns the error object of a bulk item or a shard failure."""
-        return {"type": self.error_type, "reason": self.reason}
+        return {"type": self.error_type, "reason": self.reason, **self.details}
 
     def body(self) -> dict[str, Any]:
         """Returns the body of an error response."""

@@ -1,7 +1,6 @@
 """Assembles the search process: the catalog, the document groups, the feeder and the APIs."""
 
 import asyncio
-from typing import Any
 
 from cluster.jobs import spawn_job
 from cluster.pb.orrery.search.v1 import search_pb2
@@ -12,10 +11,14 @@ from runtime import Disk
 from runtime.real import RealDisk
 from runtime.tasks import TaskScope
 from services.search.api.admin import AdminApi
+from services.search.api.cat import CatApi
+from services.search.api.cluster import ClusterApi
 from services.search.api.data_routes import add_data_routes
 from services.search.api.indexes import IndexApi
+from services.search.api.maintenance import MaintenanceApi
 from services.search.api.rest import BODY_BYTES_MAX, RestApi
-from services.search.catalog import Catalog, Index
+from services.search.api.templates import KINDS, TemplateApi
+from services.search.catalog import Catalog
 from services.search.catalog_store import CatalogStore
 from services.search.config import SearchConfig
 from services.search.documents import DocumentStore
@@ -24,8 +27,9 @@ from services.search.engine.real.index import TantivyIndexes
 from services.search.faults import RefreshPoints
 from services.search.feeder import Feeder
 from services.search.metrics import SearchMetrics, register_request_metrics
+from services.search.nodes import Nodes
 from services.search.permissions import PERMISSIONS
-from services.search.records import GROUPS, Records, group_of
+from services.search.records import GROUPS, Records
 from services.search.searches import Searches
 from storage.lsm.options import LsmOptions
 
@@ -69,7 +73,9 @@ class SearchService(ShardedService[SearchConfig]):
         super().__init__(process, config, ENGINE_BUDGET)
         self._indexes = create_indexes(process.disk)
         self._metrics = SearchMetrics(process.metrics)
-        self.rest = RestApi(process.pipeline)
+        self.rest = RestApi(
+            process.pipeline, process.runtime.clock.wall_s, elasticsearch_clients=config.search.elasticsearch_clients
+        )
         register_request_metrics(process.metrics, self.rest.protocol, self.rest.operation_label)
         self._port = process.grpc_port(
             config.search.listen, [search_pb2.DESCRIPTOR], rest=(self.rest, HTTP_LIMITS), checks_host=True
@@ -100,7 +106,21 @@ class SearchService(ShardedService[SearchConfig]):
         self.searches.register_rpc(self.internal_port.server)
         AdminApi(catalog, feeder).register(self._port.server)
         add_data_routes(self.rest, catalog, documents, self.searches)
-        IndexApi(self.rest, catalog, documents, feeder, self._health)
+        address = self.config.search.advertise or self.config.search.listen
+        nodes = Nodes(
+            self.identity,
+            self.channel,
+            self.groups,
+            lambda: self.host.replicas[CATALOG_GROUP].leadership.leader,
+            address,
+        )
+        nodes.register_rpc(self.internal_port.server)
+        IndexApi(self.rest, catalog)
+        MaintenanceApi(self.rest, catalog, documents, feeder)
+        ClusterApi(self.rest, catalog, nodes)
+        CatApi(self.rest, catalog, documents, feeder, nodes)
+        for kind in KINDS:
+            TemplateApi(self.rest, catalog, kind)
 
     def start_tasks(self, scope: TaskScope) -> None:
         super().start_tasks(scope)
@@ -126,19 +146,3 @@ class SearchService(ShardedService[SearchConfig]):
             await asyncio.sleep(EXPIRY_INTERVAL_S)
             self.searches.expire_scrolls()
             self._refresh_points.release_if_unused()
-
-    def _health(self, indexes: list[Index]) -> dict[str, Any]:
-        """Returns `red` if a shard has no leader, and `yellow` if a group that this node leads has a lagging member."""
-        replicas = [self.groups.shards[group_of(key)].replica for index in indexes for key in index.shard_keys]
-        active = sum(bool(each.leadership.leader) for each in replicas)
-        status = (
-            "red" if active < len(replicas) else "yellow" if any(each.lagging_members for each in replicas) else "green"
-        )
-        return {
-            "cluster_name": "orrery",
-            "status": status,
-            "timed_out": False,
-            "number_of_nodes": len(self.identity.members),
-            "active_primary_shards": active,
-            "unassigned_shards": len(replicas) - active,
-        }

@@ -8,7 +8,8 @@ from typing import Any
 
 import msgspec
 
-from services.search.errors import PARSING, SearchError, unsupported
+from runtime.durations import parse_duration
+from services.search.errors import ILLEGAL_ARGUMENT, PARSING, SearchError, unsupported
 
 JSON_DEPTH_MAX = 100
 DIAGNOSED_BYTES_MAX = 64 << 10
@@ -65,6 +66,14 @@ def as_text(value: Any, error_type: str = PARSING) -> str:
     if isinstance(value, int | float):
         return str(value).lower()
     raise SearchError(error_type, f"expected a string, number or boolean but found [{type(value).__name__}]")
+
+
+def parse_seconds(text: str) -> float:
+    """Returns a duration such as `2m` in seconds. Raises SearchError."""
+    try:
+        return parse_duration(text[:-1] + "h") * 24e-9 if text.endswith("d") else parse_duration(text) * 1e-9
+    except ValueError:
+        raise SearchError(ILLEGAL_ARGUMENT, f"failed to parse the duration [{text}]") from None
 
 
 def glob_matches(pattern: str, name: str) -> bool:

@@ -2,6 +2,8 @@
 
 from cluster.spec import EnvironmentVariable, PortSpec, ServiceSpec, StandardPort
 
+_ELASTICSEARCH = "search.elasticsearch_clients"
+
 SPEC = ServiceSpec(
     name="search",
     service="services.search.main:SearchService",
@@ -15,10 +17,12 @@ SPEC = ServiceSpec(
     standard_ports=(StandardPort("opensearch", "opensearch", 9200),),
     environment=(
         EnvironmentVariable("OPENSEARCH_URL", "opensearch", takes_all=False),
+        EnvironmentVariable("ELASTICSEARCH_URL", "opensearch", takes_all=False, if_setting=_ELASTICSEARCH),
         EnvironmentVariable("OPENSEARCH_CA_CERTS", file="ca"),
     ),
+    alias_settings={"elasticsearch": _ELASTICSEARCH},
     examples=("curl {opensearch}/_cat/indices",),
     command="load files into search indexes, and query them",
     is_optional=True,
-    extra_modules=("tantivy",),
+    extra_modules=("tantivy", "numpy", "re2"),
 )

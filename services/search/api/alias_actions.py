@@ -9,8 +9,9 @@ from msgspec.structs import replace
 
 from runtime.pacing import CooperativeYielder
 from services.search.api.rest import Call
-from services.search.catalog import Catalog, Expansion, Index
+from services.search.catalog import Catalog, Expansion, Index, index_not_found
 from services.search.catalog_store import ALIASES_MAX, CatalogStore, alias_definition, validate_name
+from services.search.cluster_settings import require_explicit_names
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.options import Options, glob_matches
 from services.search.permissions import reject_denied_alias
@@ -61,6 +62,7 @@ class AliasActions:
         self._before = replace(catalog, indexes=dict(catalog.indexes))
         self._removable: dict[str, Index] = {}
         """The earlier entry of an index, with only the aliases that the client may remove."""
+        self._removed_indexes: set[str] = set()
         self._work = 0
         self._budget = store.budget()
         self._yielder = CooperativeYielder()
@@ -69,12 +71,22 @@ class AliasActions:
         """Changes the catalog. Raises SearchError and AccessDenied."""
         if not sum([await self._apply_action(each) for each in actions]):
             raise _aliases_not_found("none of the aliases to remove exists")
+        for name in self._removed_indexes:
+            if not self._catalog.indexes.pop(name).aliases.keys() <= self._before.indexes[name].aliases.keys():
+                raise index_not_found(name)  # The alias that an action adds to it would be lost.
 
     async def _apply_action(self, action: Any) -> bool:
         """Returns False if the action finds no alias to remove and has no `must_exist`."""
         kind, body = Options("actions", action).only_entry()
         options = Options(kind, body)
         expression = ",".join(options.texts("index") + options.texts("indices"))
+        if kind == "remove_index" and expression:
+            options.finish("must_exist")
+            require_explicit_names(self._before, expression)
+            for index in await self._resolve(expression):
+                await self._add_work(_NAME_WORK)
+                self._removed_indexes.add(index.name)
+            return True
         names = options.texts("alias") + options.texts("aliases")
         if kind not in ("add", "remove") or not expression or not 0 < len(names) <= ALIASES_MAX:
             raise unsupported(f"the alias action [{kind}] with these options")

@@ -1,6 +1,6 @@
-"""The APIs for indexes, mappings, settings, aliases, templates and the state of the cluster."""
+"""The APIs for indexes, and their mappings, settings and aliases."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from typing import Any
 
@@ -8,27 +8,75 @@ from msgspec.structs import replace
 
 from services.search.api.alias_actions import AliasActions, select_aliases
 from services.search.api.rest import ACKNOWLEDGED, EXPANSION_PARAMETERS, Call, RestApi
-from services.search.catalog import Catalog, Expansion, Index, index_not_found
-from services.search.catalog_store import ALIASES_MAX, CatalogStore, ChangeSize, build_index, is_changed, validate_name
-from services.search.documents import DocumentStore
+from services.search.catalog import BLOCKS, Catalog, Expansion, Index, index_not_found
+from services.search.catalog_store import ALIASES_MAX, CatalogStore, ChangeSize, is_changed
+from services.search.cluster_settings import require_explicit_names
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
-from services.search.feeder import Feeder
 from services.search.mapping.analyze_api import analyze
 from services.search.mapping.mapping import Mapping
-from services.search.mapping.settings import merge_settings
+from services.search.mapping.settings import default_settings, flatten_settings, merge_settings, nest_settings
 from services.search.options import Options, as_list, glob_matches
 
-API_VERSION = "3.5.0"
+PATTERNS_MAX = 100
 # OpenSearch's defaults for the index expression of each kind of change.
 _DELETE = Expansion(aliases=False, is_strict=True)
 _OPEN_OR_CLOSE = Expansion(is_strict=True)
 _REDEFINE = Expansion(allow_none=False, is_strict=True)
+_SHARDS_ACKNOWLEDGED: dict[str, Any] = {"acknowledged": True, "shards_acknowledged": True}
 
 
-def _settings(index: Index) -> Any:
+async def find_indexes(catalog: CatalogStore, call: Call, expression: str) -> list[Index]:
+    """Returns the indexes that a request reads, as its client may see them. Raises SearchError and AccessDenied."""
+    targets = (await catalog.read()).resolve(expression, call.caller, "read", call.expansion())
+    return [each.entry.without_denied_aliases(call.caller, "read") for each in targets]
+
+
+def render_settings(call: Call, flat: dict[str, Any]) -> dict[str, Any]:
+    """Returns settings with dotted keys in the form that the parameter `flat_settings` selects."""
+    return flat if call.flag("flat_settings") else nest_settings(flat)
+
+
+def _patterns(text: str) -> list[str]:
+    if len(patterns := text.split(",")) > PATTERNS_MAX:
+        raise SearchError(ILLEGAL_ARGUMENT, f"a request can have at most {PATTERNS_MAX} names or patterns")
+    return patterns
+
+
+def _select_settings(call: Call, settings: dict[str, Any], names: str) -> dict[str, Any]:
+    if names == "_all" and not call.flag("flat_settings"):
+        return {"index": settings}
+    flat = {f"index.{key}": value for key, value in flatten_settings(settings).items()}
+    patterns = _patterns("*" if names == "_all" else names)
+    return render_settings(call, {key: flat[key] for key in flat if any(glob_matches(each, key) for each in patterns)})
+
+
+def settings_of(call: Call, index: Index, names: str = "_all") -> dict[str, Any]:
+    """Returns the settings of an index that match a comma-separated list of patterns."""
+    derived = {"uuid": index.uuid, "provided_name": index.name, "creation_date": str(index.created_ms)}
+    return _select_settings(call, index.settings | derived, names)
+
+
+def _settings_sections(call: Call, index: Index, names: str = "_all") -> dict[str, Any]:
+    sections = {"settings": settings_of(call, index, names)}
+    if call.flag("include_defaults"):
+        sections["defaults"] = _select_settings(call, default_settings(index.settings), names)
+    return sections
+
+
+def _leaves(definition: dict[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
+    """Yields the full name and the definition of each field and multi-field that is not an object."""
+    for section in ("properties", "fields"):
+        for name, field in definition.get(section, {}).items():
+            if field.get("type", "object") not in ("object", "nested"):
+                yield prefix + name, field
+            yield from _leaves(field, f"{prefix}{name}.")
+
+
+def _field_mappings(index: Index, patterns: list[str]) -> dict[str, Any]:
     return {
-        "index": index.settings
-        | {"uuid": index.uuid, "provided_name": index.name, "creation_date": str(index.created_ms)}
+        name: {"full_name": name, "mapping": {name.rpartition(".")[2]: field}}
+        for name, field in _leaves(index.mappings)
+        if any(glob_matches(pattern, name) for pattern in patterns)
     }
 
 
@@ -39,37 +87,26 @@ async def _with_state(index: Index, *, is_closed: bool) -> Index:
 class IndexApi:
     """Converts requests to reads and changes of the catalog."""
 
-    def __init__(
-        self,
-        rest: RestApi,
-        catalog: CatalogStore,
-        documents: DocumentStore,
-        feeder: Feeder,
-        health: Callable[[list[Index]], dict[str, Any]],
-    ) -> None:
+    def __init__(self, rest: RestApi, catalog: CatalogStore) -> None:
         self._catalog = catalog
-        self._documents = documents
-        self._feeder = feeder
-        self._health = health
         alias = "/{index}/_alias/{name} /{index}/_aliases/{name}"
         aliases = "/_alias /_aliases /_alias/{name} /{index}/_alias /{index}/_alias/{name}"
+        fields = "/_mapping/field/{name} /{index}/_mapping/field/{name}"
         for name, methods, templates, handler in (
-            ("info", "GET", "/", self.info),
-            ("cluster.health", "GET", "/_cluster/health /_cluster/health/{index}", self.health),
-            ("cluster.state", "GET", "/_cluster/state/metadata /_cluster/state/metadata/{index}", self.metadata),
-            ("indices.stats", "GET", "/_stats /_stats/{name} /{index}/_stats /{index}/_stats/{name}", self.stats),
             ("indices.create", "PUT", "/{index}", self.create_index),
-            ("indices.get", "GET", "/{index}", self.get_index),
             ("indices.analyze", "GET POST", "/_analyze /{index}/_analyze", self.analyze),
             ("indices.get_mapping", "GET", "/_mapping /{index}/_mapping", self.get_mapping),
-            ("indices.get_settings", "GET", "/_settings /{index}/_settings", self.get_settings),
+            ("indices.get_field_mapping", "GET", fields, self.get_field_mapping),
             ("indices.get_alias", "GET", aliases, self.get_alias),
             ("indices.put_alias", "PUT POST", alias, self.put_alias),
             ("indices.delete_alias", "DELETE", alias, self.delete_alias),
             ("indices.update_aliases", "POST", "/_aliases", self.update_aliases),
         ):
             rest.add_operation(name, methods, templates, handler)
-        rest.add_operation("indices.refresh", "GET POST", "/_refresh /{index}/_refresh", self.refresh, is_write=True)
+        settings = "/_settings /_settings/{name} /{index}/_settings /{index}/_settings/{name}"
+        rest.add_operation("indices.get", "GET", "/{index}", self.get_index, "flat_settings include_defaults")
+        rest.add_operation("indices.get_settings", "GET", settings, self.get_settings, "flat_settings include_defaults")
+        rest.add_operation("indices.add_block", "PUT", "/{index}/_block/{name}", self.add_block, EXPANSION_PARAMETERS)
         rest.add_operation("indices.delete", "DELETE", "/{index}", self.delete_index, EXPANSION_PARAMETERS)
         rest.add_operation("indices.close", "POST", "/{index}/_close", self.close_index, EXPANSION_PARAMETERS)
         rest.add_operation("indices.open", "POST", "/{index}/_open", self.open_index, EXPANSION_PARAMETERS)
@@ -79,110 +116,53 @@ class IndexApi:
         rest.add_operation(
             "indices.put_settings", "PUT", "/_settings /{index}/_settings", self.put_settings, EXPANSION_PARAMETERS
         )
-        rest.add_operation("cat.indices", "GET", "/_cat/indices /_cat/indices/{index}", self.cat_indices, "h v")
-        for kind in ("_template", "_index_template"):
-            _TemplateApi(rest, catalog, kind)
 
     async def _find(self, call: Call, expression: str) -> list[Index]:
-        targets = (await self._catalog.read()).resolve(expression, call.caller, "read", call.expansion())
-        return [each.entry.without_denied_aliases(call.caller, "read") for each in targets]
+        return await find_indexes(self._catalog, call, expression)
 
     async def _edit(
         self, call: Call, expression: str, default: Expansion, edit: Callable[[Index], Awaitable[Index]]
-    ) -> Any:
+    ) -> list[str]:
+        """Changes the selected indexes, and returns their names."""
+
         async def edit_all(catalog: Catalog) -> None:
+            if default is _OPEN_OR_CLOSE:
+                require_explicit_names(catalog, expression)
             size = ChangeSize()  # An oversized change fails before the remaining indexes are processed.
+            names.clear()
             for index, _ in catalog.resolve(expression, call.caller, "admin", call.expansion(default)):
+                names.append(index.name)
                 if is_changed(index, edited := await edit(index)):
                     size.add(index.name, edited)
                     catalog.indexes[index.name] = edited
 
+        names: list[str] = []
         await self._catalog.change(edit_all)
-        return ACKNOWLEDGED
+        return names
 
     async def _redefine(self, call: Call, expression: str, edit: Callable[[Index, dict[str, Any]], Index]) -> Any:
         """Applies the request's body to each index. `edit` can run in a thread."""
         body, budget = call.json(), self._catalog.budget()
-        return await self._edit(
+        await self._edit(
             call, expression, _REDEFINE, lambda index: budget.run(partial(edit, index, body), [index, body])
         )
-
-    async def info(self, call: Call) -> Any:
-        return {"cluster_name": "orrery", "version": {"distribution": "opensearch", "number": API_VERSION}}
-
-    async def health(self, call: Call, index: str = "") -> Any:
-        return self._health(await self._find(call, index))
-
-    async def metadata(self, call: Call, index: str = "") -> Any:
-        indexes = {
-            each.name: {
-                "state": "close" if each.is_closed else "open",
-                "settings": _settings(each),
-                "mappings": {"_doc": each.mappings} if each.mappings else {},
-                "aliases": [*each.aliases],
-            }
-            for each in await self._find(call, index)
-        }
-        return {"metadata": {"indices": indexes}}
-
-    async def stats(self, call: Call, index: str = "", name: str = "_all") -> Any:
-        """Returns the number and size of the documents. `total` equals `primaries`, because it counts one replica."""
-        metrics = ["docs", "store"] if name == "_all" else sorted(set(name.split(",")))
-        if unknown := set(metrics) - {"docs", "store"}:
-            raise unsupported(f"the metric [{min(unknown)}]")
-
-        def summary(keys: list[bytes]) -> dict[str, Any]:
-            headers = [self._feeder.records(key).header(key) for key in keys]
-            values = {
-                "docs": {"count": sum(each.documents for each in headers)},
-                "store": {"size_in_bytes": sum(each.size_bytes for each in headers)},
-            }
-            return {copy: {metric: values[metric] for metric in metrics} for copy in ("primaries", "total")}
-
-        found = [each for each in await self._find(call, index) if not each.is_closed]
-        keys = [key for each in found for key in each.shard_keys]
-        await self._documents.read_barrier(keys)  # Curator deletes the indexes that are reported as empty.
-        return {
-            "_shards": {"total": len(keys), "successful": len(keys), "failed": 0},
-            "_all": summary(keys),
-            "indices": {each.name: {"uuid": each.uuid, **summary(each.shard_keys)} for each in found},
-        }
-
-    async def cat_indices(self, call: Call, index: str = "") -> Any:
-        rows, columns = [], ["health", "status", "index", "uuid", "pri", "docs.count", "store.size"]
-        if not set(selected := call.names("h") or columns) <= set(columns):
-            raise unsupported(f"a column other than {columns}")
-        for each in await self._find(call, index):
-            headers = [self._feeder.records(key).header(key) for key in each.shard_keys]
-            values = [
-                self._health([each])["status"],
-                "close" if each.is_closed else "open",
-                each.name,
-                each.uuid,
-                len(headers),
-            ]
-            values += [sum(own.documents for own in headers), f"{sum(own.size_bytes for own in headers)}b"]
-            rows.append({name: str(values[columns.index(name)]) for name in selected})
-        if call.options.text("format", "") == "json":
-            return rows
-        return "".join(
-            " ".join(line) + "\n" for line in [selected] * call.flag("v") + [[*row.values()] for row in rows]
-        )
+        return ACKNOWLEDGED
 
     async def create_index(self, call: Call, index: str) -> Any:
         call.caller.require("admin", index)
         await self._catalog.create(index, call.json(), call.caller)
-        return {"acknowledged": True, "shards_acknowledged": True, "index": index}
+        return _SHARDS_ACKNOWLEDGED | {"index": index}
 
     async def get_index(self, call: Call, index: str) -> Any:
         found = await self._find(call, index)
         return {
-            each.name: {"aliases": each.aliases, "mappings": each.mappings, "settings": _settings(each)}
+            each.name: {"aliases": each.aliases, "mappings": each.mappings, **_settings_sections(call, each)}
             for each in found
         }
 
     async def delete_index(self, call: Call, index: str) -> Any:
         async def edit(catalog: Catalog) -> None:
+            require_explicit_names(catalog, index)
             for each, _ in catalog.resolve(index, call.caller, "admin", call.expansion(_DELETE)):
                 del catalog.indexes[each.name]
 
@@ -192,17 +172,22 @@ class IndexApi:
         return ACKNOWLEDGED
 
     async def close_index(self, call: Call, index: str) -> Any:
-        return await self._edit(call, index, _OPEN_OR_CLOSE, partial(_with_state, is_closed=True))
+        names = await self._edit(call, index, _OPEN_OR_CLOSE, partial(_with_state, is_closed=True))
+        return _SHARDS_ACKNOWLEDGED | {"indices": {name: {"closed": True} for name in names}}
 
     async def open_index(self, call: Call, index: str) -> Any:
-        return await self._edit(call, index, _OPEN_OR_CLOSE, partial(_with_state, is_closed=False))
+        await self._edit(call, index, _OPEN_OR_CLOSE, partial(_with_state, is_closed=False))
+        return _SHARDS_ACKNOWLEDGED
 
-    async def refresh(self, call: Call, index: str = "") -> Any:
-        targets = (await self._catalog.read()).resolve(index, call.caller, "write", call.expansion())
-        keys = [key for each in targets for key in each.entry.shard_keys]
-        failed = await self._documents.refresh(keys)
-        call.status = 503 if failed else 200
-        return {"_shards": {"total": len(keys), "successful": len(keys) - failed, "failed": failed}}
+    async def add_block(self, call: Call, index: str, name: str) -> Any:
+        def edit(each: Index) -> Index:
+            return replace(each, settings=merge_settings(each.settings, {f"blocks.{name}": True}))
+
+        if name not in BLOCKS:
+            raise unsupported(f"the block [{name}]")
+        budget = self._catalog.budget()
+        names = await self._edit(call, index, _OPEN_OR_CLOSE, lambda each: budget.run(partial(edit, each), [each]))
+        return _SHARDS_ACKNOWLEDGED | {"indices": [{"name": each, "blocked": True} for each in names]}
 
     async def analyze(self, call: Call, index: str = "") -> Any:
         if not index:
@@ -215,6 +200,13 @@ class IndexApi:
     async def get_mapping(self, call: Call, index: str = "") -> Any:
         return {each.name: {"mappings": each.mappings} for each in await self._find(call, index)}
 
+    async def get_field_mapping(self, call: Call, name: str, index: str = "") -> Any:
+        patterns, budget = _patterns(name), self._catalog.budget()
+        return {
+            each.name: {"mappings": await budget.run(partial(_field_mappings, each, patterns), [each] * len(patterns))}
+            for each in await self._find(call, index)
+        }
+
     async def put_mapping(self, call: Call, index: str) -> Any:
         def edit(each: Index, body: dict[str, Any]) -> Index:
             mapping = self._catalog.cached_mapping(each) or Mapping(each.settings, each.mappings)
@@ -222,8 +214,13 @@ class IndexApi:
 
         return await self._redefine(call, index, edit)
 
-    async def get_settings(self, call: Call, index: str = "") -> Any:
-        return {each.name: {"settings": _settings(each)} for each in await self._find(call, index)}
+    async def get_settings(self, call: Call, index: str = "", name: str = "_all") -> Any:
+        found, budget = {}, self._catalog.budget()
+        for each in await self._find(call, index):
+            sections = await budget.run(partial(_settings_sections, call, each, name), [each.settings])
+            if any(sections.values()):
+                found[each.name] = sections
+        return found
 
     async def put_settings(self, call: Call, index: str = "") -> Any:
         def edit(each: Index, body: dict[str, Any]) -> Index:
@@ -263,68 +260,4 @@ class IndexApi:
         if not 0 < len(actions) <= ALIASES_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"a request requires 1 to {ALIASES_MAX} alias actions")
         await self._catalog.change(lambda catalog: AliasActions(call, self._catalog, catalog).apply(actions))
-        return ACKNOWLEDGED
-
-
-class _TemplateApi:
-    """The legacy (`_template`) or composable (`_index_template`) templates."""
-
-    def __init__(self, rest: RestApi, catalog: CatalogStore, kind: str) -> None:
-        self._catalog = catalog
-        self._prefix = f"{kind}/"
-        self._is_legacy = kind == "_template"
-        rest.add_operation(f"indices.get{kind}", "GET", f"/{kind} /{kind}/{{name}}", self.get_template)
-        rest.add_operation(f"indices.put{kind}", "PUT POST", f"/{kind}/{{name}}", self.put_template, "create")
-        rest.add_operation(f"indices.delete{kind}", "DELETE", f"/{kind}/{{name}}", self.delete_template)
-
-    def _find(self, catalog: Catalog, name: str) -> dict[str, Any]:
-        found = {
-            key.removeprefix(self._prefix): each
-            for key, each in catalog.templates.items()
-            if glob_matches(self._prefix + name, key)
-        }
-        if not found and "*" not in name:
-            raise SearchError("index_template_missing_exception", f"index_template [{name}] missing", 404)
-        return found
-
-    async def get_template(self, call: Call, name: str = "*") -> Any:
-        call.caller.require("read", None)
-        found = self._find(await self._catalog.read(), name)
-        return (
-            found
-            if self._is_legacy
-            else {"index_templates": [{"name": key, "index_template": each} for key, each in found.items()]}
-        )
-
-    async def put_template(self, call: Call, name: str) -> Any:
-        call.caller.require("admin", None)
-        validate_name(name, "template")
-        options = Options("template", call.json())
-        template: dict[str, Any] = {"index_patterns": options.texts("index_patterns")}
-        if not template["index_patterns"]:
-            raise options.error("requires [index_patterns]")
-        if self._is_legacy:
-            layer = {key: options.object(key) for key in ("settings", "mappings", "aliases")}
-            template |= {"order": options.integer("order", 0, -(2**31)), **layer}
-        else:
-            layer = options.object("template")
-            template |= {"priority": options.integer("priority", 0), "template": layer}
-        options.finish("version", "_meta")
-        await self._catalog.budget().run(partial(build_index, "template", [layer]), [layer])
-
-        async def edit(catalog: Catalog) -> None:
-            if call.flag("create") and self._prefix + name in catalog.templates:
-                raise SearchError(ILLEGAL_ARGUMENT, f"index template [{name}] already exists")
-            catalog.templates[self._prefix + name] = template | options.unread
-
-        await self._catalog.change(edit)
-        return ACKNOWLEDGED
-
-    async def delete_template(self, call: Call, name: str) -> Any:
-        async def edit(catalog: Catalog) -> None:
-            for key in self._find(catalog, name):
-                del catalog.templates[self._prefix + key]
-
-        call.caller.require("admin", None)
-        await self._catalog.change(edit)
         return ACKNOWLEDGED

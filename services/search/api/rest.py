@@ -15,14 +15,17 @@ from cluster.pipeline.permissions import ANY_CLIENT
 from cluster.pipeline.rest import Parameters, RestDispatcher, Route, RouteHandler
 from net.http import Request, Response
 from net.rpc.grpc.framing import CallDataError, decompress_in_steps
-from runtime.durations import parse_duration
+from services.search.api.dated_names import resolve_dated_names
+from services.search.api.elasticsearch import elasticsearch_version, with_product_headers
 from services.search.api.faults import OpenSearchFaultSupport, SearchRequest
 from services.search.api.index_names import name_finder
+from services.search.api.response_filter import ResponseFilter
 from services.search.catalog import Expansion
 from services.search.documents import FAILURES, to_search_error
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.faults import CallFaults
 from services.search.options import Options, decode_json, reject_duplicate_keys
+from services.search.options import parse_seconds as parse_seconds
 
 BODY_BYTES_MAX = 100 << 20
 JSON_BYTES_MAX = 9 << 20
@@ -45,15 +48,17 @@ HINTS = frozenset((
     "source_content_type", "stats", "wait_for_active_shards", "wait_for_events", "wait_for_no_initializing_shards",
     "wait_for_no_relocating_shards", "wait_for_nodes", "wait_for_status",
 ))  # fmt: skip
-"""The URL parameters that every read accepts. They have no effect, except for `preference` in a search."""
+"""The URL parameters that every read accepts. Most have no effect."""
 _DEFAULTS = {"pipeline": "_none", "s": "index"} | dict.fromkeys(
-    ("flat_settings", "include_defaults", "lenient", "require_alias", "rest_total_hits_as_int"), "false"
+    ("flat_settings", "include_defaults", "include_type_name", "lenient", "require_alias", "rest_total_hits_as_int"),
+    "false",
 )
 """The URL parameters of which only the default value is supported."""
 _HEAD_OPERATIONS = {
     "info": "ping",
     "get": "exists",
     "get_source": "exists_source",
+    "cluster.get_component_template": "cluster.exists_component_template",
     "indices.get": "indices.exists",
     "indices.get_alias": "indices.exists_alias",
     "indices.get_template": "indices.exists_template",
@@ -75,6 +80,12 @@ class Call(msgspec.Struct):
     failure: dict[str, Any] | None = None
     """The `type` and `reason` of an item or a shard that failed, if the operation still returns a result."""
     faults: CallFaults | None = None
+    elasticsearch_version: str = ""
+    """The version of Elasticsearch whose responses the client expects, or empty for OpenSearch."""
+    wall_s: Callable[[], float] = float
+
+    def wall_ms(self) -> int:
+        return int(self.wall_s() * 1000)
 
     def elapsed_ms(self) -> int:
         return 1 + int((self.now_s() - self.started_s) * 1000)
@@ -115,22 +126,18 @@ def decode_object(data: bytes, *, floats_as_text: bool = False) -> dict[str, Any
     return Options("request", value).unread
 
 
-def parse_seconds(text: str) -> float:
-    """Returns a duration such as `2m` in seconds. Raises SearchError."""
-    try:
-        return parse_duration(text[:-1] + "h") * 24e-9 if text.endswith("d") else parse_duration(text) * 1e-9
-    except ValueError:
-        raise SearchError(ILLEGAL_ARGUMENT, f"failed to parse the duration [{text}]") from None
-
-
 class RestApi(RestDispatcher):
     """The REST API. A handler takes a `Call` and the path parameters, and returns a JSON value or text."""
 
-    def __init__(self, pipeline: Pipeline) -> None:
+    def __init__(
+        self, pipeline: Pipeline, wall_s: Callable[[], float] = float, *, elasticsearch_clients: bool = False
+    ) -> None:
         # Operations on all indexes skip those that the client may not use, so they would succeed without any grant.
         super().__init__(pipeline.protocol("opensearch"), ANY_CLIENT)
         self.protocol.fault_support = OpenSearchFaultSupport()
         self._now_s = pipeline.now_s
+        self._wall_s = wall_s
+        self._elasticsearch_clients = elasticsearch_clients
         self._url_parameters: dict[Operation, frozenset[str]] = {}
         self._labels = {self.unknown: UNKNOWN}
 
@@ -193,6 +200,11 @@ class RestApi(RestDispatcher):
                 raise SearchError(ILLEGAL_ARGUMENT, "a request cannot have both a body and the parameter [source]")
             content = source.encode()
         call = Call(request, Options("parameters", query, ILLEGAL_ARGUMENT), content, self._now_s, request.started_s)
+        call.wall_s = self._wall_s
+        call.elasticsearch_version = elasticsearch_version(http, is_enabled=self._elasticsearch_clients)
+        if "<" in parameters.get("index", "") and not request.operation.is_write:
+            parameters = {**parameters, "index": resolve_dated_names(parameters["index"], call.wall_ms())}
+        response_filter = ResponseFilter(query["filter_path"]) if "filter_path" in query else None
         if request.fault is not None or request.fault_kinds:
             call.faults = cast(SearchRequest, request).faults = CallFaults(
                 request.fault.kind if request.fault else None
@@ -200,7 +212,13 @@ class RestApi(RestDispatcher):
         result = await handler(call, **parameters)
         if call.failure is not None:
             request.set_error(call.failure["type"], call.failure["reason"])
-        return _response(call.status, result, query)
+        if response_filter is not None and not isinstance(result, str):
+            result = msgspec.Raw(await response_filter.apply(msgspec.json.encode(result)))
+        return self._respond(http, call.status, result, query)
+
+    def _respond(self, http: Request, status: int, result: Any, query: dict[str, str]) -> Response:
+        response = _response(status, result, query)
+        return with_product_headers(http, response) if self._elasticsearch_clients else response
 
     async def serve_unknown(self, request: HttpRequest, routes: Mapping[str, Route]) -> NoReturn:
         raise unsupported(f"the request [{request.http.method} {request.http.path}]")
@@ -210,7 +228,7 @@ class RestApi(RestDispatcher):
             return None
         failure = to_search_error(error)
         request.set_error(failure.error_type, failure.reason)
-        return _response(failure.status, failure.body(), _query_of(request.http))
+        return self._respond(request.http, failure.status, failure.body(), _query_of(request.http))
 
 
 def _parse_query(text: str) -> dict[str, str]:

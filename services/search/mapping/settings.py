@@ -34,6 +34,7 @@ LIMITS = {
 }
 """The limits that an index can set, with their defaults."""
 FLAGS = {"knn": False, "mapping.coerce": True, "mapping.ignore_malformed": False, "query_string.lenient": False}
+FLAGS |= dict.fromkeys(("blocks.read_only", "blocks.read_only_allow_delete", "blocks.write"), False)
 """The boolean settings, with their defaults."""
 _POSITIVE_LIMITS = ("max_result_window", "mapping.total_fields.limit")
 _STATIC = (
@@ -42,13 +43,16 @@ _STATIC = (
     "replication.type", "shard.check_on_startup", "similarity.*", "soft_deletes.*", "store.*",
 )  # fmt: skip
 _DYNAMIC = (
-    *LIMITS, "allocation.max_retries", "auto_expand_replicas", "compound_format", "gc_deletes", "indexing.slowlog.*",
+    *LIMITS, "allocation.max_retries", "auto_expand_replicas", "blocks.read_only", "blocks.read_only_allow_delete",
+    "blocks.write", "compound_format", "gc_deletes", "indexing.slowlog.*",
     "knn.*", "merge.*", "merge_on_flush.*", "number_of_replicas", "priority", "query.default_field", "refresh_interval",
     "requests.cache.enable", "routing.allocation.*", "routing.rebalance.enable", "search.concurrent*",
     "search.idle.after", "search.slowlog.*", "translog.*", "unassigned.node_left.delayed_timeout", "warmer.enabled",
     "write.wait_for_active_shards",
 )  # fmt: skip
 _ONLY_DEFAULTS = {
+    "blocks.metadata": "false",
+    "blocks.read": "false",
     "default_pipeline": "_none",
     "final_pipeline": "_none",
     "hidden": "false",
@@ -126,6 +130,13 @@ def nest_settings(flat: dict[str, Any]) -> dict[str, Any]:
                 key += f".{child}"
         node[key] = value
     return nested
+
+
+def default_settings(settings: dict[str, Any]) -> dict[str, Any]:
+    """Returns the default values of the settings that an index does not set."""
+    defaults = {name: as_text(value) for name, value in (LIMITS | FLAGS).items()} | _ONLY_DEFAULTS
+    defaults["refresh_interval"] = "1s"
+    return nest_settings({name: value for name, value in defaults.items() if _lookup(settings, name) is None})
 
 
 def merge_settings(current: dict[str, Any], update: Any, *, static: bool = True) -> dict[str, Any]:

@@ -232,7 +232,7 @@ def test_a_container_that_mounts_the_project_is_an_application(source, is_applic
         ("{image: valkey/valkey}", "it would share its data with first"),
         ("{image: redis, command: --user default off}", "ACL users"),
         ("{image: redis, command: 'sh -c \"redis-server --cluster-enabled yes & redis-cli ping\"'}", "Cluster"),
-        ("{image: elasticsearch:8.1.0}", "OpenSearch's API"),
+        ("{image: elasticsearch:6.8.0}", "Elasticsearch 6"),
         ("{image: localstack/localstack, environment: [SERVICES=lambda]}", "does not have lambda"),
         ("{image: minio/minio, profiles: [s3]}", "COMPOSE_PROFILES=s3"),
         ("{image: minio/minio, ports: [6379:9000]}", "first also publishes port 6379"),

@@ -1,0 +1,164 @@
+"""The `_cat` APIs, which return tables as text or JSON."""
+
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from operator import itemgetter
+from typing import Any
+
+from services.search.api.alias_actions import select_aliases
+from services.search.api.cluster import API_VERSION, CLUSTER_NAME, active_percent
+from services.search.api.indexes import find_indexes
+from services.search.api.rest import Call, RestApi
+from services.search.api.templates import stored_templates
+from services.search.catalog import Index
+from services.search.catalog_store import CatalogStore
+from services.search.documents import DocumentStore
+from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
+from services.search.feeder import Feeder
+from services.search.nodes import STATUSES, Nodes
+from services.search.options import glob_matches
+
+COLUMNS_MAX = 100
+_UNITS = ("b", "kb", "mb", "gb", "tb", "pb")
+_SHORT_NAMES = {
+    "a": "alias", "cd": "creation.date", "cds": "creation.date.string", "dc": "docs.count", "h": "health", "i": "index",
+    "idx": "index", "n": "name", "p": "pri", "r": "rep", "s": "status", "ss": "store.size", "st": "status",
+}  # fmt: skip
+
+
+class _Bytes(int):
+    """A size, which is shown in the unit of the parameter `bytes`."""
+
+
+def _cell(value: Any, unit: str) -> str:
+    if not isinstance(value, _Bytes):
+        return str(value).lower() if isinstance(value, bool) else str(value)
+    if unit:
+        return str(value >> 10 * "bkmgtp".index(unit[0]))
+    power = min(max(value.bit_length() - 1, 0) // 10, len(_UNITS) - 1)
+    return f"{(value * 10 >> 10 * power) / 10:g}{_UNITS[power]}"
+
+
+def _table(call: Call, columns: str, rows: Sequence[Sequence[Any]]) -> Any:
+    """Renders rows. The columns after a `|` are shown only if the parameter `h` selects them."""
+    names = columns.replace("|", "").split()
+
+    def position(name: str) -> int:
+        if (full := name if name in names else _SHORT_NAMES.get(name)) not in names:
+            raise unsupported(f"the column [{name}], which is not one of [{', '.join(names)}],")
+        return names.index(full)
+
+    if call.flag("help"):
+        return "".join(f"{name}\n" for name in names)
+    wanted, keys = call.names("h") or columns.partition("|")[0].split(), call.names("s")
+    if len(wanted) + len(keys) > COLUMNS_MAX:
+        raise SearchError(ILLEGAL_ARGUMENT, f"a request can name at most {COLUMNS_MAX} columns")
+    header = [name for each in wanted for name in ([n for n in names if glob_matches(each, n)] or [each])]
+    positions = {name: position(name) for name in header}
+    for key in reversed(keys):
+        at = position(key.removesuffix(":desc").removesuffix(":asc"))
+        rows = sorted(rows, key=itemgetter(at), reverse=key.endswith(":desc"))
+    unit = call.options.choice("bytes", ("", *_UNITS, *"kmgtp"), "")
+    cells = [[_cell(row[at], unit) for at in positions.values()] for row in rows]
+    if call.options.choice("format", ("json", "text", "txt"), "text") == "json":
+        return [dict(zip(positions, row, strict=True)) for row in cells]
+    cells = [[*positions]] * call.flag("v") + cells
+    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    return "".join(" ".join(map(str.ljust, row, widths)).rstrip() + "\n" for row in cells)
+
+
+def _time(call: Call) -> tuple[int, str]:
+    return call.wall_ms() // 1000, f"{datetime.fromtimestamp(call.wall_ms() // 1000, UTC):%H:%M:%S}"
+
+
+class CatApi:
+    """Lists indexes, aliases, templates and nodes."""
+
+    def __init__(
+        self, rest: RestApi, catalog: CatalogStore, documents: DocumentStore, feeder: Feeder, nodes: Nodes
+    ) -> None:
+        self._catalog = catalog
+        self._documents = documents
+        self._feeder = feeder
+        self._nodes = nodes
+        for name, parameter, handler, own in (
+            ("aliases", "name", self.cat_aliases, ""),
+            ("count", "index", self.cat_count, ""),
+            ("health", "", self.cat_health, ""),
+            ("indices", "index", self.cat_indices, "health"),
+            ("nodes", "", self.cat_nodes, "full_id"),
+            ("plugins", "", self.cat_plugins, ""),
+            ("templates", "name", self.cat_templates, ""),
+        ):
+            paths = f"/_cat/{name} /_cat/{name}/{{{parameter}}}" if parameter else f"/_cat/{name}"
+            rest.add_operation(f"cat.{name}", "GET", paths, handler, f"h help s v {own}")
+
+    def _size(self, index: Index) -> tuple[int, _Bytes]:
+        headers = [self._feeder.records(key).header(key) for key in index.shard_keys]
+        return sum(each.documents for each in headers), _Bytes(sum(each.size_bytes for each in headers))
+
+    async def cat_indices(self, call: Call, index: str = "") -> Any:
+        found, live, rows = await find_indexes(self._catalog, call, index), await self._nodes.live(), []
+        wanted, replicas = call.options.choice("health", ("", *STATUSES), ""), len(self._nodes.identity.members) - 1
+        for each in found:
+            if wanted in ("", health := self._nodes.health([each], live).status):
+                count, size = self._size(each)
+                created = datetime.fromtimestamp(each.created_ms / 1000, UTC).isoformat(timespec="milliseconds")
+                names = health, "close" if each.is_closed else "open", each.name, each.uuid
+                times = each.created_ms, created.replace("+00:00", "Z")
+                rows.append((*names, len(each.shard_keys), replicas, count, 0, size, size, *times))
+        columns = "health status index uuid pri rep docs.count docs.deleted store.size pri.store.size"
+        return _table(call, f"{columns} | creation.date creation.date.string", rows)
+
+    async def cat_count(self, call: Call, index: str = "") -> Any:
+        targets = (await self._catalog.read()).resolve(index, call.caller, "read", call.expansion())
+        if any(each.filter for each in targets):
+            raise unsupported("[_cat/count] of a filtered alias, which [_count] can count,")
+        found = [each.entry for each in targets if not each.entry.is_closed]
+        await self._documents.read_barrier(key for each in found for key in each.shard_keys)
+        return _table(call, "epoch timestamp count", [(*_time(call), sum(self._size(each)[0] for each in found))])
+
+    async def cat_aliases(self, call: Call, name: str = "*") -> Any:
+        rows = []
+        for each in await find_indexes(self._catalog, call, ""):
+            for alias in select_aliases(name.split(","), each.aliases):
+                definition = each.aliases[alias]
+                is_write_index = _cell(definition.get("is_write_index", "-"), "")
+                rows.append((alias, each.name, "*" if "filter" in definition else "-", "-", "-", is_write_index))
+        return _table(call, "alias index filter routing.index routing.search is_write_index", sorted(rows))
+
+    async def cat_health(self, call: Call) -> Any:
+        live = await self._nodes.live()
+        health = self._nodes.health(await find_indexes(self._catalog, call, ""), live)
+        row = (*_time(call), CLUSTER_NAME, health.status, len(live), len(live), True, health.active, health.primaries)
+        columns = "epoch timestamp cluster status node.total node.data discovered_cluster_manager shards pri relo init"
+        columns += " unassign pending_tasks max_task_wait_time active_shards_percent"
+        return _table(call, columns, [(*row, 0, 0, health.unassigned, 0, "-", f"{active_percent(health):.1f}%")])
+
+    async def cat_nodes(self, call: Call) -> Any:
+        rows, version = [], call.elasticsearch_version or API_VERSION
+        for node in await self._nodes.live():
+            host, _, port = node.member.peer_address.rpartition(":")
+            mark = "*" if node.member.id == self._nodes.manager() else "-"
+            node_id = node.id if call.flag("full_id") else node.id[:4]
+            rows.append((host, "dm", mark, node.member.name, node_id, int(port), node.address, version, mark))
+        return _table(call, "ip node.role cluster_manager name | id port http_address version master", rows)
+
+    async def cat_plugins(self, call: Call) -> Any:
+        return _table(call, "name component version", [])
+
+    async def cat_templates(self, call: Call, name: str = "*") -> Any:
+        call.caller.require("read", None)
+        catalog = await self._catalog.read()
+        rows = [
+            (
+                key,
+                f"[{', '.join(each['index_patterns'])}]",
+                each.get("order", each.get("priority")),
+                str(each.get("version", "")),
+                "" if kind == "_template" else f"[{', '.join(each.get('composed_of', ()))}]",
+            )
+            for kind in ("_template", "_index_template")
+            for key, each in stored_templates(catalog, kind, name).items()
+        ]
+        return _table(call, "name index_patterns order version composed_of", rows)

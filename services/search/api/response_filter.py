@@ -1,0 +1,75 @@
+"""The parameter `filter_path`, which selects parts of a response."""
+
+import asyncio
+from typing import TypeAlias
+
+from msgspec import Raw
+from msgspec.json import Decoder, encode
+
+from runtime.pacing import CooperativeYielder
+from services.search.errors import ILLEGAL_ARGUMENT, SearchError
+from services.search.options import glob_matches
+
+CHARACTERS_MAX = 4096
+_BYTES_PER_US = 200
+_Paths: TypeAlias = frozenset[tuple[str, ...]]
+"""The parts of the paths that are still to be matched."""
+_decode_object = Decoder(dict[str, Raw]).decode
+_decode_array = Decoder(list[Raw]).decode
+
+
+def _split(path: str) -> tuple[str, ...]:
+    return tuple(part.replace("\0", ".") for part in path.replace("\\.", "\0").split("."))
+
+
+def _descend(paths: _Paths, key: str) -> _Paths:
+    """Returns the paths that apply below `key`. An empty path means that one has matched."""
+    below: set[tuple[str, ...]] = set()
+    for path in paths:
+        if path[0] == "**":
+            below.add(path)
+        if glob_matches(path[0], key):
+            below.add(path[1:])
+        if path[0] == "**" and len(path) > 1 and glob_matches(path[1], key):
+            below.add(path[2:])
+    return frozenset(below)
+
+
+class ResponseFilter:
+    """A list of paths with `*` and `**`. Those that start with `-` are removed before the others are selected."""
+
+    def __init__(self, text: str) -> None:
+        """Parses the parameter. Raises SearchError."""
+        if len(text) > CHARACTERS_MAX:
+            raise SearchError(ILLEGAL_ARGUMENT, f"[filter_path] must not be longer than {CHARACTERS_MAX} characters")
+        paths = [each.strip() for each in text.split(",") if each.strip()]
+        self._includes = frozenset(_split(each) for each in paths if each[0] != "-")
+        self._excludes = frozenset(_split(each[1:]) for each in paths if each[0] == "-")
+        self._yielder = CooperativeYielder()
+
+    async def apply(self, body: bytes) -> bytes:
+        """Filters a JSON value. Values that are selected whole are not decoded, so they keep their notation."""
+        for paths, includes in ((self._excludes, False), (self._includes, True)):
+            if paths:
+                body = await self._select(body, paths, includes) or (b"[]" if body[:1] == b"[" else b"{}")
+        return body
+
+    async def _select(self, value: bytes, paths: _Paths, includes: bool) -> bytes:
+        """Returns the filtered value, or nothing if it is omitted."""
+        if self._yielder.should_yield(2 + len(value) // _BYTES_PER_US):
+            await asyncio.sleep(0)
+        if value[:1] == b"[":
+            items = [await self._select(bytes(each), paths, includes) for each in _decode_array(value)]
+            return b"[%b]" % b",".join(filter(None, items)) if any(items) else b""
+        if value[:1] != b"{":
+            return b"" if includes else value
+        entries = {}
+        for key, child in _decode_object(value).items():
+            if self._yielder.should_yield(2 * len(paths)):
+                await asyncio.sleep(0)
+            if (matches := () in (below := _descend(paths, key))) or not below:
+                if matches == includes:
+                    entries[key] = child
+            elif selected := await self._select(bytes(child), below, includes):
+                entries[key] = Raw(selected)
+        return encode(entries) if entries else b""

@@ -1,0 +1,148 @@
+"""The APIs for legacy, composable and component templates.
+
+A composable template with `composed_of` is stored with its components applied, so that creating an index reads only one
+entry, as nodes of earlier releases do. Changing a component therefore rewrites the templates that use it.
+"""
+
+from functools import partial
+from typing import Any
+
+from services.search.api.indexes import render_settings
+from services.search.api.rest import ACKNOWLEDGED, Call, RestApi
+from services.search.catalog import Catalog
+from services.search.catalog_store import CatalogStore, build_index, validate_name
+from services.search.errors import ILLEGAL_ARGUMENT, SearchError
+from services.search.mapping.settings import flatten_settings
+from services.search.options import Options, glob_matches
+from services.search.work_budget import WorkBudget
+
+LEGACY, COMPOSABLE, COMPONENT = KINDS = ("_template", "_index_template", "_component_template")
+COMPONENTS_MAX = 100
+NAMES_MAX = 20
+_OWN = "own_template"
+"""The key of a template's own layer, if its key `template` is missing or includes components."""
+
+
+def stored_templates(catalog: Catalog, kind: str, pattern: str) -> dict[str, Any]:
+    """Returns the templates of one of `KINDS` whose names match a pattern."""
+    return {
+        key.partition("/")[2]: each for key, each in catalog.templates.items() if glob_matches(f"{kind}/{pattern}", key)
+    }
+
+
+def _render_layer(call: Call, layer: dict[str, Any]) -> dict[str, Any]:
+    if not layer.get("settings"):
+        return layer
+    flat = {f"index.{name}": value for name, value in flatten_settings(layer["settings"]).items()}
+    return layer | {"settings": render_settings(call, flat)}
+
+
+async def _compose(catalog: Catalog, template: dict[str, Any], budget: WorkBudget) -> dict[str, Any]:
+    """Returns a composable template with its current components applied. Raises SearchError."""
+    keys = {name: f"{COMPONENT}/{name}" for name in template["composed_of"]}
+    if missing := [name for name, key in keys.items() if key not in catalog.templates]:
+        reason = f"the index template specifies component templates [{', '.join(missing)}] that do not exist"
+        raise SearchError("invalid_index_template_exception", reason)
+    layers = [*(catalog.templates[keys[name]][_OWN] for name in template["composed_of"]), template[_OWN]]
+    index = await budget.run(partial(build_index, "{index}", layers, True), layers)
+    return template | {"template": {"settings": index.settings, "mappings": index.mappings, "aliases": index.aliases}}
+
+
+def _users(catalog: Catalog, component: str) -> list[str]:
+    return [key for key, each in catalog.templates.items() if component in each.get("composed_of", ())]
+
+
+class TemplateApi:
+    """The templates of one of `KINDS`."""
+
+    def __init__(self, rest: RestApi, catalog: CatalogStore, kind: str) -> None:
+        self._catalog = catalog
+        self._kind = kind
+        group, path = "cluster" if kind == COMPONENT else "indices", f"/{kind}/{{name}}"
+        rest.add_operation(f"{group}.get{kind}", "GET", f"/{kind} {path}", self.get_template, "flat_settings")
+        rest.add_operation(f"{group}.put{kind}", "PUT POST", path, self.put_template, "cause create")
+        rest.add_operation(f"{group}.delete{kind}", "DELETE", path, self.delete_template)
+
+    def _missing(self, name: str) -> SearchError:
+        error_type = "resource_not_found_exception" if self._kind == COMPONENT else "index_template_missing_exception"
+        label = "component template" if self._kind == COMPONENT else "index_template"
+        return SearchError(error_type, f"{label} [{name}] missing", 404)
+
+    async def get_template(self, call: Call, name: str = "") -> Any:
+        call.caller.require("read", None)
+        catalog, found = await self._catalog.read(), dict[str, Any]()
+        if len(patterns := (name or "*").split(",")) > NAMES_MAX:
+            raise SearchError(ILLEGAL_ARGUMENT, f"a request can name at most {NAMES_MAX} templates")
+        for pattern in patterns:
+            found |= stored_templates(catalog, self._kind, pattern)
+        if name and not found:
+            call.status = 404
+            if "*" not in name and self._kind != LEGACY:
+                raise SearchError("resource_not_found_exception", f"template matching [{name}] not found", 404)
+        if self._kind == LEGACY:
+            return {key: _render_layer(call, each) for key, each in found.items()}
+        label = self._kind[1:]
+        return {f"{label}s": [{"name": key, label: self._render(call, each)} for key, each in found.items()]}
+
+    def _render(self, call: Call, template: dict[str, Any]) -> dict[str, Any]:
+        shown = {key: value for key, value in template.items() if key != _OWN}
+        shown["template"] = _render_layer(call, template[_OWN if _OWN in template else "template"])
+        if self._kind == COMPONENT:
+            del shown["index_patterns"]
+            return shown
+        return {"composed_of": []} | shown
+
+    def _parse(self, body: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+        """Returns the entry to store, and its own settings, mappings and aliases."""
+        options = Options("template", body)
+        template: dict[str, Any] = {"index_patterns": []}
+        if self._kind != COMPONENT:
+            template["index_patterns"] = options.texts("index_patterns")
+            if not template["index_patterns"]:
+                raise options.error("requires [index_patterns]")
+        if self._kind == LEGACY:
+            layer = {key: options.object(key) for key in ("settings", "mappings", "aliases")}
+            template |= {"order": options.integer("order", 0, -(2**31)), **layer}
+        elif self._kind == COMPONENT:
+            template[_OWN] = layer = Options("template", options.required("template")).unread
+        else:
+            layer = options.object("template")
+            template |= {"priority": options.integer("priority", 0), "template": layer}
+            if len(components := options.texts("composed_of")) > COMPONENTS_MAX:
+                raise options.error(f"can have at most {COMPONENTS_MAX} components")
+            template |= {"composed_of": components, _OWN: layer} if components else {}
+        options.finish("version", "_meta")
+        return template | options.unread, layer
+
+    async def put_template(self, call: Call, name: str) -> Any:
+        call.caller.require("admin", None)
+        validate_name(name, "template")
+        (template, layer), key, budget = self._parse(call.json()), f"{self._kind}/{name}", self._catalog.budget()
+        if "composed_of" not in template:
+            # A component's mappings can use the analyzers of another one, so they are validated when it is composed.
+            own = layer | {"mappings": {}, "aliases": {}} if self._kind == COMPONENT else layer
+            await budget.run(partial(build_index, "template", [own]), [own])
+
+        async def edit(catalog: Catalog) -> None:
+            if call.flag("create") and key in catalog.templates:
+                raise SearchError(ILLEGAL_ARGUMENT, f"index template [{name}] already exists")
+            catalog.templates[key] = template
+            for each in _users(catalog, name) if self._kind == COMPONENT else [key] * ("composed_of" in template):
+                catalog.templates[each] = await _compose(catalog, catalog.templates[each], budget)
+
+        await self._catalog.change(edit)
+        return ACKNOWLEDGED
+
+    async def delete_template(self, call: Call, name: str) -> Any:
+        async def edit(catalog: Catalog) -> None:
+            if not (found := stored_templates(catalog, self._kind, name)) and "*" not in name:
+                raise self._missing(name)
+            used = {part for each in catalog.templates.values() for part in each.get("composed_of", ())}
+            for key in found:
+                if self._kind == COMPONENT and key in used:
+                    raise SearchError(ILLEGAL_ARGUMENT, f"component template [{key}] is in use by an index template")
+                del catalog.templates[f"{self._kind}/{key}"]
+
+        call.caller.require("admin", None)
+        await self._catalog.change(edit)
+        return ACKNOWLEDGED
