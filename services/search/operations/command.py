@@ -7,7 +7,7 @@ import sys
 import time
 from json import dumps
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 from plugin.arguments import add_data_dir, add_subcommand_parser
@@ -22,9 +22,13 @@ from runtime.terminal import (
     show_status,
 )
 
+if TYPE_CHECKING:
+    from services.search.operations.input_files import InputFile
+
 REJECTED_MAX = 20
 VALUE_CHARACTERS_MAX = 200
 PROGRESS_LINES = 10
+FILE_OPTIONS = ("file_format", "encoding", "delimiter", "id_field", "header_line", "decimal_mark", "date_order")
 
 
 def add_arguments(command: argparse.ArgumentParser) -> None:
@@ -37,6 +41,9 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     load.add_argument("--format", dest="file_format", choices=("jsonl", "csv"), help="the format (default: detected)")
     load.add_argument("--encoding", metavar="NAME", default="", help="such as cp1252 (default: UTF-8, 16 or 32)")
     load.add_argument("--delimiter", metavar="CHARACTER", default="", help="the CSV delimiter (default: detected)")
+    load.add_argument("--header-line", metavar="N", type=int, default=0, help="the CSV header (default: detected)")
+    load.add_argument("--decimal-mark", choices=(".", ","), metavar=".|,", help="of CSV numbers (default: detected)")
+    load.add_argument("--date-order", choices=("dmy", "mdy"), help="of CSV dates like 01/02/2024 (default: detected)")
     query = add_subcommand_parser(actions, "query", "search an index")
     query.add_argument("index", metavar="INDEX", help="an index, an alias or a pattern")
     query.add_argument("words", metavar="QUERY", nargs="+", help="a query such as 'title:dune AND year:<1970'")
@@ -64,21 +71,21 @@ def run(action: str, data_dir: str, *, json: bool, **options: Any) -> int:
     return 0
 
 
-def _request(data_dir: str, target: str, body: object = None) -> Any:
+def _request(data_dir: str, target: str, body: object = None, method: str = "") -> Any:
     """Sends an idempotent request, and retries it while the service responds that it is unavailable."""
     from plugin.service_api import request_blocking
     from services.search.operations.loading import RETRY_DELAYS_S, RETRYABLE_STATUSES
 
     for delay_s in RETRY_DELAYS_S:
         try:
-            return request_blocking("search", data_dir, target, body)
+            return request_blocking("search", data_dir, target, body, method)
         except OperatorError as error:
             if str(error).startswith("no process"):
                 raise OperatorError(f"{error}; start it with `orrery up --services search`") from error
             if getattr(error.__cause__, "status", None) not in RETRYABLE_STATUSES:
                 raise
         time.sleep(delay_s)
-    return request_blocking("search", data_dir, target, body)
+    return request_blocking("search", data_dir, target, body, method)
 
 
 def _index_path(index: str) -> str:
@@ -98,10 +105,11 @@ def _load(data_dir: str, options: dict[str, Any], *, as_json: bool) -> int:
     try:
         if not path.is_file():
             raise OperatorError(f"{path} does not exist or is not a regular file", code=2)
-        file = InputFile(path, **{key: options[key] for key in ("file_format", "encoding", "delimiter", "id_field")})
+        file = InputFile(path, **{key: options[key] for key in FILE_OPTIONS})
         show_status(f"checking {path}")
         if not (total := file.validate()):
             raise OperatorError(f"{path} contains no documents", code=2)
+        _prepare_index(data_dir, target, file)
         show_status("")
         for warning in file.warnings[:REJECTED_MAX]:
             print(escape_unprintable(f"warning: {warning}"), file=sys.stderr)
@@ -128,6 +136,27 @@ def _load(data_dir: str, options: dict[str, Any], *, as_json: bool) -> int:
     summary = f"loaded {loaded:,} of {total:,} documents into {escape_unprintable(options['index'])}"
     print(dumps({"documents": total, "loaded": loaded, "rejected": rejected}) if as_json else summary)
     return int(loaded < total)
+
+
+def _prepare_index(data_dir: str, target: str, file: "InputFile") -> None:
+    """Creates the index if it is missing, so that its templates apply, and then maps the file's remaining fields."""
+    from services.search.operations.loading import reconcile
+
+    def mappings() -> list[Any]:
+        return [each["mappings"] for each in _request(data_dir, f"{target}/_mapping?ignore_unavailable=true").values()]
+
+    if not (found := mappings()):
+        try:
+            _request(data_dir, target, {}, "PUT")
+        except OperatorError:
+            if not mappings():  # Otherwise, another client has created the index.
+                raise
+        found = mappings()
+    if added := reconcile(file, found):
+        try:
+            _request(data_dir, f"{target}/_mapping", {"properties": added}, "PUT")
+        except OperatorError as error:
+            file.warnings.insert(0, f"the first value of each new field decides its type: {error}")
 
 
 def _show_progress(sent: int, added: int, total: int) -> None:

@@ -3,10 +3,9 @@
 import codecs
 import csv
 import re
-from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import chain
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
@@ -14,11 +13,20 @@ import msgspec
 
 from plugin.errors import OperatorError
 from services.search.errors import SearchError
+from services.search.operations.cells import DATE_ORDERS, DECIMAL_MARKS
+from services.search.operations.columns import Column, Field
+from services.search.operations.csv_layout import (
+    CODE_FENCE,
+    SAMPLE_LINES,
+    detect_delimiter,
+    detect_header,
+    first_content_line,
+)
 from services.search.options import decode_json
 
 RECORD_CHARACTERS_MAX = 8 << 20
 ID_BYTES_MAX = 512
-DELIMITERS = ",;\t|"
+FIELDS_MAX = HEADER_LINE_MAX = 1000
 _BYTE_ORDER_MARKS = (
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF32_LE, "utf-32-le"),  # This mark starts with the mark of UTF-16LE.
@@ -27,8 +35,7 @@ _BYTE_ORDER_MARKS = (
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
 METADATA_ID = "_id"
-# Postal codes with leading zeros, codes such as 12E345, and integers that a double cannot represent, are text.
-_NUMBER = re.compile(r"-?(?:0|[1-9][0-9]{0,14})(?:([.,])[0-9]{1,30})?([eE][+-][0-9]{1,2})?")
+_TOTAL = re.compile(r"(?:grand |sub)?totals?:?|sum:?|summe:?|gesamt:?", re.IGNORECASE)
 _UNDECODABLE = "\udc80"
 # A decoder works ahead of the current line. It therefore marks invalid bytes, and the line reader reports them.
 codecs.register_error("orrery-mark", lambda error: (_UNDECODABLE, getattr(error, "end", 0)))
@@ -60,9 +67,18 @@ class InputFile:
     """A file of documents. Call `validate` before `documents`. Methods raise OperatorError and OSError."""
 
     def __init__(
-        self, path: Path, *, file_format: str = "", encoding: str = "", delimiter: str = "", id_field: str = ""
+        self,
+        path: Path,
+        *,
+        file_format: str = "",
+        encoding: str = "",
+        delimiter: str = "",
+        id_field: str = "",
+        header_line: int = 0,
+        decimal_mark: str = "",
+        date_order: str = "",
     ) -> None:
-        """Detects the format, encoding and delimiter unless they are given."""
+        """Detects the conventions of the file unless they are given."""
         with path.open("rb") as file:
             self._encoding = encoding or detect_encoding(file.read(4))
         try:
@@ -71,13 +87,19 @@ class InputFile:
             raise OperatorError(f"unknown encoding {encoding}", code=2) from None
         self.warnings: list[str] = []
         """The probable misreadings that `validate` found. Each names its line."""
+        self.fields: dict[str, Field] = {}
+        """The fields that `validate` found, by path."""
         self._path = path
         self._delimiter = "\t" if delimiter == "\\t" else delimiter
         if len(self._delimiter) > 1 or self._delimiter in ('"', "\r", "\n"):
             raise OperatorError("--delimiter must be one character other than a quote or a line break", code=2)
         self._id_field = id_field
-        self._column_types: dict[str, type] = {}
-        self._decimal_marks = "."
+        if not 0 <= header_line <= HEADER_LINE_MAX:
+            raise OperatorError(f"--header-line must be between 1 and {HEADER_LINE_MAX}", code=2)
+        self._header_line = header_line
+        self._readings = [*(decimal_mark or DECIMAL_MARKS), *([date_order] if date_order else DATE_ORDERS), "boolean"]
+        self._columns: dict[str, Column] = {}
+        self._verbatim: set[str] = set()
         self._record_characters = 0
         if not file_format and path.suffix.lower() not in (".csv", ".tsv"):
             first = next((text.lstrip() for text in self._lines() if text.strip()), "")
@@ -86,48 +108,67 @@ class InputFile:
         self._is_csv = file_format != "jsonl"
 
     def validate(self) -> int:
-        """Reads the whole file, infers the types of CSV columns, and returns the number of documents."""
-        count, marks, numbers, texts = 0, dict[str, str](), Counter[str](), Counter[str]()
-        doubts: dict[str, tuple[int, str]] = {}
+        """Reads the whole file, infers the types of its fields, and returns the number of documents."""
+        if self._is_csv:
+            self._find_table()
+            self._infer_columns()
+        count = 0
         for line, fields, _ in self._records():
             count += 1
             self._document_id(line, fields)
-            if not self._is_csv:
-                self._check_numbers(line, "", fields)
-                continue
-            for name, value in fields.items():
-                number = None if name == _field_name(self._id_field) else _NUMBER.fullmatch(value.strip())
-                mark = number and number[1]
-                if not number or (mark and (mark not in self._decimal_marks or marks.setdefault(name, mark) != mark)):
-                    self._column_types[name] = str
-                    texts[name] += 1
-                    doubts.setdefault(name, (line, value[:40]))
-                    continue
-                numbers[name] += 1
-                if self._column_types.get(name, int) is int:
-                    self._column_types[name] = float if mark or number[2] else int
-                    if "," in self._decimal_marks and value[-4:-3] == ".":
-                        self._warn(line, f"the dot in {value} in column {name} is read as a decimal point")
-        for name, (line, value) in doubts.items():
-            if numbers[name] >= texts[name]:
-                self._warn(line, f"column {name} is loaded as text, because {value!r} is not a plain number")
+            self._add_value(line, "", self._converted(line, fields) if self._is_csv else fields)
+        self.fields.pop(METADATA_ID, None)
         return count
 
-    def _check_numbers(self, line: int, path: str, value: Any) -> None:
-        """Warns about a fraction in a field that dynamic mapping declares an integer because of its first value."""
+    def keep_as_text(self, name: str) -> None:
+        """Leaves the cells of a column as they are written, except for plain numbers."""
+        if name in self._columns:
+            self._verbatim.add(name)
+
+    def _find_table(self) -> None:
+        sample = []
+        for text in islice(self._lines(), self._header_line + SAMPLE_LINES):
+            self._record_characters = 0
+            sample.append(text)
+        start = self._header_line or first_content_line(sample)
+        self._delimiter = self._delimiter or detect_delimiter(sample, start)
+        self._header_line = self._header_line or detect_header(sample, start, self._delimiter)
+        if self._header_line != start:
+            self.warn(self._header_line, "this line is read as the header; to choose another, add --header-line N")
+
+    def _infer_columns(self) -> None:
+        columns, id_name = self._columns, _field_name(self._id_field or METADATA_ID)
+        for line, cells, _ in self._records():
+            if len(cells) > 1 and _TOTAL.fullmatch(label := next(iter(cells.values()))):
+                self.warn(line, f"the row {label!r} is loaded as a document; if it has totals, remove it")
+            for name, cell in cells.items():
+                if name not in columns:
+                    columns[name] = Column(name, () if name == id_name else self._readings)
+                if name != id_name:
+                    columns[name].add(line, cell)
+        known = {each.readings[0] for each in columns.values() if len(each.readings) == 1}
+        # Spreadsheets separate values with semicolons in the locales that have a decimal comma.
+        has_decimal_commas = self._delimiter == ";" or "." not in self._readings
+        known -= set() if has_decimal_commas else {","}
+        for column in columns.values():
+            if problem := column.decide(known, has_decimal_commas=has_decimal_commas):
+                self.warn(*problem)
+
+    def _add_value(self, line: int, path: str, value: Any) -> None:
         if isinstance(value, dict):
             for key, each in value.items():
-                self._check_numbers(line, f"{path}.{key}", each)
+                self._add_value(line, f"{path}.{key}" if path else key, each)
         elif isinstance(value, list):
             for each in value:
-                self._check_numbers(line, path, each)
-        elif type(value) in (int, float) and self._column_types.setdefault(path, type(value)) is int and value % 1:
-            self._column_types[path] = float
-            problem = f"field {path[1:]} starts with an integer, so searches treat {value} as {int(value)}"
-            self._warn(line, f"{problem}, unless the index already maps the field as float or double")
+                self._add_value(line, path, each)
+        elif value is not None and (path in self.fields or len(self.fields) < FIELDS_MAX):
+            if path not in self.fields:
+                self.fields[path] = Field(path)
+            self.fields[path].add(line, value)
 
-    def _warn(self, line: int, problem: str) -> None:
-        self.warnings.append(str(self._error(line, problem)))
+    def warn(self, line: int, problem: str) -> None:
+        if len(self.warnings) < FIELDS_MAX and (text := str(self._error(line, problem))) not in self.warnings:
+            self.warnings.append(text)
 
     def documents(self) -> Iterator[InputDocument]:
         """Yields the documents in the order of the file."""
@@ -136,20 +177,20 @@ class InputFile:
             # The index rejects a document that contains its metadata field.
             has_metadata = self._id_field in ("", METADATA_ID) and fields.pop(METADATA_ID, None) is not None
             if self._is_csv:
-                try:
-                    typed = {name: self._converted(name, value) for name, value in fields.items()}
-                except ValueError:
-                    raise self._error(line, "the file changed while it was being loaded") from None
-                yield InputDocument(line, document_id, msgspec.json.encode(typed))
+                yield InputDocument(line, document_id, msgspec.json.encode(self._converted(line, fields)))
             elif has_metadata:
                 raw = msgspec.json.decode(source, type=dict[str, msgspec.Raw])  # Decoding would round the numbers.
                 yield InputDocument(line, document_id, msgspec.json.encode({name: raw[name] for name in fields}))
             else:
                 yield InputDocument(line, document_id, source)
 
-    def _converted(self, column: str, value: str) -> Any:
-        kind = self._column_types.get(column, str)
-        return kind(value.replace(",", ".") if kind is float else value)
+    def _converted(self, line: int, cells: dict[str, str]) -> dict[str, Any]:
+        values = {}
+        for name, cell in cells.items():
+            if name not in self._columns or (value := self._columns[name].convert(cell)) is None:
+                raise self._error(line, "the file changed while it was being loaded")
+            values[name] = cell if name in self._verbatim and (type(value) is bool or str(value) != cell) else value
+        return values
 
     def _error(self, line: int, problem: str) -> OperatorError:
         return OperatorError(f"{self._path}, line {line}: {problem}", code=2)
@@ -176,7 +217,9 @@ class InputFile:
                     text = _UNDECODABLE
                 if not text:
                     return
-                if _UNDECODABLE in text or "\0" in text:
+                if "\0" in text:
+                    raise self._error(number, "the text has a NUL character; remove it, or name the file's --encoding")
+                if _UNDECODABLE in text:
                     problem = f"the text is not valid {self._encoding}; name its encoding, such as --encoding cp1252"
                     raise self._error(number, problem)
                 self._record_characters += len(text)
@@ -203,26 +246,13 @@ class InputFile:
             yield line, fields, source
 
     def _csv_records(self) -> Iterator[tuple[int, dict[str, Any], bytes]]:
-        lines, delimiter, skipped, first = self._lines(), self._delimiter, 0, ""
-        for first in lines:
-            if hint := re.fullmatch(r'sep=([^"\r\n])[\r\n]*', first):  # Excel's declaration of the delimiter.
-                delimiter = delimiter or hint[1]
-            elif first.strip():
-                break
-            skipped += 1
-        else:
-            return
-        # A quoted column name can contain line breaks and delimiters.
-        header_lines, quotes = [first], first.count('"')
-        while quotes % 2 and (text := next(lines, "")):
-            header_lines.append(text)
-            quotes += text.count('"')
-        delimiter = delimiter or max(DELIMITERS, key="".join("".join(header_lines).split('"')[::2]).count)
+        lines, delimiter, skipped = self._lines(), self._delimiter, self._header_line - 1
+        for _ in islice(lines, skipped):
+            self._record_characters = 0
+        first = next(lines, "")
         csv.field_size_limit(RECORD_CHARACTERS_MAX)
-        # Spreadsheets separate values with semicolons in the locales that have a decimal comma.
-        self._decimal_marks = ".," if delimiter == ";" else "."
         is_padded = 0 < first.count(delimiter) == first.count(delimiter + " ")
-        reader = csv.reader(chain(header_lines, lines), delimiter=delimiter, skipinitialspace=is_padded, strict=True)
+        reader = csv.reader(chain([first], lines), delimiter=delimiter, skipinitialspace=is_padded, strict=True)
         names: list[str] = []
         line = skipped + 1
         try:
@@ -230,11 +260,11 @@ class InputFile:
                 self._record_characters = 0
                 if not names:
                     names = [_field_name(name) for name in row]
-                    if "" in names[1:-1] and not self._column_types:
-                        self._warn(line, "the header has unnamed columns; if this line is a title, remove it")
+                    if "" in names[1:-1]:
+                        self.warn(line, "the header has unnamed columns; if this line is a title, add --header-line N")
                     if len(set(filter(None, names))) != len(names) - names.count(""):
                         raise self._error(line, "the header has two columns with the same name")
-                elif any(cell.strip() for cell in row):
+                elif any(cell.strip() for cell in row) and (len(row) > 1 or not CODE_FENCE.fullmatch(row[0])):
                     yield line, self._csv_fields(line, names, row), b""
                 line = skipped + reader.line_num + 1
         except csv.Error as error:
@@ -242,7 +272,9 @@ class InputFile:
 
     def _csv_fields(self, line: int, names: list[str], row: list[str]) -> dict[str, str]:
         if len(row) < len(names) or any(row[len(names) :]):
-            raise self._error(line, f"the header has {len(names)} columns, but this row has {len(row)}")
+            problem = f"the header has {len(names)} columns, but this row has {len(row)}"
+            raise self._error(line, f"{problem}; if line {self._header_line} is not the header, add --header-line N")
+        cells = (cell if "\n" in cell else cell.strip(" \N{NO-BREAK SPACE}") for cell in row)
         # pandas and R write an index column without a name.
-        columns = enumerate(zip(names, row, strict=False), 1)
+        columns = enumerate(zip(names, cells, strict=False), 1)
         return {name or f"column_{number}": value for number, (name, value) in columns if value}

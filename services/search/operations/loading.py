@@ -1,16 +1,44 @@
-"""Sends documents to an index in bulk requests, and retries temporary failures."""
+"""Adds the mappings that a file needs to an index, and sends its documents in bulk requests, with retries."""
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import msgspec
 
-from services.search.operations.input_files import InputDocument
+from services.search.operations.input_files import InputDocument, InputFile
 
 BATCH_DOCUMENTS_MAX = 1000
 BATCH_BYTES_MAX = 1 << 20
 RETRY_DELAYS_S = (0.1, 0.2, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0)
 RETRYABLE_STATUSES = (429, 503)
+
+
+def _definition(mapping: dict[str, Any], path: str) -> dict[str, Any] | None:
+    """Returns a field's definition. It is empty if the index does not map the field by its default rules."""
+    definition, is_default = mapping, not mapping.get("dynamic_templates")
+    for name in path.split("."):
+        is_default &= str(definition.get("dynamic", True)).lower() == "true" and definition.get("enabled", True) is True
+        is_default &= definition.get("type", "object") in ("object", "nested")
+        if name not in definition.get("properties", {}):
+            return None if is_default else {}
+        definition = definition["properties"][name]
+    return definition
+
+
+def reconcile(file: InputFile, mappings: list[dict[str, Any]]) -> dict[str, Any]:
+    """Adapts a validated file to the mappings of its target, and returns the definitions to add to them."""
+    added = {}
+    parents = {path[:at] for path in file.fields for at, character in enumerate(path) if character == "."}
+    for path, field in file.fields.items():
+        definitions = [each for mapping in mappings if (each := _definition(mapping, path)) is not None]
+        for definition in definitions:
+            if "format" in definition or definition.get("type") in ("text", "keyword"):
+                file.keep_as_text(path)
+            elif problem := field.check(definition.get("type", "")):
+                file.warn(*problem)
+        if not definitions and path not in parents and (own := field.mapping()):
+            added[path] = own
+    return added
 
 
 def batches(documents: Iterable[InputDocument]) -> Iterator[list[InputDocument]]:

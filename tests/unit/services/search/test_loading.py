@@ -42,7 +42,7 @@ def test_spreadsheet_conventions(tmp_path: Path) -> None:
     path = tmp_path / "a.csv"
     assert read(path, b"sep=;\r\na,b;c\r\n1,5;x;\r\n") == {3: {"a,b": 1.5, "c": "x"}}
     assert read(path, b'a,b\n"1,500",12E345\n') == {2: {"a": "1,500", "b": "12E345"}}
-    assert [each["a"] for each in read(path, b"a;b\n1,5;\n1.000;\n").values()] == ["1,5", "1.000"]
+    assert [each["a"] for each in read(path, b"a;b\n1,5;\n1.000;\n").values()] == [1.5, 1000.0]
     assert read(path, b"a,b\n0.30000000000000004,1E-05\n") == {2: {"a": 0.1 + 0.2, "b": 1e-5}}
     assert read(path, b'a, b\n1965, "x, y"\n') == {2: {"a": 1965, "b": "x, y"}}
     assert read(path, b"No.,a,a.1\n7,2,3\n", id_field="No.") == {2: {"No": "7", "a": 2, "a_1": 3}}
@@ -139,7 +139,9 @@ def test_a_repeated_id_starts_a_new_batch() -> None:
         (b"a,b\n1,x\nNA,y\n", "line 3: column a is loaded as text, because 'NA'"),
         (b"a;b\n999;x\n1.234;y\n", "line 3: the dot in 1.234"),
         (b"Report,,\na,b,c\n", "line 1: the header has unnamed columns"),
-        (b'{"a": {"b": 10}}\n{"a": [{"b": 9.99}, {"b": 0.5}]}', "line 2: field a.b starts with an integer"),
+        (b"Report for May\n\na;b;c\n1;2;3\n", "line 3: this line is read as the header"),
+        (b"a,b\nx,1\nTotal,1\n", "line 3: the row 'Total' is loaded as a document"),
+        (b"Due date\n45292\n", "line 2: column Due date is loaded as numbers, but '45292' can be a spreadsheet's date"),
         (b"a,b\n1 ,Dune\n2,1984\n3,Emma\n", ""),
     ],
 )

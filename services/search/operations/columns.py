@@ -1,0 +1,162 @@
+"""Infers the type of a CSV column or a JSON field from all of its values."""
+
+import re
+import unicodedata
+from collections.abc import Collection
+from typing import Any, NamedTuple
+
+from services.search.operations.cells import CHARACTERS_MAX, DATE_ORDERS, DECIMAL_MARKS, READERS, unit_of
+
+TEXT_MAPPING = {"type": "text", "fields": {"keyword": {"type": "keyword", "ignore_above": 256}}}
+"""The mapping that a dynamic text field gets."""
+_INTEGER_TYPES = ("long", "integer", "short", "byte")
+_SERIAL_DATES = range(10_000, 60_000)
+"""The numbers with which spreadsheets represent the days from 1927 to 2064."""
+_DATE_NAME = re.compile(
+    r"date|datum|fecha|born|birth|publish|release|creat|modif|expir|(?:^|[ _])(?:due|day|at|on)$", re.IGNORECASE
+)
+_ALMOST_TYPED = re.compile(r"-?[0-9][0-9.,]* [^\W\d]{1,3}|[0-9]{1,2}([-/.])[0-9]{1,2}\1[0-9]{2}(?: [0-9:]+)?")
+"""A number with a unit that is not a currency, or a date with two digits for the year."""
+_POSSIBLE_DATE = re.compile(r"[0-9]{4}[-/][0-9]")
+_COMBINING = re.compile("[\u0300-\u036f\u1160-\u11ff\u3099\u309a]")
+
+
+class Example(NamedTuple):
+    """A value that shows a problem."""
+
+    line: int
+    value: Any
+
+    def __str__(self) -> str:
+        return repr(self.value)[:50]
+
+
+Problem = tuple[int, str]
+"""The line and the text of a warning."""
+
+
+class Field:
+    """The values of one field, as the index receives them."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self._first: Any = None
+        self._has_text = False
+        self._fraction: Example | None = None
+        self._imprecise: Example | None = None
+
+    def add(self, line: int, value: Any) -> None:
+        if self._first is None:
+            self._first = value
+        if type(value) is str:
+            self._has_text = self._has_text or not _is_date(value)
+        elif type(value) is float and value % 1:
+            self._fraction = self._fraction or Example(line, value)
+        if type(value) in (int, float) and self._imprecise is None and float(f"{value:.7g}") != value:
+            self._imprecise = Example(line, value)
+
+    def mapping(self) -> dict[str, Any] | None:
+        """Returns a mapping if the one that the index would derive from the first value does not fit all values."""
+        if self._has_text:
+            return TEXT_MAPPING if type(self._first) is not str or _POSSIBLE_DATE.match(self._first) else None
+        return {"type": "double"} if self._fraction or type(self._first) is float else None
+
+    def check(self, mapped_type: str) -> Problem | None:
+        """Returns a warning if a field of that type does not index a number as it is written."""
+        if mapped_type in _INTEGER_TYPES and (example := self._fraction):
+            effect = f"treat {example} as {int(example.value)}"
+        elif mapped_type in ("float", "half_float") and (example := self._imprecise):
+            effect = f"round {example}"
+        else:
+            return None
+        return example.line, f"the index maps {self.name} as {mapped_type}, so searches {effect}; map it as double"
+
+
+def _is_date(text: str) -> bool:
+    return bool(_POSSIBLE_DATE.match(text) and len(text) <= CHARACTERS_MAX and READERS["dmy"](text))
+
+
+class Column:
+    """The readings that fit all cells of a column. Call `add` for each cell, then `decide`, then `convert`."""
+
+    def __init__(self, name: str, readings: Collection[str]) -> None:
+        self.name = name
+        self.readings = list(readings)
+        self.reading = ""
+        """The chosen key of `READERS`, or an empty string for text."""
+        self._typed = self._untyped = 0
+        self._is_float = False
+        self._is_serial = bool(_DATE_NAME.search(name))
+        self._units: dict[str, Example] = {}
+        self._examples: dict[str, Example] = {}
+
+    def add(self, line: int, cell: str) -> None:
+        values = self._read(cell, self.readings)
+        is_typed = bool(values or self._read(cell, READERS))
+        is_close = is_typed or (len(cell) <= CHARACTERS_MAX and _ALMOST_TYPED.fullmatch(cell) is not None)
+        self._typed += is_close
+        self._untyped += not is_close
+        self._note("first", line, cell)
+        if not is_typed:
+            self._note("text", line, cell)
+        elif not values:
+            self._note("conflict", line, cell)
+        elif len(set(values.values())) > 1:
+            self._note("ambiguous", line, cell)
+        self.readings = [*values]
+        if numbers := [values[mark] for mark in DECIMAL_MARKS if mark in values]:
+            self._is_float |= all(type(each) is float for each in numbers)
+            self._is_serial = self._is_serial and int(numbers[0]) in _SERIAL_DATES
+            if not (cell[0].isdigit() and cell[-1].isdigit()) and (unit := unit_of(cell)):
+                self._units.setdefault(unit, Example(line, cell))
+
+    def _note(self, kind: str, line: int, cell: str) -> None:
+        if kind not in self._examples:
+            self._examples[kind] = Example(line, cell)
+
+    @staticmethod
+    def _read(cell: str, readings: Collection[str]) -> dict[str, Any]:
+        if len(cell) > CHARACTERS_MAX or (cell.isalpha() and cell.lower() not in ("true", "false")):
+            return {}
+        return {name: value for name in readings if (value := READERS[name](cell)) is not None}
+
+    def decide(self, known: Collection[str], *, has_decimal_commas: bool) -> Problem | None:
+        """Chooses the reading, and returns a warning. `known` has the only possible readings of the other columns."""
+        choices = [each for each in self.readings if each in known] or self.readings
+        example = self._examples.get("ambiguous")
+        if not choices:
+            example = self._examples.get("text") or self._examples.get("conflict")
+            if example is None or self._typed < self._untyped:
+                return None
+            return self._as_text(example, "is not a number, date or boolean in the form of the column's other values")
+        if len(self._units) > 1:
+            return self._as_text([*self._units.values()][1], f"does not have the unit {next(iter(self._units))}")
+        if choices == [","] and not has_decimal_commas:
+            return self._as_text(self._examples["first"], "can have a decimal comma; if so, add --decimal-mark ,")
+        self.reading = choices[0]
+        if example and len(choices) > 1:
+            if self.reading in DATE_ORDERS:
+                return self._as_text(example, "is ambiguous; add --date-order dmy or --date-order mdy")
+            if "," in example.value and not has_decimal_commas:
+                return self._as_text(example, "is ambiguous; add --decimal-mark . or --decimal-mark ,")
+            if "," in example.value:
+                self.reading = ","
+            elif has_decimal_commas:
+                return example.line, f"the dot in {example.value} in column {self.name} is read as a decimal point"
+        for unit, example in self._units.items():
+            return example.line, f"column {self.name} is loaded as numbers, without the unit {unit}"
+        if self._is_serial and self.reading in DECIMAL_MARKS:
+            example = self._examples["first"]
+            return example.line, f"column {self.name} is loaded as numbers, but {example} can be a spreadsheet's date"
+        return None
+
+    def _as_text(self, example: Example, problem: str) -> Problem:
+        self.reading = ""
+        return example.line, f"column {self.name} is loaded as text, because {example} {problem}"
+
+    def convert(self, cell: str) -> Any:
+        """Returns the JSON value of a cell, or None if the cell does not have the column's form."""
+        if not self.reading:
+            return unicodedata.normalize("NFC", cell) if not cell.isascii() and _COMBINING.search(cell) else cell
+        value = READERS[self.reading](cell)
+        return float(value) if self._is_float and type(value) is int else value

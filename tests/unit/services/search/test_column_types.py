@@ -1,0 +1,130 @@
+"""`orrery search load` infers each field's type from all of its values, and warns if it cannot."""
+
+import json
+import random
+
+import pytest
+
+from services.search.mapping.dates import DEFAULT_FORMAT, parse_date
+from services.search.operations.cells import READERS
+from services.search.operations.columns import TEXT_MAPPING
+from services.search.operations.input_files import InputFile
+from services.search.operations.loading import reconcile
+
+
+def opened(tmp_path, text, **options):
+    (path := tmp_path / "export.txt").write_text(text, encoding="utf-8")
+    (file := InputFile(path, **options)).validate()
+    return file
+
+
+def values(file, name="a"):
+    return [json.loads(each.source)[name] for each in file.documents()]
+
+
+@pytest.mark.parametrize(
+    ("cells", "options", "expected", "warning"),
+    [
+        ("1,234.5|7|(15)|3-|\N{MINUS SIGN}2|\uff19", {}, [1234.5, 7.0, -15.0, -3.0, -2.0, 9.0], ""),
+        ("1,250,000|830|1'000|2\N{NO-BREAK SPACE}000", {}, [1250000, 830, 1000, 2000], ""),
+        ("$9.99|-$1,000|($2)|$-3", {}, [9.99, -1000.0, -2.0, -3.0], "line 2: column a is loaded as numbers, without"),
+        ("1.234,5 €|7 €", {"decimal_mark": ","}, [1234.5, 7.0], "without the unit €"),
+        ("$1|€2", {}, None, "line 3: column a is loaded as text, because '€2' does not have the unit $"),
+        ("1,500|7", {}, None, "'1,500' is ambiguous; add --decimal-mark"),
+        ("1,500|7", {"decimal_mark": "."}, [1500, 7], ""),
+        ("1,5|2,25", {}, None, "add --decimal-mark ,"),
+        ("5 kg|6 kg", {}, None, "'5 kg' is not a number"),
+        ("192.168.100.200|10.100.100.100", {"decimal_mark": ","}, None, ""),
+        ("01234|+4912345|2²", {}, None, ""),
+        ("TRUE|false", {}, [True, False], ""),
+        ("01/02/2024|31/01/2024", {}, ["2024-02-01", "2024-01-31"], ""),
+        ("1/2/2024 1:05 PM|1/31/2024 12:00 AM", {}, ["2024-01-02T13:05:00", "2024-01-31T00:00:00"], ""),
+        ("01/02/2024|03/04/2024", {}, None, "line 2: column a is loaded as text, because '01/02/2024' is ambiguous"),
+        ("01/02/2024", {"date_order": "mdy"}, ["2024-01-02"], ""),
+        ("13/01/2024|01/13/2024", {}, None, "line 3: column a is loaded as text"),
+        (
+            "1.2.2024|3 Sept 2024|March 4, 2024|2024/1/5",
+            {},
+            ["2024-02-01", "2024-09-03", "2024-03-04", "2024-01-05"],
+            "",
+        ),
+        ("2024-01-05 10:00:00.5+02|2024-01", {}, ["2024-01-05T10:00:00.5+02", "2024-01"], ""),
+        ("1/31/24", {}, None, "'1/31/24' is not a number, date or boolean"),
+        ("2024-01|2024-13", {}, None, "line 3: column a is loaded as text"),
+    ],
+)
+def test_a_column_has_one_reading(tmp_path, cells, options, expected, warning):
+    file = opened(tmp_path, "a,b\n" + "".join(f'"{cell}",x\n' for cell in cells.split("|")), **options)
+    assert repr(values(file)) == repr(expected or cells.split("|"))
+    assert [warning in each for each in file.warnings] == [True] * bool(warning)
+
+
+def test_another_column_resolves_an_ambiguity(tmp_path):
+    file = opened(tmp_path, "a;b;c;d\n01/02/2024;12/31/2024;1.500;0,5\n")
+    assert (values(file), values(file, "c"), file.warnings) == (["2024-01-02"], [1500], [])
+
+
+@pytest.mark.parametrize("notes", ["Report,,\n,,\n", "# Exported: today\n# By: me\n", "Item,,\n", "```csv\n"])
+def test_notes_above_the_header_are_skipped(tmp_path, notes):
+    assert values(opened(tmp_path, f"{notes}a,b,c\n1,2,3\n4,5,6\n```\n")) == [1, 4]
+
+
+def test_the_header_line_can_be_given(tmp_path):
+    file = opened(tmp_path, "Exported,today\na;b\n1;2\n", header_line=2)
+    assert (values(file), file.warnings) == ([1], [])
+
+
+def test_fields_are_mapped_if_their_first_value_misleads(tmp_path):
+    lines = [
+        {"a": {"b": 10}, "c": "2024-01", "d": 1, "e": "x", "f": "2024-01-02"},
+        {"a": [{"b": 0.5}], "c": "x", "d": "x"},
+    ]
+    file = opened(tmp_path, "\n".join(map(json.dumps, lines)))
+    assert reconcile(file, [{}]) == {"a.b": {"type": "double"}, "c": TEXT_MAPPING, "d": TEXT_MAPPING}
+    for mapping in ({"dynamic": "strict"}, {"dynamic_templates": [{}]}):
+        assert reconcile(file, [mapping]) == {}
+    assert reconcile(file, [{"properties": {"a": {"type": "flat_object"}}}]).keys() == {"c", "d"}
+    assert not file.warnings
+
+
+def test_an_existing_mapping_is_respected(tmp_path):
+    file = opened(tmp_path, "a,b,c,d\n10.99,1234567.89,31/01/2024,TRUE\n")
+    types = {"a": {"type": "long"}, "b": {"type": "float"}, "c": {"format": "dd/MM/yyyy"}, "d": {"type": "keyword"}}
+    assert reconcile(file, [{"properties": types}]) == {}
+    assert values(file, "c") + values(file, "d") == ["31/01/2024", "TRUE"]
+    assert [each.partition("so searches ")[2] for each in file.warnings] == [
+        "treat 10.99 as 10; map it as double",
+        "round 1234567.89; map it as double",
+    ]
+
+
+def test_the_index_accepts_every_date_that_is_read():
+    pieces = [
+        "2024",
+        "0000",
+        "1",
+        "12",
+        "31",
+        "-",
+        "/",
+        ".",
+        ",",
+        " ",
+        "T",
+        ":30",
+        "pm",
+        "Z",
+        "+02",
+        "May",
+        "$",
+        "(",
+        "\u0663",
+    ]
+    starts, generator, dates = ["", "2024-01-05", "2024-01-05T10:00", "1/5/2024 1:00"], random.Random(1), 0
+    for _ in range(5000):
+        cell = generator.choice(starts) + "".join(generator.choices(pieces, k=generator.randrange(5)))
+        for value in (read(cell) for read in READERS.values()):
+            if isinstance(value, str):
+                parse_date(value, DEFAULT_FORMAT)
+                dates += 1
+    assert dates > 1000
