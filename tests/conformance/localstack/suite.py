@@ -127,7 +127,7 @@ def main(suite: Suite, checkout: Path, options: list[str]) -> int:
     with tempfile.TemporaryDirectory() as directory:
         # Another commit of the suite may subscribe hosts that the list of exclusions does not cover.
         remote = [*map(str, ip_network("0.0.0.0/0").address_exclude(ip_network("127.0.0.0/8"))), "2000::/3", "fc00::/6"]
-        settings = ["--set", f"notifications.networks_denied={json.dumps(remote)}"] if suite.api == "sns" else []
+        settings = ["--set", f"notifications.networks_denied={','.join(remote)}"] if suite.api == "sns" else []
         cluster = OrreryCluster(Path(directory), services=suite.services, options=settings)
         try:
             run_suite(suite, checkout, json.loads(cluster.command("env", "--json")), report, options)
