@@ -18,6 +18,14 @@ class SortKey(Struct, frozen=True):
     mode: str = "min"
     missing_first: bool = False
     missing: Any = None
+    origins: list[tuple[float, float]] = []
+    """The latitudes and longitudes from which the distances of the field's points are measured, in `unit_m` meters."""
+    unit_m: float = 1.0
+    is_plane: bool = False
+    nested: tuple[Query, str] | None = None
+    """The query for the nested documents that have the values, and their field that identifies the sorted document."""
+    scale: int = 1
+    """The factor for the values of an integer field, or the negated divisor. It converts between units of time."""
 
 
 class Highlight(Struct, frozen=True):

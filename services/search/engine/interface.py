@@ -1,11 +1,14 @@
 """The interface of a full-text index. The real implementation uses tantivy; the simulated one scans a dict."""
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
 from services.search.engine.query import Query, Value
+
+if TYPE_CHECKING:
+    from services.search.engine.columns import Array, Column, Matches
 
 ResultT = TypeVar("ResultT")
 Address: TypeAlias = Any
@@ -63,6 +66,22 @@ class Snapshot(Protocol):
 
     watermark: int
 
+    @property
+    def row_count(self) -> int:
+        """The number of rows, including those of deleted documents. See `columns`."""
+
+    def matches(self, query: Query, scores: bool = False) -> "Matches":
+        """Returns all matches of a query."""
+
+    def column(self, field: str, rows: "Array | None" = None) -> "Column":
+        """Returns the values of a field in the given rows, or in all rows. Those of deleted rows are arbitrary."""
+
+    def addresses(self, rows: "Array") -> list[Address]:
+        """Returns the address of each row."""
+
+    def rows(self, addresses: list[Address]) -> "Array":
+        """Returns the row of each address."""
+
     def cost(self, query: Query) -> float:
         """Quickly estimates the postings that a search reads. Returns infinity if unknown, and 0 only if none match."""
 
@@ -82,6 +101,12 @@ class Snapshot(Protocol):
 
     def stored(self, addresses: Iterable[Address]) -> Iterator[bytes]:
         """Yields the stored bytes of each document. It reads one at a time, because documents can be large."""
+
+    def terms(self, field: str, prefix: str) -> list[tuple[str, int]]:
+        """Returns the terms of a text or keyword field that have a prefix, with their numbers of documents.
+
+        Both can include deleted documents.
+        """
 
     def value_counts(self, query: Query, field: str, limit: int | None) -> tuple[list[tuple[Value, int]], int]:
         """Returns at least the `limit` most frequent values with their counts, and the sum of the remaining counts."""

@@ -4,13 +4,19 @@ A field name starts with its kind: `t:` (text with positions), `k:` (keyword), `
 `Term` and `Phrase` are scored with BM25. Every other leaf has the score 1. A field without values matches nothing.
 """
 
-from typing import Literal, TypeAlias
+import math
+import re
+from collections.abc import Callable
+from typing import Any, Literal, TypeAlias
 
 from msgspec import Struct
+
+from services.search.mapping.geo import encode_point
 
 Value: TypeAlias = str | int | float
 DEFAULT_EXPANSIONS = 50
 """The number of terms to which OpenSearch and tantivy expand the prefix of a phrase by default."""
+EARTH_RADIUS_M = 6_371_008.7714
 
 
 class _Node(Struct, frozen=True, array_like=True):
@@ -119,6 +125,17 @@ class Fuzzy(_Node, frozen=True, tag="fuzzy"):
         return term.startswith(self.value[: self.prefix_length]) and within(term, self.value, self.distance)
 
 
+class Regexp(_Node, frozen=True, tag="regexp"):
+    """Matches whole terms. `pattern` has the syntax that Rust's `regex` crate and Python's `re` have in common."""
+
+    field: str
+    pattern: str
+
+    def matches(self, term: str) -> bool:
+        """Returns whether a term matches. It backtracks, so only the simulated index may call it."""
+        return re.fullmatch(self.pattern, term) is not None
+
+
 class Bool(_Node, frozen=True, tag="bool"):
     """Matches all of `must` and `filter`, none of `must_not`, and at least `minimum` of `should`."""
 
@@ -144,29 +161,116 @@ class Boost(_Node, frozen=True, tag="boost"):
     constant: bool = False
 
 
-class Join(_Node, frozen=True, tag="join"):
-    """Matches documents whose integer field `target` equals the field `source` of a document that matches `query`."""
+class Marker(Boost, frozen=True, tag="marker"):
+    """Changes nothing. The first release cannot decode it, so it rejects a plan that it would otherwise misread."""
+
+    factor: float = 1.0
+
+
+class Computed(_Node, frozen=True):
+    """A node that is evaluated on columns, starting from the matches of `query`. It can stand anywhere in a tree."""
 
     query: "Query"
+
+
+class Join(Computed, frozen=True, tag="join"):
+    """Matches documents whose integer field `target` equals the field `source` of a document that matches `query`."""
+
     source: str
     target: str
     score_mode: Literal["avg", "sum", "min", "max", "none"] = "none"
 
-    def rewrite(self, scores: list[float], keys: list[Value | None]) -> "Query":
-        """Returns an equivalent query without a join, given the score and `source` value of each match."""
-        by_key: dict[Value, list[float]] = {}
-        for key, score in zip(keys, scores, strict=True):
-            if key is not None:
-                by_key.setdefault(key, []).append(score)
-        by_score: dict[float, list[Value]] = {}
-        for key, own in by_key.items():
-            modes = {"avg": sum(own) / len(own), "sum": sum(own), "min": min(own), "max": max(own), "none": 0.0}
-            by_score.setdefault(modes[self.score_mode], []).append(key)
-        return any_of([Boost(Terms(self.target, own), score, True) for score, own in by_score.items()])
+
+class MinScore(Computed, frozen=True, tag="min_score"):
+    """Keeps the matches whose score is at least `minimum`, compared as 32-bit floats."""
+
+    minimum: float
 
 
-Query: TypeAlias = All | Term | Terms | Phrase | Range | Wildcard | Fuzzy | Bool | DisMax | Boost | Join
+class Circle(_Node, frozen=True, tag="circle"):
+    """The points within a distance on a sphere."""
+
+    latitude: float
+    longitude: float
+    radius_m: float
+
+
+class Box(_Node, frozen=True, tag="box"):
+    """The points between two parallels and two meridians. If `west` exceeds `east`, it crosses the date line."""
+
+    south: float
+    west: float
+    north: float
+    east: float
+
+
+class Polygon(_Node, frozen=True, tag="polygon"):
+    """The points within a ring of latitudes and longitudes, in an equirectangular projection."""
+
+    points: list[tuple[float, float]]
+
+
+Shape: TypeAlias = Circle | Box | Polygon
+
+
+class Within(Computed, frozen=True, tag="within"):
+    """Keeps the matches for which a point of `field` lies in `shape`."""
+
+    field: str
+    shape: Shape
+
+
+class Resolved(Computed, frozen=True, tag="resolved"):
+    """The matches of a computed node in one snapshot, as the arrays of `columns.Matches`. It is never sent."""
+
+    rows: Any
+    scores: Any
+
+
+Unscored: TypeAlias = Terms | Range | Wildcard | Fuzzy | Regexp
+Query: TypeAlias = (
+    All | Term | Terms | Phrase | Range | Wildcard | Fuzzy | Regexp | Bool | DisMax | Boost | Marker
+    | Join | MinScore | Within | Resolved
+)  # fmt: skip
+UNSCORED = (All, Terms, Range, Wildcard, Fuzzy, Regexp)
+"""The leaves whose score is 1."""
 NOTHING = Terms("k:_id", [])
+
+
+def clauses(query: Query) -> tuple[Query, ...]:
+    """Returns the direct clauses of a `Bool`, `DisMax` or `Boost`, and none for other nodes."""
+    if isinstance(query, Bool):
+        return query.must + query.filter + query.should + query.must_not
+    return query.queries if isinstance(query, DisMax) else (query.query,) if isinstance(query, Boost) else ()
+
+
+def is_computed(query: Query) -> bool:
+    """Returns whether a query contains a `Computed` node."""
+    return isinstance(query, Computed) or any(map(is_computed, clauses(query)))
+
+
+def constant_score(query: Query, cost: Callable[[Query], float]) -> float | None:
+    """Returns the score that all matches have, or None if their scores can differ. `cost` is that of a snapshot."""
+    if isinstance(query, UNSCORED):
+        return 1.0
+    if isinstance(query, Boost):
+        score = 1.0 if query.constant else constant_score(query.query, cost)
+        return None if score is None else score * query.factor
+    if isinstance(query, Bool) and not any(map(cost, query.should)):
+        scores = [constant_score(each, cost) for each in query.must]
+        return None if None in scores else sum(filter(None, scores), 0.0)
+    return None
+
+
+def within(field: str, shape: Shape) -> Query:
+    """Returns the query for the documents that have a point in a shape. Their score is 1."""
+    if isinstance(shape, Circle):
+        degrees = math.degrees(shape.radius_m / EARTH_RADIUS_M) + 1e-6
+        latitudes = [max(shape.latitude - degrees, -90), min(shape.latitude + degrees, 90)]
+    else:
+        latitudes = [shape.south, shape.north] if isinstance(shape, Box) else [each for each, _ in shape.points]
+    band = Range(field, encode_point(min(latitudes), -180), encode_point(max(latitudes), 180))
+    return Boost(Within(band, field, shape), 1, True)
 
 
 def any_of(queries: list[Query]) -> Query:

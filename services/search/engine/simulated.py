@@ -7,9 +7,12 @@ from itertools import pairwise
 from typing import Any, TypeVar
 
 import msgspec
+import numpy as np
 
 from runtime.disk import Disk
 from services.search.engine import query as q
+from services.search.engine.columns import Array, Column, Matches
+from services.search.engine.computed import find
 from services.search.engine.interface import COUNT_ALL, Address, Change, Entry, Snapshot
 
 ResultT = TypeVar("ResultT")
@@ -32,6 +35,25 @@ class SimulatedSnapshot:
         self._entries = [
             Entry({**entry.fields, "k:_id": [key]}, entry.stored) for key, own in documents.items() for entry in own
         ]
+        self.row_count = len(self._entries)
+
+    def matches(self, query: q.Query, scores: bool = False) -> Matches:
+        def search(query: q.Query, scores: bool) -> Matches:
+            rows = np.flatnonzero([self._matches(query, row) for row in range(self.row_count)])
+            return Matches(rows, np.ones(len(rows)))
+
+        return find(self, query, scores, search)
+
+    def column(self, field: str, rows: Array | None = None) -> Column:
+        values = (_values(entry, field) for entry in (self._entries if rows is None else self.addresses(rows)))
+        return Column.of(field, [sorted(own if field[0] in "if" else set(own)) for own in values])
+
+    def addresses(self, rows: Array) -> list[Address]:
+        return [self._entries[row] for row in rows]
+
+    def rows(self, addresses: list[Address]) -> Array:
+        rows = {id(entry): row for row, entry in enumerate(self._entries)}
+        return np.array([rows[id(entry)] for entry in addresses], np.int64)
 
     def cost(self, query: q.Query) -> float:
         return len(self._entries)
@@ -55,6 +77,11 @@ class SimulatedSnapshot:
     def stored(self, addresses: Iterable[Address]) -> Iterator[bytes]:
         return (bytes(entry.stored) for entry in addresses)
 
+    def terms(self, field: str, prefix: str) -> list[tuple[str, int]]:
+        return [
+            (str(term), n) for term, n in self.value_counts(q.All(), field, None)[0] if str(term).startswith(prefix)
+        ]
+
     def value_counts(self, query: q.Query, field: str, limit: int | None) -> tuple[list[tuple[q.Value, int]], int]:
         return Counter(
             value for entry in self._find(query) for value in sorted(set(_values(entry, field)))
@@ -69,26 +96,25 @@ class SimulatedSnapshot:
         return [sum(lower <= value < upper for value in values) for lower, upper in pairwise(edges)]
 
     def _find(self, query: q.Query) -> list[Entry]:
-        return [entry for entry in self._entries if self._matches(query, entry)]
+        return self.addresses(self.matches(query).rows)
 
-    def _matches(self, query: q.Query, entry: Entry) -> bool:
+    def _matches(self, query: q.Query, row: int) -> bool:
         match query:
             case q.All():
                 return True
             case q.Bool():
                 return (
-                    all(self._matches(each, entry) for each in query.must + query.filter)
-                    and not any(self._matches(each, entry) for each in query.must_not)
-                    and sum(self._matches(each, entry) for each in query.should) >= query.minimum
+                    all(self._matches(each, row) for each in query.must + query.filter)
+                    and not any(self._matches(each, row) for each in query.must_not)
+                    and sum(self._matches(each, row) for each in query.should) >= query.minimum
                 )
             case q.DisMax():
-                return any(self._matches(each, entry) for each in query.queries)
+                return any(self._matches(each, row) for each in query.queries)
             case q.Boost():
-                return self._matches(query.query, entry)
-            case q.Join():
-                keys = _values(entry, query.target)
-                return bool(keys) and self.count(q.filtered(q.Terms(query.source, keys), query.query)) > 0
-        values = _values(entry, query.field)
+                return self._matches(query.query, row)
+            case q.Computed():
+                return row in self.matches(query).rows
+        values = _values(self._entries[row], query.field)
         match query:
             case q.Term():
                 return query.value in values

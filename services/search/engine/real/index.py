@@ -18,12 +18,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import islice
 from typing import TypeVar
+from weakref import WeakValueDictionary
 
 import msgspec
 import tantivy
 
 from runtime.memory import release_free_memory
 from services.search.engine.interface import Change, Entry, IndexBusy, QueryFailed, RebuildRequired, Snapshot
+from services.search.engine.real.array_cache import ArrayCache, Segment
 from services.search.engine.real.checksums import (
     Summary,
     has_intact_segments,
@@ -87,6 +89,7 @@ class TantivyIndex:
         self._uncommitted_documents = self._uncommitted_bytes = 0
         self._writer: tantivy.IndexWriter | None = None
         self._slots_changed = False
+        self._caches = WeakValueDictionary[str, ArrayCache]()
         try:
             _guarded(self._load, OSError)
         except OSError as error:
@@ -167,16 +170,17 @@ class TantivyIndex:
         self._estimate_commit()
 
     def _snapshot(self, index: tantivy.Index) -> Snapshot:
-        # A merge between this read and the reload can only remove deleted documents.
-        deleted = sum(each.deletes.num_deleted_docs for each in read_metadata(self._path).segments if each.deletes)
-        index.reload()
-        return TantivySnapshot(
-            index,
-            dict(self._state.slots),
-            self._state.watermark,
-            deleted=deleted,
-            position_bytes=_position_bytes(self._path),
-        )
+        # The binding does not name a searcher's segments. They are those of the metadata, unless a merge intervenes.
+        listed, previous = read_metadata(self._path).segments, None
+        while listed != previous:
+            index.reload()
+            listed, previous = read_metadata(self._path).segments, listed
+        segments = [
+            Segment(each.max_doc, each.max_doc - each.documents, self._caches.setdefault(each.segment_id, ArrayCache()))
+            for each in listed
+        ]
+        slots = dict(self._state.slots)
+        return TantivySnapshot(index, slots, self._state.watermark, segments, _position_bytes(self._path))
 
     def _estimate_commit(self) -> None:
         # The commit writes the buffered documents, and a merge can copy them.

@@ -2,20 +2,23 @@
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from copy import copy
+from functools import cached_property
 from heapq import nsmallest
 from math import inf
 from operator import itemgetter
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import tantivy
-from msgspec.structs import replace
 from tantivy import FieldType, Occur, Order
 from tantivy import Query as Native
 
 from services.search.engine import query as q
 from services.search.engine.interface import COUNT_ALL, Address, QueryFailed
-from services.search.engine.real.joins import limit_scores
+from services.search.engine.real.array_cache import Segment
+
+if TYPE_CHECKING:
+    from services.search.engine.columns import Array, Column, Matches
+    from services.search.engine.real.column_reader import ColumnReader
 
 BM25_SCALE = 2.200000047683716  # 2.2 as a 32-bit float, so that a constant score of 1 stays exact
 """tantivy multiplies BM25 scores by k1 + 1 and Lucene does not. Constant scores are scaled up, and results down."""
@@ -32,8 +35,8 @@ EXPANSION_BYTES_MAX = 512 << 20
 """The limit on the estimated memory for the terms that the clauses of one query select."""
 TERM_BYTES, POSTINGS_BYTES = 128, 2048
 """The memory for a term in a set, without its text, and for a term whose positions a phrase reads."""
-JOIN_MATCHES_MAX = 2_000_000
-"""The limit on the matches of a join's inner query. Each takes about 400 bytes until the join is rewritten."""
+CLAUSE_BYTES = 3072
+"""The memory of a clause. One with several terms also has a bit for each document."""
 PATTERN_EXPANSIONS_MAX = 15_000
 """tantivy fails a phrase of patterns that match more than 16,384 terms together, including its complete words."""
 _KEY_AND_COUNT = itemgetter("key", "doc_count")
@@ -67,24 +70,54 @@ class _ExpansionBudget:
 class TantivySnapshot:
     """The `Snapshot` of a tantivy index. `slots` maps field names to the fields of the fixed schema.
 
-    `deleted` is at least the number of deleted documents that the segments still contain. `position_bytes` is the
-    size of the segments' term positions.
+    `segments` are in the order of the index's searcher. `position_bytes` is the size of their term positions.
     """
 
     def __init__(
-        self, index: tantivy.Index, slots: dict[str, str], watermark: int, *, deleted: int, position_bytes: int
+        self, index: tantivy.Index, slots: dict[str, str], watermark: int, segments: list[Segment], position_bytes: int
     ) -> None:
         self.watermark = watermark
-        self._deleted = deleted
+        self.row_count = sum(each.size for each in segments)
+        self._segments = segments
+        self._deleted = sum(each.deleted for each in segments)
         self._schema = index.schema
         self._searcher: Any = index.searcher()
         self._documents = int(self._searcher.num_docs)
-        excess_bytes = position_bytes / max(1, self._documents + deleted) - SHORT_DOCUMENT_POSITION_BYTES
+        excess_bytes = position_bytes / max(1, self.row_count) - SHORT_DOCUMENT_POSITION_BYTES
         self._phrase_cost = PHRASE_COST_FACTOR + int(POSITION_BYTE_COST * max(0, excess_bytes))
         self._slots = slots
         self._dictionaries: dict[str, list[str]] = {}
         self._last_frequency: tuple[str, q.Value, int] = ("", "", 0)
         """The last term that was looked up. A term query needs its frequency for both its cost and its count."""
+
+    @cached_property
+    def _reader(self) -> "ColumnReader":
+        from services.search.engine.real.column_reader import ColumnReader
+
+        return ColumnReader(self._searcher, self._slots, self._segments)
+
+    def matches(self, query: q.Query, scores: bool = False) -> "Matches":
+        from services.search.engine.computed import find
+
+        def search(query: q.Query, scores: bool) -> "Matches":
+            if not scores:
+                return self._reader.select(query, self._native)
+            if (score := q.constant_score(query, self.cost)) is not None:
+                found = self._reader.select(query, self._native)
+                return found._replace(scores=0 * found.scores + score)
+            found = self._reader.search(self._native(query, scores=True), self._known_count(query, COUNT_ALL))
+            return found._replace(scores=found.scores / BM25_SCALE)
+
+        return find(self, query, scores, search)
+
+    def column(self, field: str, rows: "Array | None" = None) -> "Column":
+        return self._reader.column(field, rows, self._native)
+
+    def addresses(self, rows: "Array") -> list[Address]:
+        return self._reader.addresses(rows)
+
+    def rows(self, addresses: list[Address]) -> "Array":
+        return self._reader.rows(addresses)
 
     def cost(self, query: q.Query) -> float:
         pending, total = [query], 0
@@ -144,6 +177,8 @@ class TantivySnapshot:
 
     def count(self, query: q.Query, count_max: int = COUNT_ALL) -> int:
         known = self._known_count(query, count_max)
+        if known is None and q.is_computed(query):
+            return len(self.matches(query).rows)
         return int(self._searcher.search(self._native(query), 1).count) if known is None else known
 
     def top(self, query: q.Query, limit: int, count_max: int) -> tuple[int, list[tuple[float, Address]]]:
@@ -173,6 +208,9 @@ class TantivySnapshot:
             if type(stored := document.get_first("stored")) is not bytes:
                 raise QueryFailed("a document in the index has no stored bytes")
             yield stored
+
+    def terms(self, field: str, prefix: str) -> list[tuple[str, int]]:
+        return list(self._searcher.terms_with_prefix(self._slots[field], prefix)) if field in self._slots else []
 
     def value_counts(self, query: q.Query, field: str, limit: int | None) -> tuple[list[tuple[q.Value, int]], int]:
         if field not in self._slots:
@@ -211,7 +249,7 @@ class TantivySnapshot:
         return max(1, min(limit, self._documents))
 
     def _native(self, query: q.Query, budget: _ExpansionBudget | None = None, *, scores: bool = False) -> Native:
-        """Converts a query within the enclosing `budget`. Without `scores`, joins omit them. Raises QueryFailed."""
+        """Converts a query within the enclosing `budget`. Computed nodes have scores only with `scores`."""
         budget = budget or _ExpansionBudget(EXPANSION_BYTES_MAX)
         match query:
             case q.Phrase(prefix=True) if query.field in self._slots:
@@ -230,26 +268,19 @@ class TantivySnapshot:
                 return Native.const_score_query(self._native(query.query, budget), query.factor * BM25_SCALE)
             case q.Boost():
                 return Native.boost_query(self._native(query.query, budget, scores=scores), query.factor)
-            case q.Join():
-                return self._join(query if scores else replace(query, score_mode="none"), budget)
+            case q.Computed():
+                return self._computed(query, budget, scores=scores)
         slot = self._slots.get(query.field)
         if slot is None:
             return Native.empty_query()
         return Native.const_score_query(self._unscored(query, slot, budget), BM25_SCALE)
 
-    def _join(self, query: q.Join, budget: _ExpansionBudget) -> Native:
-        # The terms of the inner query are released before the next clause, so they are charged to a copy.
-        inner = self._native(query.query, copy(budget), scores=query.score_mode != "none")
-        hits = self._searcher.search(inner, self._clamp(JOIN_MATCHES_MAX + 1), False).hits
-        if len(hits) > JOIN_MATCHES_MAX:
-            raise QueryFailed(f"more than {JOIN_MATCHES_MAX} nested documents of one shard match a clause")
-        keys = self.numbers(query.source, [address for _, address in hits])
-        rewritten = query.rewrite([score / BM25_SCALE for score, _ in hits], keys)
-        del hits
-        rewritten, clause_bytes = limit_scores(rewritten, self._documents + self._deleted)
-        budget.charge(clause_bytes)
-        budget.charge_clause(TERM_BYTES * len(set(keys)))
-        return self._native(rewritten, _ExpansionBudget(inf))
+    def _computed(self, query: q.Query, budget: _ExpansionBudget, *, scores: bool) -> Native:
+        from services.search.engine.computed import as_terms
+
+        terms = as_terms(self, query, scores)
+        budget.charge(CLAUSE_BYTES * len(q.clauses(terms)) + self.row_count // 8)
+        return self._native(terms, budget)
 
     def _scored(self, query: q.Term | q.Phrase) -> Native:
         if (slot := self._slots.get(query.field)) is None:
@@ -289,7 +320,7 @@ class TantivySnapshot:
         clauses += [(Occur.MustNot, self._native(each, budget)) for each in query.must_not]
         return Native.boolean_query(clauses, query.minimum)
 
-    def _unscored(self, query: q.Terms | q.Range | q.Wildcard | q.Fuzzy, slot: str, budget: _ExpansionBudget) -> Native:
+    def _unscored(self, query: q.Unscored, slot: str, budget: _ExpansionBudget) -> Native:
         schema = self._schema
         match query:
             case q.Terms(values=[value]):
@@ -304,6 +335,8 @@ class TantivySnapshot:
                 return self._unscored(
                     q.Terms(query.field, [term for term, _ in terms if query.matches(term)]), slot, budget
                 )
+            case q.Regexp():
+                return Native.regex_query(schema, slot, query.pattern)
             case q.Wildcard():
                 parts = map(_regex, query.parts)
                 return Native.regex_query(schema, slot, ("(?si)" if query.ignore_case else "(?s)") + ".*".join(parts))

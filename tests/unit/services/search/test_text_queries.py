@@ -4,8 +4,8 @@ from contextlib import closing
 
 import pytest
 
+from services.search.engine import computed
 from services.search.engine.interface import QueryFailed
-from services.search.engine.real import joins as search_joins
 from services.search.engine.real import snapshot as search_snapshot
 from services.search.engine.real.index import TantivyIndexes
 from tests.unit.services.search.local_index import LocalIndex
@@ -122,7 +122,6 @@ async def test_a_phrase_prefix_matches_max_expansions_terms(tmp_path, words, ter
         {"range": {"raw": {"gte": "a"}}},
         {"terms": {"raw": [f"a{n}" for n in range(1000)]}},
         {"match_phrase_prefix": {"text": {"query": "order a1", "slop": 1}}},
-        {"nested": {"path": "parts", "query": {"match_all": {}}}},
     ],
     ids=lambda clause: next(iter(clause)),
 )
@@ -136,33 +135,17 @@ async def test_clauses_share_a_limit_on_the_terms_that_they_select(tmp_path, mon
             await count_matches(index, {"bool": {"should": [clause] * 10}})
 
 
-async def test_the_scores_of_a_nested_filter_take_no_memory(tmp_path, monkeypatch):
-    monkeypatch.setattr(search_snapshot, "EXPANSION_BYTES_MAX", 1 << 20)
-    documents = [{"parts": {"name": "bolt " * n}} for n in range(1, 200)]
-    clauses = [{"nested": {"path": "parts", "query": {"match": {"parts.name": "bolt"}}}}] * 5
-    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
-        index = await LocalIndex(indexes, "a", INDEX).load(documents)
-        assert await count_matches(index, {"bool": {"must": clauses}}) == 199
-        assert (await index.search({"query": {"bool": {"filter": clauses}}}))["hits"]["total"]["value"] == 199
-        with pytest.raises(QueryFailed, match="too many terms"):
-            await index.search({"query": {"bool": {"must": clauses}}})
+async def test_nested_scores_are_exact_and_their_matches_are_limited(tmp_path, monkeypatch):
+    async def scores(clauses):
+        hits = (await index.search({"query": {"bool": {"must": clauses}}, "size": 200}))["hits"]["hits"]
+        return {hit["_id"]: hit["_score"] for hit in hits}
 
-
-async def test_only_the_lowest_nested_scores_are_rounded(tmp_path, monkeypatch):
-    async def scores():
-        query = {"nested": {"path": "parts", "query": {"match": {"parts.name": "bolt"}}}}
-        return {
-            hit["_id"]: hit["_score"] for hit in (await index.search({"query": query, "size": 200}))["hits"]["hits"]
-        }
-
+    clause = {"nested": {"path": "parts", "query": {"match": {"parts.name": "bolt"}}}}
     with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
         index = await LocalIndex(indexes, "a", INDEX).load([{"parts": {"name": "bolt " * n}} for n in range(1, 200)])
-        exact = await scores()
-        monkeypatch.setattr(search_joins, "EXACT_BYTES_MAX", 11 * search_joins.CLAUSE_BYTES)
-        rounded = await scores()
-        assert [*rounded.items()][:10] == [*exact.items()][:10]
-        assert rounded == pytest.approx(exact, rel=0.01)
-        assert len(set(rounded.values())) < len(set(exact.values())) / 3
-        monkeypatch.setattr(search_snapshot, "JOIN_MATCHES_MAX", 198)
-        with pytest.raises(QueryFailed, match="more than 198 nested documents"):
-            await scores()
+        as_terms, on_arrays = await scores([clause]), await scores([clause] * 5)
+        assert len(set(as_terms.values())) > 150
+        assert on_arrays == pytest.approx({key: 5 * score for key, score in as_terms.items()})
+        monkeypatch.setattr(computed, "RESOLVED_ROWS_MAX", 2000)
+        with pytest.raises(QueryFailed, match="too many documents"):
+            await scores([clause] * 11)

@@ -1,0 +1,172 @@
+"""The matches of a query and the values of a field as numpy arrays.
+
+A row is the number of a root or nested document in one snapshot. Rows have gaps for deleted documents, and their order
+differs between replicas, so ties must be broken by the column `NODE`. Arrays can be cached: never modify one.
+Importing this module imports numpy, so modules that every search needs import it on first use.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import chain
+from typing import Any, NamedTuple, TypeAlias
+
+import numpy as np
+from numpy.typing import NDArray
+
+Array: TypeAlias = NDArray[Any]
+_TERM_BYTES = 64
+"""The memory of a string in a list, without its characters."""
+
+
+class Matches(NamedTuple):
+    """Ascending rows and their scores, as int64 and float64. The scores are arbitrary if they were not requested."""
+
+    rows: Array
+    scores: Array
+
+    @classmethod
+    def unscored(cls, rows: Array) -> "Matches":
+        return cls(rows, np.zeros(len(rows)))
+
+    def take(self, selection: Array) -> "Matches":
+        """Returns the matches that a mask or ascending positions select."""
+        return Matches(self.rows[selection], self.scores[selection])
+
+
+@dataclass(frozen=True)
+class Column:
+    """The values of one field in a sequence of rows. The row at position `n` has `values[offsets[n]:offsets[n + 1]]`.
+
+    The values of a row ascend. They are int64 for `i:` fields and float64 for `f:` fields, and can repeat. For `k:` and
+    `t:` fields they are distinct positions in the sorted `terms`, which can include terms that none of the rows has.
+    """
+
+    offsets: Array
+    values: Array
+    terms: list[str] | None = None
+
+    @classmethod
+    def of(cls, field: str, rows: Sequence[Sequence[Any]]) -> "Column":
+        """Returns the column of a field, given the ascending values of each row."""
+        counts, values = np.fromiter(map(len, rows), np.int64, len(rows)), list(chain.from_iterable(rows))
+        if field[0] in "if":
+            return cls(offsets_of(counts), np.array(values, value_type(field)))
+        terms = sorted(set(values))
+        return cls(offsets_of(counts), _ordinals(values, _positions(terms)), terms)
+
+    @classmethod
+    def concatenate(cls, field: str, parts: Sequence["Column"]) -> "Column":
+        """Returns the rows of several columns as one column."""
+        if len(parts) < 2:
+            return parts[0] if parts else cls.of(field, [])
+        offsets = offsets_of(np.concatenate([each.counts for each in parts]))
+        if field[0] in "if":
+            return cls(offsets, np.concatenate([each.values for each in parts]))
+        terms = list(dict.fromkeys(sorted(chain.from_iterable(each.terms or () for each in parts))))
+        positions = _positions(terms)
+        values = [_ordinals(each.terms or [], positions)[each.values] for each in parts]
+        return cls(offsets, np.concatenate(values), terms)
+
+    def __len__(self) -> int:
+        return len(self.offsets) - 1
+
+    @property
+    def nbytes(self) -> int:
+        terms = self.terms or []
+        return self.offsets.nbytes + self.values.nbytes + _TERM_BYTES * len(terms) + sum(map(len, terms))
+
+    @property
+    def counts(self) -> Array:
+        """The number of values of each row."""
+        return np.diff(self.offsets)
+
+    @property
+    def owners(self) -> Array:
+        """The position of each value's row."""
+        return np.repeat(np.arange(len(self)), self.counts) if self.is_multi_valued else np.flatnonzero(self.counts)
+
+    @cached_property
+    def is_multi_valued(self) -> bool:
+        """Whether a row has several values."""
+        return bool(self.counts.max(initial=0) > 1)
+
+    @property
+    def is_dense(self) -> bool:
+        """Whether every row has exactly one value, so that `values` is aligned with the rows."""
+        return len(self.values) == len(self) and not self.is_multi_valued
+
+    def take(self, positions: Array) -> "Column":
+        """Returns the column of the rows at the given positions, which can repeat and have any order."""
+        if self.is_dense:
+            return Column(np.arange(len(positions) + 1), self.values[positions], self.terms)
+        starts = self.offsets[positions]
+        counts = self.offsets[positions + 1] - starts
+        return Column(offsets_of(counts), self.values[expand_ranges(starts, counts)], self.terms)
+
+    def reduce(self, mode: str = "min") -> tuple[Array, Array]:
+        """Returns the `min`, `max`, `sum`, `avg` or `median` of each row, and a mask of the rows that have values.
+
+        A row without values has 0. The mean or median of integers is rounded half up, and their sum wraps around.
+        """
+        if self.is_dense:
+            return self.values, np.ones(len(self), bool)
+        counts = self.counts
+        present = counts > 0
+        starts, counts = self.offsets[:-1][present], counts[present]
+        if mode in ("min", "max") or not self.is_multi_valued:
+            own = self.values[starts + counts - 1 if mode == "max" else starts]
+        elif mode == "median":
+            lower, upper = self.values[starts + (counts - 1) // 2], self.values[starts + counts // 2]
+            own = (
+                (lower + upper) / 2 if lower.dtype.kind == "f" else (lower >> 1) + (upper >> 1) + ((lower | upper) & 1)
+            )
+        elif mode == "sum" or self.values.dtype.kind == "f":
+            own = np.add.reduceat(self.values, starts)
+            own = own if mode == "sum" else own / counts
+        else:  # Dividing first avoids an overflow.
+            quotients, remainders = np.divmod(self.values, np.repeat(counts, counts))
+            rounded = (2 * np.add.reduceat(remainders, starts) + counts) // (2 * counts)
+            own = np.add.reduceat(quotients, starts) + rounded
+        values = np.zeros(len(self), self.values.dtype)
+        values[present] = own
+        return values, present
+
+    def mapped(self, values: Array) -> "Column":
+        """Returns a column in which each value is replaced by the number at the same position of `values`."""
+        return Column(self.offsets, values[np.lexsort((values, self.owners))] if self.is_multi_valued else values)
+
+    def any(self, selected: Array) -> Array:
+        """Returns a mask of the rows that have one of the values that the mask `selected` selects."""
+        if self.is_dense:
+            return selected
+        mask = np.zeros(len(self), bool)
+        mask[self.owners[selected]] = True
+        return mask
+
+
+def value_type(field: str) -> type[np.float64 | np.int64]:
+    """Returns the type of a column's values."""
+    return np.float64 if field[0] == "f" else np.int64
+
+
+def offsets_of(counts: Array) -> Array:
+    """Returns the offsets of a column whose rows have the given numbers of values."""
+    offsets = np.zeros(len(counts) + 1, np.int64)
+    np.cumsum(counts, out=offsets[1:])
+    return offsets
+
+
+def expand_ranges(starts: Array, counts: Array) -> Array:
+    """Returns the integers of all ranges, each given by its start and length."""
+    offsets = offsets_of(counts)
+    positions: Array = np.repeat(starts - offsets[:-1], counts) + np.arange(offsets[-1])
+    return positions
+
+
+def _positions(terms: list[str]) -> dict[str, int]:
+    return dict(zip(terms, range(len(terms)), strict=True))
+
+
+def _ordinals(values: list[str], positions: dict[str, int]) -> Array:
+    return np.fromiter(map(positions.__getitem__, values), np.int64, len(values))
