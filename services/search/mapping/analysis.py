@@ -8,8 +8,18 @@ from typing import Any
 
 from services.search.engine.interface import lowercase
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
-from services.search.mapping.token_filters import LANGUAGES, Synonyms, TokenFilter, build_filter
-from services.search.mapping.tokenizers import Token, Tokenizer, build_tokenizer, native_standard, strip_html
+from services.search.mapping.char_filters import CharFilter, build_char_filter, filter_text, tokenize_filtered
+from services.search.mapping.synonyms import Synonyms
+from services.search.mapping.token_filters import LANGUAGES, WITHOUT_STOP_WORDS, build_filter
+from services.search.mapping.tokenizers import (
+    Token,
+    TokenFilter,
+    Tokenizer,
+    build_tokenizer,
+    native_standard,
+    standard_words,
+)
+from services.search.mapping.word_delimiter import WordDelimiter
 from services.search.options import Options, as_list
 
 FILTERS_MAX = 32
@@ -18,7 +28,32 @@ POSITION_GAP = 100
 """The positions between two values of an array, which keep a phrase from spanning both."""
 TERM_CHARACTERS_MAX = 16_000_000
 """The limit on the total length of the terms that one stage of an analyzer produces from one value."""
-_NORMALIZERS = ("lowercase", "uppercase", "asciifolding", "elision")
+_NORMALIZERS = (
+    "lowercase",
+    "uppercase",
+    "asciifolding",
+    "elision",
+    "cjk_width",
+    "decimal_digit",
+    "german_normalization",
+)
+_SIZE_SETTINGS = {
+    "ngram": ("max_ngram_diff", "min_gram", "max_gram"),
+    "shingle": ("max_shingle_diff", "min_shingle_size", "max_shingle_size"),
+}
+"""The setting that limits the difference of a component's two sizes, if the index sets it."""
+_CJK_STOP_WORDS = ["_english_", "s", "t", "www"]
+FORMAT_SETTING, FORMAT = "format_version", "2"
+"""The setting that every new index receives. An index without it keeps the terms of the first format.
+
+The first format uses Snowball's stemmer for `english`, `porter` and `light_english`, puts all tokens of
+`path_hierarchy` at one position, and accepts the names of stop word lists that it does not have.
+"""
+
+
+def is_first_format(settings: dict[str, Any]) -> bool:
+    """Returns whether the settings belong to an index without `FORMAT_SETTING`. Empty settings belong to no index."""
+    return bool(settings) and FORMAT_SETTING not in settings
 
 
 def _limited(tokens: Iterable[Token]) -> Iterator[Token]:
@@ -37,11 +72,13 @@ class Analyzer:
     filters: list[TokenFilter]
     is_standard: bool = False
     normalizers: tuple[TokenFilter, ...] = ()
+    char_normalizers: tuple[CharFilter, ...] = ()
 
     def normalize(self, text: str) -> str:
         """Applies only the filters that change single characters, which is how patterns and bounds are analyzed."""
+        text = filter_text(self.char_normalizers, text)[0]
         for normalizer in self.normalizers:
-            text = "".join(token.term for token in normalizer([Token(text, 0, 0, len(text))]))
+            text = next((token.term for token in normalizer([Token(text, 0, 0, len(text))])), "")
         return text
 
     def tokens(self, text: str) -> list[Token]:
@@ -57,22 +94,27 @@ class Analyzer:
         return [(token.term, token.position) for token in self.tokens(text)]
 
     def paths(self, text: str) -> Iterator[list[tuple[str, int]]]:
-        """Yields the terms for each choice among the synonyms of several words."""
+        """Yields the terms for each choice among the synonyms of several words and the readings of split words."""
         streams = [self.tokenizer(text)]
         for each in self.filters:
-            found = (each.paths(own) if isinstance(each, Synonyms) else [each(own)] for own in map(_limited, streams))
+            found = (
+                each.paths(own) if isinstance(each, Synonyms | WordDelimiter) else [each(own)]
+                for own in map(_limited, streams)
+            )
             if len(streams := list(islice((path for own in found for path in own), PATHS_MAX + 1))) > PATHS_MAX:
                 raise unsupported(f"a query with more than {PATHS_MAX} combinations of synonyms")
         return ([(token.term, token.position) for token in _limited(own)] for own in streams)
 
 
 class Analysis:
-    """The analyzers of an index, built from its `analysis` settings. The constructor validates them."""
+    """The analyzers of an index, built from the `analysis` section of its settings. The constructor validates them."""
 
-    def __init__(self, settings: Any) -> None:
-        options = Options("analysis", settings, ILLEGAL_ARGUMENT)
+    def __init__(self, section: Any, settings: dict[str, Any] | None = None) -> None:
+        self._settings = settings or {}
+        self._is_first_format = settings is None or is_first_format(settings)
+        options = Options("analysis", section, ILLEGAL_ARGUMENT)
         sections = ("analyzer", "normalizer", "tokenizer", "filter", "char_filter")
-        self._defined = {section: options.object(section) for section in sections}
+        self._defined = {name: options.object(name) for name in sections}
         options.finish()
         self._analyzers = {name: self.build(each) for name, each in self._defined["analyzer"].items()}
         self._normalizers = {
@@ -100,48 +142,85 @@ class Analysis:
             tokenizer, filters = options.required("tokenizer"), as_list(options.get("filter"))
         else:
             tokenizer, filters = _built_in(kind, options)
-        char_filters = [self._component("char_filter", each)[0] for each in as_list(options.get("char_filter"))]
-        if unknown := set(char_filters) - {"html_strip"}:
-            raise unsupported(f"the character filter [{min(unknown)}]")
+        references = as_list(options.get("char_filter"))
+        options.choice("position_increment_gap", (str(POSITION_GAP),), str(POSITION_GAP))
         options.finish()
-        if len(filters) > FILTERS_MAX:
+        if len(filters) > FILTERS_MAX or (len(references) > FILTERS_MAX and not self._is_first_format):
             raise unsupported(f"an analyzer with more than {FILTERS_MAX} filters")
+        components = [self._component("char_filter", each) for each in references]
+        # The first format applies `html_strip` once, without options, and not to synonym rules.
+        is_first_html = self._is_first_format and {kind for kind, _ in components} == {"html_strip"}
+        char_filters: list[tuple[str, CharFilter]] = []
+        for kind, own in [("html_strip", Options("char_filter", {}))] if is_first_html else components:
+            char_filters.append((kind, build_char_filter(kind, own)))
+            own.finish()
         kind, own = self._component("tokenizer", tokenizer)
-        split = build_tokenizer(kind, own)
+        split = plain = build_tokenizer(kind, own, self._is_first_format)
         own.finish()
-        kinds, chain = [kind], list[TokenFilter]()
+        if char_filters:
+            split = partial(tokenize_filtered, [each for _, each in char_filters], split)
+        kinds, chain = [], list[TokenFilter]()
         for each in filters:
             kind, own = self._component("filter", each)
-            chain.append(build_filter(kind, own, split, chain))
+            chain.append(build_filter(kind, own, plain if is_first_html else split, chain, self._is_first_format))
             own.finish()
             kinds.append(kind)
-        normalizers = tuple(each for kind, each in zip(kinds[1:], chain, strict=True) if kind in _NORMALIZERS)
-        is_standard = kinds == ["standard", "lowercase"] and not char_filters
-        return Analyzer(partial(strip_html, split) if char_filters else split, chain, is_standard, normalizers)
+        return Analyzer(
+            split,
+            chain,
+            split is standard_words and kinds == ["lowercase"],
+            tuple(each for kind, each in zip(kinds, chain, strict=True) if kind in _NORMALIZERS),
+            tuple(each for kind, each in char_filters if kind != "html_strip"),
+        )
 
     def _component(self, section: str, reference: Any) -> tuple[str, Options]:
         if isinstance(reference, str):
             reference = self._defined[section].get(reference, {"type": reference})
         options = Options(section, reference, ILLEGAL_ARGUMENT)
-        return options.text("type"), options
+        kind = options.text("type")
+        if (setting := _SIZE_SETTINGS.get(kind)) and setting[0] in self._settings:
+            name, lowest, highest = setting
+            sizes = Options(section, options.unread, ILLEGAL_ARGUMENT)
+            size = sizes.integer(highest, 2) - sizes.integer(lowest, 1 if kind == "ngram" else 2)
+            size += kind == "shingle" and sizes.flag("output_unigrams", True)
+            if size > float(self._settings[name]) and not self._is_first_format:
+                raise options.error(f"has a difference of {size} between its sizes, which exceeds [index.{name}]")
+        return kind, options
 
 
 def _built_in(kind: str, options: Options) -> tuple[Any, list[Any]]:
     """Returns the tokenizer and the filters of a built-in analyzer."""
 
-    def stop(default: str | None) -> list[Any]:
+    def stop(default: Any) -> list[Any]:
         words = options.get("stopwords", default)
         return [] if words is None else [{"type": "stop", "stopwords": words}]
 
-    if kind in ("keyword", "whitespace"):
-        return {"type": kind}, []
-    lower = {"type": "lowercase"}
-    if kind in ("standard", "simple", "stop"):
-        tokenizer = {"type": "standard" if kind == "standard" else "letter"}
-        return tokenizer, [lower, *stop("_english_" if kind == "stop" else None)]
+    def component(name: str, *keys: str) -> dict[str, Any]:
+        return {"type": name} | {key: options.get(key) for key in keys}
+
+    lower, standard = {"type": "lowercase"}, {"type": "standard"}
+    match kind:
+        case "keyword":
+            return component(kind), []
+        case "whitespace":
+            return component(kind, "max_token_length"), []
+        case "standard":
+            return component(kind, "max_token_length"), [lower, *stop(None)]
+        case "simple" | "stop":
+            return component("letter"), [lower, *stop("_english_" if kind == "stop" else None)]
+        case "pattern":
+            return component(kind, "pattern", "flags"), [*[lower] * options.flag("lowercase", True), *stop(None)]
+        case "fingerprint":
+            last = component(kind, "separator", "max_output_size")
+            return standard, [lower, component("asciifolding"), *stop(None), last]
+        case "cjk":
+            default = [{"type": "stop", "stopwords": _CJK_STOP_WORDS}]
+            return standard, [component("cjk_width"), lower, component("cjk_bigram"), *(stop(None) or default)]
     language = options.text("language", "english").lower() if kind == "snowball" else kind
     if language not in LANGUAGES:
         raise unsupported(f"the analyzer [{kind}]")
     first = {"english": [{"type": "stemmer", "name": "possessive_english"}], "french": [{"type": "elision"}]}
-    stemmer = {"type": "stemmer", "name": language}
-    return {"type": "standard"}, [*first.get(language, []), lower, *stop(f"_{language}_"), stemmer]
+    stopped = stop(None if language in WITHOUT_STOP_WORDS else f"_{language}_")
+    excluded = [{"type": "keyword_marker", "keywords": words}] if (words := options.texts("stem_exclusion")) else []
+    stemmer = {"type": "snowball" if kind == "snowball" else "stemmer", "name": language}
+    return standard, [*first.get(language, []), lower, *stopped, *excluded, stemmer]

@@ -1,14 +1,25 @@
 """The `_analyze` API."""
 
+from bisect import bisect_left
 from typing import Any
 
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.mapping.analysis import POSITION_GAP
+from services.search.mapping.gram_filters import SCRIPT_TYPES
 from services.search.mapping.mapping import Mapping
+from services.search.mapping.settings import setting_limit
+from services.search.mapping.tokenizers import WORD
 from services.search.options import Options
 
-TOKENS_MAX = 10_000
+TOKENS_MAX = 100_000
+_TYPED_LENGTH_MAX = 64
 TEXT_LENGTH_MAX = 100_000
+
+
+def _word_type(word: str) -> str:
+    if any(map(str.isalpha, word)):
+        return next((name for name, characters in SCRIPT_TYPES.items() if characters.fullmatch(word)), WORD)
+    return "<NUM>" if any(map(str.isdecimal, word)) else WORD if word.isascii() else "<EMOJI>"
 
 
 def analyze(mapping: Mapping, body: Any) -> dict[str, Any]:
@@ -29,13 +40,16 @@ def analyze(mapping: Mapping, body: Any) -> dict[str, Any]:
     options.finish()
     tokens: list[dict[str, Any]] = []
     offset = first = 0
+    limit = min(setting_limit(mapping.settings, "analyze.max_token_count"), TOKENS_MAX)
     for text in texts:
-        for term, position, start, end in analyzer.tokens(text):
-            if len(tokens) == TOKENS_MAX:
-                raise SearchError(ILLEGAL_ARGUMENT, f"_analyze produces more than {TOKENS_MAX} tokens")
-            kind = "<ALPHANUM>" if any(map(str.isalpha, term)) else "<NUM>"
-            offsets = {"start_offset": offset + start, "end_offset": offset + end}
-            tokens.append({"token": term, **offsets, "type": kind, "position": first + position})
-        offset += len(text) + 1
+        wide = [at for at, character in enumerate(text) if character > "\uffff"]  # Offsets count UTF-16 code units.
+        for token in analyzer.tokens(text):
+            if len(tokens) == limit:
+                raise SearchError(ILLEGAL_ARGUMENT, f"_analyze produces more than {limit} tokens")
+            start, end = (offset + at + bisect_left(wide, at) for at in (token.start, token.end))
+            kind = _word_type(text[token.start : token.end][:_TYPED_LENGTH_MAX]) if token.type == WORD else token.type
+            own = {"start_offset": start, "end_offset": end, "type": kind, "position": first + token.position}
+            tokens.append({"token": token.term, **own} | ({"positionLength": token.length} if token.length > 1 else {}))
+        offset += len(text) + len(wide) + 1
         first = tokens[-1]["position"] + 1 + POSITION_GAP if tokens else 0
     return {"tokens": tokens}

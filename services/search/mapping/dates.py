@@ -1,14 +1,16 @@
-"""Date formats, date math and calendar arithmetic. A date is an integer of milliseconds since the epoch."""
+"""Parsing and formatting of dates, date math and calendar arithmetic.
+
+A date is an integer of milliseconds since the epoch.
+"""
 
 import calendar
 import re
-from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
-from functools import lru_cache
 from zoneinfo import ZoneInfo
 
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
+from services.search.mapping.date_patterns import date_pattern, matched_time, render_date
 
 DEFAULT_FORMAT = "strict_date_optional_time||epoch_millis"
 NANOS_FORMAT = "strict_date_optional_time_nanos||epoch_millis"
@@ -20,31 +22,14 @@ _MS = timedelta(milliseconds=1)
 _CYCLE_YEARS, _CYCLE_MS = 400, 146_097 * 86_400_000
 """The period after which the Gregorian calendar repeats."""
 _LENGTH_MAX = 200
-_OPTIONAL_SECTIONS_MAX = 8
-_ZONE = r"(?P<zone>Z|[+-]\d\d(?::?\d\d)?)"
-_ISO = re.compile(
-    r"(?P<y>\d{4})(?:-(?P<M>\d\d)(?:-(?P<d>\d\d)(?:T(?P<H>\d\d)(?::(?P<m>\d\d)(?::(?P<s>\d\d)"
-    r"(?:[.,](?P<S>\d{1,9}))?)?)?" + _ZONE + "?)?)?)?"
-)
-_ISO_NAMES = ("date_optional_time", "date_optional_time_nanos", "date_time")
 _EPOCH_SCALE = {"epoch_millis": 1, "epoch_second": 1000}
-_NAMED = {
-    "date": "yyyy-MM-dd",
-    "year_month_day": "yyyy-MM-dd",
-    "year_month": "yyyy-MM",
-    "year": "yyyy",
-    "basic_date": "yyyyMMdd",
-    "date_time_no_millis": "yyyy-MM-dd'T'HH:mm:ssXXX",
-    "date_hour_minute_second": "yyyy-MM-dd'T'HH:mm:ss",
-}
-_PIECE = re.compile(r"'[^']{0,16}'|y{4}|u{4}|M{1,4}|d{1,2}|H{1,2}|m{1,2}|s{1,2}|S{1,9}|[XZ]{1,3}|.", re.DOTALL)
 _MATH = re.compile(r"(?:([+-]\d{1,9})|/)([yMwdhHms])")
 
 
 def time_zone(name: str) -> tzinfo:
     """Returns the time zone for an offset such as `+01:00` or an IANA name."""
     try:
-        if name in ("", "Z", "UTC"):
+        if name in ("", "Z", "UTC", "GMT"):
             return UTC
         if name[0] in "+-":
             digits = name[1:].replace(":", "")
@@ -54,40 +39,13 @@ def time_zone(name: str) -> tzinfo:
         raise SearchError(ILLEGAL_ARGUMENT, f"unknown time zone [{name}]") from None
 
 
-def _pieces(name: str) -> list[str]:
-    return _PIECE.findall(_NAMED.get(name.removeprefix("strict_"), name).replace("uuuu", "yyyy"))
-
-
-@lru_cache(256)
-def _pattern(name: str) -> re.Pattern[str]:
-    if name.removeprefix("strict_") in _ISO_NAMES:
-        return _ISO
-    parts, seen = [], set()
-    for piece in _pieces(name):
-        if piece in "[]":
-            parts.append("(?:" if piece == "[" else ")?")
-        elif not piece[0].isalpha():
-            parts.append(re.escape(piece.strip("'")))
-        elif (
-            (letter := piece[0].replace("Z", "X")) in seen or letter not in "yMdHmsSX" or piece in ("y", "MMM", "MMMM")
-        ):
-            raise unsupported(f"the date format [{name}]")
-        else:
-            seen.add(letter)
-            parts.append(_ZONE if letter == "X" else rf"(?P<{letter}>\d{{{len(piece)},{max(2, len(piece))}}})")
-    if parts.count("(?:") <= _OPTIONAL_SECTIONS_MAX:
-        with suppress(re.error):  # The brackets are not balanced.
-            return re.compile("".join(parts))
-    raise unsupported(f"the date format [{name}]")
-
-
 def check_format(formats: str) -> str:
     """Returns `formats`. Raises SearchError if one of its alternatives is not supported."""
     if len(formats) > _LENGTH_MAX:
         raise unsupported(f"a date format of more than {_LENGTH_MAX} characters")
     for name in formats.split("||"):
         if name not in _EPOCH_SCALE:
-            _pattern(name)
+            date_pattern(name)
     return formats
 
 
@@ -105,13 +63,11 @@ def parse_date(text: str, formats: str, zone: tzinfo = UTC, round_up: bool = Fal
                 if nanos and "." in text:
                     return int(Decimal(text) * scale * NANOS_PER_MS)
                 return ms * NANOS_PER_MS + round_up * (NANOS_PER_MS - 1) if nanos else ms
-            if match := _pattern(name).fullmatch(text):
+            if match := date_pattern(name).fullmatch(text):
                 found = match.groupdict()
-                defaults = (1970, 1, 1, 23, 59, 59) if round_up else (1970, 1, 1, 0, 0, 0)
-                y, mo, d, h, m, s = (int(found.get(key) or n) for key, n in zip("yMdHms", defaults, strict=True))
-                fraction = int((found.get("S") or ("999999999" if round_up else "0")).ljust(9, "0"))
                 own_zone = time_zone(found["zone"]) if found.get("zone") else zone
-                ms = _to_ms(datetime(y, mo, d, h, m, s, 0, own_zone))
+                fraction = int((found.get("S") or ("999999999" if round_up else "0")).ljust(9, "0"))
+                ms = _to_ms(matched_time(found, own_zone, round_up))
                 return ms * NANOS_PER_MS + fraction if nanos else ms + fraction // NANOS_PER_MS
         except (ValueError, OverflowError, SearchError):
             continue
@@ -196,20 +152,4 @@ def format_date(date: int, formats: str, zone: tzinfo = UTC, *, nanos: bool = Fa
         return f"{(Decimal(ms * NANOS_PER_MS + rest) / NANOS_PER_MS / _EPOCH_SCALE[name]).normalize():f}"
     moment = _to_datetime(ms - _cycles(ms) * _CYCLE_MS, zone)
     year = moment.year + _cycles(ms) * _CYCLE_YEARS
-    iso = moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    if _pattern(name) is _ISO:
-        if name.endswith("_nanos"):
-            iso = iso[:23] + f"{rest:06}".rstrip("0") + iso[23:]
-        return (f"{year:04}" if 0 <= year <= 9999 else f"{year:+05}") + iso[4:]
-    numbers = dict(zip("yMdHms", moment.timetuple(), strict=False)) | {"y": year}
-
-    def render(piece: str) -> str:
-        if piece[0] in numbers:
-            return str(numbers[piece[0]]).zfill(len(piece))
-        if piece[0] == "S":
-            return f"{iso[20:23]}{rest:06}"[: len(piece)]
-        if piece[0] in "XZ":
-            return iso[23:] if piece[0] == "X" else moment.strftime("%z")
-        return piece.strip("[]").strip("'")
-
-    return "".join(map(render, _pieces(name)))
+    return render_date(name, moment, year, moment.microsecond * 1000 + rest)

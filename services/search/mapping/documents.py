@@ -1,5 +1,6 @@
 """Validation of documents, dynamic mapping, and conversion of documents to index entries."""
 
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import product, starmap
@@ -12,8 +13,9 @@ import msgspec
 from services.search.engine.interface import Entry
 from services.search.errors import ILLEGAL_ARGUMENT, MAPPER_PARSING, SearchError
 from services.search.mapping.analysis import POSITION_GAP, Analyzer
-from services.search.mapping.dates import parse_date
 from services.search.mapping.fields import (
+    FLAT_TYPES,
+    IGNORED,
     MARKS,
     NESTED_MARK,
     NODE,
@@ -25,7 +27,6 @@ from services.search.mapping.fields import (
     UNCHECKED_TEXT_LENGTH_MAX,
     Field,
     is_negative,
-    parse_number,
     range_keys,
 )
 from services.search.mapping.geo import encode_point
@@ -53,9 +54,8 @@ REBUILD_FACTOR = 2
 ENTRY_COST, ANALYZED_COST_FACTOR = 128, 2
 """The indexing cost of an entry and of a character of analyzed terms. A character of a value costs 1."""
 _NODE_BITS = 14
+_SURROGATES = re.compile(rb"((?:\\\\|\\ud[89ab]..\\ud[c-f]..)+)|\\ud[89a-f][0-9a-f]{2}", re.IGNORECASE)
 _TERM = itemgetter(0)
-_SLASHED_DATE = "yyyy/MM/dd HH:mm:ss||yyyy/MM/dd||epoch_millis"
-_DYNAMIC_TYPES = {"string": "text", "double": "float"}
 
 
 class Document(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -91,6 +91,7 @@ class _Node(msgspec.Struct, gc=False):
     location: list[tuple[str, int]] = []
     values: dict[str, list[Any]] = {}
     children: dict[str, int] = {}
+    marks: set[str] = set()
     negative_zeros: dict[str, int] = {}
     """The number of values -0.0 in each field."""
 
@@ -108,6 +109,7 @@ class _Parser(msgspec.Struct, gc=False):
     _definitions_size: ResultSize | None = None
     nodes: list[_Node] = []
     new: dict[str, Any] = {}
+    ignored: set[str] = set()
 
     def parse(self, source: Any) -> "_Parser":
         if not isinstance(source, dict):
@@ -125,6 +127,10 @@ class _Parser(msgspec.Struct, gc=False):
                     values[key] = [value]
                 else:
                     self._visit("", key, value, root)
+        if self._mapping.constants:
+            for node, field in product(self.nodes, self._mapping.constants):
+                if field.scope == node.scope:
+                    node.values[field.name] = [field.constant]
         if self._mapping.completions and not self._lenient and not self.new:
             for node, field in product(self.nodes, self._mapping.completions):
                 if field.name in node.values:
@@ -148,6 +154,11 @@ class _Parser(msgspec.Struct, gc=False):
             self._unmapped(parent, path, value)
         elif own.enabled and isinstance(value, dict):
             if own.is_nested:
+                if len(self.nodes) > (limit := self._mapping.nested_objects_max) and not self._lenient:
+                    return self._reject(
+                        f"The number of nested documents has exceeded the allowed limit of [{limit}]. This limit can "
+                        "be set by changing the [index.mapping.nested_objects.limit] index level setting."
+                    )
                 if len(self.nodes) > NESTED_DOCUMENTS_MAX:
                     return self._reject(f"the document has more than {NESTED_DOCUMENTS_MAX} nested documents")
                 if not self._count_path(path, len(node.location) + 2):
@@ -182,6 +193,9 @@ class _Parser(msgspec.Struct, gc=False):
             for each in value:
                 self._add(field, each, node, is_copy)
             return
+        if isinstance(value, dict) and field.declared_type in FLAT_TYPES:
+            self._add(field, list(value.values()), node, is_copy)
+            return
         for each in (field, *field.multi_fields):
             own = each.null_value if value is None else value
             if each.type in STRUCTURED_TYPES:
@@ -190,7 +204,11 @@ class _Parser(msgspec.Struct, gc=False):
             if field.completion is not None and isinstance(own, dict):
                 self._add(each, own.get("input"), node, True)
                 continue
-            if own is None or each.key[0] == "-" or (own == "" and each.key[0] in "if" and each.type != "boolean"):
+            if own is None or (own == "" and each.key[0] in "if" and each.type != "boolean" and not each.counted):
+                continue
+            if each.key[0] == "-":
+                if each.type == "binary" and each.searchable:
+                    node.marks.add(f"has:{each.key}")
                 continue
             if type(own) is str and len(own) > each.ignore_above:
                 continue
@@ -201,15 +219,15 @@ class _Parser(msgspec.Struct, gc=False):
                 self._reject_size()
                 return
             try:
-                converted = own if each.type == "text" and type(own) is str else each.convert(own)
+                converted = own if each.type == "text" and type(own) is str else each.convert_document_value(own)
             except ValueError as error:
-                if not each.ignore_malformed:
-                    self._reject(f"failed to parse field [{each.name}] of type [{each.type}]: {error}")
+                self._malformed(each, error)
                 continue
             if type(own) is str and not self._lenient and each.analyzer is not None and not each.analyzer.is_standard:
                 self._check_terms(each.analyzer, own)
             if each.type == "keyword" and len(str(converted).encode()) > TERM_BYTES_MAX:
-                self._reject(f"field [{each.name}] has a term longer than {TERM_BYTES_MAX} bytes", ILLEGAL_ARGUMENT)
+                if each.searchable:
+                    self._reject(f"field [{each.name}] has a term longer than {TERM_BYTES_MAX} bytes", ILLEGAL_ARGUMENT)
             else:
                 node.values.setdefault(each.name, []).append(converted)
                 if not converted and each.has_signed_zero and is_negative(own):
@@ -217,6 +235,12 @@ class _Parser(msgspec.Struct, gc=False):
         if self._copies and not is_copy and value is not None:
             for name in field.copy_to:
                 self._copy(name, value, node)
+
+    def _malformed(self, field: Field, error: ValueError) -> None:
+        if field.ignore_malformed:
+            self.ignored.add(field.name)
+        else:
+            self._reject(f"failed to parse field [{field.name}] of type [{field.declared_type}]: {error}")
 
     def _add_structured(self, field: Field, value: Any, node: _Node) -> None:
         if value is None:
@@ -230,8 +254,7 @@ class _Parser(msgspec.Struct, gc=False):
             if len(node.values.get(field.name, ())) >= limit:
                 raise ValueError(f"a document can have at most {limit} values in this field")
         except ValueError as error:
-            if not field.ignore_malformed:
-                self._reject(f"failed to parse field [{field.name}] of type [{field.type}]: {error}")
+            self._malformed(field, error)
             return
         if parsed:
             node.values.setdefault(field.name, []).extend(parsed)
@@ -276,7 +299,9 @@ class _Parser(msgspec.Struct, gc=False):
 
     def _unmapped(self, parent: str, path: str, value: Any) -> None:
         dynamic = self._mapping.objects[parent].dynamic
-        if dynamic == "strict":
+        if path in self._mapping.aliases:
+            self._reject(f"Cannot write to a field alias [{path}].")
+        elif dynamic == "strict":
             reason = (
                 f"mapping set to strict, dynamic introduction of [{path}] within [{parent or '_doc'}] is not allowed"
             )
@@ -288,39 +313,11 @@ class _Parser(msgspec.Struct, gc=False):
             self._definitions_size = self._definitions_size or ResultSize(
                 "new fields", DEFINITIONS_BYTES_MAX, status=400
             )
-            self.new[path] = _dynamic_definition(self._mapping, path, value, self._definitions_size)
+            self.new[path] = self._mapping.dynamic.definition(path, value, self._definitions_size)
 
 
 def _terms_size(terms: list[tuple[str, int]]) -> int:
     return VALUE_SIZE * len(terms) + sum(map(len, map(_TERM, terms)))
-
-
-def _detect_type(mapping: Mapping, value: Any) -> tuple[str, dict[str, Any]]:
-    if not isinstance(value, str):
-        return {bool: "boolean", int: "long", float: "double", dict: "object"}[type(value)], {}
-    if mapping.date_detection and value[4:5] in ("-", "/"):
-        with suppress(ValueError):
-            parse_date(value, "strict_date_optional_time" if value[4] == "-" else _SLASHED_DATE)
-            return "date", {} if value[4] == "-" else {"format": _SLASHED_DATE}
-    if mapping.numeric_detection:
-        with suppress(ValueError):
-            parse_number(value)
-            return "long" if value.lstrip("-").isdigit() else "double", {}
-    return "string", {}
-
-
-def _dynamic_definition(mapping: Mapping, path: str, value: Any, size: ResultSize) -> Any:
-    json_type, parameters = _detect_type(mapping, value)
-    field_type = _DYNAMIC_TYPES.get(json_type, json_type)
-    for template in mapping.templates:
-        if template.applies(path, json_type):
-            text = msgspec.json.encode({"type": field_type} | template.definition)
-            name = msgspec.json.encode(path.rpartition(".")[2])[1:-1]
-            size.add(len(text) + text.count(b"{name}") * len(name))
-            return decode_json(text.replace(b"{dynamic_type}", field_type.encode()).replace(b"{name}", name))
-    if field_type == "text":
-        parameters = {"fields": {"keyword": {"type": "keyword", "ignore_above": 256}}}
-    return {"type": field_type, **parameters}
 
 
 def _indexed_size_max(source: bytes) -> int:
@@ -347,6 +344,13 @@ def validate_document(mapping: Mapping, source: bytes, *, may_extend: bool = Tru
             raise UnmappedFields
         mapping = mapping.merged({"properties": new})
     raise SearchError(MAPPER_PARSING, "the dynamic fields of the document cannot be mapped")
+
+
+def repair_surrogates(source: bytes) -> bytes:
+    """Replaces each escape of an unpaired surrogate in JSON with that of U+FFFD, because UTF-8 cannot encode it."""
+    if b"\\ud" not in source and b"\\uD" not in source:
+        return source
+    return _SURROGATES.sub(lambda match: match[1] or b"\\ufffd", source)
 
 
 def _is_valid(mapping: Mapping, source: bytes) -> bool:
@@ -431,7 +435,10 @@ def index_entries(mapping: Mapping, document: Document, add_cost: Callable[[int]
             marks.append(f"negative_zero:{name}")
             if count == node.values[name].count(0.0):
                 marks.append(f"only_negative_zero:{name}")
-        fields[MARKS] = marks
+        fields[MARKS] = marks + sorted(node.marks) if node.marks else marks
+        if parser.ignored and node.parent is None and "_ignored" not in mapping.fields:
+            fields[IGNORED] = sortable[IGNORED] = sorted(parser.ignored)
+            fields[MARKS] += [f"many:{IGNORED}"] * (len(parser.ignored) > 1)
         own_document = document
         if node.parent is not None:
             fields[ROOT], fields[PARENT] = [root], [root + node.parent.number]

@@ -8,47 +8,29 @@ import ipaddress
 import math
 import struct
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from decimal import Decimal, InvalidOperation
 from typing import Any
 
 from services.search.engine.query import Value
-from services.search.errors import MAPPER_PARSING, unsupported
-from services.search.mapping.analysis import Analysis, Analyzer
-from services.search.mapping.completion import Completion, build_completion, decode_suggestion
-from services.search.mapping.dates import DEFAULT_FORMAT, check_format, format_date, parse_date
+from services.search.mapping.analysis import Analyzer
+from services.search.mapping.completion import Completion, decode_suggestion
+from services.search.mapping.dates import DEFAULT_FORMAT, format_date, parse_date
 from services.search.mapping.geo import decode_point
-from services.search.mapping.vectors import VectorSpace, unpack_vector, vector_space
-from services.search.options import Options, as_text
+from services.search.mapping.vectors import VectorSpace, unpack_vector
+from services.search.options import as_text
 
 TERM_BYTES_MAX = 32_766
 UNCHECKED_TEXT_LENGTH_MAX = 32_768
 """Validation analyzes a longer text, because the index omits a value that exceeds the analyzer's limit on tokens."""
-_CHARACTER_BYTES_MAX = 4
 INTEGER_BITS = {"long": 64, "integer": 32, "short": 16, "byte": 8}
 RANGE_TYPES = tuple(f"{each}_range" for each in ("integer", "long", "float", "double", "date", "ip"))
 RANGES_MAX = 16
 """The limit on the values of one range field in a document."""
+FLAT_TYPES = ("flat_object", "flattened")
+"""The types that index all leaves of an object as keywords of one field."""
 STRUCTURED_TYPES = frozenset(("geo_point", "completion", "knn_vector", *RANGE_TYPES))
 """The types of which one value can be an object or an array."""
-_EQUIVALENT_TYPES = {"dense_vector": "knn_vector"}
-_KINDS = {
-    "text": "t",
-    **dict.fromkeys(("keyword", "ip", "join", "completion"), "k"),
-    **dict.fromkeys((*INTEGER_BITS, "boolean", "date", "date_nanos", "geo_point"), "i"),
-    **dict.fromkeys(("double", "float", "half_float", "scaled_float", "rank_feature"), "f"),
-    **dict.fromkeys(RANGE_TYPES, "r"),
-    "knn_vector": "v",
-    **dict.fromkeys(("binary", "rank_features"), "-"),
-}
-"""The kind of index field for each type. Values of the kind `-` are kept only in the source.
-
-The kinds `r` and `v` have no index field under their own key. Like a text, they are marked with `has:KEY`.
-"""
-_HINTS = (
-    "fields", "norms", "index_options", "term_vector", "eager_global_ordinals", "meta", "relations", "index_prefixes",
-    "index_phrases",
-)  # fmt: skip
 
 NODE = "i:_node"
 """A number that identifies a root or nested document in its shard and increases in indexing order."""
@@ -59,6 +41,8 @@ MARKS = "k:_marks"
 
 The value -0.0 is indexed as 0.0 and marked with `negative_zero:F`. `only_negative_zero:F` means that F has no 0.0.
 """
+IGNORED = "k:_ignored"
+"""The names of the fields in which `ignore_malformed` skipped a value."""
 NESTED_MARK = "nested"
 """The mark of every nested document. Root documents have no path, which saves them one term."""
 
@@ -95,6 +79,10 @@ class Field:
     completion: Completion | None = None
     bound: "Field | None" = None
     """For a range type, a field that converts one bound."""
+    constant: str | None = None
+    """The value that a `constant_keyword` has in every document."""
+    counted: Analyzer | None = None
+    """The analyzer whose tokens a `token_count` counts."""
     ignore_z_value: bool = True
     positive_score_impact: bool = True
     """If false, a `rank_feature` is indexed as its reciprocal."""
@@ -139,6 +127,17 @@ class Field:
             return float(struct.unpack(code, struct.pack(code, float(number)))[0]) or 0.0  # See `MARKS` for -0.0.
         except OverflowError:
             raise ValueError(f"Value [{value}] is out of range for the type [{self.type}]") from None
+
+    def convert_document_value(self, value: Any) -> Value:
+        """Returns the indexed form of a value in a document, to which some types apply further rules."""
+        if self.counted is not None and not isinstance(value, dict):
+            return max((position + 1 for _, position in self.counted.terms(as_text(value))), default=0)
+        if self.declared_type == "unsigned_long" and not 0 <= parse_number(value) < 2**63:
+            raise ValueError(f"Value [{value}] is out of the supported range, which is 0 to {2**63 - 1}")
+        converted = self.convert(value)
+        if self.constant is not None and converted != self.constant:
+            raise ValueError(f"the field must have the value [{self.constant}]")
+        return converted
 
     @property
     def has_signed_zero(self) -> bool:
@@ -216,77 +215,3 @@ def source_value(field: Field, value: Any) -> Any:
     if field.bound is not None:
         return {key: source_value(field.bound, each) for key, each in zip(("gte", "lte"), value, strict=True)}
     return display_value(field.type, value, field.format)
-
-
-def build_field(name: str, definition: Any, scope: str, analysis: Analysis, is_multi_field: bool = False) -> Field:
-    """Validates the definition of a leaf and returns its field."""
-    options = Options(name, definition, MAPPER_PARSING)
-    declared = options.text("type")
-    if (kind := _EQUIVALENT_TYPES.get(declared, declared)) not in _KINDS:
-        raise unsupported(f"the type [{kind}] of field [{name}]", MAPPER_PARSING)
-    analyzer = search_analyzer = None
-    if kind in ("text", "completion"):
-        own, search = (
-            options.text("analyzer", "simple" if kind == "completion" else ""),
-            options.text("search_analyzer", ""),
-        )
-        analyzer = analysis.analyzer(own or "default")
-        search_analyzer = analysis.analyzer(search or own) if search or own else analysis.default_search_analyzer()
-    elif kind == "keyword" and (normalizer := options.text("normalizer", "")):
-        analyzer = analysis.normalizer(normalizer)
-    children = options.object("fields")
-    if children and is_multi_field:
-        raise unsupported(f"a multi-field inside the multi-field [{name}]", MAPPER_PARSING)
-    # Stored mappings can have any value for these two parameters, so they are not validated.
-    is_stored = str(options.get("store")).lower() == "true"
-    has_doc_values = str(options.get("doc_values", kind != "binary")).lower() == "true" and kind != "text"
-    is_indexed = options.flag("index", True) and (kind != "binary" or is_stored)
-    field = Field(
-        name,
-        kind,
-        f"{_KINDS[kind]}:{name}",
-        scope,
-        analyzer,
-        search_analyzer,
-        check_format(options.text("format", DEFAULT_FORMAT)),
-        tuple(options.texts("copy_to")),
-        tuple(build_field(f"{name}.{key}", each, scope, analysis, True) for key, each in children.items()),
-        options.get("null_value"),
-        options.integer("ignore_above", 2**31),
-        options.flag("ignore_malformed"),
-        options.flag("coerce", True),
-        is_indexed or has_doc_values,
-        options.flag("fielddata"),
-        options.number("scaling_factor", 1.0, 1e-9),
-        is_stored,
-        declared_type=declared,
-    )
-    field = _with_type_parameters(field, options)
-    options.finish(*_HINTS)
-    return _with_plain_limits(field)
-
-
-def _with_type_parameters(field: Field, options: Options) -> Field:
-    match field.type:
-        case "knn_vector":
-            return replace(field, vector=vector_space(field.declared_type, options), searchable=True)
-        case "completion":
-            return replace(field, completion=build_completion(options))
-        case "geo_point":
-            return replace(field, ignore_z_value=options.flag("ignore_z_value", True))
-        case "rank_feature":
-            return replace(field, positive_score_impact=options.flag("positive_score_impact", True))
-        case _ if field.type in RANGE_TYPES:
-            kind = field.type.removesuffix("_range")
-            return replace(field, bound=replace(field, type=kind, key=f"{_KINDS[kind]}:{field.name}"))
-    return field
-
-
-def _with_plain_limits(field: Field) -> Field:
-    if field.multi_fields or field.copy_to:
-        return field
-    if field.type == "text":
-        return replace(field, plain_length_max=min(field.ignore_above, UNCHECKED_TEXT_LENGTH_MAX))
-    if field.type == "keyword" and field.analyzer is None:
-        return replace(field, plain_length_max=min(field.ignore_above, TERM_BYTES_MAX // _CHARACTER_BYTES_MAX))
-    return replace(field, plain_bits=INTEGER_BITS.get(field.type, 0))

@@ -1,32 +1,34 @@
 """The mapping of an index: its fields, objects and rules for dynamic fields."""
 
 from dataclasses import dataclass
+from itertools import chain
 from typing import Any
 
+import msgspec
+
 from services.search.errors import ILLEGAL_ARGUMENT, MAPPER_PARSING, SearchError, unsupported
-from services.search.mapping.analysis import Analysis
-from services.search.mapping.fields import Field, build_field
-from services.search.mapping.settings import WINDOW_MAX
+from services.search.execution.source_filter import SourceFilter
+from services.search.mapping.analysis import Analysis, is_first_format
+from services.search.mapping.dynamic import DynamicRules
+from services.search.mapping.field_definitions import build_field
+from services.search.mapping.fields import FLAT_TYPES, IGNORED, Field
+from services.search.mapping.settings import WINDOW_MAX, setting_limit
 from services.search.options import Options, as_list, glob_matches
 
 FIELDS_MAX = 1000
 DEPTH_MAX = 20
+SOURCE_PATTERNS_MAX = 128
 PATH_LENGTH_MAX = 16_384
 """The limit on the path of a new field. A mapping holds the whole path of each field."""
-METADATA_FIELDS = ("_id", "_index", "_source", "_routing", "_version", "_seq_no", "_node", "_root", "_parent", "_marks")
+METADATA_FIELDS = ("_id", "_index", "_source", "_routing", "_version", "_seq_no")
 _UNSEARCHABLE = ("_index", "_routing", "_version", "_seq_no", "_source", "_ignored", "_field_names", "_nested_path")
 _UPDATABLE = (
-    "search_analyzer",
-    "ignore_above",
-    "ignore_malformed",
-    "coerce",
-    "copy_to",
-    "fielddata",
-    "meta",
-    "dynamic",
-)
+    "search_analyzer", "search_quote_analyzer", "ignore_above", "ignore_malformed", "coerce", "copy_to", "fielddata",
+    "meta", "dynamic", "eager_global_ordinals", "path",
+)  # fmt: skip
 _DEFAULTS = {"index": True, "enabled": True, "store": False, "doc_values": True}
 _ID = Field("_id", "keyword", "k:_id")
+_IGNORED = Field("_ignored", "keyword", IGNORED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,77 +41,115 @@ class ObjectField:
     enabled: bool
 
 
-@dataclass(frozen=True, slots=True)
-class DynamicTemplate:
-    """A rule that chooses the definition of a new field. `patterns` holds the conditions on its name and type."""
-
-    patterns: dict[str, list[str]]
-    definition: dict[str, Any]
-
-    def applies(self, path: str, json_type: str) -> bool:
-        name = path.rpartition(".")[2]
-        subjects = {"match_mapping_type": json_type, "match": name, "unmatch": name}
-        return all(
-            any(glob_matches(pattern, subjects.get(key, path)) for pattern in patterns) != key.endswith("unmatch")
-            for key, patterns in self.patterns.items()
-        )
-
-
 class Mapping:
     """An immutable, validated mapping. `definition` is its JSON form, and `settings` comes from `merge_settings`."""
 
     def __init__(self, settings: dict[str, Any], definition: dict[str, Any], analysis: Analysis | None = None) -> None:
         self.settings = settings
         self.definition = definition
-        self.analysis = analysis or Analysis(settings.get("analysis", {}))
+        self.is_first_format = is_first_format(settings)
+        """Whether the index lacks `FORMAT_SETTING`. Its entries can lack `_ignored` and the marks of binaries."""
+        self.analysis = analysis or Analysis(settings.get("analysis", {}), settings)
+        self.nested_objects_max = setting_limit(settings, "mapping.nested_objects.limit")
         self.window = int(float(settings.get("max_result_window", WINDOW_MAX)))
         self.fields: dict[str, Field] = {}
         self.objects: dict[str, ObjectField] = {}
+        self.aliases: dict[str, str] = {}
+        """The target of each field of the type `alias`."""
         options = Options("mappings", definition, MAPPER_PARSING)
-        self.date_detection = options.flag("date_detection", True)
-        self.numeric_detection = options.flag("numeric_detection")
+        self.dynamic = DynamicRules(options)
         requires_routing({"_routing": options.object("_routing")})
-        self.templates = [_template(each) for each in as_list(options.get("dynamic_templates"))]
         options.object("_meta")
-        if options.object("_source") not in ({}, {"enabled": True}):
-            raise unsupported("a [_source] mapping that omits fields", MAPPER_PARSING)
+        source = Options("_source", options.object("_source"), MAPPER_PARSING)
+        self.has_source = source.flag("enabled", True)
+        self._source_patterns = source.texts("includes"), source.texts("excludes")
+        if sum(map(len, self._source_patterns)) > SOURCE_PATTERNS_MAX:
+            raise source.error(f"has more than {SOURCE_PATTERNS_MAX} patterns")
+        source.finish()
+        self.filters_source = not self.has_source or any(self._source_patterns)
         self._add_object("", options, ObjectField("", False, "true", True))
         limit = int(float(settings.get("mapping", {}).get("total_fields", {}).get("limit", FIELDS_MAX)))
-        if len(self.fields) + len(self.objects) - 1 > (limit := min(limit, 10 * FIELDS_MAX)):
+        if len(self.fields) + len(self.objects) + len(self.aliases) - 1 > (limit := min(limit, 10 * FIELDS_MAX)):
             raise SearchError(ILLEGAL_ARGUMENT, f"Limit of total fields [{limit}] has been exceeded")
+        for name, path in self.aliases.items():
+            if path not in self.fields or self.fields[path].scope != self.objects[name.rpartition(".")[0]].scope:
+                reason = "an alias must refer to an existing field in the same nested scope"
+                raise SearchError(MAPPER_PARSING, f"Invalid [path] value [{path}] for field alias [{name}]: {reason}")
+        self.constants = [each for each in self.fields.values() if each.constant is not None]
+        self._flat = tuple(f"{name}." for name, each in self.fields.items() if each.declared_type in FLAT_TYPES)
         self.completions = [each for each in self.fields.values() if each.completion]
         self.has_nested = any(each.is_nested for each in self.objects.values())
 
     def field(self, name: str) -> Field | None:
-        """Returns a field, or None if it is unmapped. Raises SearchError for a metadata field other than `_id`."""
-        if name in _UNSEARCHABLE and name not in self.fields:
+        """Returns a field, or None if it is unmapped. Raises SearchError for a field that cannot be searched."""
+        if name == "_id":
+            return _ID
+        if (field := self.fields.get(self.aliases.get(name, name))) is not None:
+            return field
+        if name == "_ignored" and not self.is_first_format:
+            return _IGNORED
+        if name.startswith(self._flat):
+            raise unsupported(f"a search on the key [{name}] of a flat object")
+        if name in _UNSEARCHABLE:
             # Treated as unmapped, it would make a negated clause match every document.
             raise unsupported(f"a search on the metadata field [{name}]")
-        return _ID if name == "_id" else self.fields.get(name)
+        return None
 
     def matching(self, pattern: str) -> list[Field]:
         """Returns the fields whose names match a pattern with `*`."""
         if "*" not in pattern:
             return as_list(self.field(pattern))
-        return [field for name, field in self.fields.items() if glob_matches(pattern, name)]
+        targets = {path for name, path in self.aliases.items() if glob_matches(pattern, name)}
+        return [field for name, field in self.fields.items() if glob_matches(pattern, name) or name in targets]
+
+    def visible_source(self, source: bytes, prefix: str = "") -> bytes | None:
+        """Returns the part of a source that the `_source` mapping keeps, or None if `_source` is disabled.
+
+        The whole source is always stored, because indexes are rebuilt from it. `prefix` is the path of a nested
+        document, with a final dot.
+        """
+        if not self.has_source or not self.filters_source:
+            return source if self.has_source else None
+        return msgspec.json.encode(SourceFilter(*self._source_patterns).apply(msgspec.json.decode(source), prefix))
 
     def merged(self, update: Any) -> "Mapping":
         """Returns this mapping with `update` added. Raises SearchError if the update conflicts with it."""
-        return Mapping(self.settings, _merge("", self.definition, update, 0), self.analysis)
+        merged = Mapping(self.settings, _merge("", self.definition, update, 0), self.analysis)
+        merged.check_limits()
+        return merged
+
+    def check_limits(self) -> None:
+        """Raises SearchError if the mapping exceeds a limit that the index sets."""
+        if not (limits := self.settings.get("mapping")):
+            return
+        sizes = {
+            "depth": max(name.count(".") + 2 if name else 1 for name in self.objects),
+            "nested_fields": sum(each.is_nested for each in self.objects.values()),
+            "field_name_length": max(len(name.rpartition(".")[2]) for name in chain(self.objects, self.fields)),
+        }
+        for name, size in sizes.items():
+            if name in limits and size > (limit := setting_limit(self.settings, f"mapping.{name}.limit")):
+                raise SearchError(ILLEGAL_ARGUMENT, f"Limit of {name.replace('_', ' ')} [{limit}] has been exceeded")
 
     def _add_object(self, path: str, options: Options, parent: ObjectField) -> None:
         is_nested = bool(path) and options.text("type", "object") == "nested"
         dynamic = options.choice("dynamic", ("true", "false", "strict"), parent.dynamic)
         own = ObjectField(path if is_nested else parent.scope, is_nested, dynamic, options.flag("enabled", True))
         self.objects[path] = own
+        for key in ("include_in_parent", "include_in_root") if is_nested else ():
+            options.choice(key, ("false",), "false")
         for key, definition in options.object("properties").items():
             name = f"{path}.{key}" if path else key
             if name in METADATA_FIELDS:
                 raise SearchError(MAPPER_PARSING, f"Field [{name}] is a metadata field and cannot be added")
             if definition.get("type", "object") in ("object", "nested"):
                 self._add_object(name, Options(name, definition, MAPPER_PARSING), own)
+            elif definition["type"] == "alias":
+                alias = Options(name, definition, MAPPER_PARSING)
+                self.aliases[name] = alias.text("path")
+                alias.finish("type")
             else:
-                field = build_field(name, definition, own.scope, self.analysis)
+                field = build_field(name, definition, own.scope, self.analysis, self.settings)
                 self.fields |= {each.name: each for each in (field, *field.multi_fields)}
         options.finish()
 
@@ -117,15 +157,6 @@ class Mapping:
 def requires_routing(definition: dict[str, Any]) -> bool:
     """Returns whether a mapping requires a routing value, without building it. Raises SearchError if it is invalid."""
     return "_routing" in definition and Options("_routing", definition["_routing"] or {}).flag("required")
-
-
-def _template(entry: Any) -> DynamicTemplate:
-    options = Options(*Options("dynamic_templates", entry, MAPPER_PARSING).only_entry(), MAPPER_PARSING)
-    keys = ("match_mapping_type", "match", "unmatch", "path_match", "path_unmatch")
-    patterns = {key: options.texts(key) for key in keys if key in options.unread}
-    template = DynamicTemplate(patterns, options.object("mapping"))
-    options.finish()
-    return template
 
 
 def _merge(path: str, current: dict[str, Any], update: Any, depth: int) -> dict[str, Any]:

@@ -1,31 +1,47 @@
 """Token filters, which change, remove or add tokens."""
 
+import re
+import unicodedata
 from collections.abc import Callable, Iterable, Iterator
-from functools import cache, lru_cache
-from itertools import product
-from typing import TypeAlias
+from functools import cache, lru_cache, partial
+from itertools import islice
 
 import tantivy
 
 from services.search.engine.interface import lowercase
-from services.search.errors import unsupported
-from services.search.mapping.tokenizers import Token, Tokenizer, gram_lengths, gram_spans
+from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
+from services.search.mapping.char_filters import apply_edits, grown_length_max, parse_rules, pattern_edits
+from services.search.mapping.gram_filters import cjk_bigrams, grams, shingles
+from services.search.mapping.patterns import Pattern
+from services.search.mapping.stemmers import inflectional, minimal_english, porter
+from services.search.mapping.synonyms import synonyms
+from services.search.mapping.tokenizers import Token, TokenFilter, Tokenizer, gram_lengths
+from services.search.mapping.word_delimiter import WordDelimiter
 from services.search.options import Options
-
-TokenFilter: TypeAlias = Callable[[Iterable[Token]], Iterable[Token]]
-_Replacement: TypeAlias = tuple[Token, Token, list[tuple[str, ...]]]
-"""The first and last token that a synonym rule matches, and the phrases that replace them."""
 
 LANGUAGES = (
     "arabic", "danish", "dutch", "english", "finnish", "french", "german", "greek", "hungarian", "italian",
     "norwegian", "portuguese", "romanian", "russian", "spanish", "swedish", "turkish",
 )  # fmt: skip
-_WITHOUT_STOP_WORDS = ("arabic", "greek", "romanian", "turkish")
+WITHOUT_STOP_WORDS = (
+    "arabic", "armenian", "basque", "bengali", "brazilian", "bulgarian", "catalan", "cjk", "czech", "estonian",
+    "galician", "greek", "hindi", "indonesian", "irish", "latvian", "lithuanian", "persian", "romanian", "serbian",
+    "sorani", "thai", "turkish",
+)  # fmt: skip
+"""The languages for which OpenSearch has a list of stop words and tantivy has none."""
+_ENGLISH_STEMMERS = {
+    **dict.fromkeys(("english", "porter"), porter),
+    **dict.fromkeys(("light_english", "kstem"), inflectional),
+    "minimal_english": minimal_english,
+}
+_WIDE = re.compile("[\uff01-\uff5e]+|[\u30a1-\u30fd]?[\uff65-\uff9f]+")
+_GERMAN = re.compile("[ao]e|(?<![aeiouyq])ue|[äöüß]")
+_GERMAN_FORMS = {"ä": "a", "ö": "o", "ü": "u", "ß": "ss"}
 _ARTICLES = ("l", "m", "t", "qu", "n", "s", "j", "d", "c", "jusqu", "quoiqu", "lorsqu", "puisqu")
+CAPTURE_PATTERNS_MAX = 16
 _CACHED_LENGTH_MAX = 64
 _CACHED_TERMS_MAX = 60_000
-"""The number of results that all native filters cache together. One takes up to 900 bytes."""
-SYNONYMS_MAX = 100_000
+"""The number of results that all filters cache together. One takes up to 900 bytes."""
 
 
 @cache
@@ -37,6 +53,10 @@ def _native(name: str, *arguments: str) -> Callable[[str], str]:
     def apply(term: str) -> str:
         return "".join(analyzer.analyze(term))
 
+    return _cached(apply)
+
+
+def _cached(apply: Callable[[str], str]) -> Callable[[str], str]:
     return lambda term: _apply_cached(apply, term) if len(term) <= _CACHED_LENGTH_MAX else apply(term)
 
 
@@ -45,16 +65,39 @@ def _apply_cached(apply: Callable[[str], str], term: str) -> str:
     return apply(term)
 
 
-def _mapped(change: Callable[[str], str]) -> TokenFilter:
-    return lambda tokens: (Token(new, at, start, end) for term, at, start, end in tokens if (new := change(term)))
+def _mapped(change: Callable[[str], str], *, is_stemmer: bool = False) -> TokenFilter:
+    """Returns a filter that changes each term, and removes it if it becomes empty."""
+
+    def apply(tokens: Iterable[Token]) -> Iterator[Token]:
+        for token in tokens:
+            if new := token.term if is_stemmer and token.is_keyword else change(token.term):
+                yield token if new == token.term else Token(new, *token[1:])
+
+    return apply
 
 
-def _stop(options: Options) -> TokenFilter:
+def _expanded(variants: Callable[[str], Iterable[str]]) -> TokenFilter:
+    """Returns a filter that replaces each term with several at its position."""
+    return lambda tokens: (token._replace(term=term) for token in tokens for term in variants(token.term))
+
+
+def _word_test(options: Options, key: str, case_key: str) -> Callable[[str], bool]:
+    """Returns a function that tests whether a term is in a list. The flag `case_key` makes it ignore case."""
+    fold: Callable[[str], str] = str.lower if options.flag(case_key) else str
+    words = frozenset(map(fold, options.texts(key)))
+    return lambda term: fold(term) in words
+
+
+def _stop(options: Options, is_first_format: bool) -> TokenFilter:
     words = options.texts("stopwords") if "stopwords" in options.unread else ["_english_"]
-    named = [
-        _native("stopword", each) for each in LANGUAGES if f"_{each}_" in words and each not in _WITHOUT_STOP_WORDS
-    ]
+    for each in () if is_first_format else WITHOUT_STOP_WORDS:
+        if f"_{each}_" in words:
+            raise SearchError(
+                ILLEGAL_ARGUMENT, f"the stop word list [_{each}_] is not supported; list its words instead"
+            )
+    named = [_native("stopword", each) for each in LANGUAGES if f"_{each}_" in words and each not in WITHOUT_STOP_WORDS]
     fold: Callable[[str], str] = str.lower if options.flag("ignore_case") else str
+    options.choice("remove_trailing", ("true",), "true")
     if len(words) == len(named) == 1 and fold is str:
         return _mapped(named[0])
     stopped = set(map(fold, words))
@@ -63,120 +106,171 @@ def _stop(options: Options) -> TokenFilter:
     )
 
 
-def _stemmer(language: str) -> TokenFilter:
+def _stemmer(kind: str, options: Options, is_first_format: bool) -> TokenFilter:
+    language = options.text("language", options.text("name", "kstem" if kind == "kstem" else "english")).lower()
     if language == "possessive_english":
         return _mapped(lambda term: term[:-2] if term.endswith(("'s", "’s", "'S")) else term)
+    is_snowball = (kind, language) == ("snowball", "english") or (
+        is_first_format and language in ("english", "porter", "light_english")
+    )
+    if language in _ENGLISH_STEMMERS and not is_snowball:
+        return _mapped(_cached(_ENGLISH_STEMMERS[language]), is_stemmer=True)
     language = "english" if language in ("porter", "porter2") else language.removeprefix("light_")
     if language not in LANGUAGES:
         raise unsupported(f"the stemmer [{language}]")
-    return _mapped(_native("stemmer", language))
+    return _mapped(_native("stemmer", language), is_stemmer=True)
 
 
-def _grams(options: Options, edge: bool) -> TokenFilter:
-    shortest, longest = gram_lengths(options)
-    preserve = options.flag("preserve_original")
+def _elision(options: Options) -> TokenFilter:
+    options.unread = ({} if "articles" in options.unread else {"articles_case": True}) | options.unread
+    options.unread.setdefault("articles", list(_ARTICLES))
+    is_article = _word_test(options, "articles", "articles_case")
 
-    def apply(tokens: Iterable[Token]) -> Iterator[Token]:
-        for token in tokens:
-            for start, end in gram_spans(len(token.term), shortest, longest, edge):
-                yield Token(token.term[start:end], *token[1:])
-            if preserve and not shortest <= len(token.term) <= longest:
-                yield token
+    def elide(term: str) -> str:
+        article, apostrophe, rest = term.replace("’", "'").partition("'")
+        return rest if apostrophe and is_article(article) else term
 
-    return apply
+    return _mapped(elide)
 
 
-class Synonyms:
-    """A filter that replaces words with their synonyms. The words of a replacement take consecutive positions."""
-
-    def __init__(self, rules: dict[tuple[str, ...], list[tuple[str, ...]]]) -> None:
-        self._rules = rules
-        self._longest = max(map(len, rules), default=1)
-
-    def __call__(self, stream: Iterable[Token]) -> Iterator[Token]:
-        return self._replace(self._find(list(stream)))
-
-    def paths(self, stream: Iterable[Token]) -> Iterator[Iterable[Token]]:
-        """Yields one stream for each choice among the synonyms of several words."""
-        choices = (
-            [(first, last, own) for own in ([[each] for each in targets] if max(map(len, targets)) > 1 else [targets])]
-            for first, last, targets in self._find(list(stream))
-        )
-        return map(self._replace, product(*choices))
-
-    def _find(self, tokens: list[Token]) -> Iterator[_Replacement]:
-        at, rules = 0, self._rules
-        while at < len(tokens):
-            window = tuple(token.term for token in tokens[at : at + self._longest])
-            source = next((window[:n] for n in range(len(window), 0, -1) if window[:n] in rules), window[:1])
-            yield tokens[at], tokens[at + len(source) - 1], rules.get(source) or [source]
-            at += len(source)
-
-    def _replace(self, replacements: Iterable[_Replacement]) -> Iterator[Token]:
-        shift = 0
-        for first, last, targets in replacements:
-            for offset, term in sorted({pair for target in targets for pair in enumerate(target)}):
-                yield Token(term, first.position + shift + offset, first.start, last.end)
-            shift += max(map(len, targets)) - 1 - (last.position - first.position)
+def _fold_ascii(term: str) -> str:
+    return term if term.isascii() else _native("ascii_fold")(term)
 
 
-def _synonyms(options: Options, tokenizer: Tokenizer, preceding: list[TokenFilter]) -> TokenFilter:
-    """Returns a filter for rules in Solr's format."""
-
-    def phrases(text: str) -> list[tuple[str, ...]]:
-        found = []
-        for phrase in text.split(","):
-            tokens = tokenizer(phrase.strip())
-            for token_filter in preceding:
-                tokens = token_filter(tokens)
-            found.append(tuple(token.term for token, _ in zip(tokens, range(16), strict=False)))
-        return [phrase for phrase in found if phrase]
-
-    expand, size = options.flag("expand", True), 0
-    options.get("lenient"), options.get("updateable")
-    rules: dict[tuple[str, ...], list[tuple[str, ...]]] = {}
-    for rule in options.texts("synonyms"):
-        left, arrow, right = rule.partition("=>")
-        sources = phrases(left)
-        targets = phrases(right) if arrow else sources if expand else sources[:1]
-        if (size := size + len(sources) * len(targets)) > SYNONYMS_MAX:
-            raise unsupported(f"a filter with more than {SYNONYMS_MAX} pairs of synonyms")
-        for source in sources:
-            rules.setdefault(source, []).extend(targets)
-    return Synonyms(rules)
+def _fold_width(term: str) -> str:
+    return term if term.isascii() else _WIDE.sub(lambda match: unicodedata.normalize("NFKC", match[0]), term)
 
 
-def _elide(term: str) -> str:
-    article, apostrophe, rest = term.replace("’", "'").partition("'")
-    return rest if apostrophe and article.lower() in _ARTICLES else term
+def _fold_digits(term: str) -> str:
+    return term if term.isascii() else "".join(str(int(each)) if each.isdecimal() else each for each in term)
 
 
-def build_filter(kind: str, options: Options, tokenizer: Tokenizer, preceding: list[TokenFilter]) -> TokenFilter:
+def _keyword_marker(options: Options) -> TokenFilter:
+    if pattern := options.text("keywords_pattern", ""):
+        is_keyword: Callable[[str], bool] = Pattern(pattern).matches
+    elif "keywords" in options.unread:
+        is_keyword = _word_test(options, "keywords", "ignore_case")
+    else:
+        raise options.error("requires [keywords] or [keywords_pattern]")
+    return lambda tokens: (each._replace(is_keyword=True) if is_keyword(each.term) else each for each in tokens)
+
+
+def _stemmer_override(options: Options) -> TokenFilter:
+    stems: dict[str, str] = {}
+    for words, stem in parse_rules(options, "rules"):
+        for word in words.split(","):
+            if not stem or not word.strip():
+                raise options.error(f"has the invalid rule [{words} => {stem}]")
+            stems.setdefault(word.strip(), stem)
+    return lambda tokens: (
+        each._replace(term=stems[each.term], is_keyword=True) if each.term in stems and not each.is_keyword else each
+        for each in tokens
+    )
+
+
+def _unique(per_position: bool, tokens: Iterable[Token]) -> Iterator[Token]:
+    """Removes repeated terms. As in OpenSearch, a removed term leaves no gap in the positions."""
+    seen: set[str] = set()
+    position = previous = -1
+    for token in tokens:
+        increment, previous = token.position - previous, token.position
+        if per_position and increment:
+            seen.clear()
+        if token.term not in seen:
+            seen.add(token.term)
+            yield token._replace(position=(position := position + increment))
+
+
+def _fingerprint(separator: str, length_max: int, stream: Iterable[Token]) -> Iterator[Token]:
+    tokens = list(stream)
+    terms = sorted({token.term for token in tokens})
+    if terms and sum(map(len, terms)) + len(separator) * (len(terms) - 1) <= length_max:
+        yield Token(separator.join(terms), 0, 0, tokens[-1].end, "fingerprint")
+
+
+def _pattern_replace(options: Options) -> TokenFilter:
+    count = None if options.flag("all", True) else 1
+    edits = pattern_edits(options)
+    return _mapped(lambda term: apply_edits(term, islice(edits(term), count), grown_length_max(term))[0])
+
+
+def _pattern_capture(options: Options) -> TokenFilter:
+    if not 0 < len(sources := options.texts("patterns")) <= CAPTURE_PATTERNS_MAX:
+        raise options.error(f"requires 1 to {CAPTURE_PATTERNS_MAX} patterns")
+    patterns, preserves = list(map(Pattern, sources)), options.flag("preserve_original", True)
+
+    def captures(term: str) -> Iterator[str]:
+        found = (span for each in patterns for spans in each.find(term) for span in spans[1:] if span[0] < span[1])
+        spans = sorted((span for span in found if not preserves or span != (0, len(term))), key=lambda span: span[0])
+        return (term[start:end] for start, end in [(0, len(term))] * (preserves or not spans) + spans)
+
+    return _expanded(captures)
+
+
+_TERM_CHANGES: dict[str, Callable[[str], str]] = {
+    "lowercase": lowercase,
+    "uppercase": str.upper,
+    "trim": str.strip,
+    "reverse": lambda term: term[::-1],
+    "cjk_width": _fold_width,
+    "decimal_digit": _fold_digits,
+    "apostrophe": lambda term: term.replace("’", "'").partition("'")[0],
+    "german_normalization": partial(_GERMAN.sub, lambda match: _GERMAN_FORMS.get(match[0], match[0][0])),
+}
+_BUILDERS: dict[str, Callable[[Options], TokenFilter]] = {
+    "elision": _elision,
+    "keyword_marker": _keyword_marker,
+    "stemmer_override": _stemmer_override,
+    "pattern_replace": _pattern_replace,
+    "pattern_capture": _pattern_capture,
+    "shingle": shingles,
+    "cjk_bigram": cjk_bigrams,
+    "word_delimiter": lambda options: WordDelimiter(options, False),
+    "word_delimiter_graph": lambda options: WordDelimiter(options, True),
+    "unique": lambda options: partial(_unique, options.flag("only_on_same_position")),
+    "remove_duplicates": lambda options: partial(_unique, True),
+    "flatten_graph": lambda options: iter,  # The filters that produce graphs number the positions as in a flat one.
+}
+
+
+def build_filter(
+    kind: str, options: Options, tokenizer: Tokenizer, preceding: list[TokenFilter], is_first_format: bool
+) -> TokenFilter:
     """Returns the token filter of the given type. Synonym rules are analyzed with `tokenizer` and `preceding`."""
-    simple: dict[str, Callable[[str], str]] = {
-        "lowercase": lowercase,
-        "uppercase": str.upper,
-        "trim": str.strip,
-        "reverse": lambda term: term[::-1],
-        "elision": _elide,
-    }
     match kind:
-        case _ if kind in simple:
-            return _mapped(simple[kind])
+        case _ if kind in _TERM_CHANGES:
+            return _mapped(_TERM_CHANGES[kind])
+        case _ if kind in _BUILDERS:
+            return _BUILDERS[kind](options)
         case "asciifolding":
-            return _mapped(lambda term: term if term.isascii() else _native("ascii_fold")(term))
+            if options.flag("preserve_original"):
+                return _expanded(lambda term: dict.fromkeys((_fold_ascii(term), term)))
+            return _mapped(_fold_ascii)
         case "stop":
-            return _stop(options)
-        case "stemmer" | "snowball" | "porter_stem":
-            return _stemmer(options.text("language", options.text("name", "english")).lower())
-        case "ngram" | "edge_ngram":
-            return _grams(options, kind == "edge_ngram")
+            return _stop(options, is_first_format)
+        case "stemmer" | "snowball" | "porter_stem" | "kstem":
+            return _stemmer(kind, options, is_first_format)
+        case "ngram" | "edge_ngram" | "nGram" | "edgeNGram":
+            return partial(grams, *gram_lengths(options), kind.startswith("edge"), options.flag("preserve_original"))
         case "synonym" | "synonym_graph":
-            return _synonyms(options, tokenizer, list(preceding))
+            return synonyms(options, kind == "synonym_graph", tokenizer, list(preceding))
         case "length":
             shortest, longest = options.integer("min", 0), options.integer("max", 2**31 - 1)
             return lambda tokens: (token for token in tokens if shortest <= len(token.term) <= longest)
         case "truncate":
             length = options.integer("length", 10, 1)
-            return _mapped(lambda term: term[:length])
+            return _mapped(lambda term: term[:length], is_stemmer=True)
+        case "limit":
+            count = options.integer("max_token_count", 1, 1)
+            options.flag("consume_all_tokens")
+            return lambda tokens: islice(tokens, count)
+        case "keep":
+            is_kept = _word_test(options, "keep_words", "keep_words_case")
+            return lambda tokens: (token for token in tokens if is_kept(token.term))
+        case "keyword_repeat":
+            return lambda tokens: (token._replace(is_keyword=each) for token in tokens for each in (True, False))
+        case "fingerprint":
+            return partial(
+                _fingerprint, options.text("separator", " "), options.integer("max_output_size", 255, 0, 1 << 20)
+            )
     raise unsupported(f"the token filter [{kind}]")

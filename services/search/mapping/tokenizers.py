@@ -1,27 +1,42 @@
 """Tokenizers, which split text into tokens with positions and character offsets."""
 
-import html
 import re
-from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache, partial
-from itertools import groupby
+from itertools import chain, count, groupby
 from typing import NamedTuple, TypeAlias
 
 import tantivy
 
-from services.search.engine.interface import WORD_PATTERN
+from services.search.engine.interface import WORD_PATTERN, lowercase
 from services.search.errors import unsupported
+from services.search.mapping.patterns import Pattern, Span
 from services.search.options import Options
 
 GRAM_LENGTH_MAX = 255
-_MARKUP = re.compile(
-    r"(?P<inline></?(?:a|abbr|b|cite|code|em|font|i|s|small|span|strong|sub|sup|u)\b[^<>]*>"
-    r"|<!--[^-]*(?:-(?!->)[^-]*)*(?:-->)?)"
-    r"|<(?:script|style)\b[^<]*(?:<(?!/script|/style)[^<]*)*"
-    r"|<[a-z/!?][^<>]*>|(?P<entity>&#?\w{1,32};)",
+TOKEN_LENGTH_DEFAULT = 255
+"""OpenSearch's default of `max_token_length`. With this value, long words stay whole, as in the `standard` analyzer."""
+WORD = "<ALPHANUM>"
+"""The type of every token that word segmentation finds. Only `_analyze` distinguishes numbers and scripts."""
+_ESCAPED = {r"\n": "\n", r"\t": "\t", r"\r": "\r", r"\f": "\f", r"\\": "\\"}
+_EMOJI = (
+    r"\p{Regional_Indicator}{2}|[#*0-9]\x{FE0F}?\x{20E3}"
+    r"|\p{Extended_Pictographic}(?:[\x{FE0F}\p{Emoji_Modifier}\x{E0020}-\x{E007F}]|\x{200D}\p{Extended_Pictographic})*"
+)
+_LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
+_LABELS = rf"(?:(?>{_LABEL})\.){{1,16}}"
+_COMMON_DOMAINS = "com|org|net|edu|gov|mil|int|info|biz|name|app|dev|blog|cloud|online|site|social|tech|xyz|[a-z]{2}"
+_URL_CHARACTER = r"(?:[a-z0-9_.~!$&'()*+,;=/-]|%[0-9a-f]{2})"
+_URL_REST = rf"(?::\d{{1,5}})?(?:/{_URL_CHARACTER}*+)?(?:\?(?:{_URL_CHARACTER}|[:@?])*+)?(?:#{_URL_CHARACTER}*+)?"
+_ATOM = r"[a-z0-9!#$%&'*+/=?^_`{|}~-]{1,64}+"
+_ADDRESS = re.compile(
+    rf"(?<![^\W\u3040-\u9fff])(?:(?P<url>(?:https?|ftp)://(?:[\w.%-]{{1,64}}+(?::[\w.%-]{{1,64}}+)?@)?"
+    rf"(?a:(?:{_LABELS})?{_LABEL}{_URL_REST}))"
+    rf"|(?a:(?P<email>{_ATOM}(?:\.{_ATOM}){{0,8}}+@{_LABELS}[a-z]{{2,24}}(?![a-z0-9]))"
+    rf"|{_LABELS}(?:{_COMMON_DOMAINS})(?![\w-]|\.[a-z]){_URL_REST}))",
     re.IGNORECASE,
 )
+"""A URL or an email address. Every repetition before the path is bounded, so a search takes linear time."""
 
 
 class Token(NamedTuple):
@@ -31,9 +46,15 @@ class Token(NamedTuple):
     position: int
     start: int
     end: int
+    type: str = "word"
+    length: int = 1
+    """The number of positions that the token spans."""
+    is_keyword: bool = False
+    """Whether stemmers leave the term unchanged."""
 
 
 Tokenizer: TypeAlias = Callable[[str], Iterable[Token]]
+TokenFilter: TypeAlias = Callable[[Iterable[Token]], Iterable[Token]]
 _CHARACTER_CLASSES: dict[str, Callable[[str], bool]] = {
     "letter": str.isalpha,
     "digit": str.isdigit,
@@ -49,27 +70,29 @@ def native_standard() -> tantivy.TextAnalyzer:
     return tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.regex(WORD_PATTERN)).build()
 
 
-def _standard(text: str) -> Iterator[Token]:
+@cache
+def _native_with_emoji() -> tantivy.TextAnalyzer:
+    return tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.regex(f"{_EMOJI}|{WORD_PATTERN}")).build()
+
+
+def standard_words(text: str) -> Iterator[Token]:
+    """Splits a text like the `standard` tokenizer."""
     end = 0
     for position, term in enumerate(native_standard().analyze(text)):
         start = text.find(term, end)
         end = start + len(term)
-        yield Token(term, position, start, end)
+        yield Token(term, position, start, end, WORD)
 
 
-def strip_html(tokenizer: Tokenizer, text: str) -> Iterator[Token]:
-    """Tokenizes the visible text of HTML. The offsets refer to the HTML."""
-    # The characters from `offsets[n]` on were `shifts[n + 1]` places further right in the HTML.
-    offsets, shifts = list[int](), [0]
-
-    def visible(markup: re.Match[str]) -> str:
-        replacement = html.unescape(markup[0]) if markup["entity"] else "" if markup["inline"] else "\n"
-        shifts.append(shifts[-1] + len(markup[0]) - len(replacement))
-        offsets.append(markup.end() - shifts[-1])
-        return replacement
-
-    for term, position, start, end in tokenizer(_MARKUP.sub(visible, text)):
-        yield Token(term, position, *(at + shifts[bisect_right(offsets, at)] for at in (start, end)))
+def _urls_and_emails(text: str) -> Iterator[Token]:
+    positions, end = count(), 0
+    for address in chain(_ADDRESS.finditer(text), [None]):
+        for term in _native_with_emoji().analyze(text[end : address.start() if address else len(text)]):
+            start = text.find(term, end)
+            yield Token(term, next(positions), start, end := start + len(term), WORD)
+        if address:
+            end = address.end()
+            yield Token(address[0], next(positions), address.start(), end, "<EMAIL>" if address["email"] else "<URL>")
 
 
 def _runs(accept: Callable[[str], bool], text: str) -> Iterator[Token]:
@@ -99,12 +122,13 @@ def gram_lengths(options: Options) -> tuple[int, int]:
 def _grams(options: Options, edge: bool) -> Tokenizer:
     shortest, longest = gram_lengths(options)
     names = options.texts("token_chars")
-    if unknown := set(names) - _CHARACTER_CLASSES.keys():
+    classes = _CHARACTER_CLASSES | {"custom": options.text("custom_token_chars", "").__contains__}
+    if unknown := set(names) - classes.keys():
         raise unsupported(f"the token_chars class [{min(unknown)}]")
 
     def tokenize(text: str) -> Iterator[Token]:
         position = 0
-        for word in _runs(lambda c: not names or any(_CHARACTER_CLASSES[name](c) for name in names), text):
+        for word in _runs(lambda c: not names or any(classes[name](c) for name in names), text):
             for start, end in gram_spans(len(word.term), shortest, longest, edge):
                 yield Token(word.term[start:end], position, word.start + start, word.start + end)
                 position += 1
@@ -112,33 +136,99 @@ def _grams(options: Options, edge: bool) -> Tokenizer:
     return tokenize
 
 
-def _path_hierarchy(delimiter: str, text: str) -> Iterator[Token]:
-    for end in range(1, len(text) + 1):
-        if end == len(text) or text[end] == delimiter:
-            yield Token(text[:end], 0, 0, end)
+def _path_hierarchy(options: Options, step: int) -> Tokenizer:
+    delimiter = options.text("delimiter", "/")
+    replacement, skip = options.text("replacement", delimiter), options.integer("skip", 0)
+    if len(replacement) != len(delimiter):
+        raise options.error("requires a [replacement] of one character")
+    is_reversed = options.flag("reverse")
+    options.get("buffer_size")
+
+    def tokenize(text: str) -> Iterator[Token]:
+        replaced = text.replace(delimiter, replacement)
+        if is_reversed:
+            starts = [at for at in range(len(text)) if at == 0 or text[at - 1] == delimiter]
+            end = starts[-skip] if 0 < skip <= len(starts) else len(text)
+            return (
+                Token(replaced[at:end], n * step, at, end) for n, at in enumerate(starts[: max(0, len(starts) - skip)])
+            )
+        ends = [at for at in range(1, len(text) + 1) if at == len(text) or text[at] == delimiter]
+        start = ends[skip - 1] if 0 < skip <= len(ends) else 0
+        return (Token(replaced[start:at], n * step, start, at) for n, at in enumerate(ends[skip:]))
+
+    return tokenize
 
 
-def build_tokenizer(kind: str, options: Options) -> Tokenizer:
+def _pattern(kind: str, options: Options) -> Tokenizer:
+    source, flags = options.text("pattern", r"\W+"), options.text("flags", "")
+    group = options.integer("group", 0 if kind == "simple_pattern" else -1, -1)
+    if group < 0 and not flags:
+        if source == r"\W+":
+            return partial(_runs, lambda c: c.isascii() and (c.isalnum() or c == "_"))
+        if re.fullmatch(r"\\\W|[^\\.^$*+?()\[|]", source):
+            return partial(_runs, lambda character: character != source[-1])
+    if group > (pattern := Pattern(source, flags)).groups:
+        raise options.error(f"has no group {group} in its pattern")
+
+    def spans(text: str) -> Iterator[Span]:
+        if group >= 0:
+            yield from (each[group] for each in pattern.find(text))
+            return
+        at = 0
+        for (start, end), *_ in pattern.find(text):
+            yield at, start
+            at = end
+        yield at, len(text)
+
+    return lambda text: (
+        Token(text[start:end], position, start, end)
+        for position, (start, end) in enumerate(span for span in spans(text) if span[0] < span[1])
+    )
+
+
+def _char_group(options: Options) -> Tokenizer:
+    names = set(options.texts("tokenize_on_chars"))
+    classes = [_CHARACTER_CLASSES[name] for name in names & _CHARACTER_CLASSES.keys()]
+    characters = {_ESCAPED.get(name, name) for name in names - _CHARACTER_CLASSES.keys()}
+    if invalid := [each for each in characters if len(each) != 1]:
+        raise options.error(f"has the invalid entry [{min(invalid)}] in [tokenize_on_chars]")
+    return partial(_runs, lambda c: c not in characters and not any(accepts(c) for accepts in classes))
+
+
+def _chunked(tokenizer: Tokenizer, length: int, text: str) -> Iterator[Token]:
+    """Splits the tokens that are longer than `length`."""
+    chunks = ((token, at) for token in tokenizer(text) for at in range(0, len(token.term), length))
+    for position, (token, at) in enumerate(chunks):
+        start = token.start + at
+        yield Token(token.term[at : at + length], position, start, min(start + length, token.end), token.type)
+
+
+def build_tokenizer(kind: str, options: Options, is_first_format: bool) -> Tokenizer:
     """Returns the tokenizer of the given type."""
+    tokenizer: Tokenizer
     match kind:
         case "standard":
-            return _standard
-        case "keyword":
-            return lambda text: [Token(text, 0, 0, len(text))]
+            tokenizer = standard_words
+        case "uax_url_email":
+            tokenizer = _urls_and_emails
         case "whitespace":
-            return partial(_runs, lambda character: not character.isspace())
+            tokenizer = partial(_runs, lambda character: not character.isspace())
+        case "char_group":
+            tokenizer = _char_group(options)
+        case "keyword":
+            options.get("buffer_size")
+            return lambda text: [Token(text, 0, 0, len(text))]
         case "letter":
             return partial(_runs, str.isalpha)
-        case "ngram" | "edge_ngram":
-            return _grams(options, kind == "edge_ngram")
-        case "path_hierarchy":
-            return partial(_path_hierarchy, options.text("delimiter", "/"))
-        case "pattern" | "simple_pattern_split":
-            # Only single characters are accepted, because a user's regular expression can take exponential time.
-            pattern = options.text("pattern", r"\W+")
-            if pattern == r"\W+":
-                return partial(_runs, lambda c: c.isascii() and (c.isalnum() or c == "_"))
-            if re.fullmatch(r"\\\W|[^\\.^$*+?()\[|]", pattern):
-                return partial(_runs, lambda character: character != pattern[-1])
-            raise unsupported(f"the tokenizer pattern [{pattern}], which is not a single character,")
-    raise unsupported(f"the tokenizer [{kind}]")
+        case "lowercase":
+            return lambda text: _runs(str.isalpha, lowercase(text))
+        case "ngram" | "edge_ngram" | "nGram" | "edgeNGram":
+            return _grams(options, kind.startswith("edge"))
+        case "path_hierarchy" | "PathHierarchy":
+            return _path_hierarchy(options, 0 if is_first_format else 1)
+        case "pattern" | "simple_pattern" | "simple_pattern_split":
+            return _pattern(kind, options)
+        case _:
+            raise unsupported(f"the tokenizer [{kind}]")
+    length = options.integer("max_token_length", TOKEN_LENGTH_DEFAULT, 1)
+    return tokenizer if length == TOKEN_LENGTH_DEFAULT else partial(_chunked, tokenizer, length)

@@ -1,0 +1,111 @@
+"""Users' regular expressions. RE2 runs them, so they cannot backtrack, and lookaround is rejected."""
+
+import re
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
+
+LENGTH_MAX = 4096
+GROUPS_MAX = 32
+PROGRAM_SIZE_MAX = 10_000
+"""The limit on RE2's instructions. The worst time per byte of text is proportional to their number."""
+MEMORY_BYTES_MAX = 1 << 20
+WINDOW_BYTES = 16_384
+"""The text in which a match is sought first. A pattern such as `a.*b|a` would read the whole text for each match."""
+Span = tuple[int, int]
+_FLAGS = {"CASE_INSENSITIVE": "i", "MULTILINE": "m", "DOTALL": "s", "UNICODE_CASE": "", "": ""}
+_POSIX = ("Lower", "Upper", "ASCII", "Alpha", "Digit", "Alnum", "Punct", "Graph", "Print", "Blank", "Cntrl", "Space")
+_SYNTAX = re.compile(
+    r"\\Q.*?(?:\\E|$)|\\u(?P<code>[0-9a-fA-F]{4})|\\[pP]\{(?P<name>\w+)\}|\\.|\[\^?\]?|\]|&&", re.DOTALL
+)
+_REPLACEMENT = re.compile(r"\\(.)|\$(\d)|\$\{(\w+)\}|([^\\$]+)|.", re.DOTALL)
+
+
+def _translate(pattern: str) -> str:
+    """Converts Java's syntax to RE2's, and rejects the character classes that RE2 would read differently."""
+    in_class = False
+
+    def convert(match: re.Match[str]) -> str:
+        nonlocal in_class
+        text, name = match[0], match["name"]
+        if in_class and (text[0] == "[" or text == "&&"):
+            raise unsupported(f"a nested character class in the pattern [{pattern}]")
+        if text[0] in "[]":
+            in_class = text[0] == "["
+        if name in _POSIX:
+            posix = f"[:{'^' * (text[1] == 'P')}{name.lower()}:]"
+            return posix if in_class else f"[{posix}]"
+        if name:
+            return f"{text[:2]}{{{name.removeprefix('Is').replace('Alphabetic', 'L')}}}"
+        return rf"\x{{{match['code']}}}" if match["code"] else text
+
+    return _SYNTAX.sub(convert, pattern)
+
+
+class Pattern:
+    """A regular expression in Java's syntax. `flags` has names of Java's flags, separated by `|`."""
+
+    def __init__(self, pattern: str, flags: str = "") -> None:
+        import re2  # Most indexes have no pattern, and the library takes memory.
+
+        names = [each.strip() for each in flags.upper().split("|")]
+        if unknown := set(names) - _FLAGS.keys():
+            raise unsupported(f"the regular expression flag [{min(unknown)}]")
+        if len(pattern) > LENGTH_MAX:
+            raise unsupported(f"a regular expression of more than {LENGTH_MAX} characters")
+        options = re2.Options()
+        options.log_errors = False
+        options.max_mem = MEMORY_BYTES_MAX
+        prefix = "".join(f"(?{_FLAGS[name]})" for name in names if _FLAGS[name])
+        try:
+            self._compiled = re2.compile((prefix + _translate(pattern)).encode(), options)
+        except re2.error as error:
+            reason = error.args[0].decode(errors="replace") if isinstance(error.args[0], bytes) else error.args[0]
+            raise SearchError(ILLEGAL_ARGUMENT, f"invalid or unsupported pattern [{pattern}]: {reason}") from None
+        re2.purge()  # The module caches 128 patterns of any size.
+        self.groups: int = self._compiled.groups
+        if (
+            self.groups > GROUPS_MAX
+            or self._compiled.programsize > PROGRAM_SIZE_MAX
+            or r"\C" in pattern.replace("\\\\", "")
+        ):
+            raise SearchError(ILLEGAL_ARGUMENT, f"the pattern [{pattern}] is too complex")
+
+    def matches(self, text: str) -> bool:
+        """Returns whether the whole text matches."""
+        return self._compiled.fullmatch(text.encode()) is not None
+
+    def find(self, text: str) -> Iterator[list[Span]]:
+        """Yields the character offsets of each match and its groups. An unmatched group has (-1, -1)."""
+        data = text.encode()
+        at = characters = 0
+
+        def offset(byte: int) -> int:
+            return byte if byte < 0 or len(data) == len(text) else characters + len(data[at:byte].decode())
+
+        while at <= len(data):
+            match: Any = self._compiled.search(data, at, end := min(at + WINDOW_BYTES, len(data)))
+            if end < len(data) and (match is None or match.end() > end - WINDOW_BYTES // 2):
+                match = self._compiled.search(data, at)
+            if match is None:
+                return
+            is_aligned = (
+                match.start() == len(data) or data[match.start()] & 0xC0 != 0x80
+            )  # `\B` matches in a character.
+            if is_aligned:
+                yield [(offset(start), offset(stop)) for start, stop in map(match.span, range(self.groups + 1))]
+            following = match.end() + (match.start() == match.end())
+            while following < len(data) and data[following] & 0xC0 == 0x80:
+                following += 1
+            at, characters = following, offset(following)
+
+    def replacer(self, replacement: str) -> Callable[[str, list[Span]], Iterator[str]]:
+        """Parses a replacement with `$1` or `${name}`, and returns a function that yields its parts for a match."""
+        names = {name.decode() if isinstance(name, bytes) else name: n for name, n in self._compiled.groupindex.items()}
+        parts: list[str | int] = []
+        for escaped, number, name, literal in _REPLACEMENT.findall(replacement):
+            parts.append(part := escaped or literal or (int(number) if number else names.get(name, GROUPS_MAX + 1)))
+            if (isinstance(part, int) and part > self.groups) or len(replacement) > LENGTH_MAX:
+                raise SearchError(ILLEGAL_ARGUMENT, f"invalid replacement [{replacement}]")
+        return lambda text, spans: (each if isinstance(each, str) else text[slice(*spans[each])] for each in parts)

@@ -1,0 +1,87 @@
+"""The filters `synonym` and `synonym_graph`."""
+
+from collections.abc import Iterable, Iterator
+from itertools import product
+from operator import itemgetter
+from typing import TypeAlias
+
+from services.search.errors import unsupported
+from services.search.mapping.tokenizers import Token, TokenFilter, Tokenizer
+from services.search.options import Options
+
+SYNONYMS_MAX = 100_000
+_Replacement: TypeAlias = tuple[Token, Token, list[tuple[str, ...]]]
+"""The first and last token that a synonym rule matches, and the phrases that replace them."""
+
+
+class Synonyms:
+    """A filter that replaces words with their synonyms. The words of a replacement take consecutive positions."""
+
+    def __init__(self, rules: dict[tuple[str, ...], list[tuple[str, ...]]]) -> None:
+        self._rules = rules
+        self._longest = max(map(len, rules), default=1)
+
+    def __call__(self, stream: Iterable[Token]) -> Iterator[Token]:
+        return self._replace(self._find(list(stream)))
+
+    def paths(self, stream: Iterable[Token]) -> Iterator[Iterable[Token]]:
+        """Yields one stream for each choice among the synonyms of several words."""
+        choices = (
+            [(first, last, own) for own in ([[each] for each in targets] if max(map(len, targets)) > 1 else [targets])]
+            for first, last, targets in self._find(list(stream))
+        )
+        return map(self._replace, product(*choices))
+
+    def _find(self, tokens: list[Token]) -> Iterator[_Replacement]:
+        at, rules = 0, self._rules
+        while at < len(tokens):
+            window = tuple(token.term for token in tokens[at : at + self._longest])
+            source = next((window[:n] for n in range(len(window), 0, -1) if window[:n] in rules), window[:1])
+            yield tokens[at], tokens[at + len(source) - 1], rules.get(source) or [source]
+            at += len(source)
+
+    def _replace(self, replacements: Iterable[_Replacement]) -> Iterator[Token]:
+        shift = 0
+        for first, last, targets in replacements:
+            pairs = dict.fromkeys(pair for target in targets for pair in enumerate(target))
+            for offset, term in sorted(pairs, key=itemgetter(0)):
+                kind = first.type if term == first.term else "SYNONYM"
+                yield Token(
+                    term,
+                    first.position + shift + offset,
+                    first.start,
+                    last.end,
+                    kind,
+                    1,
+                    first.is_keyword and term == first.term,
+                )
+            shift += max(map(len, targets)) - 1 - (last.position - first.position)
+
+
+def synonyms(options: Options, is_graph: bool, tokenizer: Tokenizer, preceding: list[TokenFilter]) -> TokenFilter:
+    """Returns a filter for rules in Solr's format."""
+
+    def phrases(text: str) -> list[tuple[str, ...]]:
+        found = []
+        for phrase in text.split(","):
+            tokens = tokenizer(phrase.strip())
+            for token_filter in preceding:
+                tokens = token_filter(tokens)
+            found.append(tuple(token.term for token, _ in zip(tokens, range(16), strict=False)))
+        return [phrase for phrase in found if phrase]
+
+    expand, size = options.flag("expand", True), 0
+    options.choice("format", ("solr",), "solr")
+    options.get("lenient"), options.get("updateable")
+    rules: dict[tuple[str, ...], list[tuple[str, ...]]] = {}
+    for rule in options.texts("synonyms"):
+        left, arrow, right = rule.partition("=>")
+        sources = phrases(left)
+        targets = phrases(right) if arrow else sources if expand else sources[:1]
+        if (size := size + len(sources) * len(targets)) > SYNONYMS_MAX:
+            raise unsupported(f"a filter with more than {SYNONYMS_MAX} pairs of synonyms")
+        for source in sources:
+            # A following shingle filter depends on the order: the original is last in a graph, and otherwise first.
+            own = targets if arrow else sorted(targets, key=source.__eq__, reverse=not is_graph)
+            rules.setdefault(source, []).extend(own)
+    return Synonyms(rules)
