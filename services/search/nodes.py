@@ -36,6 +36,7 @@ class Health(NamedTuple):
     primaries: int
     active: int
     unassigned: int
+    unassigned_primaries: int
 
 
 class Nodes:
@@ -96,7 +97,8 @@ class Nodes:
         ids, members = {node.member.id for node in live}, len(self.identity.members)
         primaries = sum(self.leader(key) in ids for key in keys)
         status = "red" if primaries < len(keys) else "yellow" if len(live) < members else "green"
-        return Health(status, primaries, primaries * len(live), len(keys) * members - primaries * len(live))
+        active = primaries * len(live)
+        return Health(status, primaries, active, len(keys) * members - active, len(keys) - primaries)
 
     def health(self, indexes: list[Index], live: list[Node]) -> Health:
         return self.shard_health([key for index in indexes for key in index.shard_keys], live)

@@ -22,6 +22,13 @@ POLL_INTERVAL_S = 0.25
 NODE_FILTERS_MAX = 100
 _BUILD = {"build_type": "orrery", "build_hash": "unknown"}
 _ROLES = ("cluster_manager", "data")
+_ELASTICSEARCH_NODE = {
+    "roles": ("master", "data"),
+    "build_flavor": "default",
+    "component_versions": {},
+    "index_version": 0,
+    "transport_version": 0,
+}
 _NODE_METRICS = frozenset((
     "_all", "_none", "aggregations", "http", "indices", "ingest", "jvm", "os", "plugins", "process", "search_pipelines",
     "settings", "thread_pool", "transport",
@@ -45,13 +52,14 @@ def _wait_condition(call: Call) -> Callable[[Health, int], bool]:
     )
 
 
-def _shard_counts(health: Health) -> dict[str, Any]:
+def _shard_counts(call: Call, health: Health) -> dict[str, Any]:
     return {
         "status": health.status,
         "active_shards": health.active,
         "relocating_shards": 0,
         "initializing_shards": 0,
         "unassigned_shards": health.unassigned,
+        **({"unassigned_primary_shards": health.unassigned_primaries} if call.elasticsearch_version else {}),
     }
 
 
@@ -139,14 +147,14 @@ class ClusterApi:
             except SearchError as error:
                 if error.status != 404:
                     raise
-                found, health, is_done = [], Health("red", 0, 0, 0), False
+                found, health, is_done = [], Health("red", 0, 0, 0, 0), False
             if is_done or call.now_s() >= deadline_s:
                 break
             await asyncio.sleep(POLL_INTERVAL_S)
         call.status = 200 if is_done else 408
         response = {
             "cluster_name": CLUSTER_NAME,
-            **_shard_counts(health),
+            **_shard_counts(call, health),
             "timed_out": not is_done,
             "number_of_nodes": len(live),
             "number_of_data_nodes": len(live),
@@ -161,23 +169,18 @@ class ClusterApi:
         }
         if level != "cluster":
             response["indices"] = {each.name: self._index_health(call, each, live, level) for each in found}
-        return response | self._unassigned_primaries(call, found, health)
-
-    def _unassigned_primaries(self, call: Call, indexes: list[Index], health: Health) -> dict[str, int]:
-        """Returns a field that only Elasticsearch has, and that its Java client requires."""
-        count = sum(len(each.shard_keys) for each in indexes) - health.primaries
-        return {"unassigned_primary_shards": count} if call.elasticsearch_version else {}
+        return response
 
     def _index_health(self, call: Call, index: Index, live: list[Node], level: str) -> dict[str, Any]:
         health = self._nodes.health([index], live)
-        result = _shard_counts(health) | self._unassigned_primaries(call, [index], health)
+        result = _shard_counts(call, health)
         result["number_of_shards"] = len(index.shard_keys)
         result["number_of_replicas"] = len(self._nodes.identity.members) - 1
         result["active_primary_shards"] = health.primaries
         if level == "shards":
             shards = (self._nodes.shard_health([key], live) for key in index.shard_keys)
             result["shards"] = {
-                str(number): _shard_counts(each) | {"primary_active": bool(each.primaries)}
+                str(number): _shard_counts(call, each) | {"primary_active": bool(each.primaries)}
                 for number, each in enumerate(shards)
             }
         return result
@@ -202,8 +205,9 @@ class ClusterApi:
                 "ip": host,
                 "version": call.elasticsearch_version or API_VERSION,
                 **_BUILD,
-                "roles": ("master", "data") if call.elasticsearch_version else _ROLES,
+                "roles": _ROLES,
                 "attributes": {},
+                **(_ELASTICSEARCH_NODE if call.elasticsearch_version else {}),
             }
             if node.address and sections & {"_all", "http"}:
                 description["http"] = {

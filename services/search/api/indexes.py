@@ -14,7 +14,13 @@ from services.search.cluster_settings import require_explicit_names
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.analyze_api import analyze
 from services.search.mapping.mapping import Mapping
-from services.search.mapping.settings import default_settings, flatten_settings, merge_settings, nest_settings
+from services.search.mapping.settings import (
+    default_settings,
+    flatten_settings,
+    merge_settings,
+    nest_settings,
+    public_settings,
+)
 from services.search.options import Options, as_list, glob_matches
 
 PATTERNS_MAX = 100
@@ -53,7 +59,7 @@ def _select_settings(call: Call, settings: dict[str, Any], names: str) -> dict[s
 def settings_of(call: Call, index: Index, names: str = "_all") -> dict[str, Any]:
     """Returns the settings of an index that match a comma-separated list of patterns."""
     derived = {"uuid": index.uuid, "provided_name": index.name, "creation_date": str(index.created_ms)}
-    return _select_settings(call, index.settings | derived, names)
+    return _select_settings(call, public_settings(index.settings) | derived, names)
 
 
 def _settings_sections(call: Call, index: Index, names: str = "_all") -> dict[str, Any]:

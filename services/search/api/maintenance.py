@@ -65,6 +65,8 @@ class MaintenanceApi:
         def summary(keys: list[bytes]) -> dict[str, Any]:
             count, size = self._totals(keys)
             values = {"docs": {"count": count, "deleted": 0}, "store": {"size_in_bytes": size, "reserved_in_bytes": 0}}
+            if call.elasticsearch_version:
+                values["docs"]["total_size_in_bytes"] = size
             return {copy: {metric: values[metric] for metric in metrics} for copy in ("primaries", "total")}
 
         found = [each for each in await find_indexes(self._catalog, call, index) if not each.is_closed]

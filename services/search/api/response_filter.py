@@ -23,15 +23,14 @@ def _split(path: str) -> tuple[str, ...]:
 
 
 def _descend(paths: _Paths, key: str) -> _Paths:
-    """Returns the paths that apply below `key`. An empty path means that one has matched."""
+    """Returns the paths that apply below `key`. An empty path means that one has matched.
+
+    As in OpenSearch, `**` matches one or more keys.
+    """
     below: set[tuple[str, ...]] = set()
     for path in paths:
-        if path[0] == "**":
-            below.add(path)
         if glob_matches(path[0], key):
-            below.add(path[1:])
-        if path[0] == "**" and len(path) > 1 and glob_matches(path[1], key):
-            below.add(path[2:])
+            below.update((path, path[1:]) if path[0] == "**" else (path[1:],))
     return frozenset(below)
 
 

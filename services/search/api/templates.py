@@ -12,7 +12,7 @@ from services.search.api.rest import ACKNOWLEDGED, Call, RestApi
 from services.search.catalog import Catalog
 from services.search.catalog_store import CatalogStore, build_index, validate_name
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
-from services.search.mapping.settings import flatten_settings
+from services.search.mapping.settings import flatten_settings, public_settings
 from services.search.options import Options, glob_matches
 from services.search.work_budget import WorkBudget
 
@@ -45,7 +45,9 @@ async def _compose(catalog: Catalog, template: dict[str, Any], budget: WorkBudge
         raise SearchError("invalid_index_template_exception", reason)
     layers = [*(catalog.templates[keys[name]][_OWN] for name in template["composed_of"]), template[_OWN]]
     index = await budget.run(partial(build_index, "{index}", layers, True), layers)
-    return template | {"template": {"settings": index.settings, "mappings": index.mappings, "aliases": index.aliases}}
+    return template | {
+        "template": {"settings": public_settings(index.settings), "mappings": index.mappings, "aliases": index.aliases}
+    }
 
 
 def _users(catalog: Catalog, component: str) -> list[str]:
@@ -62,11 +64,6 @@ class TemplateApi:
         rest.add_operation(f"{group}.get{kind}", "GET", f"/{kind} {path}", self.get_template, "flat_settings")
         rest.add_operation(f"{group}.put{kind}", "PUT POST", path, self.put_template, "cause create")
         rest.add_operation(f"{group}.delete{kind}", "DELETE", path, self.delete_template)
-
-    def _missing(self, name: str) -> SearchError:
-        error_type = "resource_not_found_exception" if self._kind == COMPONENT else "index_template_missing_exception"
-        label = "component template" if self._kind == COMPONENT else "index_template"
-        return SearchError(error_type, f"{label} [{name}] missing", 404)
 
     async def get_template(self, call: Call, name: str = "") -> Any:
         call.caller.require("read", None)
@@ -136,7 +133,7 @@ class TemplateApi:
     async def delete_template(self, call: Call, name: str) -> Any:
         async def edit(catalog: Catalog) -> None:
             if not (found := stored_templates(catalog, self._kind, name)) and "*" not in name:
-                raise self._missing(name)
+                raise SearchError("index_template_missing_exception", f"index_template [{name}] missing", 404)
             used = {part for each in catalog.templates.values() for part in each.get("composed_of", ())}
             for key in found:
                 if self._kind == COMPONENT and key in used:

@@ -3,7 +3,7 @@
 from typing import Any
 
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
-from services.search.mapping.analysis import Analysis
+from services.search.mapping.analysis import FORMAT, FORMAT_SETTING, Analysis
 from services.search.options import Options, as_text, glob_matches
 
 SHARDS_MAX = 64
@@ -40,7 +40,8 @@ _POSITIVE_LIMITS = ("max_result_window", "mapping.total_fields.limit")
 _STATIC = (
     "number_of_shards", "analysis.*", "codec", "codec.*", "knn", "load_fixed_bitset_filters_eagerly", "mapping.coerce",
     "mapping.ignore_malformed", "number_of_routing_shards", "queries.cache.enabled", "query_string.lenient",
-    "replication.type", "shard.check_on_startup", "similarity.*", "soft_deletes.*", "store.*",
+    "replication.type", "shard.check_on_startup", "similarity.*", "soft_deletes.*", "sort.field",
+    "sort.missing", "sort.mode", "sort.order", "store.*",
 )  # fmt: skip
 _DYNAMIC = (
     *LIMITS, "allocation.max_retries", "auto_expand_replicas", "blocks.read_only", "blocks.read_only_allow_delete",
@@ -132,6 +133,11 @@ def nest_settings(flat: dict[str, Any]) -> dict[str, Any]:
     return nested
 
 
+def public_settings(settings: dict[str, Any]) -> dict[str, Any]:
+    """Returns the settings without the internal one, which a request cannot set."""
+    return {name: value for name, value in settings.items() if name != FORMAT_SETTING}
+
+
 def default_settings(settings: dict[str, Any]) -> dict[str, Any]:
     """Returns the default values of the settings that an index does not set."""
     defaults = {name: as_text(value) for name, value in (LIMITS | FLAGS).items()} | _ONLY_DEFAULTS
@@ -142,6 +148,8 @@ def default_settings(settings: dict[str, Any]) -> dict[str, Any]:
 def merge_settings(current: dict[str, Any], update: Any, *, static: bool = True) -> dict[str, Any]:
     """Returns validated settings with `update` applied. Without `static`, only dynamic settings may change."""
     before, changes = _DEFAULTS | flatten_settings(current), flatten_settings(update)
+    if not current:  # A new index.
+        before[FORMAT_SETTING] = FORMAT
     for name, value in changes.items():
         _validate_setting(name, value)
         if not static and _matches(_STATIC, name) and value != before.get(name):
@@ -152,5 +160,5 @@ def merge_settings(current: dict[str, Any], update: Any, *, static: bool = True)
     options.integer("number_of_routing_shards", shards, shards)
     options.integer("number_of_replicas", 1)
     nested = nest_settings(flat)
-    Analysis(nested.get("analysis", {}))
+    Analysis(nested.get("analysis", {}), nested)
     return nested
