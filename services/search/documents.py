@@ -3,20 +3,17 @@
 import asyncio
 import dataclasses
 from base64 import urlsafe_b64encode
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
-from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
 from cluster.pipeline import AccessDenied, Caller
 from cluster.replica import ReplicaError
-from cluster.replica.batching import split_batches
 from cluster.replica.shards import FixedShards
 from runtime import Randomness
 from services.search.catalog import Catalog, Index, choose_shard, index_not_found
@@ -28,13 +25,21 @@ from services.search.feeder import Feeder
 from services.search.mapping.documents import UnmappedFields, validate_document
 from services.search.mapping.mapping import Mapping, requires_routing
 from services.search.permissions import reject_denied_alias, to_security_exception
-from services.search.records import Change, Outcome, Records, Write, WriteDocuments, group_of
+from services.search.records import Change, Records, WriteDocuments, group_of
 from services.search.result_size import ResultSize
 from services.search.work_budget import WorkBudget
+from services.search.writes import (
+    CONFLICT,
+    Operation,
+    command_batches,
+    conditional_write,
+    conflict_error,
+    independent_runs,
+    prepare_update,
+)
 
 RESOLUTIONS_AT_ONCE = 200
 """The number of index names that a bulk request resolves and authorizes before it yields."""
-COMMAND_WRITES_MAX = 1000
 MERGED_BYTES_MAX = 16 << 20
 """The size of the updated documents of one index after which they are written, before further ones are read."""
 RETURNED_BYTES_MAX = 100 << 20
@@ -42,7 +47,6 @@ RETURNED_BYTES_MAX = 100 << 20
 INLINE_VALIDATION_BYTES_MAX = 16 << 10
 FAILURES = (SearchError, AccessDenied, ReplicaError, IndexBusy, QueryFailed)
 """The exceptions that `to_search_error` converts."""
-CONFLICT = "version_conflict_engine_exception"
 UNAVAILABLE = "unavailable_shards_exception"
 
 
@@ -62,63 +66,6 @@ def to_search_error(error: Exception, *, is_write: bool = False) -> SearchError:
         return _ReplicationFailed(UNAVAILABLE, str(error), 503)
     kind = _ReplicationFailed if isinstance(error, ReplicaError) else SearchError
     return kind("rejected_execution_exception", str(error), 429)
-
-
-@dataclass(frozen=True, slots=True)
-class Update:
-    """A partial update. `upsert` is the document to create if none exists."""
-
-    fields: dict[str, Any]
-    upsert: dict[str, Any] | None
-    detect_noop: bool
-    retries: int
-    returned: Any = False
-    """The `_source` option, which selects the part of the updated document that the response contains."""
-
-
-class Operation(msgspec.Struct):
-    """One write of a request and its result. `index` becomes the name of the index that an alias resolves to."""
-
-    action: str
-    index: str
-    write: Write
-    update: Update | None = None
-    outcome: Outcome | None = None
-    error: SearchError | None = None
-    key: bytes = b""
-    source: bytes = b""
-    """The source that is written, which for an update is the merged document. It is kept only if it is returned."""
-    read_sequence: int | None = None
-    """The sequence number of the document that an update read, or 0 if there was none."""
-    index_id: int | None = None
-    """The ID of the index, once it is known. Another index that takes the name must not receive the write."""
-
-
-def _merged(old: Any, new: Any) -> Any:
-    if isinstance(old, dict) and isinstance(new, dict):
-        return old | {key: _merged(old.get(key), value) for key, value in new.items()}
-    return new
-
-
-def _independent_runs(operations: list[Operation]) -> Iterator[list[Operation]]:
-    """Splits the operations so that an update is the only operation on its ID within a run."""
-    if not any(each.update for each in operations):
-        yield operations
-        return
-    run: list[Operation] = []
-    seen: dict[str, bool] = {}
-    for each in operations:
-        is_update = each.update is not None
-        if each.write.id in seen and (is_update or seen[each.write.id]):
-            yield run
-            run, seen = [], {}
-        run.append(each)
-        seen[each.write.id] = is_update
-    yield run
-
-
-def _batches(operations: list[Operation]) -> Iterator[list[Operation]]:
-    return split_batches(operations, items_max=COMMAND_WRITES_MAX, size=lambda each: len(each.source))
 
 
 _Validation = tuple[Mapping, list[tuple[Operation, SearchError]]]
@@ -155,26 +102,22 @@ def _restrict_to_writing(operation: Operation, caller: Caller, name: str) -> Non
             operation.error = to_security_exception(denial)
 
 
+def _with_required_aliases(run: list[Operation], catalog: Catalog, caller: Caller) -> list[Operation]:
+    """Fails the operations with `require_alias` that name no alias, and returns the others."""
+    aliases = {alias for index in catalog.indexes.values() for alias in index.aliases}
+    for each in run:
+        if each.requires_alias and (name := each.index) not in aliases:
+            reason = f"no such index [{name}] and [require_alias] request flag is [true] and [{name}] is not an alias"
+            try:
+                caller.require("write", name)
+                each.error = SearchError("index_not_found_exception", reason, 404)
+            except AccessDenied as denial:
+                each.error = to_security_exception(denial)
+    return [each for each in run if each.error is None]
+
+
 def _routing_missing(index: Index, document_id: str) -> SearchError:
     return SearchError("routing_missing_exception", f"routing is required for [{index.name}]/[{document_id}]")
-
-
-def _conditional_write(operation: Operation) -> Write:
-    if operation.update is None:
-        return operation.write
-    sequence = operation.read_sequence
-    return replace(operation.write, source=operation.source, must_create=not sequence, if_sequence=sequence or None)
-
-
-def _conflict(operation: Operation, version: int, sequence: int) -> SearchError:
-    write = _conditional_write(operation)
-    if write.must_create:
-        detail = f"document already exists (current version [{version}])"
-    elif write.if_sequence is not None:
-        detail = f"required seqNo [{write.if_sequence - 1}], but the current document has seqNo [{sequence - 1}]"
-    else:
-        detail = f"current version [{version}] is higher or equal to the one provided [{write.external_version}]"
-    return SearchError(CONFLICT, f"[{write.id}]: version conflict, {detail}", 409)
 
 
 class DocumentStore:
@@ -213,6 +156,17 @@ class DocumentStore:
     def local_document(self, key: bytes, document_id: str) -> Change | None:
         return self._feeder.records(key).document(key, document_id)
 
+    async def visible_source(self, index: Index, source: bytes) -> bytes | None:
+        """Returns the part of a source that the `_source` mapping exposes, or None if it is disabled."""
+        if "_source" not in index.mappings or not (mapping := await self._catalog.mapping(index)).filters_source:
+            return source
+        await asyncio.sleep(0)
+        return await self._catalog.budget().run(partial(mapping.visible_source, source), [msgspec.Raw(source)])
+
+    def is_refreshed(self, key: bytes, document: Change) -> bool:
+        """Returns whether an explicit refresh has followed the write of a document."""
+        return document.sequence <= self._feeder.records(key).header(key).refreshed
+
     async def refresh(self, keys: Iterable[bytes]) -> int:
         """Makes all acknowledged writes visible to later searches on every node. Returns the number of failures."""
 
@@ -231,7 +185,7 @@ class DocumentStore:
         After a failure of replication, the operations that have not started fail, because each would wait again.
         """
         returned = ResultSize("documents that the updates return", RETURNED_BYTES_MAX)
-        for first_attempt in _independent_runs([each for each in operations if each.error is None]):
+        for first_attempt in independent_runs([each for each in operations if each.error is None]):
             run = first_attempt
             for attempt in range(ATTEMPTS_MAX):
                 await self._execute_run(run, caller, refresh, returned)
@@ -257,6 +211,8 @@ class DocumentStore:
             catalog = await self._catalog.read()
         except ReplicaError as error:
             return _fail(run, error)
+        if any(map(attrgetter("requires_alias"), run)):
+            run = _with_required_aliases(run, catalog, caller)
         creating = {each.index for each in run if each.action != "delete" and each.index_id is None}
         resolved: dict[str, Index | Exception] = {}
         for name, consecutive in groupby(run, attrgetter("index")):
@@ -319,8 +275,9 @@ class DocumentStore:
             part, start, merged_bytes = operations[start:end], end, 0
             index = await self._write_prepared(index, part, refresh, budget)
             for written in part:
-                if written.update and written.update.returned is False:
-                    written.source = b""
+                if written.update:
+                    is_returned = written.update.returned is not False and written.source
+                    written.source = (is_returned and await self.visible_source(index, written.source)) or b""
             if failed := next((own.error for own in part if isinstance(own.error, _ReplicationFailed)), None):
                 _fail(operations, IndexBusy(f"an earlier operation failed: {failed}"))
                 return
@@ -359,31 +316,13 @@ class DocumentStore:
     def _prepare_and_count(self, operation: Operation, returned: ResultSize) -> int:
         """Prepares an update, and returns the size of its document. It fails if the response cannot hold that."""
         assert operation.update is not None
-        self._prepare_update(operation)
+        prepare_update(operation, self.local_document(operation.key, operation.write.id))
         if operation.update.returned is not False:
             try:
                 returned.add(len(operation.source))
             except SearchError as error:
                 operation.error, operation.outcome, operation.source = error.with_traceback(None), None, b""
         return len(operation.source)
-
-    def _prepare_update(self, operation: Operation) -> None:
-        update, write = operation.update, operation.write
-        assert update is not None
-        current = self.local_document(operation.key, write.id)
-        operation.read_sequence = current.sequence if current else 0
-        if current is None and update.upsert is None:
-            operation.error = SearchError("document_missing_exception", f"[{write.id}]: document missing", 404)
-        elif write.if_sequence not in (None, operation.read_sequence):
-            found, operation.read_sequence = operation.read_sequence, write.if_sequence
-            operation.error = _conflict(operation, 0, found)
-        elif current is None:
-            operation.source = msgspec.json.encode(update.upsert)
-        else:
-            old = msgspec.json.decode(current.source)
-            operation.source = msgspec.json.encode(_merged(old, update.fields))
-            if update.detect_noop and operation.source == msgspec.json.encode(old):
-                operation.outcome = ("noop", current.version, current.sequence)
 
     async def _validate_documents(
         self, index: Index, mapping: Mapping, operations: list[Operation], budget: WorkBudget
@@ -423,10 +362,10 @@ class DocumentStore:
                 started_s = points.pipeline.now_s()
                 await self.read_barrier([key])
                 await points.record(key, started_s)
-        for batch in _batches(operations):
+        for batch in command_batches(operations):
             await self._feeder.throttle(key)
             try:
-                command = WriteDocuments(key, index.version, [*map(_conditional_write, batch)], refresh)
+                command = WriteDocuments(key, index.version, [*map(conditional_write, batch)], refresh)
                 outcomes = await self._groups.propose(command)
             except ReplicaError as error:
                 # The later batches are not proposed, because this one could still be applied after them.
@@ -434,7 +373,7 @@ class DocumentStore:
                 return _fail(operations, IndexBusy(f"an earlier write to the shard failed: {error}"))
             for each, outcome in zip(batch, outcomes, strict=True):
                 if outcome[0] == "conflict":
-                    each.error = _conflict(each, *outcome[1:])
+                    each.error = conflict_error(each, *outcome[1:])
                 else:
                     each.outcome = outcome
         return None

@@ -132,6 +132,7 @@ class SearchService(ShardedService[SearchConfig]):
         spawn_job(scope, "scroll expiry", self._expire_scrolls)
         scope.spawn(self.feeder.release_memory(), name="idle memory")
         scope.spawn(self.searches.rounds.run(), name="read rounds")
+        scope.spawn(self.searches.tasks.run(), name="search tasks")
         spawn_job(scope, "index scrub", self.feeder.scrub)
         scope.spawn(self.space_reclaimer.run(self.groups, lambda group: group.state.live_bytes()), name="shard space")
 

@@ -12,7 +12,8 @@ from cluster.users.records import Grant
 from net.http import Headers, Request
 from services.scheduler.api.eventbridge import EventBridgeApi
 from services.search.api.rest import RestApi
-from services.search.searches import Scroll, Searches
+from services.search.cursors import Scroll
+from services.search.searches import Searches
 from tests.sim.test_grants import ALL, DENIAL, WRITE, Session, simulate
 from tests.unit.cluster.aws.fixed_user import FixedUser
 

@@ -8,7 +8,7 @@ from lab.sim.cluster import SimCluster
 from net.http import parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime.sim import SwarmOptions, run
-from services.search.searches import Searches
+from services.search.contexts import Scrolls
 from tests.sim.test_search_requests import run_client
 
 
@@ -52,12 +52,12 @@ def test_refreshed_writes_are_visible_on_every_node_and_after_a_rebuild():
 
 
 def test_the_scrolls_of_an_unreachable_node_are_cleared_concurrently(monkeypatch):
-    async def time_out(searches, request, caller):
+    async def time_out(scrolls, scroll_id, user):
         await asyncio.sleep(1)
-        return b"0"
+        return 0
 
     async def steps(call):
-        monkeypatch.setattr(Searches, "scroll", time_out)
+        monkeypatch.setattr(Scrolls, "clear", time_out)
         started_s = asyncio.get_running_loop().time()
         assert (await call("DELETE", "/_search/scroll", {"scroll_id": [*map(str, range(60))]}))[0] == 404
         assert asyncio.get_running_loop().time() - started_s < 2

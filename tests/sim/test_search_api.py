@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from cluster.pipeline import ClientRequest
 from services.search import feeder
-from services.search.api import searches
+from services.search.api import by_query
 from services.search.engine.simulated import SimulatedIndexes
 from tests.sim.test_search_requests import run_client, run_with_disk
 
@@ -76,8 +76,8 @@ def test_a_change_by_query_takes_smaller_batches_of_large_documents():
 
     with (
         patch("services.search.execution.hits.HITS_BYTES_MAX", 10_000),
-        patch("services.search.searches.SHARD_PAGE_BYTES_MIN", 1),
-        patch.object(searches, "BATCH_BYTES", 9000),
+        patch("services.search.cursors.SHARD_PAGE_BYTES_MIN", 1),
+        patch.object(by_query, "BATCH_BYTES", 9000),
     ):
         run_client(steps)
 
@@ -91,12 +91,10 @@ def test_unsupported_parameters_and_options_are_rejected_before_any_change():
             ("[q]", "DELETE", "/books?q=year:2"),
             ("_delete_by_query", "DELETE", "/books", {"query": {"term": {"year": 2}}}),
             ("op_type", "POST", "/books/_bulk?op_type=create", {"index": {"_id": "1"}}, {}),
-            ("version", "GET", "/books/_doc/1?version=7"),
             ("together", "PUT", "/books/_doc/1?version=0&version_type=external&if_seq_no=0&if_primary_term=1", {}),
             ("if_seqno", "PUT", "/books/_doc/1?if_seqno=7", {}),
             ("if_seq_no", "PUT", "/books/_doc/1?if_primary_term=1", {}),
             ("if_primary_term", "PUT", "/books/_doc/1?if_seq_no=0", {}),
-            ("require_alias", "PUT", "/other/_doc/1?require_alias=true", {}),
             ("pipeline", "POST", "/books/_update_by_query?pipeline=p"),
             ("terminate_after", "POST", "/books/_delete_by_query?terminate_after=1", EVERYTHING),
             ("_id", "POST", "/books/_bulk", {"delete": {"_id": ""}}),

@@ -22,6 +22,7 @@ def lines(*values: object) -> str:
 BULK = lines({"delete": {"_index": "a", "_id": "9"}}, {"index": {"_index": "b"}}, ACTION_AS_DOCUMENT)
 LARGE_BULK = lines({"index": {"_index": "a"}}, {"a": "a " * EXAMINED_BYTES_MAX}, {"index": {"_index": "secret"}}, {})
 ALIASES = lines({"actions": [{"add": {"indices": ["a", "b"], "alias": "both"}}]})
+REINDEX = lines({"source": {"index": "a"}, "dest": {"index": "secret"}})
 CASES = [
     ("PUT /a", "", "indices.create write a ok"),
     ("HEAD /a", "", "indices.exists read a ok"),
@@ -38,7 +39,8 @@ CASES = [
     ("GET /both/_count", "", "count read both,a,b ok"),
     ("DELETE /_search/scroll/_all", "", "clear_scroll read  ok"),
     ("POST /secret/_update_by_query", "", f"update_by_query write secret denied {DENIED}"),
-    ("POST /_reindex", "{}", f"unknown read POST /_reindex rejected {ILLEGAL}"),
+    ("POST /_reindex", REINDEX, f"reindex write a,secret denied {DENIED}"),
+    ("POST /_sql", "{}", f"unknown read POST /_sql rejected {ILLEGAL}"),
     ("PATCH /a", "", f"unknown read PATCH /a rejected {ILLEGAL}"),
 ]
 """Each request, with its operation, access, resources, outcome and code."""

@@ -17,6 +17,8 @@ INDEX = {
     "mappings": {"properties": {"tag": {"type": "keyword"}}},
     "aliases": {"other": {"filter": QUERY["query"], "is_write_index": True}},
 }
+DESTINATION = {"index": "copy", "routing": "=r", "op_type": "index", "version_type": "external_gte"}
+LOOKUP = {"index": "books", "id": "2", "path": "tag", "routing": "r"}
 REQUESTS = [
     ("PUT", "/books", INDEX),
     ("PUT", "/books/_doc/1", {"tag": "a", "size": {"pages": 1}}),
@@ -33,6 +35,15 @@ REQUESTS = [
     ("DELETE", "/_search/scroll", {"scroll_id": ["0"]}),
     ("POST", "/books/_delete_by_query", QUERY | {"max_docs": 1}),
     ("POST", "/books/_update_by_query", QUERY | {"conflicts": "proceed"}),
+    ("POST", "/_reindex", {"source": QUERY | {"index": ["books"], "size": 1, "sort": "tag"}, "dest": DESTINATION}),
+    ("POST", "/books/_search?scroll=1m", {"slice": {"id": 0, "max": 2}, "indices_boost": [{"b*": 2}]}),
+    ("POST", "/books/_search", {"query": {"terms": {"tag": LOOKUP}}, "terminate_after": 1}),
+    ("POST", "/_search", {"pit": {"id": "0", "keep_alive": "1m"}}),
+    ("DELETE", "/_search/point_in_time", {"pit_id": ["0"]}),
+    ("POST", "/books/_field_caps", {"fields": ["*"], "index_filter": QUERY["query"]}),
+    ("POST", "/books/_explain/2", QUERY),
+    ("POST", "/books/_validate/query?explain", QUERY),
+    ("GET", "/_tasks/0:1"),
     ("PUT", "/books/_mapping", {"properties": {"year": {"type": "long"}}, "_meta": {"a": 1}}),
     ("PUT", "/books/_settings", {"settings": {"index": {"refresh_interval": "1s"}}}),
     ("POST", "/_aliases", {"actions": [{"add": {"index": "books", "alias": "a", "filter": QUERY["query"]}}]}),

@@ -1,8 +1,17 @@
 """Registers the APIs that read, write and search documents."""
 
+from services.search.api.by_query import ByQueryApi
 from services.search.api.documents import DocumentApi
+from services.search.api.field_caps import FieldCapsApi
+from services.search.api.inspection import InspectionApi
+from services.search.api.lookups import Lookups
+from services.search.api.points import PointApi
+from services.search.api.reads import ReadApi
 from services.search.api.rest import RestApi
+from services.search.api.search_runner import SearchRunner
 from services.search.api.searches import SearchApi
+from services.search.api.source_option import SourceSelector
+from services.search.api.tasks import TaskApi
 from services.search.catalog_store import CatalogStore
 from services.search.documents import DocumentStore
 from services.search.searches import Searches
@@ -10,5 +19,12 @@ from services.search.searches import Searches
 
 def add_data_routes(rest: RestApi, catalog: CatalogStore, documents: DocumentStore, searches: Searches) -> None:
     """Adds the operations on documents to the REST API."""
-    DocumentApi(rest, catalog, documents)
-    SearchApi(rest, documents, searches)
+    selector, runner = SourceSelector(), SearchRunner(catalog, searches, Lookups(catalog, documents))
+    DocumentApi(rest, documents, selector)
+    ReadApi(rest, catalog, documents, selector)
+    SearchApi(rest, runner)
+    PointApi(rest, runner)
+    ByQueryApi(rest, catalog, documents, runner)
+    TaskApi(rest, searches.tasks)
+    InspectionApi(rest, catalog, documents, runner)
+    FieldCapsApi(rest, catalog, runner)

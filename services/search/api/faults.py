@@ -24,17 +24,21 @@ _NO_MANAGER = "cluster_manager_not_discovered_exception"
 _WRITES = ("index", "create", "update", "delete")
 _GETS = ("get", "exists", "get_source", "exists_source")
 _SEARCHES = ("search", "count", "msearch")
-_CHANGES_BY_QUERY = ("delete_by_query", "update_by_query")
+_CHANGES_BY_QUERY = ("delete_by_query", "update_by_query", "reindex")
+_CLOSES = ("delete_pit", "delete_all_pits", "close_point_in_time")
 _ERRORS: dict[str, Sequence[str]] = {
     **dict.fromkeys(_WRITES, (REJECTED, UNAVAILABLE)),
     "bulk": (REJECTED, _BLOCKED),
     **dict.fromkeys(_GETS, (REJECTED, _NO_SHARD)),
     **dict.fromkeys(("search", "count", *_CHANGES_BY_QUERY), (REJECTED, _ALL_SHARDS_FAILED)),
-    **dict.fromkeys(("mget", "msearch", "scroll"), (REJECTED,)),
+    **dict.fromkeys(("mget", "msearch", "scroll", "explain", "create_pit", "open_point_in_time"), (REJECTED,)),
+    **dict.fromkeys(("field_caps", "indices.validate_query", "tasks.list", "tasks.get", "tasks.cancel"), ()),
+    **dict.fromkeys(("get_all_pits", *_CLOSES), ()),
     **dict.fromkeys(("info", "ping", "clear_scroll", "indices.refresh", "indices.stats", "indices.analyze"), ()),
+    **dict.fromkeys(("nodes.info", "indices.flush", "indices.forcemerge", "indices.clear_cache"), ()),
 }
 """The errors of `error`. All other operations need the cluster manager."""
-_ROUTINE = ("info", "ping", "cluster.health", "clear_scroll")
+_ROUTINE = ("info", "ping", "cluster.health", "nodes.info", "clear_scroll", *_CLOSES)
 
 
 class SearchRequest(HttpRequest):

@@ -23,10 +23,10 @@ _decode = msgspec.json.Decoder().decode
 
 def name_finder(operation: str) -> NameFinder:
     """Returns the function that finds the names in the requests of an operation."""
-    find_in_body, names_alias = _BODY_FINDERS.get(operation), operation.endswith("_alias")
+    find_in_body, has_name = _BODY_FINDERS.get(operation), operation.endswith(("_alias", ".rollover"))
 
     def find(http: Request, parameters: Parameters) -> Iterator[str]:
-        yield from _split([parameters.get("index"), parameters.get("name") if names_alias else None])
+        yield from _split([parameters.get("index"), parameters.get("name") if has_name else None])
         if find_in_body is not None:
             fields = islice(find_in_body(_start_of_body(http)), EXAMINED_ITEMS_MAX)
             yield from islice((name for each in fields for name in _split(as_list(each))), EXAMINED_ITEMS_MAX)
@@ -86,9 +86,14 @@ def _in_alias_actions(body: bytes) -> Iterator[Any]:
             yield from map(_fields(options).get, ("index", "indices", "alias", "aliases"))
 
 
+def _in_reindex(body: bytes) -> Iterator[Any]:
+    return (_fields(_fields(_decode(body)).get(key)).get("index") for key in ("source", "dest"))
+
+
 _BODY_FINDERS: dict[str, Callable[[bytes], Iterator[Any]]] = {
     "bulk": _in_bulk,
     "msearch": _in_msearch,
     "mget": _in_mget,
+    "reindex": _in_reindex,
     "indices.update_aliases": _in_alias_actions,
 }

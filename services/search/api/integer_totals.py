@@ -16,7 +16,10 @@ def track_all(body: dict[str, Any]) -> dict[str, Any]:
     """Returns a search body that counts all matches or none, because a number cannot express a lower bound."""
     if (limit := body.get("track_total_hits")) is None:
         return body | {"track_total_hits": True}
-    if (text := as_text(limit)) not in ("true", "false", "-1", str(2**31 - 1)):
+    if (text := as_text(limit)).startswith("-") and text != "-1":
+        reason = f"[track_total_hits] parameter must be positive or equals to -1, got {text}"
+        raise SearchError(ILLEGAL_ARGUMENT, reason)
+    if text not in ("true", "false", "-1", str(2**31 - 1)):
         reason = f"[{AS_INTEGER}] cannot be used if the tracking of total hits is not accurate, got {text}"
         raise SearchError(ILLEGAL_ARGUMENT, reason)
     return body | {"track_total_hits": text not in ("false", "-1")}

@@ -11,6 +11,7 @@ from cluster.pipeline import Caller
 from services.search.api import documents as document_api
 from services.search.api.documents import DocumentApi
 from services.search.api.rest import Call
+from services.search.api.source_option import SourceSelector
 from services.search.catalog import Catalog
 from services.search.documents import DocumentStore
 from services.search.options import Options
@@ -62,7 +63,7 @@ async def send_bulk(lines):
 
     catalog = SimpleNamespace(read=read_catalog, create=read_catalog, budget=lambda: None)
     api = DocumentApi(
-        SimpleNamespace(add_operation=lambda *_: None), catalog, DocumentStore(catalog, None, None, None, None)
+        SimpleNamespace(add_operation=lambda *_: None), DocumentStore(catalog, None, None, None, None), SourceSelector()
     )
     body = "".join(f"{json.dumps(line)}\n" for line in lines).encode()
     return await api.bulk(Call(Caller(), Options("parameters", {}), body, lambda: 0.0, 0.0))

@@ -7,8 +7,9 @@ from unittest.mock import Mock
 import pytest
 
 from cluster.pipeline import Caller
-from services.search.api.documents import DocumentApi
+from services.search.api.reads import ReadApi
 from services.search.api.rest import Call
+from services.search.api.source_option import SourceSelector
 from services.search.execution import source_filter
 from services.search.execution.source_filter import SourceFilter
 from services.search.options import Options, glob_matches
@@ -50,9 +51,15 @@ async def mget(documents, **parameters):
     async def read_barrier(_):
         pass
 
+    async def visible_source(_, source):
+        return source
+
     document = SimpleNamespace(version=1, sequence=1, routing=None, source=json.dumps(SOURCE).encode())
     store = SimpleNamespace(route=lambda *_: b"", read_barrier=read_barrier, local_document=lambda *_: document)
-    api = DocumentApi(SimpleNamespace(add_operation=lambda *_: None), SimpleNamespace(read=read_catalog), store)
+    store.visible_source = visible_source
+    api = ReadApi(
+        SimpleNamespace(add_operation=lambda *_: None), SimpleNamespace(read=read_catalog), store, SourceSelector()
+    )
     body = json.dumps({"docs": documents}).encode()
     response = await api.mget(Call(Caller(), Options("parameters", parameters), body, lambda: 0.0, 0.0), "books")
     return [json.loads(bytes(each)).get("_source") for each in response["docs"]]

@@ -1,0 +1,244 @@
+"""The APIs that write the matches of a query: `_delete_by_query`, `_update_by_query` and `_reindex`.
+
+Each reads a snapshot in pages, and writes every page as one bulk request. None of them is atomic.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from cluster.pipeline import AccessDenied, Caller
+from services.search.api.documents import CREATE_WITH_VERSION, ID_BYTES_MAX
+from services.search.api.rest import EXPANSION_PARAMETERS, Call, RestApi
+from services.search.api.search_options import QUERY_PARAMETERS, search_body
+from services.search.api.search_runner import SearchRunner
+from services.search.api.source_option import INVALID
+from services.search.catalog import Expansion, Index
+from services.search.catalog_store import CatalogStore
+from services.search.cursors import Scroll
+from services.search.documents import DocumentStore, to_search_error
+from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
+from services.search.options import Options
+from services.search.permissions import WritingCaller, require_scroll
+from services.search.records import Write
+from services.search.tasks import Task
+from services.search.writes import CONFLICT, Operation
+
+BATCH_DOCUMENTS, BATCH_BYTES = 1000, 16 << 20
+"""The limits of one batch."""
+_STRICT = Expansion(states=("open",), is_strict=True)
+_COMMON_PARAMETERS = "max_docs refresh requests_per_second scroll slices wait_for_completion"
+_SEARCH_HINTS = (
+    "batched_reduce_size cancel_after_time_interval ccs_minimize_roundtrips max_concurrent_shard_requests "
+    "pre_filter_shard_size request_cache search_timeout search_type stats"
+)
+"""The URL parameters that only tune a deletion or an update by query. They have no effect."""
+_UNTHROTTLED = {
+    "noops": 0,
+    "retries": {"bulk": 0, "search": 0},
+    "throttled_millis": 0,
+    "requests_per_second": -1.0,
+    "throttled_until_millis": 0,
+}
+_PAGE = {"sort": ["_doc"], "seq_no_primary_term": True, "track_total_hits": True}
+
+
+class _Match(msgspec.Struct, rename=lambda name: f"_{name}"):
+    """A hit to write. The source is not decoded, because that would round its numbers."""
+
+    index: str
+    id: str
+    seq_no: int
+    version: int | None = None
+    routing: str | None = None
+    source: msgspec.Raw = msgspec.Raw()
+
+
+_decode_match = msgspec.json.Decoder(_Match).decode
+
+
+class _Change(msgspec.Struct):
+    """A running operation. `reader` needs the grants on the searched indexes, and `call.caller` those for writing."""
+
+    call: Call
+    reader: Caller
+    task: Task
+    scroll: Scroll
+    hits: list[msgspec.Raw]
+    operation: Callable[[_Match], Operation]
+    proceeds: bool
+
+
+class _Destination:
+    """The `dest` of a `_reindex` request."""
+
+    def __init__(self, value: Any, requires_alias: bool) -> None:
+        options = Options("dest", value, ILLEGAL_ARGUMENT)
+        self.index, self.requires_alias = options.text("index"), requires_alias
+        self._action = options.choice("op_type", ("index", "create"), "index")
+        self._version_type = options.choice("version_type", ("internal", "external", "external_gte"), "internal")
+        self._routing = routing = options.text("routing", "keep")
+        options.choice("pipeline", ("_none",), "_none")
+        options.finish()
+        if self._action == "create" and self._version_type != "internal":
+            raise SearchError(INVALID, CREATE_WITH_VERSION)
+        if routing not in ("keep", "discard") and not (routing[:1] == "=" and len(routing.encode()) <= ID_BYTES_MAX):
+            raise SearchError(INVALID, "routing must be unset, [keep], [discard] or [=<some new value>]")
+
+    def operation(self, match: _Match) -> Operation:
+        routing = {"keep": match.routing, "discard": None}.get(self._routing, self._routing[1:] or None)
+        write = Write(match.id, bytes(match.source), routing, must_create=self._action == "create")
+        if self._version_type != "internal":
+            write.external_version, write.allows_equal_version = match.version, self._version_type == "external_gte"
+        return Operation(self._action, self.index, write, requires_alias=self.requires_alias)
+
+
+def _limits(call: Call, body: Options) -> tuple[int, bool]:
+    """Returns `max_docs`, and whether the operation proceeds after a version conflict."""
+    limits = {each.integer("max_docs", 0) for each in (body, call.options) if each.unread.get("max_docs") is not None}
+    if len(limits) > 1:
+        raise SearchError(ILLEGAL_ARGUMENT, "[max_docs] has different values in the URL and in the body")
+    if "script" in body.unread:
+        raise unsupported("[script]")
+    choices = ("abort", "proceed")
+    conflicts = call.options.choice("conflicts", choices, body.choice("conflicts", choices, "abort"))
+    return min(limits, default=2**31 - 1), conflicts == "proceed"
+
+
+def _new_task(call: Call, action: str, description: str, page: dict[str, Any], limit: int) -> Task:
+    counters = ("updated", *(("created",) if action == "reindex" else ()), "deleted", "batches", "version_conflicts")
+    status = {"total": min(limit, page["hits"]["total"]["value"]), **dict.fromkeys(counters, 0), **_UNTHROTTLED}
+    return Task(call.caller.user, f"indices:data/write/{action}", description, status)
+
+
+class ByQueryApi:
+    """Converts each page of a search to operations of the store."""
+
+    def __init__(self, rest: RestApi, catalog: CatalogStore, documents: DocumentStore, runner: SearchRunner) -> None:
+        self._catalog = catalog
+        self._documents = documents
+        self._runner = runner
+        change = f"{QUERY_PARAMETERS} {EXPANSION_PARAMETERS} {_COMMON_PARAMETERS} {_SEARCH_HINTS}"
+        change += " conflicts preference scroll_size"
+        rest.add_operation("delete_by_query", "POST", "/{index}/_delete_by_query", self.delete_by_query, change)
+        rest.add_operation("update_by_query", "POST", "/{index}/_update_by_query", self.update_by_query, change)
+        rest.add_operation("reindex", "POST", "/_reindex", self.reindex, f"{_COMMON_PARAMETERS} require_alias")
+
+    async def delete_by_query(self, call: Call, index: str) -> Any:
+        return await self._change_in_place(call, index, "delete")
+
+    async def update_by_query(self, call: Call, index: str) -> Any:
+        return await self._change_in_place(call, index, "update")
+
+    async def _change_in_place(self, call: Call, index: str, verb: str) -> Any:
+        """Deletes or rewrites the matches of a snapshot, unless they have changed since."""
+        if call.options.unread.get("df") == "":  # A search would use all fields instead.
+            raise SearchError(ILLEGAL_ARGUMENT, "the parameter [df] must not be empty")
+        body = Options("request", search_body(call))
+        for key in ("df", "default_operator"):
+            if key in call.options.unread:
+                raise SearchError(ILLEGAL_ARGUMENT, f"the parameter [{key}] requires the parameter [q]")
+        limit, proceeds = _limits(call, body)
+        if body.unread.get("query") is None and (verb == "delete" or "query" in body.unread):
+            raise SearchError(INVALID, "query is missing")
+        size = min(call.options.integer("scroll_size", BATCH_DOCUMENTS, 1), BATCH_DOCUMENTS)
+        request = _PAGE | {"query": body.get("query"), "size": size, "_source": verb != "delete"}
+        body.finish("timeout", "max_docs")
+        # The writes would check each index only after changing others, and cannot apply the denial of an alias.
+        reader = WritingCaller(call.caller)
+        scroll, page = await self._search(call, reader, index, request, BATCH_BYTES)
+        task = _new_task(call, f"{verb}/byquery", f"{verb}-by-query [{index}]", page, limit)
+        indexes = (await self._catalog.read(fresh=False)).indexes.values() if verb == "update" else ()
+        filtered = {each.id: each for each in indexes if "_source" in each.mappings}
+        operation = partial(self._in_place, "delete" if verb == "delete" else "index", scroll.index_ids, filtered)
+        return await self._respond(_Change(call, reader, task, scroll, page["hits"]["hits"], operation, proceeds))
+
+    def _in_place(self, action: str, index_ids: dict[str, int], filtered: dict[int, Index], match: _Match) -> Operation:
+        """Returns a write that requires this version of the document, in the index that was searched.
+
+        The hits of the `filtered` indexes can lack a part of the source, which the write must keep.
+        """
+        write = Write(match.id, bytes(match.source), match.routing, if_sequence=match.seq_no + 1)
+        if index := filtered.get(index_ids[match.index]):
+            current = self._documents.local_document(index.route(match.routing or match.id), match.id)
+            write.source = current.source if current else b"{}"  # Any other version fails the condition.
+        return Operation(action, match.index, write, index_id=index_ids[match.index])
+
+    async def reindex(self, call: Call) -> Any:
+        body = Options("reindex", call.json(), ILLEGAL_ARGUMENT)
+        limit, proceeds = _limits(call, body)
+        destination = _Destination(body.required("dest"), call.flag("require_alias"))
+        source = Options("source", body.required("source"), ILLEGAL_ARGUMENT)
+        body.finish("max_docs")
+        if not (names := source.texts("index")) or not all(names) or not destination.index:
+            raise SearchError(INVALID, "[source] and [dest] require an [index]")
+        request = _PAGE | {"version": True, "size": min(source.integer("size", BATCH_DOCUMENTS, 1), BATCH_DOCUMENTS)}
+        page_bytes_max = 0 if "sort" in source.unread else BATCH_BYTES  # Shortened pages are not in order.
+        request |= {key: source.required(key) for key in ("query", "_source", "sort", "slice") if key in source.unread}
+        source.finish()
+        if request.get("_source") in (False, "false"):
+            raise SearchError(INVALID, "_source:false is not supported in this context")
+        written = (await self._catalog.read()).single(destination.index, call.caller, "write")
+        scroll, page = await self._search(call, call.caller, index := ",".join(names), request, page_bytes_max)
+        if (name := written.name if written else destination.index) in scroll.index_ids:
+            raise SearchError(INVALID, f"reindex cannot write into an index its reading from [{name}]")
+        task = _new_task(call, "reindex", f"reindex from [{index}] to [{destination.index}]", page, limit)
+        hits = page["hits"]["hits"]
+        return await self._respond(_Change(call, call.caller, task, scroll, hits, destination.operation, proceeds))
+
+    async def _search(
+        self, call: Call, reader: Caller, index: str, body: Any, page_bytes_max: int
+    ) -> tuple[Scroll, dict[str, Any]]:
+        call.options.unread["allow_partial_search_results"] = False
+        return await self._runner.start(
+            call, index, body, call.options, _STRICT, is_scroll=True, page_bytes_max=page_bytes_max, reader=reader
+        )
+
+    async def _respond(self, change: _Change) -> Any:
+        if (call := change.call).options.flag("wait_for_completion", True):
+            return await self._write_pages(change)
+        # The task outlives the request, whose log entry must not change afterwards.
+        caller = Caller(call.caller.principal, call.caller.connection)
+        reader = caller if change.reader is call.caller else WritingCaller(caller)
+        change = replace(change, call=replace(call, caller=caller, body=b"", faults=None), reader=reader)
+        return {"task": self._runner.searches.tasks.start(change.task, partial(self._write_pages, change))}
+
+    async def _write_pages(self, change: _Change) -> Any:
+        task, failures = change.task, []
+        remaining = task.status["total"]
+        while (hits := change.hits[:remaining]) and not task.is_cancelled:
+            failures = await self._write_page(change, [change.operation(_decode_match(each)) for each in hits])
+            if failures or not (remaining := remaining - len(hits)):
+                break
+            change.hits = (await self._runner.searches.next_page(change.scroll))["hits"]["hits"]
+        if task.is_cancelled and remaining and not failures:
+            task.status["canceled"] = "by user request"
+        return {"took": change.call.elapsed_ms(), "timed_out": False, **task.status, "failures": failures}
+
+    async def _write_page(self, change: _Change, operations: list[Operation]) -> list[dict[str, Any]]:
+        """Writes one batch, counts its results, and returns the failures that end the operation."""
+        call, counts, failures = change.call, change.task.status, []
+        if any(each.action != "delete" and not each.write.source for each in operations):  # It would be a deletion.
+            raise SearchError(ILLEGAL_ARGUMENT, "a matching document has no [_source]")
+        try:
+            require_scroll(change.reader, change.scroll.index_ids, change.scroll.aliases)
+        except AccessDenied as denial:
+            for each in operations:
+                each.error = to_search_error(denial)
+        else:
+            await self._documents.execute(operations, call.caller, refresh=call.flag("refresh"))
+        counts["batches"] += 1
+        for each in operations:
+            if each.error is None:
+                assert each.outcome is not None
+                counts[each.outcome[0]] += 1
+                continue
+            call.failure = cause = each.error.cause()
+            counts["version_conflicts"] += each.error.error_type == CONFLICT
+            if each.error.error_type != CONFLICT or not change.proceeds:
+                call.status = each.error.status
+                failures.append({"index": each.index, "id": each.write.id, "cause": cause, "status": call.status})
+        return failures

@@ -1,0 +1,78 @@
+"""The option `_source` of the APIs that return documents by ID."""
+
+import asyncio
+from typing import Any
+
+import msgspec
+
+from runtime.pacing import SLICE_US, CooperativeYielder
+from services.search.api.rest import Call
+from services.search.execution.source_filter import SourceFilter
+from services.search.options import Options
+from services.search.query.page import PATTERNS_MAX
+
+INVALID = "action_request_validation_exception"
+SOURCE_PARAMETERS = "routing _source _source_excludes _source_includes"
+
+
+def source_filter(call: Call) -> dict[str, list[str]] | bool:
+    """Returns the `_source` option that the URL parameters describe."""
+    includes, excludes = call.names("_source") + call.names("_source_includes"), call.names("_source_excludes")
+    if includes == ["false"]:
+        return False
+    includes = [each for each in includes if each != "true"]
+    return {"includes": includes, "excludes": excludes} if includes or excludes else True
+
+
+def source_patterns(selection: Any) -> tuple[list[str], list[str]]:
+    """Returns the includes and the excludes of a `_source` option. Raises SearchError."""
+    if isinstance(selection, bool):
+        return [], []
+    patterns = Options("_source", selection if isinstance(selection, dict) else {"includes": selection})
+    includes, excludes = (patterns.texts(key) + patterns.texts(key + "s") for key in ("include", "exclude"))
+    patterns.finish()
+    if len(includes) + len(excludes) > PATTERNS_MAX:
+        raise patterns.error(f"can have at most {PATTERNS_MAX} patterns")
+    return includes, excludes
+
+
+class Selection:
+    """The current `_source` option of a request. Consecutive documents with the same patterns share a filter."""
+
+    def __init__(self, option: Any = True) -> None:
+        self.option = option
+        self._parsed_option: Any = True
+        self._patterns: tuple[list[str], list[str]] = [], []
+        self._filter: SourceFilter | None = None
+
+    def count_patterns(self) -> int:
+        """Returns the number of patterns. Raises SearchError if the option is invalid."""
+        if self.option is not self._parsed_option:
+            if (patterns := source_patterns(self.option)) != self._patterns:
+                self._patterns, self._filter = patterns, None
+            self._parsed_option = self.option
+        return sum(map(len, self._patterns))
+
+    def apply(self, source: bytes) -> msgspec.Raw:
+        """Filters a source with the patterns that `count_patterns` has parsed."""
+        self._filter = self._filter or SourceFilter(*self._patterns)
+        return msgspec.Raw(msgspec.json.encode(self._filter.apply(msgspec.json.decode(source))))
+
+
+class SourceSelector:
+    """Applies `_source` options without holding the event loop for long."""
+
+    def __init__(self) -> None:
+        self.yielder = CooperativeYielder()
+        self._filter_thread = asyncio.Lock()
+
+    async def select(self, source: bytes, selection: Selection) -> msgspec.Raw:
+        """Returns the part of a source that a `_source` option selects. An expensive filter runs in a thread."""
+        if not (patterns := selection.count_patterns()):
+            return msgspec.Raw(source)
+        # Each key, about every 16 bytes, is matched against each pattern unless its path is cached.
+        if (cost_us := (1 + patterns) * (1 + len(source) // 16)) <= SLICE_US:
+            await self.yielder.record_work(cost_us)
+            return selection.apply(source)
+        async with self._filter_thread:
+            return await asyncio.get_running_loop().run_in_executor(None, selection.apply, source)

@@ -1,0 +1,173 @@
+"""Scrolls and points in time.
+
+Both keep snapshots in the memory of the node that opened them, to which other nodes forward requests. Only the user who
+opened one can use it, and every use checks the grants again.
+"""
+
+from collections.abc import Awaitable, Callable
+from typing import Any, Generic, TypeVar
+
+import msgspec
+from msgspec import Struct
+
+from cluster.pipeline import AccessDenied, Caller
+from services.search.cursors import Scroll
+from services.search.engine.interface import Snapshot
+from services.search.errors import SearchError
+from services.search.peers import ALL, PeerResponse, Peers, PointRequest, ScrollRequest
+from services.search.permissions import require_scroll
+
+SCROLLS_MAX = 500
+POINTS_MAX = 300
+ValueT = TypeVar("ValueT")
+
+
+def context_missing(context_id: str) -> SearchError:
+    """Returns the error for a scroll or a point in time that does not exist."""
+    return SearchError("search_context_missing_exception", f"No search context found for id [{context_id}]", 404)
+
+
+class _Lease(Struct, Generic[ValueT]):
+    value: ValueT
+    user: str
+    keep_alive_s: float
+    expires_s: float
+
+
+class _Contexts(Generic[ValueT]):
+    """Values that expire unless their user accesses them."""
+
+    def __init__(self, peers: Peers, now_s: Callable[[], float], timeout_s: float) -> None:
+        self._peers = peers
+        self._now_s = now_s
+        self._timeout_s = timeout_s
+        self._leases: dict[str, _Lease[ValueT]] = {}
+
+    def __len__(self) -> int:
+        return len(self._leases)
+
+    def expire(self) -> None:
+        self._leases = {key: each for key, each in self._leases.items() if each.expires_s > self._now_s()}
+
+    def _keep(self, value: ValueT, user: str, keep_alive_s: float, limit: int, plural: str) -> str:
+        self.expire()
+        if len(self._leases) >= limit:
+            raise SearchError("rejected_execution_exception", f"a node keeps at most {limit} {plural}", 429)
+        context_id = self._peers.new_id()
+        self._leases[context_id] = _Lease(value, user, keep_alive_s, self._now_s() + keep_alive_s)
+        return context_id
+
+    def _select(self, request: ScrollRequest | PointRequest) -> dict[str, _Lease[ValueT]]:
+        """Returns the user's values that a request selects, and removes them if it has `clear`."""
+        now_s = self._now_s()
+        keys = [*self._leases] if request.id == ALL else self._leases.keys() & {request.id}
+        own = {key: each for key in keys if (each := self._leases[key]).user == request.user and each.expires_s > now_s}
+        for key in own if request.clear else ():
+            del self._leases[key]
+        return own
+
+    def _use(self, request: ScrollRequest | PointRequest) -> ValueT:
+        """Returns one value and extends its lifetime. Raises SearchError."""
+        if (lease := self._select(request).get(request.id)) is None:
+            raise context_missing(request.id)
+        lease.keep_alive_s = request.keep_alive_s or lease.keep_alive_s
+        lease.expires_s = self._now_s() + lease.keep_alive_s
+        return lease.value
+
+
+class Scrolls(_Contexts[Scroll]):
+    """The scrolls of all nodes."""
+
+    def __init__(
+        self,
+        peers: Peers,
+        now_s: Callable[[], float],
+        timeout_s: float,
+        next_page: Callable[[Scroll], Awaitable[dict[str, Any]]],
+    ) -> None:
+        super().__init__(peers, now_s, timeout_s)
+        self._next_page = next_page
+        peers.handle(ScrollRequest, self._serve)
+
+    def keep(self, scroll: Scroll, user: str, keep_alive_s: float) -> str:
+        """Registers a scroll and returns its ID. Raises SearchError."""
+        return self._keep(scroll, user, keep_alive_s, SCROLLS_MAX, "scrolls")
+
+    async def next_page(self, scroll_id: str, caller: Caller, keep_alive_s: float | None) -> bytes:
+        """Returns the JSON of the next page. Raises SearchError and AccessDenied."""
+        request = ScrollRequest(scroll_id, caller.user, keep_alive_s)
+        response = await self._peers.call_owner(scroll_id, request, self._timeout_s)
+        try:
+            require_scroll(caller, response.indexes, response.aliases)
+        except AccessDenied:
+            await self.clear(
+                scroll_id, caller.user
+            )  # The scroll has advanced, so a later request would omit this page.
+            raise
+        return response.json
+
+    async def clear(self, scroll_id: str, user: str) -> int:
+        """Removes one or all scrolls of a user, and returns their number."""
+        request = ScrollRequest(scroll_id, user, clear=True)
+        return sum(map(int, await self._peers.call_owners(scroll_id, request, self._timeout_s)))
+
+    async def _serve(self, request: ScrollRequest) -> PeerResponse:
+        if request.clear:
+            return PeerResponse(json=b"%d" % len(self._select(request)))
+        started_s, scroll = self._now_s(), self._use(request)
+        page = await self._next_page(scroll)
+        page = {"_scroll_id": request.id, "took": int((self._now_s() - started_s) * 1000), **page}
+        return PeerResponse(json=msgspec.json.encode(page), indexes=[*scroll.index_ids], aliases=scroll.aliases)
+
+
+class Point(Struct, frozen=True):
+    """The description of a point in time, with which any node can compile a search of it."""
+
+    index_ids: dict[str, int]
+    filters: dict[str, Any]
+    """The filter of the aliases through which each index was named."""
+    aliases: list[str]
+    keys: list[bytes]
+    """The shards, in the order that the values of `_shard_doc` use."""
+    created_ms: int
+    adds_tiebreaker: bool
+    """Whether a sort ends with `_shard_doc` by default, as in Elasticsearch."""
+
+
+_decode_points = msgspec.json.Decoder(dict[str, tuple[Point, float]]).decode
+
+
+class Points(_Contexts[tuple[Point, dict[bytes, Snapshot]]]):
+    """The points in time of all nodes. An empty shard has no snapshot."""
+
+    def __init__(self, peers: Peers, now_s: Callable[[], float], timeout_s: float) -> None:
+        super().__init__(peers, now_s, timeout_s)
+        peers.handle(PointRequest, self._serve)
+
+    def keep(self, point: Point, snapshots: dict[bytes, Snapshot], user: str, keep_alive_s: float) -> str:
+        """Registers a point in time and returns its ID. Raises SearchError."""
+        return self._keep((point, snapshots), user, keep_alive_s, POINTS_MAX, "points in time")
+
+    def snapshot(self, request: PointRequest, key: bytes) -> Snapshot | None:
+        """Returns a snapshot of one of this node's points in time. Raises SearchError."""
+        return self._use(request)[1].get(key)
+
+    async def describe(self, request: PointRequest, caller: Caller) -> Point:
+        """Returns a point in time and extends its lifetime. Raises SearchError and AccessDenied."""
+        found = _decode_points((await self._peers.call_owner(request.id, request, self._timeout_s)).json)
+        if request.id not in found:
+            raise context_missing(request.id)
+        point = found[request.id][0]
+        require_scroll(caller, point.index_ids, point.aliases)
+        return point
+
+    async def select(self, request: PointRequest) -> dict[str, tuple[Point, float]]:
+        """Lists or removes points in time on the reachable nodes. Returns them with their keep-alive in seconds."""
+        responses = await self._peers.call_owners(request.id, request, self._timeout_s)
+        return {key: value for each in responses for key, value in _decode_points(each).items()}
+
+    async def _serve(self, request: PointRequest) -> PeerResponse:
+        if request.id != ALL and not request.clear:
+            self._use(request)
+        found = {key: (each.value[0], each.keep_alive_s) for key, each in self._select(request).items()}
+        return PeerResponse(json=msgspec.json.encode(found))

@@ -1,0 +1,149 @@
+"""The state of a search on its coordinator, and the compilation of a request to one cursor per shard."""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+from math import inf
+from typing import Any, cast
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.search.aggregations.reduction import prefer_mapped
+from services.search.catalog import Index, Target
+from services.search.engine import query as q
+from services.search.engine.interface import COUNT_NONE, Address, Snapshot
+from services.search.errors import SearchError
+from services.search.execution.search import ShardSearch
+from services.search.mapping.fields import NODE
+from services.search.mapping.mapping import Mapping
+from services.search.peers import PointRequest
+from services.search.plan import Plan, ShardResult
+from services.search.query.request import compile_search
+from services.search.result_size import ResultSize, new_shard_results_size
+
+SHARD_PAGE_BYTES_MIN = 1 << 20
+TIMEOUT = "timeout_exception"
+
+
+def _timed_out() -> SearchError:
+    return SearchError(TIMEOUT, "the search exceeded its time limit", 504)
+
+
+class TimedSnapshot(Struct):
+    """A snapshot that checks a deadline before each call. A call into the index cannot be interrupted."""
+
+    snapshot: Snapshot
+    now_s: Callable[[], float]
+    deadline_s: float = 0.0
+
+    def __getattr__(self, name: str) -> Any:
+        if self.now_s() > self.deadline_s:
+            raise _timed_out()
+        return getattr(self.snapshot, name)
+
+    def stored(self, addresses: Iterable[Address]) -> Iterator[bytes]:
+        now_s, deadline_s = self.now_s, self.deadline_s
+        for stored in self.snapshot.stored(addresses):
+            if now_s() > deadline_s:
+                raise _timed_out()
+            yield stored
+
+
+class Cursor(Struct, eq=False):
+    """A search of one shard. It has no snapshot if the shard is empty or has failed."""
+
+    key: bytes
+    plan: Plan
+    mapping: Mapping
+    size: ResultSize
+    """The size of the current page, which all cursors of a search share."""
+    terminate_after: int = 0
+    error: SearchError | None = None
+    point: PointRequest | None = None
+    opened: tuple[TimedSnapshot, ShardSearch] | None = None
+    offset: int = 0
+    source_bytes_max: float = inf
+    result: ShardResult | None = None
+    is_terminated: bool = False
+    """Whether the shard has more matches than `terminate_after`."""
+
+    def restrict_to_first_matches(self, timed: TimedSnapshot) -> None:
+        """Changes the plan so that it sees only the first `terminate_after` matches in indexing order. It blocks."""
+        plan, snapshot = self.plan, cast("Snapshot", timed)
+        query = plan.query if plan.post_filter is None else q.filtered(plan.query, plan.post_filter)
+        if snapshot.count(query, self.terminate_after) > self.terminate_after:
+            last = snapshot.top_by(query, NODE, False, self.terminate_after, COUNT_NONE)[1][-1][0]
+            self.plan = replace(plan, query=q.filtered(plan.query, q.Range(NODE, None, last)))
+            self.is_terminated = True
+
+
+class Scroll(Struct, eq=False):
+    """The state of a search between its pages."""
+
+    plan: Plan
+    cursors: list[Cursor]
+    lock: asyncio.Lock | None = None
+    index_ids: dict[str, int] = {}
+    """The IDs of the searched indexes, by name. An index can be deleted, and its name reused, between two pages."""
+    filters: dict[str, Any] = {}
+    """The alias filter of each searched index, or None."""
+    aliases: list[str] = []
+    """The aliases that the request named."""
+    shard_order: list[bytes] = []
+    """The shards of the point in time if the sort ends with `_shard_doc`."""
+
+    def limit_pages(self, source_bytes_max: int) -> None:
+        """Shortens pages of large documents. Every match is still returned once, but not in order across shards."""
+        for cursor in self.cursors:
+            cursor.source_bytes_max = max(SHARD_PAGE_BYTES_MIN, source_bytes_max // len(self.cursors))
+
+
+class SearchScope(Struct):
+    """The options of a search that concern its shards. An empty list selects all shards."""
+
+    routing: list[str] = []
+    numbers: list[int] = []
+    slice: tuple[int, int] | None = None
+    """The number of the slice and the number of slices. A slice consists of whole shards."""
+    allowed_keys: set[bytes] | None = None
+    boosts: dict[str, float] | None = None
+    terminate_after: int = 0
+    is_strict: bool = False
+    """Set if the hits will be written. An error in any index then fails the request."""
+
+    def keys(self, index: Index) -> list[bytes]:
+        keys = sorted(set(map(index.route, self.routing))) if self.routing else index.shard_keys
+        if self.slice is not None:
+            keys = [key for key in keys if (index.id + key[-1]) % self.slice[1] == self.slice[0]]
+        if self.allowed_keys is not None:
+            keys = [key for key in keys if key in self.allowed_keys]
+        return [key for key in keys if key[-1] in self.numbers] if self.numbers else keys
+
+
+def compile_cursors(
+    targets: list[Target], mappings: list[Mapping], body: dict[str, Any], scope: SearchScope, now_ms: int
+) -> Scroll:
+    """Compiles a search. Raises SearchError if it is invalid for all indexes; otherwise only their shards fail."""
+    cursors, merged, first_error = [], None, None
+    size = new_shard_results_size()
+    for at, (index, alias_filter) in enumerate(targets):
+        own, error = body, None
+        if scope.boosts and (boost := scope.boosts.get(index.name, 1)) != 1:
+            query = {"match_all": {}} if body.get("query") is None else body["query"]
+            own = body | {"query": {"bool": {"must": [query], "boost": boost}}}
+        try:
+            plan = compile_search(index.name, mappings[at], own, now_ms, alias_filter, is_strict=scope.is_strict)
+        except SearchError as failure:
+            if scope.is_strict:
+                raise
+            error = failure.with_traceback(None)
+            plan, first_error = compile_search(index.name, mappings[at], {}, now_ms), first_error or error
+        else:
+            merged = (
+                replace(merged, aggregations=prefer_mapped(merged.aggregations, plan.aggregations)) if merged else plan
+            )
+        for key in scope.keys(index):  # A comprehension is slower for the usual single shard.
+            cursors.append(Cursor(key, plan, mappings[at], size, scope.terminate_after, error))  # noqa: PERF401
+    if merged is None and first_error is not None:
+        raise first_error
+    return Scroll(merged or compile_search("", Mapping({}, {}), {}, now_ms), cursors)

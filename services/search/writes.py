@@ -1,0 +1,113 @@
+"""The writes of a request before they become commands: partial updates, conditions and batches."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from cluster.replica.batching import split_batches
+from services.search.errors import SearchError
+from services.search.records import Change, Outcome, Write
+
+COMMAND_WRITES_MAX = 1000
+CONFLICT = "version_conflict_engine_exception"
+
+
+@dataclass(frozen=True, slots=True)
+class Update:
+    """A partial update. `upsert` is the document to create if none exists."""
+
+    fields: dict[str, Any]
+    upsert: dict[str, Any] | None
+    detect_noop: bool
+    retries: int
+    returned: Any = False
+    """The `_source` option, which selects the part of the updated document that the response contains."""
+
+
+class Operation(msgspec.Struct):
+    """One write of a request and its result. `index` becomes the name of the index that an alias resolves to."""
+
+    action: str
+    index: str
+    write: Write
+    update: Update | None = None
+    outcome: Outcome | None = None
+    error: SearchError | None = None
+    key: bytes = b""
+    source: bytes = b""
+    """The source that is written, which for an update is the merged document. It is kept only if it is returned."""
+    read_sequence: int | None = None
+    """The sequence number of the document that an update read, or 0 if there was none."""
+    index_id: int | None = None
+    """The ID of the index, once it is known. Another index that takes the name must not receive the write."""
+    requires_alias: bool = False
+
+
+def _merged(old: Any, new: Any) -> Any:
+    if isinstance(old, dict) and isinstance(new, dict):
+        return old | {key: _merged(old.get(key), value) for key, value in new.items()}
+    return new
+
+
+def independent_runs(operations: list[Operation]) -> Iterator[list[Operation]]:
+    """Splits the operations so that an update is the only operation on its ID within a run."""
+    if not any(each.update for each in operations):
+        yield operations
+        return
+    run: list[Operation] = []
+    seen: dict[str, bool] = {}
+    for each in operations:
+        is_update = each.update is not None
+        if each.write.id in seen and (is_update or seen[each.write.id]):
+            yield run
+            run, seen = [], {}
+        run.append(each)
+        seen[each.write.id] = is_update
+    yield run
+
+
+def command_batches(operations: list[Operation]) -> Iterator[list[Operation]]:
+    """Splits the operations on one shard into the batches of its commands."""
+    return split_batches(operations, items_max=COMMAND_WRITES_MAX, size=lambda each: len(each.source))
+
+
+def conditional_write(operation: Operation) -> Write:
+    """Returns the write of an operation. That of an update requires the version that it has read."""
+    if operation.update is None:
+        return operation.write
+    sequence = operation.read_sequence
+    return replace(operation.write, source=operation.source, must_create=not sequence, if_sequence=sequence or None)
+
+
+def conflict_error(operation: Operation, version: int, sequence: int) -> SearchError:
+    """Returns the error of an operation whose condition the current version and sequence number violate."""
+    write = conditional_write(operation)
+    if write.must_create:
+        detail = f"document already exists (current version [{version}])"
+    elif write.if_sequence is not None:
+        detail = f"required seqNo [{write.if_sequence - 1}], but the current document has seqNo [{sequence - 1}]"
+    else:
+        detail = f"current version [{version}] is higher or equal to the one provided [{write.external_version}]"
+    return SearchError(CONFLICT, f"[{write.id}]: version conflict, {detail}", 409)
+
+
+def prepare_update(operation: Operation, current: Change | None) -> None:
+    """Sets the source that an update writes, or its error or the outcome `noop`."""
+    update, write = operation.update, operation.write
+    assert update is not None
+    operation.read_sequence = current.sequence if current else 0
+    if current is None and update.upsert is None:
+        operation.error = SearchError("document_missing_exception", f"[{write.id}]: document missing", 404)
+    elif write.if_sequence not in (None, operation.read_sequence):
+        found, operation.read_sequence = operation.read_sequence, write.if_sequence
+        operation.error = conflict_error(operation, 0, found)
+    elif current is None:
+        operation.source = msgspec.json.encode(update.upsert)
+    else:
+        old = msgspec.json.decode(current.source)
+        operation.source = msgspec.json.encode(_merged(old, update.fields))
+        if update.detect_noop and operation.source == msgspec.json.encode(old):
+            operation.outcome = ("noop", current.version, current.sequence)
