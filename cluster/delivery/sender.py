@@ -143,13 +143,14 @@ class TargetSender:
         not be secret. With `sqs_rules`, a queue treats the message like one from SQS's SendMessage.
         An SNS message has only `headers` as its attributes, and no `Idempotency-Key`.
 
-        A webhook first waits for a slot, which does not count toward the timeout. `admit` is called after that wait.
+        A webhook first waits for its address and a slot, outside the timeout. `admit` is called after that wait.
         """
         fields, deduplication_id = [(ID_HEADER, message_id), *headers], deduplication_id or message_id
         async with _attempt(timeout_s) as timeout:
             if isinstance(target, HttpTarget):
                 timeout.reschedule(None)
-                async with self._slots.hold(parse_url(target.url)):
+                await self._webhook_net.resolver.prepare((url := parse_url(target.url)).host)
+                async with self._slots.hold(url):
                     if admit is not None:
                         await admit()
                     timeout.reschedule(asyncio.get_running_loop().time() + timeout_s)
@@ -283,7 +284,8 @@ async def _attempt(timeout_s: float) -> AsyncIterator[asyncio.Timeout]:
         async with asyncio.timeout(timeout_s) as timeout:
             yield timeout
     except TimeoutError as error:
-        raise DeliveryFailed(f"no response within {timeout_s:g} s", retryable=True) from error
+        reason = f"no response within {timeout_s:g} s" if timeout.expired() else "the connection timed out"
+        raise DeliveryFailed(reason, retryable=True) from error
     except grpc.aio.AioRpcError as error:
         reason = f"{error.code().name}: {error.details()}"
         retryable, is_missing = error.code() not in _PERMANENT_CODES, error.code() is grpc.StatusCode.NOT_FOUND

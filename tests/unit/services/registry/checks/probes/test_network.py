@@ -2,13 +2,17 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from ipaddress import ip_network
+from unittest.mock import AsyncMock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from net.security.egress_filter import ADDRESSES_MAX, BoundedResolver, EgressFilterNet, system_lookup
+from net.security import resolver as resolution
+from net.security.egress_filter import EgressFilterNet
+from net.security.resolver import ADDRESSES_MAX, BoundedResolver
 from runtime.real import EventLoopNet
+from runtime.real.lookups import system_lookup
 from services.registry.checks.probes.network import ProbeTarget, parse_target
 from tests.unit.net.http.scripted_servers import serving
 from tests.unit.services.registry.checks.no_net import NoNet
@@ -106,6 +110,34 @@ async def test_missing_name_fails_every_time() -> None:
     for _ in range(3):
         with pytest.raises(OSError, match="no such name"):
             await resolver.resolve("missing")
+
+
+async def test_a_slow_name_uses_its_last_addresses_and_leaves_the_slots_to_other_names(monkeypatch) -> None:
+    monkeypatch.setattr(resolution, "SLOW_S", 0.0)
+    hanging, released = set(), asyncio.Event()
+
+    async def lookup(host: str) -> list[str]:
+        if host in hanging:
+            await released.wait()
+            raise OSError("timed out")
+        return [f"10.0.0.{len(host)}"]
+
+    resolver = BoundedResolver(lookup, lookups_max=1)
+    await resolver.prepare("slow")
+    hanging.add("slow")
+    assert await resolver.resolve("slow") == ("10.0.0.4",)
+    assert await resolver.resolve("other") == ("10.0.0.5",)
+    released.set()
+    for _ in range(3):
+        assert await resolver.resolve("slow") == ("10.0.0.4",)
+
+
+async def test_a_deleted_name_does_not_use_its_last_addresses(monkeypatch) -> None:
+    monkeypatch.setattr(resolution, "SLOW_S", 600.0)
+    resolver = BoundedResolver(AsyncMock(side_effect=[["10.0.0.1"], OSError("no such name")]))
+    assert await resolver.resolve("a") == ("10.0.0.1",)
+    with pytest.raises(OSError, match="no such name"):
+        await resolver.resolve("a")
 
 
 async def test_system_resolver_rejects_overlong_label() -> None:
