@@ -251,8 +251,7 @@ class HttpClientConnection(HttpProtocol):
         if self._reply is None or not self._reply.done() or self._reader.state is not COMPLETE:
             return
         if not self._keep_alive:
-            assert self._transport is not None
-            self._transport.close()
+            self.abort()  # With TLS, `close` would keep the socket for up to 30 seconds, until the server closes it.
         elif self._body_send_task is None and self.is_open:
             self._reply = None
             self.is_reused = True

@@ -204,6 +204,24 @@ async def test_https(tmp_path: Path) -> None:
     client.close()
 
 
+async def test_a_closing_tls_connection_does_not_wait_for_the_server(tmp_path: Path) -> None:
+    async def behave(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.transport.pause_reading()
+        writer.write(b"HTTP/1.0 200 OK\r\ncontent-length: 2\r\n\r\nok")
+        await finished.wait()
+
+    (server, path), finished = certificate(tmp_path, name="right", address="127.0.0.1"), asyncio.Event()
+    tls = ssl.create_default_context(cafile=str(path))
+    client = HttpClient(EventLoopNet(), ClientLimits(connections_max=1), tls=tls)
+    async with serving(behave, server) as port, asyncio.timeout(20):
+        for _ in range(2):  # The second request needs the slot of the first, which is free once its socket is closed.
+            async with await client.request("GET", parse_url(f"https://127.0.0.1:{port}")) as reply:
+                assert await reply.stream.read(10) == b"ok"
+        finished.set()
+    client.close()
+
+
 async def test_proxy_handler_streams_both_directions() -> None:
     """Bodies are streamed in both directions, and a failure on one side aborts the other."""
     async with client_and_server() as (client, url):
