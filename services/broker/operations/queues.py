@@ -41,6 +41,8 @@ async def create(
         drop_expired=drop_expired,
         group_batches=group_batches,
     )
+    if name.endswith(".fifo"):
+        print("warning: this is a standard queue; create a FIFO queue with SQS or the project file", file=sys.stderr)
     _print_result(as_json, f"Created queue {name}.", name=name)
 
 
