@@ -14,7 +14,7 @@ from services.notifications.api.call import Action, Call, Result, attributes_res
 from services.notifications.permissions import TOPIC
 from services.notifications.sns import settings
 from services.notifications.sns.commands import PutSubscription
-from services.notifications.sns.grants import user_denial
+from services.notifications.sns.grants import may_read, user_denial
 from services.notifications.sns.records import Message, MessageType, Subscriber, Subscription, Topic, new_id
 from services.notifications.sns.store import invalid
 
@@ -86,7 +86,8 @@ def _add_caller(call: Call, subscription: Subscription, *, is_dead_letter: bool)
         raise AwsError("AuthorizationError", denial, 403)
     field = "redrivers" if is_dead_letter else "subscribers"
     others = [each for each in getattr(subscription, field) if not _is_caller(call, each)]
-    # Later users must not displace the owner or the root key.
+    # Later users displace first those who were removed or lost their access, and never the owner or the root key.
+    others.sort(key=lambda each: not may_read(call.store.access, subscription, each))
     pinned = [each for each in others[SUBSCRIBERS_MAX - 1 :] if _is_same(each, subscription.owner) or each is None]
     return replace(subscription, **{field: (_subscriber(call), *others[: SUBSCRIBERS_MAX - 1], *pinned)})
 

@@ -122,10 +122,13 @@ class Dispatcher:
 
         async def attempt(rendering: Rendering, policy: DeliveryPolicy, items: list[_Item]) -> None:
             nonlocal abandonment
-            attempts, error = await self._deliver(rendering, policy, items, abandonment)
-            if rendering.subscription.is_http and rendering.subscription.state == "deleted":
-                abandonment = abandonment or error
-            await self._record(rendering.subscription, attempts, error)
+            done = 0
+            while not done or done < len(items):
+                attempts, error = await self._deliver(rendering, policy, items[done:], abandonment)
+                if rendering.subscription.is_http and rendering.subscription.state == "deleted":
+                    abandonment = abandonment or error
+                await self._record(rendering.subscription, attempts, error)
+                done += max(1, len(attempts))
             for each in items:
                 busy.pop(each.delivery.sequence, None)
             wakeup.set()
@@ -219,15 +222,21 @@ class Dispatcher:
     async def _deliver(
         self, rendering: Rendering, policy: DeliveryPolicy, items: list[_Item], abandonment: str
     ) -> tuple[list[Attempt], str]:
-        """Attempts deliveries, or fails them with `abandonment`. Returns the results and the last error."""
+        """Attempts the first deliveries, or fails all with `abandonment`. Returns their results and the last error.
+
+        It returns before it would wait for a full queue again, because a FIFO queue discards the repetition of an
+        unrecorded delivery for only five minutes.
+        """
         subscription = rendering.subscription
         failures: Failures
         if abandonment:
             failures = [DeliveryFailed(abandonment, retryable=False)] * len(items)
         else:
             failures = await self._send(rendering, policy, items)
+            if subscription.topic.endswith(".fifo") and self._current(subscription).dead_letter_queue and any(failures):
+                del failures[1:]
         attempts, undeliverable, error, is_deleted = [], [], "", subscription.state == "deleted"
-        for item, failure in zip(items, failures, strict=True):
+        for item, failure in zip(items, failures, strict=False):
             delivery, error = item.delivery, str(failure or error)
             if failure is None:
                 self._results.labels("delivered").inc()
@@ -280,7 +289,7 @@ class Dispatcher:
         return DeliveryFailed("there is no dead-letter queue", retryable=False)
 
     async def _send(self, rendering: Rendering, policy: DeliveryPolicy, items: Sequence[_Item]) -> Failures:
-        """Returns the failure of each item, or None. Only an HTTP endpoint has retryable failures."""
+        """Returns the failure, or None, of each item that was sent. Only an HTTP endpoint has retryable failures."""
         subscription = rendering.subscription
         if subscription.protocol == "sqs":
             return await self._send_to_queue(rendering, arn_resource(subscription.endpoint), items)
@@ -299,7 +308,7 @@ class Dispatcher:
     async def _send_to_queue(
         self, rendering: Rendering, queue: str, items: Sequence[_Item], *, is_dead_letter: bool = False
     ) -> Failures:
-        """Waits until the queue has accepted or permanently rejected each item, in order. Dead letters come singly."""
+        """Waits until the queue has accepted or permanently rejected the first items. Dead letters come singly."""
         subscription = rendering.subscription
         messages = [rendering.sqs_message(each.message, each.body) for each in items]
         for failures in count():
@@ -313,8 +322,7 @@ class Dispatcher:
             except DeliveryFailed as error:
                 # The broker rejects a whole batch if one message is invalid, or if the queue has no room for all.
                 if len(items) > 1 and (error.is_target_full or not (error.retryable or error.is_target_missing)):
-                    first = await self._send_to_queue(rendering, queue, items[: len(items) // 2])
-                    return first + await self._send_to_queue(rendering, queue, items[len(items) // 2 :])
+                    return await self._send_to_queue(rendering, queue, items[: len(items) // 2])
                 # The redrive policy of a deleted subscription cannot be changed, so it would block its successor.
                 if not error.retryable or (
                     is_dead_letter and error.is_target_full and self._has_successor(subscription)

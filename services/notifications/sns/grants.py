@@ -1,5 +1,6 @@
 """Checks the current grants of a subscription's users, when they subscribe and before each delivery."""
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from cluster.delivery import QueueTarget
@@ -11,16 +12,18 @@ if TYPE_CHECKING:
     from cluster.users.access import AccessControl, Principal
 
 
+def may_read(access: "AccessControl | None", subscription: Subscription, stored: Subscriber | None) -> bool:
+    """Returns whether a stored user still exists and may read the topic. None stands for the root key."""
+    return access is None or stored is None or _principal(access, stored).allows("read", subscription.topic, TOPIC)
+
+
 def delivery_denial(access: "AccessControl", subscription: Subscription, *, is_dead_letter: bool) -> str:
     """Returns an empty string if any user who has requested a delivery may still make it, and else the reason."""
-
-    def may_read(stored: Subscriber | None) -> bool:
-        return stored is None or _principal(access, stored).allows("read", subscription.topic, TOPIC)
-
-    if not any(map(may_read, subscription.subscribers)):  # A dead letter must not bypass a revocation.
+    is_reader = partial(may_read, access, subscription)
+    if not any(map(is_reader, subscription.subscribers)):  # A dead letter must not bypass a revocation.
         return user_denial(access, subscription.subscribers[0], subscription, is_dead_letter=False)
     reason = "no user who has set the dead-letter queue may read the topic"
-    for each in filter(may_read, subscription.redrivers if is_dead_letter else subscription.subscribers):
+    for each in filter(is_reader, subscription.redrivers if is_dead_letter else subscription.subscribers):
         if not (reason := user_denial(access, each, subscription, is_dead_letter=is_dead_letter)):
             break
     return reason

@@ -65,6 +65,8 @@ class Sns:
     async def send_to_sqs(self, queue, messages, _timeout_s):
         if self.is_broker_down:
             raise DeliveryFailed("UNAVAILABLE", retryable=True)
+        if queue.startswith("three") and len(self.queues[queue]) + len(messages) > 3:
+            raise DeliveryFailed("RESOURCE_EXHAUSTED", retryable=True, is_target_full=True)
         if queue.startswith("full") or (queue == "small" and len(messages) > 3):
             raise DeliveryFailed("RESOURCE_EXHAUSTED", retryable=True, is_target_full=True)
         if queue.startswith("missing") or any(each.body == "invalid" or len(each.body) > 1 << 20 for each in messages):

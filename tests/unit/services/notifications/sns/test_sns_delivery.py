@@ -98,6 +98,21 @@ def test_messages_outlive_their_topic_and_a_restart_and_are_then_removed():
     simulate(test)
 
 
+@pytest.mark.parametrize("queue", ["three.fifo", "missing.fifo"])
+def test_the_accepted_part_of_a_batch_is_recorded_while_the_queue_is_full(queue):
+    async def test(sns):
+        topic = await sns.create_topic("t.fifo", FifoTopic="true", ContentBasedDeduplication="true")
+        arn = await sns.subscribe_queue(topic, queue, RedrivePolicy={"deadLetterTargetArn": queue_arn("three.fifo")})
+        sns.dispatcher.cancel()
+        for number in range(10):
+            await sns.publish(topic, str(number), MessageGroupId="g")
+        sns.dispatcher = sns.start_dispatcher()
+        await asyncio.sleep(10)
+        assert (sns.bodies("three.fifo"), sns.state.backlogs[arn[-36:]].pending) == (["0", "1", "2"], 7)
+
+    simulate(test)
+
+
 @pytest.mark.parametrize(("scope", "expected"), [("Topic", ["a", "d"]), ("MessageGroup", ["a", "c", "d"])])
 def test_a_fifo_topic_deduplicates_for_five_minutes(scope, expected):
     async def test(sns):

@@ -223,6 +223,22 @@ def test_later_subscribers_never_displace_the_owner_and_a_denied_dead_letter_has
     simulate(test, access)
 
 
+def test_removed_users_do_not_displace_the_successor_of_the_owner(access):
+    async def test(sns):
+        topic, users = await sns.create_topic("t"), [replace(BOB, name=f"u{n}", id=f"u{n}") for n in range(20)]
+        for user in (ANN, BOB, *users):
+            install(access, *{each.name: each for each in (BOB, user)}.values())
+            sns.user.principal = access.principal(user)
+            await sns.subscribe_queue(topic, "q")
+        install(access, BOB)
+        sns.user.principal = None
+        await sns.publish(topic, "a")
+        await sns.drain()
+        assert sns.bodies("q") == ["a"]
+
+    simulate(test, access)
+
+
 def test_an_unsigned_confirmation_needs_the_token(access):
     async def test(sns):
         topic = await sns.create_topic("t")
