@@ -5,8 +5,10 @@ from typing import Any
 from msgspec import Struct
 
 from services.search.engine.query import Query
+from services.search.suggest.messages import Entry, Suggester
 
 SCORE = "_score"
+ANALYZED_LENGTH_MAX = 1_000_000
 
 
 class SortKey(Struct, frozen=True):
@@ -40,6 +42,27 @@ class Highlight(Struct, frozen=True):
     fragments: int
     no_match_size: int
     escape_html: bool
+    trim: bool = True
+    by_score: bool = False
+    length_max: int = ANALYZED_LENGTH_MAX
+    """The number of characters of a value that are searched for matches."""
+    rejects_longer: bool = False
+
+
+class InnerHits(Struct, frozen=True):
+    """The nested documents that match `query` and whose field `link` is a hit's `NODE`, or a collapsed group's hits."""
+
+    name: str
+    page: "Page"
+    query: Query | None = None
+    link: str = ""
+
+
+class Collapse(Struct, frozen=True):
+    """Keeps the first hit for each value of the index field `key`. Documents without a value form one group."""
+
+    key: str
+    inner_hits: list[InnerHits] = []
 
 
 class Page(Struct, frozen=True):
@@ -63,6 +86,15 @@ class Page(Struct, frozen=True):
     """The names in `fields` that only `docvalue_fields` selects."""
     formats: dict[str, list[str]] = {}
     """The date or number formats of the names in `fields`. An empty format is the field's own."""
+    named: dict[str, Query] = {}
+    """The queries that `matched_queries` reports."""
+    named_scores: bool = False
+    inner_hits: list[InnerHits] = []
+    collapse: Collapse | None = None
+    explain: bool = False
+    ids: bool = True
+    whole_source: bool = False
+    """Whether the source includes the fields that the mapping's `_source` omits, so that it can be written again."""
 
 
 class Aggregation(Struct, frozen=True):
@@ -90,6 +122,9 @@ class Plan(Struct, frozen=True):
     aggregations: list[Aggregation] = []
     total_max: int | None = 10_000
     """The highest total that the response reports exactly, or None if the response has no total."""
+    suggesters: list[Suggester] = []
+    groups: list[Any] = []
+    """If not empty, the shard returns only the inner hits of these values of `Page.collapse`."""
 
 
 class Hit(Struct, frozen=True, array_like=True, gc=False):
@@ -97,6 +132,8 @@ class Hit(Struct, frozen=True, array_like=True, gc=False):
 
     values: list[Any]
     json: bytes
+    group: Any = None
+    """The value of the collapsed field."""
 
 
 class Hits(Struct, frozen=True):
@@ -122,3 +159,6 @@ class ShardResult(Struct, frozen=True):
 
     hits: Hits
     aggregations: list[Partial] = []
+    suggestions: dict[str, list[Entry]] = {}
+    groups: list[tuple[Any, list[Hits]]] = []
+    """Each value in `Plan.groups`, with the result of each request for inner hits."""

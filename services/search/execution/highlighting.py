@@ -5,7 +5,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from services.search.engine import query as q
-from services.search.mapping.documents import values_at
+from services.search.mapping.documents import field_values, values_at
+from services.search.mapping.fields import Field
+from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.tokenizers import Token
 from services.search.options import as_text
@@ -13,7 +15,6 @@ from services.search.plan import Highlight
 from services.search.query.highlights import highlighted_leaves
 from services.search.result_size import ResultSize
 
-ANALYZED_LENGTH_MAX = 1_000_000
 
 
 def _matches(query: q.Query, tokens: list[Token], key: str | None) -> Iterator[Token]:
@@ -53,7 +54,7 @@ def _phrase_matches(query: q.Phrase, tokens: list[Token]) -> Iterator[Token]:
 def _fragments(text: str, spans: list[tuple[int, int]], options: Highlight) -> Iterator[tuple[int, str]]:
     """Yields each fragment with its number of matches. A fragment ends at a space."""
     escape = html.escape if options.escape_html else str
-    size = options.fragment_size if options.fragments and options.fragment_size else len(text)
+    size = options.fragment_size if options.fragments and options.fragment_size > 0 else len(text)
     at = end = 0
     while at < len(spans):
         start = end
@@ -69,19 +70,33 @@ def _fragments(text: str, spans: list[tuple[int, int]], options: Highlight) -> I
                 start = last
             at += 1
         end = max(start, end)
-        yield len(pieces), ("".join(pieces) + escape(text[start:end])).strip()
+        fragment = "".join(pieces) + escape(text[start:end])
+        yield len(pieces), fragment.strip() if options.trim or size < len(text) else fragment
 
 
-def highlight(mapping: Mapping, source: Any, options: Highlight, size: ResultSize) -> list[str]:
-    """Returns the fragments of one field that have the most matches, in the order of the text."""
+def _texts(mapping: Mapping, field: Field, source: Any, scope: str) -> list[str]:
+    """Returns the indexed texts of a field. A stored field also has those that `copy_to` adds."""
+    if field.is_stored and field.type == "text":
+        return field_values(mapping, source, scope, copies=True).get(field.name, [])
+    parent = field.name.rpartition(".")[0]
+    path = parent if parent in mapping.fields else field.name
+    values = values_at({scope: source} if scope else source, path)
+    return [text for text in map(as_text, values) if len(text) <= field.ignore_above]
+
+
+def highlight(mapping: Mapping, source: Any, scope: str, options: Highlight, size: ResultSize) -> list[str]:
+    """Returns the fragments of one field that have the most matches. `source` is the document at the path `scope`."""
     if (field := mapping.fields.get(options.field)) is None:
         return []
-    parent = field.name.rpartition(".")[0]
-    texts = [as_text(value) for value in values_at(source, parent if parent in mapping.fields else field.name)]
+    texts = _texts(mapping, field, source, scope)
+    if options.rejects_longer and any(len(text) > options.length_max for text in texts):
+        reason = f"The length of [{field.name}] has exceeded [{options.length_max}] - maximum allowed to be analyzed "
+        reason += "for highlighting. This maximum can be set by changing [index.highlight.max_analyzed_offset]."
+        raise SearchError(ILLEGAL_ARGUMENT, reason)
     fragments: list[tuple[int, str]] = []
     tag_bytes = 0
     for text in texts:
-        tokens = field.analyzer.tokens(text[:ANALYZED_LENGTH_MAX]) if field.analyzer else [Token(text, 0, 0, len(text))]
+        tokens = field.analyzer.tokens(text[:options.length_max]) if field.analyzer else [Token(text, 0, 0, len(text))]
         matches = _matches(options.query, tokens, None if options.any_field else field.key)
         spans = sorted({(token.start, token.end) for token in matches})
         size.require_room(tag_bytes := tag_bytes + len(spans) * (len(options.pre_tag) + len(options.post_tag)))
@@ -89,4 +104,4 @@ def highlight(mapping: Mapping, source: Any, options: Highlight, size: ResultSiz
     if not fragments and texts and options.no_match_size:
         return [(html.escape if options.escape_html else str)(texts[0][: options.no_match_size])]
     best = sorted(range(len(fragments)), key=lambda at: -fragments[at][0])[: options.fragments or None]
-    return [fragments[at][1] for at in sorted(best)]
+    return [fragments[at][1] for at in (best if options.by_score else sorted(best))]

@@ -16,9 +16,14 @@ from services.search.mapping.documents import Stored, decode_stored, field_value
 from services.search.mapping.fields import Field, display_value, source_value
 from services.search.mapping.mapping import Mapping
 from services.search.number_format import format_number
+from services.search.execution.returned_fields import returned_fields
+from services.search.engine import query as q
+from services.search.mapping.fields import IGNORED, NODE
+from services.search.engine.interface import COUNT_ALL, COUNT_NONE
+from services.search.execution.ranking import rank
 from services.search.plan import Hit, Hits, Page
 from services.search.query.page import missing_sort_value
-from services.search.result_size import ResultSize
+from services.search.result_size import ITEM_BYTES, ResultSize
 
 HITS_BYTES_MAX = 100 << 20
 """The maximum size of the hits of one shard, including those in aggregations."""
@@ -28,7 +33,7 @@ class _HitJson(msgspec.Struct, omit_defaults=True, gc=False):
     """A hit in a response."""
 
     _index: str
-    _id: str
+    _id: str | msgspec.UnsetType
     _score: float | None
     _routing: str | None = None
     _source: Any = None
@@ -39,6 +44,10 @@ class _HitJson(msgspec.Struct, omit_defaults=True, gc=False):
     fields: dict[str, msgspec.Raw] | None = None
     highlight: dict[str, msgspec.Raw] | None = None
     sort: list[Any] | None = None
+    _ignored: list[str] | None = None
+    matched_queries: list[str] | dict[str, float] | None = None
+    _explanation: dict[str, Any] | None = None
+    inner_hits: dict[str, Any] | None = None
 
 
 _encode = msgspec.json.Encoder().encode
@@ -58,33 +67,6 @@ def _encode_values(pairs: Iterable[tuple[str, list[Any]]], size: ResultSize) -> 
             found[name] = msgspec.Raw(_encode(values))
             size.require_room(total := total + len(found[name]))
     return found or None
-
-
-def _formatted(field: Field, value: Any, pattern: str) -> Any:
-    if pattern and not field.type.startswith("date"):
-        return format_number(value, pattern)
-    return display_value(field.type, value, pattern or field.format)
-
-
-def _fields(mapping: Mapping, page: Page, stored: Stored, source: Any) -> Iterator[tuple[str, list[Any]]]:
-    """Yields the requested fields of a hit. Doc values are sorted, and all other values have the source's order."""
-    scope = stored.nested[-1][0] if stored.nested else ""
-    parsed = cache(partial(field_values, mapping, source, scope))
-    stored_names, docvalue_names = set(page.stored_fields), set(page.docvalue_fields)
-    for field in filter(None, map(mapping.fields.get, page.fields)):
-        is_stored = field.name in stored_names
-        if is_stored and field.scope != scope:
-            continue
-        if field.key[0] == "-":
-            values = values_at(source, field.name)
-        elif field.name in docvalue_names and field.type != "text":
-            own = stored.values.get(field.key, ())
-            values = [_formatted(field, value, each) for each in page.formats.get(field.name, [""]) for value in own]
-        elif formats := page.formats.get(field.name):
-            values = [_formatted(field, value, formats[0]) for value in parsed(copies=False).get(field.name, ())]
-        else:
-            values = [source_value(field, value) for value in parsed(copies=is_stored).get(field.name, ())]
-        yield field.name, values
 
 
 def _apply_options(
@@ -109,21 +91,44 @@ def _apply_options(
         level["_nested"] = {"field": path.removeprefix(parent), "offset": offset}
         level, parent = level["_nested"], path + "."
     hit._nested = outermost.get("_nested")
-    source = msgspec.json.decode(document.source) if selection or page.fields or page.highlights else None
-    if not page.source:
+    source = msgspec.json.decode(document.source) if page.fields or page.highlights else None
+    visible = document.source if page.whole_source or not page.source else mapping.visible_source(document.source, parent)
+    if not page.source or visible is None:
         hit._source = None
-    elif selection:
-        hit._source = selection.apply(source, parent)
+    else:
+        hit._source = selection.apply(msgspec.json.decode(visible), parent) if selection else msgspec.Raw(visible)
+    if not page.ids:
+        hit._id, hit._routing, hit._ignored = msgspec.UNSET, None, None
+    if page.explain:
+        hit._explanation = {"value": match.score, "description": "the score, without its derivation", "details": []}
     if page.fields:
-        hit.fields = _encode_values(_fields(mapping, page, stored, source), size)
+        hit.fields = _encode_values(returned_fields(mapping, page, stored, source), size)
     if page.highlights:
-        fragments = ((each.field, highlight(mapping, source, each, size)) for each in page.highlights)
+        fragments = ((each.field, highlight(mapping, source, parent[:-1], each, size)) for each in page.highlights)
         hit.highlight = _encode_values(fragments, size)
     if page.sort:
         hit.sort = [
             missing_sort_value(key) if value is None else display_value("ip", value) if key.type == "ip" else value
             for key, value in zip(page.sort, match.values, strict=True)
         ]
+
+
+def _matched_queries(snapshot: Snapshot, page: Page, nodes: list[int]) -> dict[int, dict[str, float]]:
+    """Returns the names and scores of the named queries that each document matches, by its `NODE`."""
+    found: dict[int, dict[str, float]] = {}
+    for name, query in page.named.items():
+        hits = snapshot.top(q.filtered(query, q.Terms(NODE, [*nodes])), len(nodes), COUNT_NONE)[1]
+        for node, (score, _) in zip(snapshot.numbers(NODE, [address for _, address in hits]), hits, strict=True):
+            found.setdefault(node, {})[name] = score
+    return found
+
+
+def search_inner_hits(
+    snapshot: Snapshot, index: str, mapping: Mapping, page: Page, query: q.Query, size: ResultSize
+) -> Hits:
+    """Returns the first `from + size` matches of a query, with their exact number."""
+    size.add(ITEM_BYTES)
+    return fetch_hits(snapshot, index, mapping, page, *rank(snapshot, query, page, page.start + page.size), size)
 
 
 def fetch_hits(
@@ -139,16 +144,27 @@ def fetch_hits(
     """Reads and encodes the documents of the matches. It stops after the one that reaches `source_bytes_max`."""
     if not matches:
         return Hits(total, None, [])
-    hits, has_options = [], page != Page(page.start, page.size)
+    hits: list[Hit] = []
+    has_options = page != Page(page.start, page.size) or mapping.filters_source
     selection = SourceFilter(page.includes, page.excludes) if page.includes or page.excludes else None
+    nodes = snapshot.numbers(NODE, [*map(_address, matches)]) if page.named or page.inner_hits else []
+    matched = _matched_queries(snapshot, page, nodes) if nodes else {}
     for match, stored in zip(matches, map(decode_stored, snapshot.stored(map(_address, matches))), strict=True):
-        document = stored.document
+        document, counted_bytes = stored.document, size.used_bytes
         hit = _HitJson(index, document.id, match.score, document.routing, msgspec.Raw(document.source))
+        hit._ignored = stored.values.get(IGNORED)
         if has_options or stored.nested:
             _apply_options(hit, mapping, page, match, stored, selection, size=size)
+        if nodes:
+            if names := matched.get(node := nodes[len(hits)]):
+                hit.matched_queries = names if page.named_scores else [*names]
+            for each in page.inner_hits:
+                query = q.filtered(each.query or q.NOTHING, q.Terms(each.link, [node]))
+                inner = search_inner_hits(snapshot, index, mapping, each.page, query, size)
+                hit.inner_hits = (hit.inner_hits or {}) | {each.name: {"hits": merge_hits(each.page, [inner], COUNT_ALL)}}
         encoded = _encode(hit)
-        size.add(len(encoded))
-        hits.append(Hit(match.values, encoded))
+        size.add(max(0, len(encoded) - (size.used_bytes - counted_bytes)))  # The inner hits are already counted.
+        hits.append(Hit(match.values, encoded, page.collapse and stored.values.get(page.collapse.key, [None])[0]))
         if (source_bytes_max := source_bytes_max - len(document.source)) <= 0:
             break
     return Hits(total, max([match.score for match in matches if match.score is not None], default=None), hits)
@@ -159,6 +175,11 @@ def merged_order(page: Page, shards: list[Hits]) -> list[tuple[int, Hit]]:
     hits = [(number, hit) for number, shard in enumerate(shards) for hit in shard.hits]
     if len(shards) > 1:
         sort_items(hits, page.sort or [BY_SCORE], lambda pair: pair[1].values)
+        if page.collapse is not None:
+            firsts: dict[Any, tuple[int, Hit]] = {}
+            for pair in hits:
+                firsts.setdefault(pair[1].group, pair)
+            return list(firsts.values())
     return hits
 
 

@@ -11,7 +11,11 @@ from services.search.engine.interface import COUNT_NONE, Snapshot
 from services.search.execution.hits import fetch_hits, merge_hits, merged_order, new_hits_size
 from services.search.execution.ranking import Ranked, rank
 from services.search.mapping.mapping import Mapping
-from services.search.plan import Aggregation, Plan, ShardResult
+from services.search.execution.groups import add_inner_hits, search_groups
+from services.search.suggest.execution import merge_suggestions, run_suggesters
+from services.search.suggest.messages import Entry
+from msgspec.structs import replace
+from services.search.plan import Aggregation, Hit, Hits, Plan, ShardResult
 from services.search.result_size import ResultSize, new_shard_results_size
 
 ESTIMATED_HITS_MAX = 100
@@ -32,7 +36,7 @@ class ShardSearch:
     def __init__(self, snapshot: Snapshot, mapping: Mapping, plan: Plan) -> None:
         self._snapshot = snapshot
         self._mapping = mapping
-        self._plan = plan
+        self._plan = plan = replace(plan, query=plan.query.query) if type(plan.query) is q.Marker else plan
         self._query = plan.query if plan.post_filter is None else q.filtered(plan.query, plan.post_filter)
         self._ranking: tuple[int, int, list[Ranked]] = (-1, 0, [])
         """The limit of the last ranking, the number of matches, and the ranked matches."""
@@ -41,6 +45,8 @@ class ShardSearch:
         """Estimates the postings that the first page reads. Returns infinity if other work can dominate."""
         page, aggregations = self._plan.page, self._plan.aggregations
         if page.sort or page.highlights or page.fields or page.includes or page.excludes:
+            return inf
+        if page.named or page.inner_hits or page.collapse or self._plan.suggesters:
             return inf
         if page.start + page.size > ESTIMATED_HITS_MAX or not all(map(_is_single_pass, aggregations)):
             return inf
@@ -52,6 +58,11 @@ class ShardSearch:
         The hits end early if their sources reach `source_bytes_max`. `size` counts the results of all shards.
         """
         plan = self._plan
+        size = size or new_shard_results_size()
+        hits_size = new_hits_size(size)
+        if plan.groups:
+            groups = search_groups(self._snapshot, self._mapping, plan, self._query, hits_size)
+            return ShardResult(Hits(0, None, []), groups=groups)
         end = offset + plan.page.start + plan.page.size
         if end > self._ranking[0]:
             # A scroll ranks ahead, so that its total cost stays proportional to the number of matches.
@@ -59,8 +70,6 @@ class ShardSearch:
             count_max = COUNT_NONE if plan.total_max is None else plan.total_max
             self._ranking = (limit, *rank(self._snapshot, self._query, plan.page, limit, count_max))
         _, total, matches = self._ranking
-        size = size or new_shard_results_size()
-        hits_size = new_hits_size(size)
         hits = fetch_hits(
             self._snapshot,
             plan.index,
@@ -71,17 +80,32 @@ class ShardSearch:
             hits_size,
             source_bytes_max,
         )
+        suggestions = self._suggest(hits_size) if plan.suggesters and not offset else {}
         if offset or not plan.aggregations:
-            return ShardResult(hits)
+            return ShardResult(hits, [], suggestions)
         collector = Collector(self._snapshot, plan.index, self._mapping, size, hits_size)
-        return ShardResult(hits, collector.collect(plan.aggregations, plan.query))
+        return ShardResult(hits, collector.collect(plan.aggregations, plan.query), suggestions)
+
+    def _suggest(self, size: ResultSize) -> dict[str, list[Entry]]:
+        plan = self._plan
+        page = replace(plan.page, sort=[], highlights=[], named={}, inner_hits=[], explain=False)
+
+        def fetch(matches: list[Ranked]) -> list[Hit]:
+            return fetch_hits(self._snapshot, plan.index, self._mapping, page, 0, matches, size).hits
+
+        return run_suggesters(self._snapshot, self._mapping, plan.suggesters, fetch, size)
 
 
 def merge_results(
     plan: Plan, results: list[ShardResult], *, aggregations: bool = True, typed_keys: bool = False
 ) -> dict[str, Any]:
-    """Returns the `hits` and `aggregations` of a response. Pass the results in a fixed order of the shards."""
+    """Returns the `hits`, `aggregations` and `suggest` of a response. Pass the results in a fixed order of the shards."""
     response = {"hits": merge_hits(plan.page, [result.hits for result in results], plan.total_max)}
+    if plan.page.collapse is not None:
+        add_inner_hits(plan, results, response["hits"]["hits"])
+    if aggregations and plan.suggesters:
+        shards = [each.suggestions for each in results]
+        response["suggest"] = merge_suggestions(plan.suggesters, shards, typed_keys=typed_keys)
     if aggregations and plan.aggregations:
         response["aggregations"] = Reducer(typed_keys).reduce(
             plan.aggregations, [each.aggregations for each in results]

@@ -1,4 +1,4 @@
-"""Compiles the options that select and shape hits: sorting, paging, source filtering and highlighting."""
+"""Compiles the options that select and shape hits: sorting, paging, and the contents of a hit."""
 
 from functools import cache
 from typing import Any
@@ -12,18 +12,15 @@ from services.search.number_format import check_number_format
 from services.search.options import Options, as_list, as_text
 from services.search.plan import SCORE, Highlight, Page, SortKey
 from services.search.query.dsl import QueryCompiler
-from services.search.query.highlights import ANY_FIELD, clauses_by_field
+from services.search.query.highlights import compile_highlights
+from services.search.query.returned_fields import limit_exceeded, with_returned_fields
+from services.search.mapping.settings import setting_limit
 from services.search.query.leaves import LONG_MAX
 
 SORT_KEYS_MAX = 16
-PATTERNS_MAX = 1024
-FORMATS_MAX = 16
-HIGHLIGHT_BYTES_MAX = 16 << 20
-"""The limit on the encoded clauses of all highlighted fields."""
-_HIGHLIGHT_HINTS = ("boundary_chars", "boundary_max_scan", "boundary_scanner_locale", "force_source", "phrase_limit")
 _HIT_OPTIONS = frozenset((
-    "_source", "docvalue_fields", "fields", "highlight", "search_after", "seq_no_primary_term", "sort", "stored_fields",
-    "track_scores", "version",
+    "_source", "docvalue_fields", "explain", "fields", "highlight", "script_fields", "search_after",
+    "seq_no_primary_term", "sort", "stored_fields", "track_scores", "version",
 ))  # fmt: skip
 
 
@@ -57,6 +54,8 @@ def check_doc_values(field: Field) -> None:
 
 
 def _sort_key(mapping: Mapping, name: str, body: Any) -> SortKey:
+    if name == "_script":
+        raise unsupported("a [_script] sort, which requires a Painless script,")
     options = Options("sort", body if isinstance(body, dict) else {"order": body})
     descending = options.choice("order", ("asc", "desc"), "desc" if name == SCORE else "asc") == "desc"
     mode = options.choice("mode", ("min", "max", "sum", "avg"), "max" if descending else "min")
@@ -88,86 +87,28 @@ def _after(mapping: Mapping, sort: list[SortKey], values: list[Any]) -> list[Any
     return after
 
 
-def _highlights(compiler: QueryCompiler, body: dict[str, Any], query: Query) -> list[Highlight]:
-    found, sizes = {}, {}
-    main_clauses = cache(lambda any_field: clauses_by_field(query, any_field=any_field))
-    entries = [item for each in as_list(body.pop("fields", None)) for item in Options("fields", each).unread.items()]
-    for pattern, own in entries[:PATTERNS_MAX]:
-        options = Options("highlight", body | Options("highlight", own).unread)
-        own_query = options.get("highlight_query")
-        any_field = not options.flag("require_field_match", True)
-        if own_query is None:
-            clauses = main_clauses(any_field)
-        else:
-            clauses = clauses_by_field(compiler.compile(own_query), any_field=any_field)
-        settings = (
-            any_field,
-            [*options.texts("pre_tags"), "<em>"][0][:256],
-            [*options.texts("post_tags"), "</em>"][0][:256],
-            options.integer("fragment_size", 100),
-            options.integer("number_of_fragments", 5),
-            options.integer("no_match_size", 0),
-            options.choice("encoder", ("default", "html"), "default") == "html",
-        )
-        options.finish("type", "order", "boundary_scanner", "fragmenter", "max_analyzer_offset", *_HIGHLIGHT_HINTS)
-        for field in compiler.mapping.matching(pattern):
-            if field.type in ("text", "keyword"):
-                own_clauses, sizes[field.name] = clauses.get(ANY_FIELD if any_field else field.key, (NOTHING, 0))
-                found[field.name] = Highlight(field.name, own_clauses, *settings)
-    compiler.highlight_bytes += sum(sizes.values())
-    if compiler.highlight_bytes > HIGHLIGHT_BYTES_MAX:
-        raise unsupported(
-            f"highlighting with more than {HIGHLIGHT_BYTES_MAX >> 20} MiB of terms for all fields together"
-        )
-    return list(found.values())
-
-
-def _field_patterns(options: Options, key: str) -> list[tuple[str, str]]:
-    """Returns each requested pattern with its format, which is empty by default."""
-    patterns = []
-    for each in as_list(options.get(key)):
-        own = Options(key, each if isinstance(each, dict) else {"field": each})
-        patterns.append((own.text("field"), own.text("format", "").replace("use_field_mapping", "")))
-        own.finish()
-    return patterns
-
-
-def _formats(mapping: Mapping, patterns: list[tuple[str, str]], *, is_doc_value: bool) -> dict[str, list[str]]:
-    """Returns the formats of the selected fields. Doc values are returned once for each format."""
-    found: dict[str, list[str]] = {}
-    for pattern, own in dict.fromkeys(patterns):
-        for name in _field_names(mapping, [pattern]):
-            field = mapping.fields[name]
-            if own and field.type.startswith("date"):
-                check_format(own)
-            elif own and is_doc_value and field.key[0] in "if" and field.type != "boolean":
-                check_number_format(own)
-            elif own:
-                raise SearchError(ILLEGAL_ARGUMENT, f"Field [{name}] of type [{field.type}] doesn't support formats.")
-            found[name] = [*found.get(name, ()), own] if is_doc_value else [own]
-            if len(found[name]) > FORMATS_MAX:
-                raise unsupported(f"more than {FORMATS_MAX} formats for the field [{name}]")
-    return found
-
-
-def _field_names(mapping: Mapping, patterns: list[str]) -> set[str]:
-    """Returns the names of the mapped fields that the patterns select. Metadata fields are not among them."""
-    own = {pattern for pattern in patterns if "*" in pattern or pattern in mapping.fields}
-    return {field.name for pattern in own for field in mapping.matching(pattern)}
+def _reject_script_fields(mapping: Mapping, scripts: dict[str, Any]) -> None:
+    if len(scripts) > (limit := setting_limit(mapping.settings, "max_script_fields")):
+        raise limit_exceeded("script_fields", "max_script_fields", limit, len(scripts))
+    if scripts:
+        raise unsupported("[script_fields], which requires Painless scripts,")
 
 
 def compile_page(compiler: QueryCompiler, options: Options, query: Query, size: int, window: int) -> Page:
-    """Reads the options of a search request or a `top_hits` aggregation that concern its hits."""
+    """Reads the options of a search, of `top_hits` or of `inner_hits` that concern its hits.
+
+    `query` is highlighted. If it is `NOTHING`, the request's query is.
+    """
     mapping = compiler.mapping
-    options.choice("explain", ("false",), "false")
-    if options.get("script_fields"):
-        raise unsupported("[script_fields], which requires Painless scripts,")
-    start, size = options.integer("from", 0), options.integer("size", size)
-    if start + size > window:
-        reason = f"Result window is too large, from + size must be at most [{window}] but was [{start + size}]"
+    if (start := options.integer("from", 0, -(2**31))) < 0:
+        raise SearchError(ILLEGAL_ARGUMENT, f"[from] parameter cannot be negative, found [{start}]")
+    if start + (size := options.integer("size", size)) > window:
+        reason = f"Result window is too large, from + size must be less than or equal to: [{window}] but was "
+        reason += f"[{start + size}]. See the scroll api for a more efficient way to request large data sets."
         raise SearchError(ILLEGAL_ARGUMENT, reason)
     if _HIT_OPTIONS.isdisjoint(options.unread):
         return Page(start, size)
+    _reject_script_fields(mapping, options.object("script_fields"))
     criteria = (each if isinstance(each, dict) else {as_text(each): None} for each in as_list(options.get("sort")))
     entries = [item for each in criteria for item in each.items()]
     if len(entries) > SORT_KEYS_MAX:
@@ -178,33 +119,21 @@ def compile_page(compiler: QueryCompiler, options: Options, query: Query, size: 
         raise SearchError(ILLEGAL_ARGUMENT, "`from` parameter must be set to 0 when `search_after` is used.")
     if after is None and sort == [SortKey(SCORE, "long", True)]:
         sort = []
-    source = options.get("_source", "stored_fields" not in options.unread)
-    filters = Options(
-        "_source", source if isinstance(source, dict) else {} if isinstance(source, bool) else {"includes": source}
-    )
-    includes, excludes = (filters.texts(key) + filters.texts(key + "s") for key in ("include", "exclude"))
-    filters.finish()
-    stored_patterns = options.texts("stored_fields")
-    patterns, docvalue_patterns = _field_patterns(options, "fields"), _field_patterns(options, "docvalue_fields")
-    if sum(map(len, (includes, excludes, stored_patterns, patterns, docvalue_patterns))) > PATTERNS_MAX:
-        raise unsupported(f"a request with more than {PATTERNS_MAX} field patterns")
-    fields = _formats(mapping, patterns, is_doc_value=False)
-    docvalue_fields = _formats(mapping, docvalue_patterns, is_doc_value=True)
-    stored_fields = {name for name in _field_names(mapping, stored_patterns) if mapping.fields[name].is_stored}
-    return Page(
+    explain = options.flag("explain")
+    page = Page(
         start,
         size,
         sort,
         None if after is None else _after(mapping, sort, as_list(after)),
-        source is not False or "_source" in stored_patterns,
-        includes,
-        excludes,
-        sorted({*fields, *stored_fields, *docvalue_fields}),
-        _highlights(compiler, options.object("highlight"), query),
-        options.flag("version"),
-        options.flag("seq_no_primary_term"),
-        options.flag("track_scores") or not sort or any(key.key == SCORE for key in sort),
-        sorted(stored_fields.difference(fields, docvalue_fields)),
-        sorted(docvalue_fields.keys() - fields),
-        {name: formats for name, formats in (docvalue_fields | fields).items() if any(formats)},
+        highlights=compile_highlights(
+            compiler, options.object("highlight"), compiler.main_query if query is NOTHING else query
+        ),
+        version=options.flag("version"),
+        seq_no=options.flag("seq_no_primary_term"),
+        scores=options.flag("track_scores") or explain or not sort or any(key.key == SCORE for key in sort),
+        explain=explain,
+        whole_source=compiler.leaves.is_strict,
     )
+    page = with_returned_fields(page, compiler.leaves.index, mapping, options)
+    compiler.needs_marker |= bool(explain or page.formats or not page.ids)
+    return page

@@ -1,0 +1,43 @@
+"""Reads the values of `fields`, `stored_fields` and `docvalue_fields` from a document."""
+
+from collections.abc import Iterator
+from functools import cache, partial
+from typing import Any
+
+from services.search.mapping.documents import Stored, field_values, values_at
+from services.search.mapping.fields import Field, display_value, source_value
+from services.search.mapping.mapping import Mapping
+from services.search.number_format import format_number
+from services.search.plan import Page
+
+
+def _formatted(field: Field, value: Any, pattern: str) -> Any:
+    if field.bound is not None:
+        return {key: _formatted(field.bound, each, pattern) for key, each in zip(("gte", "lte"), value, strict=True)}
+    if pattern and not field.type.startswith("date"):
+        return format_number(value, pattern)
+    return display_value(field.type, value, pattern or field.format)
+
+
+def returned_fields(mapping: Mapping, page: Page, stored: Stored, source: Any) -> Iterator[tuple[str, list[Any]]]:
+    """Yields the requested fields of a hit. Doc values are sorted, and all other values have the source's order."""
+    scope = stored.nested[-1][0] if stored.nested else ""
+    parsed = cache(partial(field_values, mapping, source, scope))
+    stored_names, docvalue_names = set(page.stored_fields), set(page.docvalue_fields)
+    for name in page.fields:
+        if (field := mapping.fields.get(mapping.aliases.get(name, name))) is None:
+            yield name, {"_id": [stored.document.id], "_seq_no": [stored.document.seq_no]}.get(name, [])
+            continue
+        is_stored = name in stored_names
+        if is_stored and field.scope != scope:
+            continue
+        if field.key[0] == "-":
+            values = values_at(source, field.name)
+        elif name in docvalue_names and field.key[0] not in "tr":
+            own = stored.values.get(field.key, ())
+            values = [_formatted(field, value, each) for each in page.formats.get(name, [""]) for value in own]
+        elif formats := page.formats.get(name):
+            values = [_formatted(field, value, formats[0]) for value in parsed(copies=False).get(field.name, ())]
+        else:
+            values = [source_value(field, value) for value in parsed(copies=is_stored).get(field.name, ())]
+        yield name, values

@@ -1,0 +1,1 @@
+"""The term, phrase and completion suggesters."""
