@@ -1,6 +1,7 @@
-"""Runs the test suites of opensearch-py and django-modelsearch, from checkouts, against a temporary cluster.
+"""Runs the test suites of opensearch-py, django-modelsearch and django-haystack, from checkouts, against a cluster.
 
-A suite passes if only tests in `known_failures.txt` fail, and at least 95% of the tests that ran pass.
+A suite passes if only tests in `known_failures.txt` fail, and at least 95% of the tests that ran pass. The suite of
+django-haystack also runs against OpenSearch, and the tests that fail there may fail too. It needs GDAL and GEOS.
 """
 
 import json
@@ -12,11 +13,16 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
+from bench.search.servers import opensearch
 from tests.conformance.clusters import OrreryCluster
 
 PYTHON = str(Path("build/search-suites/bin/python").absolute())
+GDAL_LIBRARIES = str(Path("build/gdal/lib").absolute())
 SERVER_TESTS = "test_opensearchpy/test_server"
 NEED_SCRIPTS = "update_script or retry_on_conflict or conflicting_version or return_doc_meta or with_script"
+PYTEST = ["pytest", "-q", "--tb=line", "-o", "addopts=", "-p", "no:cacheprovider", "-rfE"]
+HAYSTACK = [*PYTEST, "--ds", "test_haystack.settings", "test_haystack/elasticsearch7_tests", "--disable-warnings"]
+HAYSTACK += ["-k", "not test_non_silent"]  # That test connects to another host.
 PASSED_SHARE_MIN = 0.95
 DJANGO_FAILURES = ("FAIL: ", "ERROR: ", "UNEXPECTED SUCCESS: ")
 KNOWN_FAILURES = {
@@ -50,30 +56,45 @@ def is_acceptable(passed: int, failed: set[str]) -> bool:
     return passed > 0 and failed <= KNOWN_FAILURES and passed >= PASSED_SHARE_MIN * (passed + len(failed))
 
 
-def main(opensearch_py: str, modelsearch: str) -> int:
-    pytest = ["pytest", "-q", "--tb=line", "-o", "addopts=", "-p", "no:cacheprovider", "-k", f"not ({NEED_SCRIPTS})"]
-    pytest += ["-rfE", f"{SERVER_TESTS}/test_helpers", f"{SERVER_TESTS}/test_clients.py"]
+def _run(path: str, command: list[str], url: str) -> str:
+    """Runs a module in a checkout, and prints and returns its output. Exits if the suite did not run."""
+    environment = {"OPENSEARCH_URL": url, "TEST_ELASTICSEARCH_1_URL": f"{url}/", "SEARCH_BACKEND": "opensearch3"}
+    environment["LD_LIBRARY_PATH"] = GDAL_LIBRARIES
+    result = subprocess.run(
+        [PYTHON, "-m", *command],
+        cwd=path,
+        env=os.environ | environment,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        check=False,
+    )
+    print(result.stdout)
+    if result.returncode not in (0, 1):
+        raise SystemExit(f"{path}: the suite exited with status {result.returncode}")
+    return result.stdout
+
+
+def main(opensearch_py: str, modelsearch: str, haystack: str = "") -> int:
+    client = [*PYTEST, "-k", f"not ({NEED_SCRIPTS})", f"{SERVER_TESTS}/test_helpers", f"{SERVER_TESTS}/test_clients.py"]
     django = ["django", "test", "--settings", "modelsearch.test.settings", "modelsearch.tests.test_opensearch3_backend"]
-    suites = [each for each in ((opensearch_py, pytest, parse_pytest), (modelsearch, django, parse_django)) if each[0]]
-    if not suites:
-        raise SystemExit("set OPENSEARCH_PY or MODELSEARCH to the directory of a checkout")
-    status = 0
+    suites = (opensearch_py, client, parse_pytest), (modelsearch, django, parse_django), (haystack, HAYSTACK, parse_pytest)
+    if not (opensearch_py or modelsearch or haystack):
+        raise SystemExit("set OPENSEARCH_PY, MODELSEARCH or HAYSTACK to the directory of a checkout")
+    status, summary, peer_failed = 0, [], set[str]()
+    if haystack:
+        with opensearch() as peer:
+            passed, peer_failed = parse_pytest(_run(haystack, HAYSTACK, f"http://{peer.address}"))
+        summary.append(f"{haystack} on OpenSearch: {passed} passed, {len(peer_failed)} failed: {sorted(peer_failed)}")
+        status |= passed < PASSED_SHARE_MIN * (passed + len(peer_failed))
     with tempfile.TemporaryDirectory() as folder, closing(OrreryCluster(Path(folder), services="search")) as cluster:
-        environment = os.environ | json.loads(cluster.command("env", "--json")) | {"SEARCH_BACKEND": "opensearch3"}
-        for path, command, parse in suites:
-            result = subprocess.run(
-                [PYTHON, "-m", *command],
-                cwd=path,
-                env=environment,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT,
-                text=True,
-                check=False,
-            )
-            passed, failed = parse(result.stdout)
-            print(result.stdout)
-            print(f"{path}: {passed} passed, {len(failed)} failed; not listed: {sorted(failed - KNOWN_FAILURES)}")
-            status |= result.returncode not in (0, 1) or not is_acceptable(passed, failed)
+        url = json.loads(cluster.command("env", "--json"))["OPENSEARCH_URL"]
+        for path, command, parse in (each for each in suites if each[0]):
+            passed, failed = parse(_run(path, command, url))
+            unexpected = sorted(failed - peer_failed - KNOWN_FAILURES)
+            summary.append(f"{path} on Orrery: {passed} passed, {len(failed)} failed; unexpected: {unexpected}")
+            status |= not is_acceptable(passed, failed - peer_failed)
+    print(*summary, sep="\n")
     return status
 
 

@@ -3,8 +3,10 @@
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from services.search.engine.interface import SearchIndex, SearchIndexes
+from services.search.execution.groups import groups_to_expand
 from services.search.execution.search import ShardSearch, merge_results
 from services.search.mapping.documents import Document, index_entries, validate_document
 from services.search.mapping.mapping import Mapping
@@ -48,7 +50,11 @@ class LocalIndex:
 
     async def search(self, body: Any) -> Any:
         plan = transmitted(compile_search(self.name, self.mapping, body, 1_720_000_000_000), Plan)
-        results = [
-            await self.indexes.run(ShardSearch(each.snapshot, self.mapping, plan).execute) for each in self.shards
-        ]
+        results = await self._execute(plan)
+        if groups := groups_to_expand(plan, results):
+            seconds = await self._execute(replace(plan, groups=groups))
+            results = [replace(first, groups=second.groups) for first, second in zip(results, seconds, strict=True)]
         return msgspec.json.decode(msgspec.json.encode(merge_results(plan, transmitted(results, list[ShardResult]))))
+
+    async def _execute(self, plan: Plan) -> list[ShardResult]:
+        return [await self.indexes.run(ShardSearch(each.snapshot, self.mapping, plan).execute) for each in self.shards]
