@@ -28,6 +28,7 @@ class SortKey(Struct, frozen=True):
     """The query for the nested documents that have the values, and their field that identifies the sorted document."""
     scale: int = 1
     """The factor for the values of an integer field, or the negated divisor. It converts between units of time."""
+    format: str = ""
 
 
 class Highlight(Struct, frozen=True):

@@ -5,16 +5,15 @@ from collections.abc import Iterator
 from typing import Any
 
 from services.search.engine import query as q
+from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.mapping.documents import field_values, values_at
 from services.search.mapping.fields import Field
-from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.tokenizers import Token
 from services.search.options import as_text
 from services.search.plan import Highlight
 from services.search.query.highlights import highlighted_leaves
 from services.search.result_size import ResultSize
-
 
 
 def _matches(query: q.Query, tokens: list[Token], key: str | None) -> Iterator[Token]:
@@ -30,8 +29,21 @@ def _matches(query: q.Query, tokens: list[Token], key: str | None) -> Iterator[T
                 yield from (token for token in tokens if token.term in values)
             case q.Wildcard() | q.Fuzzy():
                 yield from (token for token in tokens if leaf.matches(token.term))
+            case q.Regexp():
+                yield from _pattern_matches(leaf.pattern, tokens)
             case q.Phrase():
                 yield from _phrase_matches(leaf, tokens)
+
+
+def _pattern_matches(pattern: str, tokens: list[Token]) -> list[Token]:
+    """Returns the tokens that match a pattern, in linear time. There are none if RE2 cannot compile it."""
+    import re2
+
+    try:
+        matches = re2.compile(pattern).fullmatch
+    except re2.error:
+        return []
+    return [token for token in tokens if matches(token.term)]
 
 
 def _phrase_matches(query: q.Phrase, tokens: list[Token]) -> Iterator[Token]:
@@ -96,7 +108,7 @@ def highlight(mapping: Mapping, source: Any, scope: str, options: Highlight, siz
     fragments: list[tuple[int, str]] = []
     tag_bytes = 0
     for text in texts:
-        tokens = field.analyzer.tokens(text[:options.length_max]) if field.analyzer else [Token(text, 0, 0, len(text))]
+        tokens = field.analyzer.tokens(text[: options.length_max]) if field.analyzer else [Token(text, 0, 0, len(text))]
         matches = _matches(options.query, tokens, None if options.any_field else field.key)
         spans = sorted({(token.start, token.end) for token in matches})
         size.require_room(tag_bytes := tag_bytes + len(spans) * (len(options.pre_tag) + len(options.post_tag)))

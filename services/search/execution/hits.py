@@ -1,28 +1,23 @@
 """Encodes the hits of one shard, and merges the hits of several shards."""
 
-from collections.abc import Iterable, Iterator
-from functools import cache, partial
+from collections.abc import Iterable
 from math import inf
 from operator import attrgetter
 from typing import Any
 
 import msgspec
 
-from services.search.engine.interface import Snapshot
-from services.search.execution.highlighting import highlight
-from services.search.execution.ranking import BY_SCORE, Ranked, sort_items
-from services.search.execution.source_filter import SourceFilter
-from services.search.mapping.documents import Stored, decode_stored, field_values, values_at
-from services.search.mapping.fields import Field, display_value, source_value
-from services.search.mapping.mapping import Mapping
-from services.search.number_format import format_number
-from services.search.execution.returned_fields import returned_fields
 from services.search.engine import query as q
+from services.search.engine.interface import COUNT_ALL, COUNT_NONE, Snapshot
+from services.search.execution.highlighting import highlight
+from services.search.execution.ranking import BY_SCORE, Ranked, rank, rank_collapsed, sort_items
+from services.search.execution.returned_fields import returned_fields
+from services.search.execution.source_filter import SourceFilter
+from services.search.mapping.documents import Stored, decode_stored
 from services.search.mapping.fields import IGNORED, NODE
-from services.search.engine.interface import COUNT_ALL, COUNT_NONE
-from services.search.execution.ranking import rank
+from services.search.mapping.mapping import Mapping
 from services.search.plan import Hit, Hits, Page
-from services.search.query.page import missing_sort_value
+from services.search.query.sort import shown_sort_value
 from services.search.result_size import ITEM_BYTES, ResultSize
 
 HITS_BYTES_MAX = 100 << 20
@@ -92,7 +87,9 @@ def _apply_options(
         level, parent = level["_nested"], path + "."
     hit._nested = outermost.get("_nested")
     source = msgspec.json.decode(document.source) if page.fields or page.highlights else None
-    visible = document.source if page.whole_source or not page.source else mapping.visible_source(document.source, parent)
+    visible = (
+        document.source if page.whole_source or not page.source else mapping.visible_source(document.source, parent)
+    )
     if not page.source or visible is None:
         hit._source = None
     else:
@@ -107,10 +104,7 @@ def _apply_options(
         fragments = ((each.field, highlight(mapping, source, parent[:-1], each, size)) for each in page.highlights)
         hit.highlight = _encode_values(fragments, size)
     if page.sort:
-        hit.sort = [
-            missing_sort_value(key) if value is None else display_value("ip", value) if key.type == "ip" else value
-            for key, value in zip(page.sort, match.values, strict=True)
-        ]
+        hit.sort = list(map(shown_sort_value, page.sort, match.values))
 
 
 def _matched_queries(snapshot: Snapshot, page: Page, nodes: list[int]) -> dict[int, dict[str, float]]:
@@ -123,12 +117,20 @@ def _matched_queries(snapshot: Snapshot, page: Page, nodes: list[int]) -> dict[i
     return found
 
 
+def rank_page(snapshot: Snapshot, query: q.Query, page: Page, limit: int, count_max: int) -> tuple[int, list[Ranked]]:
+    """Returns the number of matches, and the first `limit` matches or leaders of collapsed groups."""
+    if page.collapse is None or not limit:
+        return rank(snapshot, query, page, limit, count_max)
+    return rank_collapsed(snapshot, query, page, page.collapse.key, limit, count_max)[:2]
+
+
 def search_inner_hits(
     snapshot: Snapshot, index: str, mapping: Mapping, page: Page, query: q.Query, size: ResultSize
 ) -> Hits:
     """Returns the first `from + size` matches of a query, with their exact number."""
     size.add(ITEM_BYTES)
-    return fetch_hits(snapshot, index, mapping, page, *rank(snapshot, query, page, page.start + page.size), size)
+    total, matches = rank_page(snapshot, query, page, page.start + page.size, COUNT_ALL)
+    return fetch_hits(snapshot, index, mapping, page, total, matches, size)
 
 
 def fetch_hits(
@@ -161,7 +163,9 @@ def fetch_hits(
             for each in page.inner_hits:
                 query = q.filtered(each.query or q.NOTHING, q.Terms(each.link, [node]))
                 inner = search_inner_hits(snapshot, index, mapping, each.page, query, size)
-                hit.inner_hits = (hit.inner_hits or {}) | {each.name: {"hits": merge_hits(each.page, [inner], COUNT_ALL)}}
+                hit.inner_hits = (hit.inner_hits or {}) | {
+                    each.name: {"hits": merge_hits(each.page, [inner], COUNT_ALL)}
+                }
         encoded = _encode(hit)
         size.add(max(0, len(encoded) - (size.used_bytes - counted_bytes)))  # The inner hits are already counted.
         hits.append(Hit(match.values, encoded, page.collapse and stored.values.get(page.collapse.key, [None])[0]))

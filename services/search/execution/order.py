@@ -8,7 +8,7 @@ from msgspec import Struct
 from services.search.engine.interface import Address
 from services.search.mapping.fields import NODE
 from services.search.plan import SCORE, SortKey
-from services.search.query.page import missing_sort_value
+from services.search.query.sort import missing_sort_value
 
 ItemT = TypeVar("ItemT")
 BY_SCORE = SortKey(SCORE, "long", True)

@@ -3,20 +3,21 @@
 from math import inf
 from typing import Any
 
+from msgspec.structs import replace
+
 from services.search.aggregations.collection import Collector, selects_most_frequent
 from services.search.aggregations.compiler import STATISTICS
 from services.search.aggregations.reduction import Reducer
 from services.search.engine import query as q
 from services.search.engine.interface import COUNT_NONE, Snapshot
-from services.search.execution.hits import fetch_hits, merge_hits, merged_order, new_hits_size
-from services.search.execution.ranking import Ranked, rank
-from services.search.mapping.mapping import Mapping
 from services.search.execution.groups import add_inner_hits, search_groups
-from services.search.suggest.execution import merge_suggestions, run_suggesters
-from services.search.suggest.messages import Entry
-from msgspec.structs import replace
+from services.search.execution.hits import fetch_hits, merge_hits, merged_order, new_hits_size, rank_page
+from services.search.execution.ranking import Ranked
+from services.search.mapping.mapping import Mapping
 from services.search.plan import Aggregation, Hit, Hits, Plan, ShardResult
 from services.search.result_size import ResultSize, new_shard_results_size
+from services.search.suggest.execution import merge_suggestions, run_suggesters
+from services.search.suggest.messages import Entry
 
 ESTIMATED_HITS_MAX = 100
 
@@ -68,7 +69,7 @@ class ShardSearch:
             # A scroll ranks ahead, so that its total cost stays proportional to the number of matches.
             limit = 4 * end if offset else end
             count_max = COUNT_NONE if plan.total_max is None else plan.total_max
-            self._ranking = (limit, *rank(self._snapshot, self._query, plan.page, limit, count_max))
+            self._ranking = (limit, *rank_page(self._snapshot, self._query, plan.page, limit, count_max))
         _, total, matches = self._ranking
         hits = fetch_hits(
             self._snapshot,
@@ -99,7 +100,7 @@ class ShardSearch:
 def merge_results(
     plan: Plan, results: list[ShardResult], *, aggregations: bool = True, typed_keys: bool = False
 ) -> dict[str, Any]:
-    """Returns the `hits`, `aggregations` and `suggest` of a response. Pass the results in a fixed order of the shards."""
+    """Returns the `hits`, `aggregations` and `suggest` of a response. Pass the shards in a fixed order."""
     response = {"hits": merge_hits(plan.page, [result.hits for result in results], plan.total_max)}
     if plan.page.collapse is not None:
         add_inner_hits(plan, results, response["hits"]["hits"])

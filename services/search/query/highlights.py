@@ -24,7 +24,7 @@ _HINTS = (
     "phrase_limit",
 )  # fmt: skip
 ANY_FIELD = ""
-Leaf = q.Term | q.Terms | q.Wildcard | q.Fuzzy | q.Phrase
+Leaf = q.Term | q.Terms | q.Wildcard | q.Fuzzy | q.Regexp | q.Phrase
 
 
 def highlighted_leaves(query: q.Query) -> Iterator[Leaf]:
@@ -33,9 +33,9 @@ def highlighted_leaves(query: q.Query) -> Iterator[Leaf]:
         case q.Bool() | q.DisMax():
             for each in query.queries if isinstance(query, q.DisMax) else query.must + query.filter + query.should:
                 yield from highlighted_leaves(each)
-        case q.Boost() | q.Join():
+        case q.Boost() | q.Computed():
             yield from highlighted_leaves(query.query)
-        case q.Term() | q.Terms() | q.Wildcard() | q.Fuzzy() | q.Phrase():
+        case q.Term() | q.Terms() | q.Wildcard() | q.Fuzzy() | q.Regexp() | q.Phrase():
             yield query
 
 

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from services.search.engine.query import Query
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
-from services.search.mapping.fields import INTEGER_BITS, PARENT
+from services.search.mapping.fields import INTEGER_BITS
 from services.search.mapping.settings import setting_limit
 from services.search.options import Options, as_list
 from services.search.plan import Collapse, InnerHits, Page
@@ -33,7 +33,7 @@ def nested_inner_hits(compiler: QueryCompiler, requests: list[InnerHitsRequest],
     for request in requests:
         options = Options("inner_hits", request.body)
         name = options.text("name", request.path)
-        page = compile_page(compiler, options, request.query, 3, 2**32)
+        page = compile_page(compiler, options, request.query, 3, 2**32, request.path)
         options.flag("ignore_unmapped")
         options.finish()
         if page.start + page.size > limit:

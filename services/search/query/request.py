@@ -51,7 +51,9 @@ def compile_search(
         filters.append(compiler.compile(alias_filter))
         compiler.named, compiler.inner_hits = {}, []
     only_suggests = body.get("suggest") and not any(map(body.get, ("query", "aggs", "aggregations")))
-    compiler.main_query = own = compiler.compile(options.get("query", {"match_none" if only_suggests else "match_all": {}}))
+    compiler.main_query = own = compiler.compile(
+        options.get("query", {"match_none" if only_suggests else "match_all": {}})
+    )
     if (post_filter := options.get("post_filter")) is not None:
         post_filter = compiler.compile(post_filter)
     named, requests = compiler.named, compiler.inner_hits

@@ -75,7 +75,9 @@ def with_returned_fields(page: Page, index: str, mapping: Mapping, options: Opti
         if len(docvalue_patterns) > limit:
             raise limit_exceeded("docvalue_fields", "max_docvalue_fields_search", limit, len(docvalue_patterns))
     if patterns and not mapping.has_source:
-        reason = f"Unable to retrieve the requested [fields] since _source is disabled in the mappings for index [{index}]"
+        reason = (
+            f"Unable to retrieve the requested [fields] since _source is disabled in the mappings for index [{index}]"
+        )
         raise SearchError(ILLEGAL_ARGUMENT, reason)
     fields = _formats(mapping, patterns, is_doc_value=False)
     doc_values = _formats(mapping, docvalue_patterns, is_doc_value=True)

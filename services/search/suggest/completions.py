@@ -2,8 +2,8 @@
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
-from operator import itemgetter
-from os.path import commonprefix
+from itertools import takewhile
+from operator import eq, itemgetter
 
 import msgspec
 
@@ -60,7 +60,7 @@ def _matches(snapshot: Snapshot, suggester: CompletionSuggester) -> Iterator[tup
         elif keywords:
             keywords.sort()
             for start, end, variant in fuzzy_ranges(keywords, prefix, rules):
-                yield keywords[start:end], len(commonprefix([variant, prefix]))
+                yield keywords[start:end], sum(takewhile(bool, map(eq, variant, prefix)))
 
 
 def _accepted(filters: list[ContextFilter], suggestion: Suggestion) -> Iterator[tuple[str, str, float]]:
@@ -95,7 +95,9 @@ def complete(snapshot: Snapshot, suggester: CompletionSuggester, fetch: Callable
         if len(chosen) == suggester.size:
             break
         # The dictionary also has the keywords of deleted documents.
-        for node, address in snapshot.top_by(q.Terms(suggester.key, [keyword]), NODE, False, suggester.size, COUNT_NONE)[1]:
+        for node, address in snapshot.top_by(
+            q.Terms(suggester.key, [keyword]), NODE, False, suggester.size, COUNT_NONE
+        )[1]:
             if node not in chosen and text not in texts and len(chosen) < suggester.size:
                 chosen[node] = (text, keyword, Ranked([], float(-negated), address))
                 if suggester.skip_duplicates:
@@ -105,6 +107,8 @@ def complete(snapshot: Snapshot, suggester: CompletionSuggester, fetch: Callable
         contexts: dict[str, set[str]] = {}
         for name, value, _ in _accepted(suggester.contexts, decode_suggestion(keyword)[1]):
             contexts.setdefault(name, set()).add(value)
-        head = {"text": text} | ({"contexts": {name: sorted(own) for name, own in contexts.items()}} if contexts else {})
+        head = {"text": text} | (
+            {"contexts": {name: sorted(own) for name, own in contexts.items()}} if contexts else {}
+        )
         options.append(Option(text, match.score or 0.0, hit=msgspec.json.encode(head)[:-1] + b"," + hit.json[1:]))
     return Entry(options)

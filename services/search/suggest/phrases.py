@@ -100,7 +100,11 @@ def suggest_phrases(dictionary: Dictionary, mapping: Mapping, suggester: PhraseS
     # OpenSearch adds decimal logarithms and then applies the natural exponential function.
     cutoff = exp(beams[0][0][0]) * suggester.confidence
     options = []
-    for score, path in sorted((-score, path) for beam in beams.values() for score, path in beam)[: suggester.shard_size]:
-        marked = (new if new == old else new.join(suggester.tags or ("", "")) for new, old in zip(path, words, strict=True))
+    for score, path in sorted((-score, path) for beam in beams.values() for score, path in beam)[
+        : suggester.shard_size
+    ]:
+        marked = (
+            new if new == old else new.join(suggester.tags or ("", "")) for new, old in zip(path, words, strict=True)
+        )
         options.append(Option(" ".join(path), exp(-score), highlighted=" ".join(marked) if suggester.tags else ""))
     return Entry(options, cutoff)

@@ -78,7 +78,11 @@ def _run(path: str, command: list[str], url: str) -> str:
 def main(opensearch_py: str, modelsearch: str, haystack: str = "") -> int:
     client = [*PYTEST, "-k", f"not ({NEED_SCRIPTS})", f"{SERVER_TESTS}/test_helpers", f"{SERVER_TESTS}/test_clients.py"]
     django = ["django", "test", "--settings", "modelsearch.test.settings", "modelsearch.tests.test_opensearch3_backend"]
-    suites = (opensearch_py, client, parse_pytest), (modelsearch, django, parse_django), (haystack, HAYSTACK, parse_pytest)
+    suites = (
+        (opensearch_py, client, parse_pytest),
+        (modelsearch, django, parse_django),
+        (haystack, HAYSTACK, parse_pytest),
+    )
     if not (opensearch_py or modelsearch or haystack):
         raise SystemExit("set OPENSEARCH_PY, MODELSEARCH or HAYSTACK to the directory of a checkout")
     status, summary, peer_failed = 0, [], set[str]()

@@ -1,7 +1,6 @@
 """Collapsing, inner hits, named queries, highlighting, formats and sort options, on two shards."""
 
 import pytest
-from msgspec.structs import replace
 
 from services.search.engine import query as q
 from services.search.engine.real.index import TantivyIndexes
@@ -51,7 +50,9 @@ async def test_collapse(index):
     # The group `a` is not the first group of the second shard.
     requests = [{"name": "all", "sort": ["v"]}, {"name": "by_h", "sort": order, "collapse": {"field": "h"}}]
     (hit,) = await hits(index, collapse={"field": "g", "inner_hits": requests}, sort=order, size=1)
-    inner = {name: (each["hits"]["total"]["value"], ids(each["hits"]["hits"])) for name, each in hit["inner_hits"].items()}
+    inner = {
+        name: (each["hits"]["total"]["value"], ids(each["hits"]["hits"])) for name, each in hit["inner_hits"].items()
+    }
     assert inner == {"all": (3, "520"), "by_h": (3, "05")}
     assert ids(await hits(index, collapse={"field": "g"}, sort=["g"], search_after=["a"])) == "134"
 
@@ -79,9 +80,15 @@ async def test_highlights(index):
 
 async def test_formats(index):
     doc_values = [{"field": "v", "format": "#.0"}, {"field": "v", "format": "0%"}]
-    (hit,) = await hits(index, query={"term": {"v": 8}}, fields=[{"field": "d", "format": "yyyy"}], docvalue_fields=doc_values)
+    (hit,) = await hits(
+        index, query={"term": {"v": 8}}, fields=[{"field": "d", "format": "yyyy"}], docvalue_fields=doc_values
+    )
     assert hit["fields"] == {"d": ["2020"], "v": ["8.0", "800%"]}
-    assert [format_number(-1234.125, each) for each in ("$#,##0.00", "#", "0.####")] == ["-$1,234.12", "-1234", "-1234.125"]
+    assert [format_number(-1234.125, each) for each in ("$#,##0.00", "#", "0.####")] == [
+        "-$1,234.12",
+        "-1234",
+        "-1234.125",
+    ]
 
 
 async def test_sort_options(index):
@@ -96,7 +103,9 @@ async def test_sort_options(index):
 async def test_min_score_and_rescore(index):
     query = {"bool": {"must": {"match_all": {}}, "should": {"constant_score": {"filter": {"term": {"g": "a"}}}}}}
     assert sorted(ids(await hits(index, query=query, min_score=1.5))) == ["0", "2", "5"]
-    rescore = {"query": {"rescore_query": {"constant_score": {"filter": {"term": {"g": "c"}}}}, "rescore_query_weight": 5}}
+    rescore = {
+        "query": {"rescore_query": {"constant_score": {"filter": {"term": {"g": "c"}}}}, "rescore_query_weight": 5}
+    }
     (hit,) = await hits(index, query=query, rescore=rescore, size=1, explain=True)
     assert (hit["_id"], hit["_score"], hit["_explanation"]["value"]) == ("3", 6, 6)
 

@@ -70,7 +70,19 @@ def test_fuzzy_prefixes_match_the_edit_distance():
 
 async def test_invalid_options_are_rejected_as_bad_requests(index):
     rng = random.Random(2)
-    keys = "size contexts fuzzy analyzer direct_generator smoothing highlight max_errors accuracy gram_size sort".split()
+    keys = [
+        "size",
+        "contexts",
+        "fuzzy",
+        "analyzer",
+        "direct_generator",
+        "smoothing",
+        "highlight",
+        "max_errors",
+        "accuracy",
+        "gram_size",
+        "sort",
+    ]
     values = [None, -1, 0, 2, 1e30, "", "a", True, [], [[]], {}, {"place": [1]}, {"kind": {}}, {"laplace": 1}]
     statuses = set()
     for _ in range(300):
