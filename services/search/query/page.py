@@ -10,10 +10,10 @@ from services.search.options import Options, as_list
 from services.search.plan import SCORE, Page, SortKey
 from services.search.query.dsl import QueryCompiler
 from services.search.query.highlights import compile_highlights
-from services.search.query.returned_fields import limit_exceeded, with_returned_fields
+from services.search.query.returned_fields import PATTERNS_MAX, limit_exceeded, with_returned_fields
 from services.search.query.sort import check_doc_values, compile_after, compile_sort, field_value
 
-__all__ = ["check_doc_values", "compile_page", "field_value"]
+__all__ = ["PATTERNS_MAX", "check_doc_values", "compile_page", "field_value"]
 
 _HIT_OPTIONS = frozenset((
     "_source", "docvalue_fields", "explain", "fields", "highlight", "script_fields", "search_after",
