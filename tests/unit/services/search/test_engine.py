@@ -108,7 +108,7 @@ def test_malformed_mappings_and_documents_are_rejected_with_a_search_error():
     [
         ({"query": {"query_string": {"query": "(" * 20_000}}}, "nested more than 20"),
         ({"query": {"has_parent": {}}}, r"\[has_parent\] is not supported"),
-        ({"suggest": {}}, r"\[suggest\] is not supported"),
+        ({"derived": {}}, r"\[derived\] is not supported"),
         ({"query": {"bool": {"should": [{"match_all": {}}] * 1025}}}, "maxClauseCount"),
         ({"from": 10_000}, "Result window is too large"),
     ],
