@@ -4,11 +4,13 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
+from math import inf
 from typing import Any
 
 from services.search.engine.interface import lowercase
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.char_filters import CharFilter, build_char_filter, filter_text, tokenize_filtered
+from services.search.mapping.patterns import PATTERNS_MAX
 from services.search.mapping.synonyms import Synonyms
 from services.search.mapping.token_filters import LANGUAGES, WITHOUT_STOP_WORDS, build_filter
 from services.search.mapping.tokenizers import (
@@ -116,11 +118,13 @@ class Analysis:
         sections = ("analyzer", "normalizer", "tokenizer", "filter", "char_filter")
         self._defined = {name: options.object(name) for name in sections}
         options.finish()
+        self._patterns_left: float = PATTERNS_MAX
         self._analyzers = {name: self.build(each) for name, each in self._defined["analyzer"].items()}
         self._normalizers = {
             name: self.build({**Options(name, each).unread, "tokenizer": "keyword"})
             for name, each in ({"lowercase": {"filter": "lowercase"}} | self._defined["normalizer"]).items()
         }
+        self._patterns_left = inf  # `_analyze` builds further analyzers, each within `FILTERS_MAX`.
 
     def analyzer(self, name: str) -> Analyzer:
         if name not in self._analyzers:
@@ -178,6 +182,12 @@ class Analysis:
             reference = self._defined[section].get(reference, {"type": reference})
         options = Options(section, reference, ILLEGAL_ARGUMENT)
         kind = options.text("type")
+        # A tokenizer's pattern such as `,` or `\W+` is not counted: it is cheap, and stored indexes can have many.
+        pattern = str(options.unread.get("pattern", ""))
+        if (section != "tokenizer" and "pattern" in kind) or len(pattern) > 3 or "keywords_pattern" in options.unread:
+            self._patterns_left -= max(1, len(as_list(options.unread.get("patterns"))))
+            if self._patterns_left < 0:
+                raise unsupported(f"an index whose analyzers use more than {PATTERNS_MAX} regular expressions")
         if (setting := _SIZE_SETTINGS.get(kind)) and setting[0] in self._settings:
             name, lowest, highest = setting
             sizes = Options(section, options.unread, ILLEGAL_ARGUMENT)

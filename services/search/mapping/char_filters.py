@@ -16,7 +16,7 @@ Edit: TypeAlias = tuple[int, int, Iterable[str]]
 CharFilter: TypeAlias = Callable[[str], Iterable[Edit]]
 """A function that returns the edits of a text, in order and without overlap."""
 
-GROWTH_MAX, GROWTH_CHARACTERS_MIN = 8, 4096
+GROWTH_MAX, GROWTH_CHARACTERS_MIN = 32, 4096
 """A filtered text can have this many times the characters of the value, plus this many characters."""
 MAPPING_KEY_LENGTH_MAX = 256
 _MARKUP = re.compile(

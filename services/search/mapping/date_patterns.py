@@ -87,7 +87,7 @@ def date_pattern(name: str) -> re.Pattern[str]:
         letter, width = piece[0], len(piece)
         if piece in "[]":
             parts.append("(?:" if piece == "[" else ")?")
-        elif not letter.isalpha():
+        elif not (letter.isascii() and letter.isalpha()):
             parts.append(re.escape(piece.strip("'")))
         elif piece in _WORDS:
             parts.append(_WORDS[piece])

@@ -1,15 +1,17 @@
 """Dynamic mapping, which chooses the definition of a field from its first value."""
 
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import count
 from typing import Any
 
 import msgspec
 
-from services.search.errors import MAPPER_PARSING
+from services.search.errors import MAPPER_PARSING, unsupported
 from services.search.mapping.dates import check_format, parse_date
 from services.search.mapping.fields import parse_number
-from services.search.mapping.patterns import Pattern
+from services.search.mapping.patterns import PATTERNS_MAX, Pattern
 from services.search.options import Options, as_list, decode_json, glob_matches
 from services.search.result_size import ResultSize
 
@@ -39,11 +41,16 @@ def _matches(pattern: str | Pattern, text: str) -> bool:
     return glob_matches(pattern, text) if isinstance(pattern, str) else pattern.matches(text)
 
 
-def _template(entry: Any) -> _Template:
+def _template(entry: Any, expressions: Iterator[int]) -> _Template:
+    def compiled(pattern: str) -> Pattern:
+        if next(expressions) > PATTERNS_MAX:
+            raise unsupported(f"a mapping with more than {PATTERNS_MAX} regular expressions", MAPPER_PARSING)
+        return Pattern(pattern)
+
     options = Options(*Options("dynamic_templates", entry, MAPPER_PARSING).only_entry(), MAPPER_PARSING)
     is_regex = options.choice("match_pattern", ("simple", "regex"), "simple") == "regex"
     patterns: dict[str, list[Any]] = {
-        key: [Pattern(each) if is_regex and key != "match_mapping_type" else each for each in options.texts(key)]
+        key: [compiled(each) if is_regex and key != "match_mapping_type" else each for each in options.texts(key)]
         for key in ("match_mapping_type", "match", "unmatch", "path_match", "path_unmatch")
         if key in options.unread
     }
@@ -58,7 +65,8 @@ class DynamicRules:
     def __init__(self, options: Options) -> None:
         self._detects_dates = options.flag("date_detection", True)
         self._detects_numbers = options.flag("numeric_detection")
-        self._templates = [_template(each) for each in as_list(options.get("dynamic_templates"))]
+        expressions = count(1)
+        self._templates = [_template(each, expressions) for each in as_list(options.get("dynamic_templates"))]
         self._date_formats: list[str] | None = None
         if "dynamic_date_formats" in options.unread:
             self._date_formats = [check_format(each) for each in options.texts("dynamic_date_formats")]

@@ -21,7 +21,7 @@ from services.search.mapping.fields import (
     Field,
 )
 from services.search.mapping.gram_filters import fixed_shingles, grams
-from services.search.mapping.settings import setting_flag
+from services.search.mapping.settings import flatten_settings, setting_flag
 from services.search.mapping.vectors import vector_space
 from services.search.options import Options, as_text
 
@@ -110,18 +110,19 @@ def build_field(
         is_stored,
         declared_type=declared,
     )
-    field = _with_type_parameters(field, options, analysis)
+    field = _with_type_parameters(field, options, analysis, settings)
     for parameter in _ONLY_DEFAULTS.keys() & options.unread.keys():
         options.choice(parameter, _ONLY_DEFAULTS[parameter], _ONLY_DEFAULTS[parameter][0])
     options.finish(*_HINTS)
     return _with_plain_limits(field)
 
 
-def _with_type_parameters(field: Field, options: Options, analysis: Analysis) -> Field:
+def _with_type_parameters(field: Field, options: Options, analysis: Analysis, settings: dict[str, Any]) -> Field:
     changes: dict[str, Any]
     match field.declared_type:
         case "knn_vector" | "dense_vector":
-            changes = {"vector": vector_space(field.declared_type, options), "searchable": True}
+            default_space = str(flatten_settings(settings).get("knn.space_type", "l2"))
+            changes = {"vector": vector_space(field.declared_type, options, default_space), "searchable": True}
         case "completion":
             changes = {"completion": build_completion(options)}
         case "geo_point":

@@ -105,7 +105,8 @@ class Field:
                 return parse_date(as_text(value), self.format)
             case "date_nanos":
                 if not 0 <= (nanos := parse_date(as_text(value), self.format, nanos=True)) < 2**63:
-                    raise ValueError(f"date [{value}] is not between the years 1970 and 2262")
+                    side = "before the epoch in 1970" if nanos < 0 else "after 2262-04-11T23:47:16.854775807"
+                    raise ValueError(f"date[{value}] is {side} and cannot be stored in nanosecond resolution")
                 return nanos
             case "boolean":
                 return ("false", "true").index(as_text(value) or "false")

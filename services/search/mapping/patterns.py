@@ -8,6 +8,8 @@ from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 
 LENGTH_MAX = 4096
 GROUPS_MAX = 32
+PATTERNS_MAX = 128
+"""The limit on the components with patterns in an index's analyzers, and on the patterns in its dynamic templates."""
 PROGRAM_SIZE_MAX = 10_000
 """The limit on RE2's instructions. The worst time per byte of text is proportional to their number."""
 MEMORY_BYTES_MAX = 1 << 20

@@ -26,14 +26,15 @@ _EMOJI = (
 _LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _LABELS = rf"(?:(?>{_LABEL})\.){{1,16}}"
 _COMMON_DOMAINS = "com|org|net|edu|gov|mil|int|info|biz|name|app|dev|blog|cloud|online|site|social|tech|xyz|[a-z]{2}"
-_URL_CHARACTER = r"(?:[a-z0-9_.~!$&'()*+,;=/-]|%[0-9a-f]{2})"
-_URL_REST = rf"(?::\d{{1,5}})?(?:/{_URL_CHARACTER}*+)?(?:\?(?:{_URL_CHARACTER}|[:@?])*+)?(?:#{_URL_CHARACTER}*+)?"
+_PATH = r"(?:[a-z0-9&./:;=@_~-]|%[0-9a-f]{2})*"
+_QUERY = r"(?:[a-z0-9&./:;=@_~!$'()*+,?-]|%[0-9a-f]{2})*"
+_URL_REST = rf"(?::\d{{1,5}})?(?:/{_PATH})?(?:\?{_QUERY})?(?:#{_QUERY})?"
 _ATOM = r"[a-z0-9!#$%&'*+/=?^_`{|}~-]{1,64}+"
 _ADDRESS = re.compile(
     rf"(?<![^\W\u3040-\u9fff])(?:(?P<url>(?:https?|ftp)://(?:[\w.%-]{{1,64}}+(?::[\w.%-]{{1,64}}+)?@)?"
     rf"(?a:(?:{_LABELS})?{_LABEL}{_URL_REST}))"
-    rf"|(?a:(?P<email>{_ATOM}(?:\.{_ATOM}){{0,8}}+@{_LABELS}[a-z]{{2,24}}(?![a-z0-9]))"
-    rf"|{_LABELS}(?:{_COMMON_DOMAINS})(?![\w-]|\.[a-z]){_URL_REST}))",
+    rf"|(?a:(?P<email>{_ATOM}(?:\.{_ATOM}){{0,8}}@{_LABELS}[a-z]{{2,24}}(?![a-z0-9])\.?)"
+    rf"|{_LABELS}(?:{_COMMON_DOMAINS})(?!\w|\.[a-z])(?:\.|{_URL_REST})|file://{_PATH}))",
     re.IGNORECASE,
 )
 """A URL or an email address. Every repetition before the path is bounded, so a search takes linear time."""

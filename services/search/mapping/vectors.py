@@ -56,8 +56,8 @@ def unpack_vector(packed: bytes) -> tuple[float, ...]:
     return struct.unpack(f"<{len(packed) // 4}f", packed)
 
 
-def vector_space(kind: str, options: Options) -> VectorSpace:
-    """Reads the parameters of a vector field."""
+def vector_space(kind: str, options: Options, default_space: str) -> VectorSpace:
+    """Reads the parameters of a vector field. `default_space` is the setting `knn.space_type`."""
     size_key, type_key = ("dims", "element_type") if kind == "dense_vector" else ("dimension", "data_type")
     if not (dimension := options.integer(size_key, 0, 1, DIMENSION_MAX)):
         raise options.error(f"requires [{size_key}]")
@@ -67,7 +67,7 @@ def vector_space(kind: str, options: Options) -> VectorSpace:
         return VectorSpace(dimension, space, "lucene", is_bytes)
     method = Options("method", options.object("method"), MAPPER_PARSING)
     is_explicit = "space_type" in options.unread
-    outer = options.choice("space_type", _SPACES, "l2")
+    outer = options.choice("space_type", _SPACES, default_space)
     if (space := method.choice("space_type", _SPACES, outer)) != outer and is_explicit:
         raise options.error("has different values for [space_type] and [method.space_type]")
     method.choice("name", ("hnsw", "ivf", "flat"), "hnsw")

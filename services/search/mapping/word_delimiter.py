@@ -131,10 +131,10 @@ class WordDelimiter:
         return map(self._place, product(*choices))
 
     def _place(self, replacements: Iterable[tuple[Token, list[Token]]]) -> Iterator[Token]:
-        shift = 0
+        shift = last = 0
         for token, parts in replacements:
             for part in parts:
-                yield part._replace(position=token.position + shift + part.position)
+                yield part._replace(position=(last := max(last, token.position + shift + part.position)))
             if parts:
                 shift += max(part.position for part in parts)
             elif not self.is_graph and token.position + shift:

@@ -199,7 +199,7 @@ async def test_queries_order_negative_zero_below_zero(load, kind):
 
 async def test_an_index_without_marks_for_negative_zero_treats_it_as_zero(load, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr("services.search.mapping.documents.is_negative", lambda value: False)
+        patch.setattr("services.search.mapping.document_parser.is_negative", lambda value: False)
         index = await load({"type": "double"}, [-0.0, 0.0, -1])
     assert await matches(index, range={"v": {"gte": 0}}) == await matches(index, term={"v": 0}) == [0, 1]
     assert await matches(index, range={"v": {"lt": 0}}) == [2]

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from services.search.mapping import documents
+from services.search.mapping import document_parser, documents
 from services.search.mapping.documents import Document, index_entries, validate_document
 from services.search.mapping.mapping import Mapping
 
@@ -24,7 +24,7 @@ def test_values_beyond_twice_the_limit_are_skipped(monkeypatch, analyzer, limit,
 
     assert count_fields() == 51
     monkeypatch.setattr(documents, limit, value)
-    monkeypatch.setattr(documents, "UNCHECKED_TEXT_LENGTH_MAX", 0)
+    monkeypatch.setattr(document_parser, "UNCHECKED_TEXT_LENGTH_MAX", 0)
     assert count_fields() == indexed
 
 

@@ -1,0 +1,151 @@
+"""Analysis components. The expected terms and positions are those of OpenSearch 3.5, unless a test says otherwise."""
+
+import random
+import time
+
+import pytest
+
+pytest.importorskip("tantivy")
+
+from services.search.errors import SearchError
+from services.search.mapping.analysis import FORMAT, FORMAT_SETTING
+from services.search.mapping.analyze_api import analyze
+from services.search.mapping.mapping import Mapping
+from services.search.mapping.patterns import PATTERNS_MAX, Pattern
+from services.search.mapping.settings import merge_settings
+
+FIRST_FORMAT = {"number_of_shards": "1"}
+
+
+def chain(*filters, tokenizer="standard", **others):
+    return {"tokenizer": tokenizer, "filter": list(filters), **others}
+
+
+def terms(body, text, settings=None):
+    tokens = analyze(Mapping(settings or {}, {}), {**body, "text": text})["tokens"]
+    return "|".join(f"{each['token']}@{each['position']}" for each in tokens)
+
+
+CASES = [
+    (
+        chain({"type": "shingle", "token_separator": ""}),
+        "dish washer soap",
+        "dish@0|dishwasher@0|washer@1|washersoap@1|soap@2",
+    ),
+    (chain("stop", "shingle"), "salt and pepper", "salt@0|salt _@0|_ pepper@1|pepper@2"),
+    (chain({"type": "shingle", "output_unigrams": False, "output_unigrams_if_no_shingles": True}), "one", "one@0"),
+    (chain({"type": "synonym", "synonyms": ["fast,quick"]}, "shingle"), "quick", "quick@0|quick fast@0|fast@1"),
+    (
+        chain(char_filter=[{"type": "mapping", "mappings": ["&=>\\u0020and\\u0020", "&& => x"]}]),
+        "R&D a&&b",
+        "R@0|and@1|D@2|axb@3",
+    ),
+    (
+        chain(char_filter=[{"type": "pattern_replace", "pattern": r"(\d)-(\d)", "replacement": "$1_$2"}]),
+        "é 1-2",
+        "é@0|1_2@1",
+    ),
+    (
+        chain(tokenizer="uax_url_email"),
+        "(https://a.com/@b?q=1 j.d@x.org, 👍🏽",
+        "https://a.com/@b?q=1@0|j.d@x.org@1|👍🏽@2",
+    ),
+    (chain("cjk_width", "decimal_digit"), "\uff21\uff11 ｶﾞｷﾞ ٣٤", "A1@0|ガギ@1|34@2"),
+    ({"analyzer": "cjk"}, "東京都 the 行", "東京@0|京都@1|行@3"),
+    ({"analyzer": "english"}, "John's generously possibly technology", "john@0|gener@1|possibl@2|technolog@3"),
+    ({"analyzer": "pattern"}, "Foo_1-bar", "foo_1@0|bar@1"),
+    ({"analyzer": "fingerprint"}, "b Á b", "a b@0"),
+    (chain("kstem"), "cities hoped boxes", "city@0|hope@1|box@2"),
+    (chain({"type": "stemmer", "name": "minimal_english"}), "queries bus shoes", "query@0|bus@1|shoes@2"),
+    (chain("keyword_repeat", "porter_stem", "remove_duplicates"), "dogs run", "dogs@0|dog@0|run@1"),
+    (
+        chain({"type": "stemmer_override", "rules": ["mice, rats => pests"]}, "porter_stem"),
+        "mice cats",
+        "pests@0|cat@1",
+    ),
+    (chain({"type": "keyword_marker", "keywords": ["dogs"]}, "porter_stem"), "dogs cats", "dogs@0|cat@1"),
+    (chain("unique", {"type": "limit", "max_token_count": 2}), "a a b c", "a@0|b@1"),
+    (chain({"type": "elision", "articles": ["l"]}), "l'eau d'or", "eau@0|d'or@1"),
+    (chain({"type": "asciifolding", "preserve_original": True}), "café a", "cafe@0|café@0|a@1"),
+    (chain("german_normalization"), "müller mueller quelle", "muller@0|muller@1|quelle@2"),
+    (chain({"type": "pattern_capture", "patterns": [r"(\d+)"]}), "a1b22", "a1b22@0|1@0|22@0"),
+    (chain(tokenizer={"type": "pattern", "pattern": r"[\s\p{Punct}]+"}), "é,b; c", "é@0|b@1|c@2"),
+    (chain(tokenizer={"type": "path_hierarchy", "delimiter": ".", "reverse": True}), "a.b", "a.b@0|b@1"),
+    (chain(tokenizer={"type": "char_group", "tokenize_on_chars": ["digit", "-"]}), "a-b1c d", "a@0|b@1|c d@2"),
+    (chain("word_delimiter", tokenizer="whitespace"), "PowerShot5 -- Neil's", "Power@0|Shot@1|5@2|Neil@3"),
+    (
+        chain(
+            {"type": "word_delimiter_graph", "catenate_words": True, "preserve_original": True}, tokenizer="whitespace"
+        ),
+        "Wi-Fi on",
+        "Wi-Fi@0|WiFi@0|Wi@0|Fi@1|on@2",
+    ),
+]
+
+
+@pytest.mark.parametrize(("body", "text", "expected"), CASES)
+def test_terms_and_positions(body, text, expected):
+    assert terms(body, text) == expected
+
+
+def test_offsets_refer_to_the_original_text_in_utf16():
+    body = chain(tokenizer="whitespace", char_filter=[{"type": "mapping", "mappings": ["ß => ss"]}], text="😀 maß x")
+    offsets = [(each["start_offset"], each["end_offset"]) for each in analyze(Mapping({}, {}), body)["tokens"]]
+    assert offsets == [(0, 2), (3, 6), (7, 8)]
+
+
+def test_query_reads_a_split_word_by_its_parts_or_whole():
+    definition = chain({"type": "word_delimiter_graph", "catenate_words": True}, tokenizer="whitespace")
+    paths = Mapping({}, {}).analysis.build(definition).paths("wi-fi on")
+    assert list(paths) == [[("wi", 0), ("fi", 1), ("on", 2)], [("wifi", 0), ("on", 1)]]
+
+
+def test_index_of_the_first_format_keeps_its_terms():
+    assert terms({"analyzer": "english"}, "generously", FIRST_FORMAT) == "generous@0"
+    assert terms(chain(tokenizer="path_hierarchy"), "/a/b", FIRST_FORMAT) == "/a@0|/a/b@0"
+    assert FORMAT_SETTING not in merge_settings(FIRST_FORMAT, {"refresh_interval": "2s"})
+    assert merge_settings({}, {})[FORMAT_SETTING] == FORMAT
+
+
+def test_missing_stop_word_list_is_rejected_except_in_a_stored_index():
+    analysis = {"analysis": {"analyzer": {"cs": {"type": "standard", "stopwords": "_czech_"}}}}
+    with pytest.raises(SearchError, match="_czech_"):
+        merge_settings({}, analysis)
+    stored = merge_settings(FIRST_FORMAT | analysis, {"refresh_interval": "2s"})
+    assert terms({"analyzer": "cs"}, "ale", stored) == "ale@0"
+
+
+@pytest.mark.parametrize("pattern", ["(?<=a)b", r"(a)\1", "[a-z&&[^b]]", "(", r"\C", "(a)" * 33, r"\pL{200}"])
+def test_unsupported_pattern_is_rejected(pattern):
+    with pytest.raises(SearchError):
+        Pattern(pattern)
+
+
+def test_pattern_does_not_backtrack():
+    started_s = time.process_time()
+    assert not list(Pattern("(a+)+b").find("a" * 100_000))
+    assert time.process_time() - started_s < 1
+
+
+def test_limits_of_definitions_and_replacements():
+    analyzers = {str(n): {"type": "pattern", "pattern": f"[a-z]{n}"} for n in range(PATTERNS_MAX + 1)}
+    with pytest.raises(SearchError, match="regular expressions"):
+        merge_settings({}, {"analysis": {"analyzer": analyzers}})
+    with pytest.raises(SearchError, match="max_ngram_diff"):
+        terms(chain({"type": "ngram", "max_gram": 4}), "a", merge_settings({}, {"max_ngram_diff": 2}))
+    with pytest.raises(SearchError, match="too many characters"):
+        terms(chain(char_filter=[{"type": "pattern_replace", "pattern": ".+", "replacement": "$0" * 99}] * 9), "a")
+
+
+def test_random_chains_produce_ordered_tokens_within_the_text():
+    rng, analysis = random.Random(1), Mapping({}, {}).analysis
+    bodies = [body for body, _, _ in CASES if "tokenizer" in body]
+    pieces = [*"aB1-'s &.@/é東ｶﾞ😀\n", " the ", "quick", "https://", "1-2", "ing"]
+    for _ in range(300):
+        filters = [each for body in rng.sample(bodies, 3) for each in body["filter"]]
+        char_filters = [each for body in rng.sample(bodies, 6) for each in body.get("char_filter", ())]
+        analyzer = analysis.build(chain(*filters, tokenizer=rng.choice(bodies)["tokenizer"], char_filter=char_filters))
+        tokens = analyzer.tokens(text := "".join(rng.choices(pieces, k=rng.randrange(16))))
+        positions = [0, *(each.position for each in tokens)]
+        assert positions == sorted(positions), (filters, text)
+        assert all(each.term and 0 <= each.start <= len(text) and 0 <= each.end <= len(text) for each in tokens)

@@ -1,0 +1,213 @@
+"""The indexed form of field types, mapping parameters and date formats."""
+
+import random
+import struct
+from contextlib import suppress
+from math import inf
+
+import msgspec
+import pytest
+
+pytest.importorskip("tantivy")
+
+from services.search.errors import SearchError
+from services.search.mapping.completion import Suggestion, decode_suggestion
+from services.search.mapping.dates import format_date, parse_date
+from services.search.mapping.documents import (
+    Document,
+    decode_stored,
+    index_entries,
+    repair_surrogates,
+    validate_document,
+)
+from services.search.mapping.fields import IGNORED, MARKS, NODE, RANGE_TYPES, RANGES_MAX, display_value, range_keys
+from services.search.mapping.geo import decode_point
+from services.search.mapping.mapping import Mapping
+from services.search.mapping.settings import merge_settings
+
+VECTOR = {"type": "knn_vector", "dimension": 2, "method": {"name": "hnsw", "space_type": "cosinesimil"}}
+CATEGORIES = {"type": "completion", "contexts": [{"name": "kind", "type": "category", "path": "kind"}]}
+
+
+def mapped(definition, settings=None, **root):
+    return Mapping(merge_settings({}, settings or {}), {}).merged({"properties": {"f": definition}, **root})
+
+
+def entry(mapping, document):
+    source = msgspec.json.encode(document)
+    return index_entries(validate_document(mapping, source), Document("1", source, 1))[0]
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        {"lat": 45, "lon": "-90"},
+        [-90, 45],
+        [-90, 45, 7],
+        "45, -90",
+        "POINT (-90 45)",
+        "f000",
+        {"type": "Point", "coordinates": [-90, 45]},
+    ],
+)
+def test_forms_of_a_point(value):
+    assert [*map(decode_point, entry(mapped({"type": "geo_point"}), {"f": value}).fields["i:f"])] == [(45, -90)]
+
+
+def test_points_keep_their_coordinates_paired():
+    points = entry(mapped({"type": "geo_point"}), {"f": [[-180, 45], "-90,90"]}).fields["i:f"]
+    assert [*map(decode_point, points)] == [(-90, 90), (45, -180)]
+
+
+def test_date_nanos_keeps_all_digits():
+    [nanos] = entry(mapped({"type": "date_nanos"}), {"f": "1970-01-01T00:00:01.123456789Z"}).fields["i:f"]
+    assert nanos == 1_123_456_789
+    assert display_value("date_nanos", nanos, "epoch_millis") == "1123.456789"
+    assert display_value("date_nanos", nanos, "strict_date_optional_time_nanos") == "1970-01-01T00:00:01.123456789Z"
+
+
+def test_vector_is_stored_as_packed_floats():
+    assert decode_stored(entry(mapped(VECTOR), {"f": [1, 0.5]}).stored).values["v:f"] == [struct.pack("<2f", 1, 0.5)]
+    vector = mapped({"type": "knn_vector", "dimension": 2}, {"knn": True, "knn.space_type": "l1"}).fields["f"].vector
+    assert vector.space == "l1"
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "expected"),
+    [
+        ("integer_range", [{"gt": 1, "lt": 5}, {"gte": 9}], [(2, 4), (9, 2**31 - 1)]),
+        ("float_range", {"gt": 1}, [(1 + 2**-23, inf)]),
+        ("date_range", {"gte": "1970-01-01||+1s", "lt": 20000}, [(1000, 19999)]),
+        ("ip_range", "::/120", [("0" * 32, "0" * 30 + "ff")]),
+    ],
+)
+def test_ranges_have_inclusive_paired_bounds(kind, value, expected):
+    fields = entry(mapping := mapped({"type": kind}), {"f": value}).fields
+    assert [(*fields[a], *fields[b]) for a, b in range_keys(mapping.fields["f"]) if a in fields] == expected
+
+
+def test_completion_takes_contexts_from_another_field():
+    fields = entry(mapped(CATEGORIES), {"f": {"input": "Foo Bar", "weight": "3"}, "kind": "x"}).fields
+    assert [*map(decode_suggestion, fields["k:f"])] == [("foo\x1fbar", Suggestion("Foo Bar", 3, {"kind": ["x"]}))]
+
+
+@pytest.mark.parametrize(
+    ("definition", "value", "key", "expected"),
+    [
+        ({"type": "token_count", "analyzer": "standard"}, "a b c", "i:f", [3]),
+        ({"type": "constant_keyword", "value": "x"}, None, "k:f", ["x"]),
+        ({"type": "flat_object"}, {"a": {"b": [1, "x"]}}, "k:f", ["1", "x"]),
+        ({"type": "rank_feature"}, 3.3, "f:f", [3.296875]),
+        ({"type": "search_as_you_type"}, "A b c", "t:f._2gram", [[("a b", 0), ("b c", 1)]]),
+        ({"type": "ip", "ignore_malformed": True}, "x", IGNORED, ["f"]),
+        ({"type": "binary", "doc_values": True}, "AA==", MARKS, ["has:-:f"]),
+        ({"type": "keyword", "index": False, "doc_values": False}, "x" * 40_000, "k:f", None),
+        ({"type": "text", "boost": 1, "similarity": "BM25", "position_increment_gap": 100}, "a", "t:f", ["a"]),
+    ],
+    ids=lambda each: str(each)[:20],
+)
+def test_indexed_values(definition, value, key, expected):
+    assert entry(mapped(definition), {"f": value}).fields.get(key) == expected
+
+
+@pytest.mark.parametrize(
+    ("definition", "value", "reason"),
+    [
+        ({"type": "geo_point"}, [0, 91], "illegal latitude"),
+        ({"type": "date_nanos"}, "1969-12-31", "1970"),
+        (VECTOR, [1], "dimension mismatch"),
+        (VECTOR, [0, 0], "zero vector"),
+        ({"type": "long_range"}, {"gt": 1, "lt": 2}, "lower bound"),
+        ({"type": "long_range"}, [{}] * (RANGES_MAX + 1), "at most"),
+        (CATEGORIES, "a", "mandatory"),
+        ({"type": "constant_keyword", "value": "x"}, "y", "must have the value"),
+        ({"type": "unsigned_long"}, 2**63, "supported range"),
+        ({"type": "text", "boost": 2}, "a", "boost"),
+        ({"type": "alias", "path": "missing"}, "a", "existing field"),
+    ],
+)
+def test_invalid_value_or_parameter_is_rejected(definition, value, reason):
+    with pytest.raises(SearchError, match=reason):
+        entry(mapped(definition), {"f": value})
+
+
+def test_alias_can_be_searched_but_not_written():
+    mapping = mapped({"type": "long"}).merged({"properties": {"g": {"type": "alias", "path": "f"}}})
+    assert mapping.matching("g*") == [mapping.field("g")] == [mapping.field("f")]
+    with pytest.raises(SearchError, match="field alias"):
+        entry(mapping, {"g": 1})
+
+
+def test_searches_without_indexed_values_are_rejected():
+    with pytest.raises(SearchError, match="flat object"):
+        mapped({"type": "flattened"}).field("f.a")
+    with pytest.raises(SearchError, match="_ignored"):
+        Mapping({"number_of_shards": "1"}, {}).field("_ignored")
+
+
+def test_source_mapping_hides_fields():
+    assert mapped({}, _source={"excludes": ["a.*"]}).visible_source(b'{"a":{"b":1},"c":2}') == b'{"a":{},"c":2}'
+    assert mapped({}, _source={"enabled": False}).visible_source(b"{}") is None
+
+
+def test_index_settings_apply_to_fields():
+    with pytest.raises(SearchError, match=r"allowed limit of \[1\]"):
+        entry(mapped({"type": "nested"}, {"mapping.nested_objects.limit": 1}), {"f": [{}, {}]})
+    with pytest.raises(SearchError, match="depth"):
+        entry(mapped({}, {"mapping.depth.limit": 2}), {"f": {"g": {"h": 1}}})
+    assert entry(mapped({"type": "long"}, {"mapping.ignore_malformed": True}), {"f": "x"}).fields[IGNORED] == ["f"]
+
+
+def test_field_can_have_the_name_of_an_internal_one():
+    fields = entry(mapping := mapped({}).merged({"properties": {"_node": {"type": "long"}}}), {"_node": 7}).fields
+    assert fields[mapping.fields["_node"].key] == [7] != fields[NODE]
+
+
+def test_dynamic_templates_and_date_formats():
+    templates = [{"t": {"match_pattern": "regex", "match": r"n\d", "mapping": {"index": False}}}]
+    mapping = mapped({}, dynamic_templates=templates, dynamic_date_formats=["dd.MM.yyyy"])
+    found = validate_document(mapping, b'{"n1": {"n2": 1}, "d": "05.01.2024"}').definition["properties"]
+    assert found["n1"] == {"properties": {"n2": {"type": "long", "index": False}}}
+    assert found["d"] == {"type": "date", "format": "dd.MM.yyyy"}
+
+
+def test_only_unpaired_surrogates_are_replaced():
+    assert repair_surrogates(rb'"\ud83d\ude00 \\ud83d \uD83D \\\ude00"') == rb'"\ud83d\ude00 \\ud83d \ufffd \\\ufffd"'
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("dd/MMM/yyyy:HH:mm:ss Z", "03/Jan/2021:16:05:00 +0000"),
+        ("EEE M/d/yy h:mm a", "Sun 1/3/21 4:05 PM"),
+        ("basic_date_time", "20210103T160500.000Z"),
+        ("week_date_time_no_millis", "2020-W53-7T16:05:00Z"),
+        ("ordinal_date_time", "2021-003T16:05:00.000Z"),
+        ("date_hour_minute", "2021-01-03T16:05"),
+    ],
+)
+def test_date_formats(name, text):
+    assert format_date(ms := parse_date("2021-1-3T16:5", "date_optional_time"), name) == text
+    assert parse_date(text, name) == ms == 1_609_689_900_000
+
+
+def test_random_values_are_indexed_or_rejected():
+    rng = random.Random(1)
+    scalars = [None, True, 0, -1, 1.5, 1e300, 10**400, "", "a", "1,2", "nan", "2024-01-01||/y", "::1/200", "Point", "²"]
+    keys = ["lat", "lon", "type", "coordinates", "geohash", "gt", "lte", "input", "weight", "contexts", "kind"]
+
+    def value(depth):
+        if depth == 0 or (choice := rng.random()) < 0.4:
+            return rng.choice(scalars)
+        own = [value(depth - 1) for _ in range(rng.randrange(3))]
+        return own if choice < 0.7 else dict(zip(rng.sample(keys, 2), own, strict=False))
+
+    kinds = ("geo_point", "date_nanos", "rank_feature", "flattened", "unsigned_long", *RANGE_TYPES)
+    places = {"type": "completion", "contexts": [{"name": "kind", "type": "geo", "path": "kind"}]}
+    for definition in (VECTOR, CATEGORIES, places, *({"type": kind} for kind in kinds)):
+        mapping = mapped(definition | {"fields": {"k": {"type": "keyword", "ignore_malformed": True}}}, dynamic=False)
+        for _ in range(300):
+            source = msgspec.json.encode({"f": value(3)})
+            with suppress(SearchError):
+                validate_document(mapping, source)
+            assert index_entries(mapping, Document("1", source, 1))
