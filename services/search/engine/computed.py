@@ -14,6 +14,8 @@ from services.search.engine import query as q
 from services.search.engine.columns import Array, Matches
 from services.search.engine.geo import contains
 from services.search.engine.interface import QueryFailed, Snapshot
+from services.search.engine.term_selection import rewrite_fuzzy, rewrite_like
+from services.search.engine.verification import match_routing
 from services.search.mapping.fields import NODE
 
 Search: TypeAlias = Callable[[q.Query, bool], Matches]
@@ -150,6 +152,12 @@ def _evaluate(snapshot: Snapshot, query: q.Computed, scores: bool) -> Matches:
             found = snapshot.matches(query.query, scores)
             points = snapshot.column(query.field, found.rows)
             return found.take(points.any(contains(query.shape, points.values)))
+        case q.BestFuzzy():
+            return snapshot.matches(rewrite_fuzzy(snapshot, query), scores)
+        case q.Like():
+            return snapshot.matches(rewrite_like(snapshot, query), scores)
+        case q.Routed():
+            return match_routing(snapshot, query)
     raise AssertionError(query)
 
 

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
-from services.search.engine.query import Query, Value
+from services.search.engine.query import Fuzzy, Query, Value
 
 if TYPE_CHECKING:
     from services.search.engine.columns import Array, Column, Matches
@@ -107,6 +107,9 @@ class Snapshot(Protocol):
 
         Both can include deleted documents.
         """
+
+    def matching_terms(self, query: Fuzzy) -> list[str]:
+        """Returns the terms that a fuzzy term matches. They can include those of deleted documents."""
 
     def value_counts(self, query: Query, field: str, limit: int | None) -> tuple[list[tuple[Value, int]], int]:
         """Returns at least the `limit` most frequent values with their counts, and the sum of the remaining counts."""

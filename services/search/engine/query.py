@@ -5,8 +5,8 @@ A field name starts with its kind: `t:` (text with positions), `k:` (keyword), `
 """
 
 import math
-import re
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any, Literal, TypeAlias
 
 from msgspec import Struct
@@ -16,6 +16,7 @@ from services.search.mapping.geo import encode_point
 Value: TypeAlias = str | int | float
 DEFAULT_EXPANSIONS = 50
 """The number of terms to which OpenSearch and tantivy expand the prefix of a phrase by default."""
+REGEXP_BYTES_MAX = 512 << 10
 EARTH_RADIUS_M = 6_371_008.7714
 
 
@@ -125,15 +126,31 @@ class Fuzzy(_Node, frozen=True, tag="fuzzy"):
         return term.startswith(self.value[: self.prefix_length]) and within(term, self.value, self.distance)
 
 
+@lru_cache(32)
+def regexp_matcher(pattern: str) -> Callable[[bytes], object]:
+    """Returns a function that matches a whole text in linear time. Raises ValueError if the pattern is too large."""
+    import re2
+
+    options = re2.Options()
+    options.max_mem, options.log_errors, options.never_capture = REGEXP_BYTES_MAX, False, True
+    try:
+        matcher: Callable[[bytes], object] = re2.compile(pattern.encode(), options).fullmatch
+    except re2.error as error:
+        raise ValueError(error.args[0].decode(errors="replace")) from None
+    re2.purge()
+    return matcher
+
+
 class Regexp(_Node, frozen=True, tag="regexp"):
-    """Matches whole terms. `pattern` has the syntax that Rust's `regex` crate and Python's `re` have in common."""
+    """Matches whole terms. `pattern` has the syntax that Rust's `regex` crate and RE2 have in common."""
 
     field: str
     pattern: str
+    others: tuple[str, ...] = ()
+    """Further patterns that the same term must match."""
 
     def matches(self, term: str) -> bool:
-        """Returns whether a term matches. It backtracks, so only the simulated index may call it."""
-        return re.fullmatch(self.pattern, term) is not None
+        return all(regexp_matcher(each)(term.encode()) for each in (self.pattern, *self.others))
 
 
 class Bool(_Node, frozen=True, tag="bool"):
@@ -220,6 +237,31 @@ class Within(Computed, frozen=True, tag="within"):
     shape: Shape
 
 
+class BestFuzzy(Computed, frozen=True, tag="best_fuzzy"):
+    """Matches the most similar terms of the `Fuzzy` in `query`, and scores them with BM25."""
+
+    terms_max: int
+
+
+class Like(Computed, frozen=True, tag="like"):
+    """Matches the most characteristic terms of some examples. `query` is not used."""
+
+    groups: list[tuple[list[str], dict[str, int]]]
+    """Fields, and the frequency of each term in the examples. A term is searched where most documents have it."""
+    documents_min: int
+    documents_max: int
+    terms_max: int
+    boost: float
+    minimums: list[int]
+    """The number of terms that a document must have, for each number of selected terms."""
+
+
+class Routed(Computed, frozen=True, tag="routed"):
+    """Keeps the matches whose routing value is one of the terms that `values` matches."""
+
+    values: "Unscored"
+
+
 class Resolved(Computed, frozen=True, tag="resolved"):
     """The matches of a computed node in one snapshot, as the arrays of `columns.Matches`. It is never sent."""
 
@@ -231,6 +273,7 @@ Unscored: TypeAlias = Terms | Range | Wildcard | Fuzzy | Regexp
 Query: TypeAlias = (
     All | Term | Terms | Phrase | Range | Wildcard | Fuzzy | Regexp | Bool | DisMax | Boost | Marker
     | Join | MinScore | Within | Resolved
+    | BestFuzzy | Like | Routed
 )  # fmt: skip
 UNSCORED = (All, Terms, Range, Wildcard, Fuzzy, Regexp)
 """The leaves whose score is 1."""

@@ -82,6 +82,9 @@ class SimulatedSnapshot:
             (str(term), n) for term, n in self.value_counts(q.All(), field, None)[0] if str(term).startswith(prefix)
         ]
 
+    def matching_terms(self, query: q.Fuzzy) -> list[str]:
+        return [term for term, _ in self.terms(query.field, "") if query.matches(term)]
+
     def value_counts(self, query: q.Query, field: str, limit: int | None) -> tuple[list[tuple[q.Value, int]], int]:
         return Counter(
             value for entry in self._find(query) for value in sorted(set(_values(entry, field)))

@@ -35,6 +35,14 @@ def wildcard_bytes(query: q.Wildcard) -> int:
     return _PATTERN_STATE_BYTES * min(states, _PATTERN_STATES_MAX)
 
 
+def regexp_bytes(query: q.Regexp) -> int:
+    """Returns the size of a regular expression's automaton. Unless it is a plain text, it can have any size."""
+    is_plain = not any(each in query.pattern.removeprefix("(?s)") for each in "([|*")
+    states = len(query.pattern.encode()) + _ANY_CHARACTER_STATES * query.pattern.count(".")
+    states = min(states, _PATTERN_STATES_MAX) if is_plain else _PATTERN_STATES_MAX
+    return _PATTERN_STATE_BYTES * states + q.REGEXP_BYTES_MAX * len(query.others)
+
+
 def phrase_bytes(query: q.Phrase) -> int:
     """Returns the size of a phrase's automata."""
     if not query.may_need_patterns:

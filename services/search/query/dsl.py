@@ -11,10 +11,17 @@ from services.search.engine import query as q
 from services.search.errors import PARSING, QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.fields import MARKS, NESTED_MARK, NODE, PARENT, ROOT, Field
 from services.search.mapping.mapping import Mapping
+from services.search.mapping.settings import setting_limit
 from services.search.options import Options, as_list, decode_json, reject_duplicate_keys
 from services.search.query import leaves as build
+from services.search.query.geo import GEO_QUERIES, compile_geo
+from services.search.query.metadata import replace_metadata
+from services.search.query.more_like_this import compile_more_like_this
 from services.search.query.query_string import parse_query_string
+from services.search.query.ranges import RELATIONS
+from services.search.query.regexp import parse_flags
 from services.search.query.scoring import SCORING_QUERIES, compile_scoring
+from services.search.query.simple_query_string import parse_simple_query_string
 from services.search.query.strict import check_options
 
 _MATCH_KINDS = {
@@ -23,7 +30,7 @@ _MATCH_KINDS = {
     "match_phrase_prefix": "phrase_prefix",
     "match_bool_prefix": "bool_prefix",
 }
-_TERM_LEVEL = ("term", "prefix", "wildcard", "fuzzy", "range")
+_TERM_LEVEL = ("term", "prefix", "wildcard", "fuzzy", "range", "regexp")
 _MULTI_MATCH_TYPES = ("best_fields", "most_fields", "cross_fields", "phrase", "phrase_prefix", "bool_prefix")
 
 
@@ -92,6 +99,11 @@ class QueryCompiler:
         """The queries with a `_name` so far."""
         self.inner_hits: list[InnerHitsRequest] = []
         """The outermost requests for inner hits so far."""
+        self.needs_marker = False
+        """Whether the plan has an option that nodes of earlier releases would ignore."""
+        self.main_query: q.Query = q.NOTHING
+        """The request's query, which `top_hits` highlights."""
+        self._nested_depth = 0
 
     def compile(self, body: Any, scope: str = "", depth: int = 0) -> q.Query:
         if depth > build.DEPTH_MAX:
@@ -109,7 +121,7 @@ class QueryCompiler:
         if name is None:
             self.leaves.count_clauses(kind != "bool" or not arguments)
             query = self._compound(kind, options, scope, depth + 1)
-        elif (field := self.mapping.field(name)) is not None:
+        elif (field := self.leaves.field(name)) is not None:
             query = self._on_field(kind, field, options)
         elif self.leaves.is_strict:
             self._on_field(kind, _unmapped(name), options)
@@ -117,6 +129,8 @@ class QueryCompiler:
         else:
             self.leaves.count_clauses()
             return q.NOTHING
+        if self.leaves.uses_metadata:
+            query, self.leaves.uses_metadata = replace_metadata(query, (self.leaves.index, *self.leaves.aliases)), False
         query = build.boosted(query, options.number("boost", 1, 0, build.BOOST_MAX))
         options.finish("rewrite")
         if label:
@@ -131,14 +145,20 @@ class QueryCompiler:
             return query if query is not None else q.All() if match.empty_matches_all else q.NOTHING
         if kind == "range":
             leaves.count_clauses()
-            return leaves.range(
-                field, _range_bounds(options), options.text("format", ""), options.text("time_zone", "")
-            )
+            date_format, zone = options.text("format", ""), options.text("time_zone", "")
+            relation = options.choice("relation", RELATIONS, "intersects")
+            return leaves.range(field, _range_bounds(options), date_format, zone, relation)
         if kind == "fuzzy":
             options.unread.setdefault("fuzziness", "AUTO")
             match = replace(leaves.match_options(options), transpositions=options.flag("transpositions", True))
             return leaves.fuzzy(field, options.text("value"), match)
         ignore_case = options.flag("case_insensitive")
+        if kind == "regexp":
+            flags = options.integer("flags_value", parse_flags(options.text("flags", "")))
+            options.integer("max_determinized_states", 0)
+            text = options.text("value")
+            text = build.normalized(field, text) if field.type == "keyword" else text
+            return leaves.regexp(field, text, flags, ignore_case=ignore_case)
         if kind == "term" and not ignore_case:
             return leaves.term(field, options.required("value"))
         text = options.text("wildcard" if "wildcard" in options.unread else "value")
@@ -158,7 +178,9 @@ class QueryCompiler:
                 return q.NOTHING
             case "bool":
                 must, filters, should = clauses("must"), clauses("filter"), clauses("should")
+                requests = len(self.inner_hits)
                 must_not = clauses("must_not", "mustNot")
+                del self.inner_hits[requests:]
                 minimum = build.minimum_should_match(options.text("minimum_should_match", "0"), len(should))
                 adjusts_negation = options.flag("adjust_pure_negative", True)
                 if not (must or filters or should or must_not):
@@ -181,8 +203,11 @@ class QueryCompiler:
                 name = next((key for key in options.unread if key != "boost"), "field")
                 if not isinstance(values := options.required(name), list):
                     raise unsupported("a [terms] query whose values are not an array", PARSING)
-                field = self.mapping.field(name)
-                if field and (field.type == "date" or (field.type == "ip" and "/" in str(values))):  # Each is a range.
+                field = self.leaves.field(name)
+                if field and (
+                    field.type.startswith("date") or field.bound or (field.type == "ip" and "/" in str(values))
+                ):
+                    # Each value is a range.
                     return q.Boost(q.any_of([self.leaves.term(field, each) for each in values]), 1, True)
                 if field is None and self.leaves.is_strict:
                     self.leaves.terms(_unmapped(name), values)
@@ -191,12 +216,18 @@ class QueryCompiler:
                 return self._multi_match(options)
             case "query_string":
                 return parse_query_string(self.leaves, options)
+            case "simple_query_string":
+                return parse_simple_query_string(self.leaves, options)
+            case "more_like_this":
+                return compile_more_like_this(self.leaves, options)
             case "nested":
                 return self._nested(options, scope, depth)
             case "wrapper":
                 return self.compile(_unwrap(options.text("query")), scope, depth)
             case "script":
-                raise SearchError(PARSING, "the query [script] is not supported, because Painless scripts are not")
+                raise SearchError(PARSING, "cannot execute a [script] query: Painless scripts are not supported")
+        if kind in GEO_QUERIES:
+            return compile_geo(self.mapping, kind, options)
         if kind in SCORING_QUERIES:
             return compile_scoring(self.leaves, kind, options, partial(self.compile, scope=scope, depth=depth))
         raise unsupported(f"the query [{kind}]", PARSING)
@@ -205,6 +236,9 @@ class QueryCompiler:
         leaves, text = self.leaves, options.text("query")
         kind = options.choice("type", _MULTI_MATCH_TYPES, "best_fields")
         tie_breaker = options.number("tie_breaker", int(kind in ("most_fields", "bool_prefix")), 0, 1)
+        for key in ("slop", "cutoff_frequency") if kind == "bool_prefix" else ():
+            if options.unread.get(key) not in (None, 0, "0"):
+                raise SearchError(PARSING, f"[{key}] not allowed for type [bool_prefix]")
         fields, all_fields = leaves.weighted_fields(options.texts("fields"))
         is_lenient = all_fields and not leaves.forbids_leniency(options)
         match = leaves.match_options(options)
@@ -239,16 +273,19 @@ class QueryCompiler:
                     self._validate_unmapped(body, scope, depth)
                 return q.NOTHING
             raise SearchError(QUERY_SHARD, f"[nested] failed to find nested object under path [{path}]")
+        self.leaves.check_expensive("[joining] queries")
+        if self._nested_depth >= (limit := setting_limit(self.mapping.settings, "query.max_nested_depth")):
+            raise SearchError(QUERY_SHARD, f"[nested] queries are nested more than [{limit}] levels deep")
+        self._nested_depth += 1
         outer_named, outer_requests = self.named, self.inner_hits
         self.named, self.inner_hits = {}, []
         try:
             children, link = q.filtered(self.compile(body, path, depth), in_scope(path)), self.link(path, scope)
-            if inner_hits is None:
-                outer_requests += self.inner_hits
-            else:
+            if inner_hits is not None:
                 own = Options("inner_hits", inner_hits).unread
                 outer_requests.append(InnerHitsRequest(path, children, link, own, self.named, self.inner_hits))
         finally:
+            self._nested_depth -= 1
             self.named, self.inner_hits = outer_named | self.named, outer_requests
         return q.Join(children, link, NODE, mode)
 

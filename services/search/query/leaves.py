@@ -1,33 +1,45 @@
 """Builds the queries on one field that the query DSL and `query_string` share."""
 
 import ipaddress
-import math
 import re
-from collections.abc import Iterator
-from operator import ge, gt, le, lt
+from collections.abc import Collection, Iterator
+from functools import partial
 from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from services.search.engine import query as q
-from services.search.errors import PARSING, QUERY_SHARD, SearchError, unsupported
+from services.search.errors import ILLEGAL_ARGUMENT, PARSING, QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.analysis import Analyzer
-from services.search.mapping.dates import check_format, parse_date_math, time_zone
-from services.search.mapping.fields import INTEGER_BITS, MARKS, Field, encode_address, is_negative, parse_number
+from services.search.mapping.fields import (
+    INTEGER_BITS,
+    MARKS,
+    RANGES_MAX,
+    STRUCTURED_TYPES,
+    Field,
+    encode_address,
+    is_negative,
+    parse_number,
+)
 from services.search.mapping.mapping import Mapping
-from services.search.options import Options, as_text
-from services.search.query.automata import AUTOMATA_BYTES_MAX, fuzzy_bytes, phrase_bytes, wildcard_bytes
+from services.search.mapping.settings import setting_limit
+from services.search.options import Options, as_list, as_text
+from services.search.query.automata import AUTOMATA_BYTES_MAX, fuzzy_bytes, phrase_bytes, regexp_bytes, wildcard_bytes
+from services.search.query.metadata import METADATA
+from services.search.query.ranges import date_bound, or_zero, range_relation, value_range
+from services.search.query.regexp import FLAGS, compile_regexp
 
 CLAUSES_MAX = 1024
-TERMS_MAX = 65_536
+TERMS_MAX = 1 << 20
+"""The limit on the setting `max_terms_count`."""
 DEPTH_MAX = 20
 PATTERN_LENGTH_MAX = 1000
 FUZZY_LENGTH_MAX = 64
 QUERY_TEXT_LENGTH_MAX = 100_000
 BOOST_MAX = 1e6
 LONG_MAX = 2**63 - 1
-_COMPARISONS = {"gt": gt, "gte": ge, "lt": lt, "lte": le}
+_REGEXP_OPERATORS = frozenset('.?+*|{[()"\\#@&<~')
 
 
 class MatchOptions(Struct, frozen=True):
@@ -93,7 +105,34 @@ class Leaves:
         self.mapping = mapping
         self.is_strict = is_strict
         self.now_ms = now_ms
+        self.index = ""
+        self.aliases: Collection[str] = ()
+        self.allows_expensive = True
+        """The cluster setting `search.allow_expensive_queries`."""
+        self.uses_metadata = False
+        """Whether a query may have leaves that `replace_metadata` must replace."""
         self._clauses = self._automata_bytes = 0
+
+    def field(self, name: str) -> Field | None:
+        """Returns a mapped field or a metadata field."""
+        if name in METADATA and name not in self.mapping.fields:
+            self.uses_metadata = True
+            return METADATA[name]
+        if name == "_source":
+            raise SearchError(QUERY_SHARD, "The _source field is not searchable")
+        return self.mapping.field(name)
+
+    def _matching(self, pattern: str) -> list[Field]:
+        return self.mapping.matching(pattern) if "*" in pattern else as_list(self.field(pattern))
+
+    def suffixed(self, field: Field, suffix: str) -> Field:
+        """Returns the field whose name has the suffix, or `field` if there is none."""
+        return self.mapping.fields.get(field.name + suffix, field)
+
+    def check_expensive(self, queries: str, advice: str = "") -> None:
+        if not self.allows_expensive:
+            reason = f"{queries} cannot be executed when 'search.allow_expensive_queries' is set to false.{advice}"
+            raise SearchError(ILLEGAL_ARGUMENT, reason)
 
     def count_clauses(self, count: int = 1) -> None:
         self._clauses += count
@@ -134,28 +173,32 @@ class Leaves:
         self.count_clauses(len(patterns) // 8)
         found: dict[str, tuple[Field, float]] = {}
         for pattern, boost in dict(each.partition("^")[::2] for each in patterns).items():
-            for field in self.mapping.matching(pattern):
-                if "*" not in pattern or (field.key[0] != "-" and field.searchable):
+            for field in self._matching(pattern):
+                if "*" not in pattern or (
+                    field.key[0] != "-" and field.searchable and field.type not in STRUCTURED_TYPES
+                ):
                     found[field.name] = (field, parse_boost(boost or "1") * found.get(field.name, (field, 1))[1])
         return list(found.values()), "*" in patterns
 
     def exists(self, name: str) -> q.Query:
         """Returns the query for documents with an indexed value in a field, or in any field of an object."""
-        fields = self.mapping.matching(f"{name}.*" if name in self.mapping.objects else name)
+        fields = self._matching(f"{name}.*" if name in self.mapping.objects else name)
         self.count_clauses(len(fields))
         fields = [field for field in fields if field.searchable]
         for field in fields:
-            if field.key[0] == "-":  # The index has no record of its values, so a negation would match everything.
+            if field.key[0] == "-" and (field.type != "binary" or self.mapping.is_first_format):
+                # The index has no record of its values, so a negation would match everything.
                 raise unsupported(f"an [exists] query on the field [{field.name}] of type [{field.type}]")
-        texts = [q.Terms(MARKS, [f"has:{field.key}"]) for field in fields if field.type == "text"]
-        return q.Boost(q.any_of([*texts, *(q.Range(field.key) for field in fields if field.key[0] in "kif")]), 1, True)
+        keys = (field.key for field in fields)
+        queries: list[q.Query] = [q.Range(key) if key[0] in "kif" else q.Terms(MARKS, [f"has:{key}"]) for key in keys]
+        return q.Boost(q.any_of(queries), 1, True)
 
     def term(self, field: Field, value: Any) -> q.Query:
         """Returns the query for one exact value, which is not analyzed."""
         self.count_clauses()
         if _searchable(field).type == "text":
             return q.Term(field.key, as_text(value))
-        if field.type == "date":
+        if field.type.startswith("date") or field.bound is not None:
             return self.range(field, {"gte": value, "lte": value})
         if field.type == "ip" and "/" in as_text(value):
             try:
@@ -166,8 +209,11 @@ class Leaves:
         return self.terms(field, [value])
 
     def terms(self, field: Field, values: list[Any]) -> q.Query:
-        if len(values) > TERMS_MAX:
-            raise unsupported(f"a [terms] query with more than {TERMS_MAX} terms")
+        if len(values) > 1 and len(values) > (
+            limit := min(setting_limit(self.mapping.settings, "max_terms_count"), TERMS_MAX)
+        ):
+            reason = f"The number of terms [{len(values)}] used in the Terms Query request has exceeded the allowed"
+            raise SearchError(ILLEGAL_ARGUMENT, f"{reason} maximum of [{limit}]. See [index.max_terms_count].")
         try:
             if _searchable(field).type in INTEGER_BITS:
                 values = [value for value in values if (number := parse_number(value)) == int(number)]
@@ -179,47 +225,47 @@ class Leaves:
         if field.has_signed_zero and 0 in terms:
             signs = {is_negative(value) for value, term in zip(values, terms, strict=True) if term == 0}
             if len(signs) == 1:
-                return _or_zero(q.Terms(field.key, [term for term in terms if term != 0]), field, negative=signs.pop())
+                return or_zero(q.Terms(field.key, [term for term in terms if term != 0]), field, negative=signs.pop())
         return q.Terms(field.key, terms)
 
-    def range(self, field: Field, bounds: dict[str, Any], date_format: str = "", zone: str = "") -> q.Query:
+    def range(
+        self, field: Field, bounds: dict[str, Any], date_format: str = "", zone: str = "", relation: str = "intersects"
+    ) -> q.Query:
         """Returns the query for bounds with the keys `gt`, `gte`, `lt` and `lte`."""
-        converted: list[Any] = [None, None, True, True]
-        for operator, value in bounds.items():
-            if value is None:
-                continue
-            try:
-                bound: Any
-                if _searchable(field).type == "date":
-                    formats = check_format(date_format or field.format)
-                    round_up = operator in ("gt", "lte")
-                    bound = parse_date_math(as_text(value), formats, time_zone(zone), round_up, self.now_ms)
-                elif field.type in INTEGER_BITS:
-                    rounded = (math.floor if operator in ("gt", "lte") else math.ceil)(parse_number(value))
-                    if (bound := max(-LONG_MAX - 1, min(rounded, LONG_MAX))) != rounded:
-                        if (rounded > 0) == (operator[0] == "g"):
-                            return q.NOTHING
-                        continue
-                else:
-                    bound = float(parse_number(value)) if field.type == "half_float" else field.convert(value)
-            except ValueError as error:
-                raise _bad_value(field, error) from None
-            side = int(operator[0] == "l")
-            converted[side], converted[side + 2] = bound, operator.endswith("e")
-        if converted[0] is None and converted[1] is None:
-            return self.exists(field.name)
-        query = q.Range(field.key, *converted)
-        if field.has_signed_zero and 0 in (query.lower, query.upper):
-            return _range_at_zero(query, field, bounds)
-        if query.lower is not None and query.upper is not None and field.key[0] == "i":
-            first, last = int(query.lower) + (not query.include_lower), int(query.upper) - (not query.include_upper)
-            return query if first <= last else q.NOTHING
+        if _searchable(field).type in ("text", "keyword"):
+            self.check_expensive("[range] queries on [text] or [keyword] fields")
+        try:
+            dates = partial(date_bound, date_format, zone, self.now_ms)
+            if field.bound is not None:
+                self.count_clauses(RANGES_MAX // 2)
+                return range_relation(field, bounds, dates, relation)
+            return value_range(field, bounds, dates) or self.exists(field.name)
+        except ValueError as error:
+            raise _bad_value(field, error) from None
+
+    def regexp(self, field: Field, text: str, flags: int = FLAGS["ALL"], *, ignore_case: bool = False) -> q.Query:
+        self.count_clauses()
+        self.check_expensive("[regexp] queries")
+        if len(text) > (limit := setting_limit(self.mapping.settings, "max_regex_length")):
+            reason = f"The length of regex [{len(text)}] used in the Regexp Query request has exceeded the allowed"
+            raise SearchError(ILLEGAL_ARGUMENT, f"{reason} maximum of [{limit}]. See [index.max_regex_length].")
+        key = _textual(field, "regexp").key
+        if not ignore_case and _REGEXP_OPERATORS.isdisjoint(text):
+            return q.Terms(key, [text])
+        query = compile_regexp(key, text, flags, ignore_case=ignore_case)
+        self._count_automaton(regexp_bytes(query))
         return query
 
     def wildcard(self, field: Field, parts: list[list[str | None]], ignore_case: bool = False) -> q.Query:
         self.count_clauses()
         if len(parts) + sum(map(len, parts)) > PATTERN_LENGTH_MAX:
             raise unsupported(f"a pattern of more than {PATTERN_LENGTH_MAX} characters")
+        if parts[1:] == [[]] and None not in parts[0]:
+            self.check_expensive(
+                "[prefix] queries", " For optimised prefix queries on text fields please enable [index_prefixes]."
+            )
+        else:
+            self.check_expensive("[wildcard] queries")
         query = q.Wildcard(_textual(field, "prefix and wildcard").key, parts, ignore_case)
         self._count_automaton(wildcard_bytes(query))
         return query
@@ -237,7 +283,10 @@ class Leaves:
         key = _textual(field, "fuzzy").key
         term = str(field.convert(term))
         one, two = (q.Fuzzy(key, term, n, options.prefix_length, options.transpositions) for n in (1, 2))
+        self.check_expensive("[fuzzy] queries")
         self._count_automaton(sum(map(fuzzy_bytes, (one, two)[:edits])))
+        if 0 < options.expansions < q.DEFAULT_EXPANSIONS:  # It reads the term dictionary, so larger limits are ignored.
+            return q.BestFuzzy((one, two)[edits - 1], options.expansions)
         near = q.Bool(must=(q.Boost(one, 0.5, True),), should=(exact,))
         return near if edits == 1 else q.DisMax((near, q.Boost(two, 0.25, True)))
 
@@ -325,32 +374,6 @@ def combine(clauses: list[q.Query], options: MatchOptions) -> q.Query:
 def best_of(queries: list[q.Query], tie_breaker: float) -> q.Query:
     """Returns the `dis_max` of any number of queries."""
     return q.DisMax(tuple(queries), tie_breaker) if len(queries) > 1 else q.any_of(queries)
-
-
-def _or_zero(query: q.Query, field: Field, *, negative: bool) -> q.Query:
-    """Returns the query with a constant score, extended to the documents with either -0.0 or 0.0."""
-    zero: q.Query = q.Terms(MARKS, [f"negative_zero:{field.name}"])
-    if not negative:
-        zero = q.Bool(
-            must=(q.Terms(field.key, [0.0]),), must_not=(q.Terms(MARKS, [f"only_negative_zero:{field.name}"]),)
-        )
-    return q.Boost(q.any_of([query, zero]), 1, True)
-
-
-def _range_at_zero(query: q.Range, field: Field, bounds: dict[str, Any]) -> q.Query:
-    """Corrects a range with a bound of zero, because Lucene orders -0.0 below 0.0."""
-    signs = {-1, 1}
-    for operator, value in bounds.items():
-        if value is not None:
-            number = query.lower if operator[0] == "g" else query.upper
-            # The position of the bound, on a scale on which the zeros are -1 and 1.
-            position = (-1 if is_negative(value) else 1) * (1 if number == 0 else 2)
-            signs = {sign for sign in signs if _COMPARISONS[operator](sign, position)}
-    if query.lower == 0:
-        query = replace(query, lower=0.0, include_lower=len(signs) == 2)
-    if query.upper == 0:
-        query = replace(query, upper=0.0, include_upper=len(signs) == 2)
-    return _or_zero(query, field, negative=-1 in signs) if len(signs) == 1 else query
 
 
 def _bad_value(field: Field, error: ValueError) -> SearchError:

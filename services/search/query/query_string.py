@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from services.search.engine import query as q
 from services.search.errors import QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.fields import Field
+from services.search.mapping.settings import setting_flag
 from services.search.options import Options
 from services.search.query import leaves as build
 
@@ -20,6 +21,7 @@ _OBJECT = "object"
 """The type of a field that stands for an object. Only the value `*` matches it."""
 _WORD = re.compile(r'(?:\\.|[^\s\\()\[\]{}:^~"!/])+|!(?=\s)', re.DOTALL)
 _QUOTED = re.compile(r'"((?:\\.|[^"\\])*)"', re.DOTALL)
+_REGEXP = re.compile(r"/((?:\\/|[^/])*)/")
 _RANGE = re.compile(r'([\[{])\s*("[^"]*"|[^\s"\]}]+)\s+TO\s+("[^"]*"|[^\s"\]}]+)\s*([\]}])')
 _COMPARISON = re.compile(r"([<>]=?)([^\s()^=][^\s()^]*)")
 _CONJUNCTION = re.compile(r"(?:AND|OR)(?![^\s(])|&&|\|\|")
@@ -49,7 +51,13 @@ class _Parser:
         self.fields, self._all_fields = self._resolve(options.texts("default_field"), options.texts("fields"))
         self._fuzziness = options.text("fuzziness", "AUTO")
         self._slop = options.integer("phrase_slop", 0, 0, 10_000)
-        self._tie_breaker = options.number("tie_breaker", 0, 0, 1)
+        adds_scores = options.choice("type", ("best_fields", "most_fields"), "best_fields") == "most_fields"
+        self._tie_breaker = options.number("tie_breaker", int(adds_scores), 0, 1)
+        self._allows_leading_wildcard = options.flag("allow_leading_wildcard", True)
+        self._zone = options.text("time_zone", "")
+        self._quote_suffix = options.text("quote_field_suffix", "")
+        if setting_flag(leaves.mapping.settings, "query_string.lenient"):
+            options.unread.setdefault("lenient", True)
         self._analyzes_prefixes = options.flag("analyze_wildcard")
         self._forbids_leniency = leaves.forbids_leniency(options)
         self._options = replace(
@@ -162,7 +170,13 @@ class _Parser:
         text, options = _unescape(text), replace(self._options, **changes)
         if fields is _EXISTS:
             return self._leaves.exists(text)
-        return self._on_fields(fields, is_all, lambda field: self._leaves.match(field, text, options, kind))
+
+        def make(field: Field) -> q.Query | None:
+            if self._zone and field.type.startswith("date"):
+                return self._range({"gte": text, "lte": text}, field)
+            return self._leaves.match(field, text, options, kind)
+
+        return self._on_fields(fields, is_all, make)
 
     def _bounds(self) -> dict[str, str] | None:
         if span := self._take(_RANGE):
@@ -174,17 +188,21 @@ class _Parser:
     def _range(self, bounds: dict[str, str], field: Field) -> q.Query:
         if not bounds and field.type == "text" and field.searchable:  # Unlike `*`, `[* TO *]` requires a term.
             return self._leaves.wildcard(field, [[], []])
-        return self._leaves.range(field, {key: build.normalized(field, end) for key, end in bounds.items()})
+        return self._leaves.range(
+            field, {key: build.normalized(field, end) for key, end in bounds.items()}, "", self._zone
+        )
 
     def _value(self, fields: _Fields, is_all: bool) -> q.Query | None:
         leaves, on_fields = self._leaves, partial(self._on_fields, fields, is_all)
         if quoted := self._take(_QUOTED):
             slop = Options("query_string", {"slop": self._tilde() or None}).integer("slop", self._slop, 0, 10_000)
+            if self._quote_suffix and fields:
+                fields = [(leaves.suffixed(field, self._quote_suffix), boost) for field, boost in fields]
             return self._match(fields, is_all, quoted[1], "phrase", slop=slop)
         if (bounds := self._bounds()) is not None:
             return on_fields(partial(self._range, bounds))
-        if self._take_text("/"):
-            raise unsupported("a regular expression in [query_string]", QUERY_SHARD)
+        if regexp := self._take(_REGEXP):
+            return on_fields(lambda field: leaves.regexp(field, build.normalized(field, regexp[1])))
         if not (word := self._take(_WORD)) or (text := word[0]) in _KEYWORDS:
             raise self._error("expected a term")
         if text == "*":
@@ -199,15 +217,17 @@ class _Parser:
             return query and q.Boost(query, 1.0)  # `minimum_should_match` must not apply to its inner clauses.
         if fields is _EXISTS or not _is_pattern(text):
             return self._match(fields, is_all, text)
+        if text[0] in "*?" and not self._allows_leading_wildcard:
+            raise self._error("'*' or '?' not allowed as first character in WildcardQuery")
         if self._analyzes_prefixes and text[-1] == "*" and not _is_pattern(text[:-1]):
             return self._match(fields, is_all, text[:-1], "bool_prefix")
         return on_fields(lambda field: leaves.wildcard(field, build.wildcard_parts(build.normalized(field, text))))
 
 
-def _with_minimum(query: q.Query, minimum: str) -> q.Query:
+def with_minimum(query: q.Query, minimum: str) -> q.Query:
     """Applies `minimum_should_match` to the outermost clauses, also if they are boosted together."""
     if isinstance(query, q.Boost) and query.factor != 1 and not query.constant:
-        return replace(query, query=_with_minimum(query.query, minimum))
+        return replace(query, query=with_minimum(query.query, minimum))
     if isinstance(query, q.Bool):
         return replace(query, minimum=max(query.minimum, build.minimum_should_match(minimum, len(query.should))))
     return query
@@ -216,12 +236,10 @@ def _with_minimum(query: q.Query, minimum: str) -> q.Query:
 def parse_query_string(leaves: build.Leaves, options: Options) -> q.Query:
     """Compiles the body of a `query_string` query."""
     minimum = options.text("minimum_should_match", "").strip()
-    options.choice("allow_leading_wildcard", ("true",), "true")
     options.choice("enable_position_increments", ("true",), "true")
     options.integer("max_determinized_states", 0)
-    options.choice("type", ("best_fields",), "best_fields")
     parser = _Parser(leaves, options)
     query = parser.group(parser.fields, 0)
     if query is None:
         return q.NOTHING
-    return _with_minimum(query, minimum) if minimum else query
+    return with_minimum(query, minimum) if minimum else query

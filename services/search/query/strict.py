@@ -21,7 +21,12 @@ _OPTIONS = {
     "query_string": (
         f"query allow_leading_wildcard analyze_wildcard analyzer auto_generate_synonyms_phrase_query default_field "
         f"default_operator fields lenient minimum_should_match phrase_slop rewrite tie_breaker type {_FUZZY} "
-        f"enable_position_increments escape fuzzy_max_expansions fuzzy_prefix_length max_determinized_states"
+        f"enable_position_increments escape fuzzy_max_expansions fuzzy_prefix_length max_determinized_states "
+        "quote_field_suffix time_zone"
+    ),
+    "simple_query_string": (
+        "query analyze_wildcard analyzer auto_generate_synonyms_phrase_query default_operator fields flags lenient "
+        "minimum_should_match quote_field_suffix fuzzy_max_expansions fuzzy_prefix_length fuzzy_transpositions"
     ),
     "fuzzy": "value fuzziness max_expansions prefix_length rewrite transpositions",
     "term": "value case_insensitive",
@@ -42,7 +47,9 @@ def check_options(kind: str, body: Options) -> None:
     options = Options(kind, given)
     if kind in _OPTIONS:
         options.finish("boost", *_OPTIONS[kind].split())
-    if kind == "terms":  # Its keys are the names of fields.
+    if kind == "more_like_this":  # Its terms depend on statistics, which differ from those of OpenSearch.
+        raise unsupported(f"a deletion or update by a [{kind}] query", PARSING)
+    if kind == "terms" or kind.startswith("geo_"):  # Its keys are the names of fields.
         return
     problem = ""
     if min(options.integer(key, DEFAULT_EXPANSIONS) for key in _EXPANSIONS) < DEFAULT_EXPANSIONS:
@@ -57,8 +64,6 @@ def check_options(kind: str, body: Options) -> None:
         variant = options.text("type", "").lower()
         if "fuzziness" in given and variant in ("cross_fields", "phrase", "phrase_prefix"):
             problem = f"[fuzziness] and the type [{variant}]"
-        elif variant == "bool_prefix" and options.integer("slop", 0):
-            problem = f"[slop] and the type [{variant}]"
     elif kind == "range" and _overrides_a_bound(body):
         problem = "a bound that a later option replaces"
     elif kind == "wildcard" and "" in (given.get("value"), given.get("wildcard")):

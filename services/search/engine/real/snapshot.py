@@ -2,6 +2,7 @@
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import cached_property
 from heapq import nsmallest
 from math import inf
@@ -212,6 +213,13 @@ class TantivySnapshot:
     def terms(self, field: str, prefix: str) -> list[tuple[str, int]]:
         return list(self._searcher.terms_with_prefix(self._slots[field], prefix)) if field in self._slots else []
 
+    def matching_terms(self, query: q.Fuzzy) -> list[str]:
+        if query.field not in self._slots or not self.count(query):
+            return []
+        length, letters, edits = len(query.value), set(query.value), query.distance
+        terms = [term for term in self._dictionary(self._slots[query.field]) if -edits <= len(term) - length <= edits]
+        return [term for term in terms if len(letters.difference(term)) <= edits and query.matches(term)]
+
     def value_counts(self, query: q.Query, field: str, limit: int | None) -> tuple[list[tuple[q.Value, int]], int]:
         if field not in self._slots:
             return [], 0
@@ -336,7 +344,11 @@ class TantivySnapshot:
                     q.Terms(query.field, [term for term, _ in terms if query.matches(term)]), slot, budget
                 )
             case q.Regexp():
-                return Native.regex_query(schema, slot, query.pattern)
+                with suppress(ValueError):  # tantivy limits an automaton to 1,000 states.
+                    if not query.others:
+                        return Native.regex_query(schema, slot, query.pattern)
+                matching: list[q.Value] = [*filter(query.matches, self._dictionary(slot))]
+                return self._unscored(q.Terms(query.field, matching), slot, budget)
             case q.Wildcard():
                 parts = map(_regex, query.parts)
                 return Native.regex_query(schema, slot, ("(?si)" if query.ignore_case else "(?s)") + ".*".join(parts))
@@ -349,11 +361,14 @@ class TantivySnapshot:
         inclusive = (query.include_lower or query.lower is None, query.include_upper or query.upper is None)
         return Native.range_query(schema, slot, kind, bounds[0], bounds[1], inclusive[0], inclusive[1])
 
-    def _terms_in(self, query: q.Range, slot: str) -> list[str]:
-        """Returns the terms in a range. The binding offers string ranges only through its unsafe query parser."""
+    def _dictionary(self, slot: str) -> list[str]:
         if slot not in self._dictionaries:
             self._dictionaries[slot] = sorted(term for term, _ in self._searcher.terms_with_prefix(slot, ""))
-        terms = self._dictionaries[slot]
+        return self._dictionaries[slot]
+
+    def _terms_in(self, query: q.Range, slot: str) -> list[str]:
+        """Returns the terms in a range. The binding offers string ranges only through its unsafe query parser."""
+        terms = self._dictionary(slot)
         start = 0 if query.lower is None else bisect_left(terms, str(query.lower))
         end = len(terms) if query.upper is None else bisect_right(terms, str(query.upper))
         return [term for term in terms[start:end] if query.contains(term)]

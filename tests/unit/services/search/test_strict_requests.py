@@ -58,7 +58,6 @@ def plan(query, *, is_strict):
         {"match_bool_prefix": {"t": {"query": "a b", "operator": "and", "minimum_should_match": 1}}},
         {"multi_match": {"query": "a b", "operator": "AND", "minimum_should_match": 1}},
         {"multi_match": {"query": "a b", "type": "cross_fields", "fuzziness": 1}},
-        {"multi_match": {"query": "a b", "type": "bool_prefix", "slop": 1}},
         {"multi_match": {"query": "a", "lenient": False}},
         {"query_string": {"query": "a", "lenient": False}},
         {"query_string": {"query": "a", "default_field": "t", "fields": ["city"]}},

@@ -1,0 +1,54 @@
+"""Rewrites the queries whose terms depend on the statistics of a shard."""
+
+from heapq import nsmallest
+from math import log
+
+from msgspec.structs import replace
+
+from services.search.engine import query as q
+from services.search.engine.interface import Snapshot
+
+
+def _term(field: str, term: str) -> q.Query:
+    return q.Term(field, term) if field[0] == "t" else q.Terms(field, [term])
+
+
+def _bm25_idf(snapshot: Snapshot, frequency: int) -> float:
+    return log(1 + (snapshot.row_count - frequency + 0.5) / (frequency + 0.5))
+
+
+def rewrite_fuzzy(snapshot: Snapshot, query: q.BestFuzzy) -> q.Query:
+    """Returns the most similar terms. As in Lucene, all are scored as if they were as frequent as the most frequent."""
+    fuzzy = query.query
+    assert isinstance(fuzzy, q.Fuzzy)
+    nearer = [replace(fuzzy, distance=edits) for edits in range(fuzzy.distance)]
+
+    def similarity(term: str) -> float:
+        edits = next((each.distance for each in nearer if each.matches(term)), fuzzy.distance)
+        return 1 - edits / max(1, min(len(term), len(fuzzy.value)))
+
+    best = nsmallest(query.terms_max, snapshot.matching_terms(fuzzy), lambda term: (-similarity(term), term))
+    frequencies = {term: snapshot.count(_term(fuzzy.field, term)) for term in best}
+    idf = _bm25_idf(snapshot, max(frequencies.values(), default=0))
+    clauses: list[q.Query] = []
+    for term, frequency in frequencies.items():
+        correction = idf / _bm25_idf(snapshot, frequency) if fuzzy.field[0] == "t" else 1
+        clauses.append(q.Boost(_term(fuzzy.field, term), max(0, similarity(term)) * correction))
+    return q.any_of(clauses)
+
+
+def rewrite_like(snapshot: Snapshot, query: q.Like) -> q.Query:
+    """Returns the terms of each group that have the highest TF-IDF."""
+    documents, clauses = snapshot.count(q.All()), list[q.Query]()
+    for fields, counts in query.groups:
+        scored = []
+        for term, count in counts.items():
+            frequency, field = max(
+                ((snapshot.count(_term(own, term)), own) for own in fields), key=lambda each: each[0]
+            )
+            if max(1, query.documents_min) <= frequency <= query.documents_max:
+                scored.append((count * (1 + log((documents + 1) / (frequency + 1))), field, term))
+        best = nsmallest(query.terms_max, scored, lambda each: (-each[0], each[2]))
+        for score, field, term in best:
+            clauses.append(q.Boost(_term(field, term), query.boost * score / best[-1][0] if query.boost else 1.0))
+    return q.Bool(should=tuple(clauses), minimum=query.minimums[len(clauses)])
