@@ -5,6 +5,7 @@ A date is an integer of milliseconds since the epoch.
 
 import calendar
 import re
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
 from zoneinfo import ZoneInfo
@@ -23,6 +24,8 @@ _CYCLE_YEARS, _CYCLE_MS = 400, 146_097 * 86_400_000
 """The period after which the Gregorian calendar repeats."""
 _LENGTH_MAX = 200
 _EPOCH_SCALE = {"epoch_millis": 1, "epoch_second": 1000}
+_COMMON = re.compile(r"\d{4}-\d\d-\d\dT(?!24)\d\d:\d\d:\d\d(?:\.\d{3,6})?(?:Z|[+-]\d\d:[03]0)")
+"""The usual form of a timestamp, which `datetime.fromisoformat` parses several times faster."""
 _MATH = re.compile(r"(?:([+-]\d{1,9})|/)([yMwdhHms])")
 
 
@@ -54,6 +57,9 @@ def parse_date(text: str, formats: str, zone: tzinfo = UTC, round_up: bool = Fal
 
     With `nanos`, the result is in nanoseconds.
     """
+    if formats == DEFAULT_FORMAT and not (nanos or round_up) and _COMMON.fullmatch(text):
+        with suppress(ValueError):
+            return _to_ms(datetime.fromisoformat(text))
     for name in formats.split("||"):
         try:
             if name in _EPOCH_SCALE:

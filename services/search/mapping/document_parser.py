@@ -227,9 +227,9 @@ class Parser(msgspec.Struct, gc=False):
             try:
                 own = field.completion.keywords(field.analyzer, suggestion, node.values)
                 if any(len(each.encode()) > TERM_BYTES_MAX for each in own):
-                    raise ValueError(f"an input and its contexts are longer than {TERM_BYTES_MAX} bytes")
+                    raise ValueError(f"an input and its contexts exceed {TERM_BYTES_MAX} bytes in the field")
             except (ValueError, SearchError) as error:
-                self._reject(f"failed to parse field [{field.name}] of type [completion]: {error}", ILLEGAL_ARGUMENT)
+                self._reject(f"{error} [{field.name}]", ILLEGAL_ARGUMENT)
                 break
             self.size += VALUE_SIZE + sum(map(len, own)) + copied + sum(map(len, suggestion.contexts.values()))
             if self.size > self._size_max:

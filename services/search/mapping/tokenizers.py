@@ -34,7 +34,8 @@ _ADDRESS = re.compile(
     rf"(?<![^\W\u3040-\u9fff])(?:(?P<url>(?:https?|ftp)://(?:[\w.%-]{{1,64}}+(?::[\w.%-]{{1,64}}+)?@)?"
     rf"(?a:(?:{_LABELS})?{_LABEL}{_URL_REST}))"
     rf"|(?a:(?P<email>{_ATOM}(?:\.{_ATOM}){{0,8}}@{_LABELS}[a-z]{{2,24}}(?![a-z0-9])\.?)"
-    rf"|{_LABELS}(?:{_COMMON_DOMAINS})(?!\w|\.[a-z])(?:\.|{_URL_REST})|file://{_PATH}))",
+    rf"|{_LABELS}(?:{_COMMON_DOMAINS})(?!\w|\.[a-z])(?:\.|{_URL_REST})"
+    rf"|\d{{1,3}}(?:\.\d{{1,3}}){{3}}(?=:\d|/){_URL_REST}|file://{_PATH}))",
     re.IGNORECASE,
 )
 """A URL or an email address. Every repetition before the path is bounded, so a search takes linear time."""

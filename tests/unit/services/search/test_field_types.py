@@ -12,7 +12,7 @@ pytest.importorskip("tantivy")
 
 from services.search.errors import SearchError
 from services.search.mapping.completion import Suggestion, decode_suggestion
-from services.search.mapping.dates import format_date, parse_date
+from services.search.mapping.dates import DEFAULT_FORMAT, format_date, parse_date
 from services.search.mapping.documents import (
     Document,
     decode_stored,
@@ -189,6 +189,13 @@ def test_only_unpaired_surrogates_are_replaced():
 def test_date_formats(name, text):
     assert format_date(ms := parse_date("2021-1-3T16:5", "date_optional_time"), name) == text
     assert parse_date(text, name) == ms == 1_609_689_900_000
+
+
+@pytest.mark.parametrize(
+    "text", ["1969-12-31T23:59:59.9995Z", "2024-02-29T01:02:03-03:30", "0001-01-01T00:00:00+01:00"]
+)
+def test_common_timestamps_are_parsed_like_others(text):
+    assert parse_date(text, DEFAULT_FORMAT) == parse_date(text, "strict_date_optional_time")
 
 
 def test_random_values_are_indexed_or_rejected():
