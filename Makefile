@@ -170,8 +170,11 @@ dynamodb-tests: setup ## run the DynamoDB conformance suite (SUITE=DIR, a checko
 pynamodb-tests: setup build/pynamodb/.stamp ## run PynamoDB's integration tests (PYNAMODB=DIR, a checkout of pynamodb/PynamoDB at 2f8e8bb)
 	@$(BIN)/python -m tests.conformance.documents.pynamodb_suite "$(PYNAMODB)"
 
-search-tests: setup build/search-suites/.stamp ## run OpenSearch clients' test suites (OPENSEARCH_PY=DIR, MODELSEARCH=DIR: checkouts of opensearch-py, django-modelsearch)
-	@$(BIN)/python -m tests.conformance.search.suites "$(OPENSEARCH_PY)" "$(MODELSEARCH)"
+search-tests: setup build/search-suites/.stamp $(if $(HAYSTACK),opensearch-peer build/gdal/lib/libgdal.so) ## run search clients' test suites (OPENSEARCH_PY=DIR, MODELSEARCH=DIR, HAYSTACK=DIR: checkouts of opensearch-py, django-modelsearch, django-haystack)
+	@$(BIN)/python -m tests.conformance.search.suites "$(OPENSEARCH_PY)" "$(MODELSEARCH)" "$(HAYSTACK)"
+
+search-application-tests: setup opensearch-peer jaeger-peer ## test search with Jaeger, Spring Data, LangChain, Elasticsearch's clients and six applications' requests (needs micromamba, npm, java, mvn)
+	@$(PYTEST) --timeout 900 tests/conformance/search/*_suite.py
 
 iceberg-tests: setup iceberg-peer ## run Iceberg's REST Compatibility Kit against the catalog
 	@$(BIN)/python -m tests.conformance.tables.compatibility_kit
@@ -453,11 +456,12 @@ build/elasticmq/.stamp build/iceberg/.stamp build/kafka/.stamp build/rest-spec/.
 	@mvn --quiet --batch-mode --file $^ dependency:copy-dependencies -DoutputDirectory="$$PWD/build/$(PEER)/lib"
 	@touch $@
 
+build/gdal/%: CONDA_PACKAGE = libgdal-core geos
 build/jaeger/%: CONDA_PACKAGE = jaeger-all-in-one=1.31
 build/opensearch/%: CONDA_PACKAGE = opensearch=3.5.0
 build/seaweedfs/%: CONDA_PACKAGE = seaweedfs=4.18
 
-build/jaeger/bin/jaeger-all-in-one build/opensearch/libexec/opensearch/bin/opensearch build/seaweedfs/bin/weed:
+build/gdal/lib/libgdal.so build/jaeger/bin/jaeger-all-in-one build/opensearch/libexec/opensearch/bin/opensearch build/seaweedfs/bin/weed:
 	@$(call require_program,micromamba,install it first)
 	@micromamba create --yes --quiet --prefix "$$PWD/build/$(PEER)" --channel conda-forge $(CONDA_PACKAGE)
 
