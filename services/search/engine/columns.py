@@ -15,6 +15,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 Array: TypeAlias = NDArray[Any]
+COMPUTED_SCORE_MAX = 1e30
+"""The limit on a computed score, which leaves room for boosts and sums in 32-bit floats."""
 _TERM_BYTES = 64
 """The memory of a string in a list, without its characters."""
 
@@ -143,6 +145,31 @@ class Column:
         mask = np.zeros(len(self), bool)
         mask[self.owners[selected]] = True
         return mask
+
+
+class Vectors(NamedTuple):
+    """Ascending rows, a float32 matrix of their vectors, and the squared length of each vector."""
+
+    rows: Array
+    matrix: Array
+    squares: Array
+
+    @classmethod
+    def of(cls, rows: Array, values: Sequence[Sequence[bytes]]) -> "Vectors":
+        """Returns the vectors of some rows, given a list of at most one packed vector for each."""
+        rows = rows[np.fromiter(map(bool, values), bool, len(values))]
+        flat = np.frombuffer(b"".join(chain.from_iterable(values)), "<f4")
+        matrix = flat.reshape(len(rows), len(flat) // max(len(rows), 1))
+        return cls(rows, matrix, np.einsum("ij,ij->i", matrix, matrix, dtype=np.float64))
+
+    @property
+    def nbytes(self) -> int:
+        return sum(each.nbytes for each in self)
+
+
+def rounded(scores: Array) -> Array:
+    """Rounds scores to 32-bit floats, which hides the differences between the arithmetic of processors."""
+    return np.clip(scores, -COMPUTED_SCORE_MAX, COMPUTED_SCORE_MAX).astype(np.float32).astype(np.float64)
 
 
 def value_type(field: str) -> type[np.float64 | np.int64]:

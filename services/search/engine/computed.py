@@ -12,9 +12,11 @@ from msgspec.structs import replace
 
 from services.search.engine import query as q
 from services.search.engine.columns import Array, Matches
+from services.search.engine.functions import function_score
 from services.search.engine.geo import contains
 from services.search.engine.interface import QueryFailed, Snapshot
 from services.search.engine.term_selection import rewrite_fuzzy, rewrite_like
+from services.search.engine.vectors import nearest
 from services.search.engine.verification import match_routing
 from services.search.mapping.fields import NODE
 
@@ -148,6 +150,10 @@ def _evaluate(snapshot: Snapshot, query: q.Computed, scores: bool) -> Matches:
             found = snapshot.matches(query.query, True)
             with np.errstate(over="ignore"):
                 return found.take(found.scores.astype(np.float32) >= np.float32(query.minimum))
+        case q.FunctionScore():
+            return function_score(snapshot, query) if scores else snapshot.matches(query.query)
+        case q.Nearest():
+            return nearest(snapshot, query)
         case q.Within():
             found = snapshot.matches(query.query, scores)
             points = snapshot.column(query.field, found.rows)

@@ -8,7 +8,7 @@ import msgspec
 from services.search.engine.query import Fuzzy, Query, Value
 
 if TYPE_CHECKING:
-    from services.search.engine.columns import Array, Column, Matches
+    from services.search.engine.columns import Array, Column, Matches, Vectors
 
 ResultT = TypeVar("ResultT")
 Address: TypeAlias = Any
@@ -75,6 +75,9 @@ class Snapshot(Protocol):
 
     def column(self, field: str, rows: "Array | None" = None) -> "Column":
         """Returns the values of a field in the given rows, or in all rows. Those of deleted rows are arbitrary."""
+
+    def vectors(self, field: str, rows: "Array") -> Iterator["Vectors"]:
+        """Yields the vectors of the ascending rows in blocks of a limited size, which can include other rows."""
 
     def addresses(self, rows: "Array") -> list[Address]:
         """Returns the address of each row."""

@@ -11,12 +11,15 @@ from typing import Any, Literal, TypeAlias
 
 from msgspec import Struct
 
+from services.search.engine.score_functions import Function, Similarity
 from services.search.mapping.geo import encode_point
 
 Value: TypeAlias = str | int | float
 DEFAULT_EXPANSIONS = 50
 """The number of terms to which OpenSearch and tantivy expand the prefix of a phrase by default."""
 REGEXP_BYTES_MAX = 512 << 10
+SCORE_MAX = 3.4028234663852886e38
+"""The highest 32-bit float."""
 EARTH_RADIUS_M = 6_371_008.7714
 
 
@@ -262,6 +265,45 @@ class Routed(Computed, frozen=True, tag="routed"):
     values: "Unscored"
 
 
+class Weighted(_Node, frozen=True):
+    """A function times a weight, for the documents that match `filter`. A function of None is 1."""
+
+    function: Function | None
+    weight: float = 1.0
+    filter: "Query | None" = None
+
+
+class FunctionScore(Computed, frozen=True, tag="function_score"):
+    """Combines the functions by `score_mode`, and the result with the score of `query` by `boost_mode`."""
+
+    functions: tuple[Weighted, ...]
+    score_mode: str = "multiply"
+    boost_mode: str = "multiply"
+    max_boost: float = SCORE_MAX
+
+
+class Nearest(Computed, frozen=True, tag="nearest"):
+    """Keeps the `k` matches that are most similar and reach `min_score`, or all that reach it if `k` is 0.
+
+    Every match must have a vector. With `parent`, only the best match for each value of that field counts.
+    """
+
+    function: Similarity
+    k: int
+    min_score: float = 0.0
+    parent: str = ""
+
+
+class Rescore(_Node, frozen=True):
+    """Combines the weighted scores of the first `window` matches with those of `query`. It is not a query node."""
+
+    query: "Query"
+    window: int
+    query_weight: float
+    weight: float
+    mode: str
+
+
 class Resolved(Computed, frozen=True, tag="resolved"):
     """The matches of a computed node in one snapshot, as the arrays of `columns.Matches`. It is never sent."""
 
@@ -272,8 +314,8 @@ class Resolved(Computed, frozen=True, tag="resolved"):
 Unscored: TypeAlias = Terms | Range | Wildcard | Fuzzy | Regexp
 Query: TypeAlias = (
     All | Term | Terms | Phrase | Range | Wildcard | Fuzzy | Regexp | Bool | DisMax | Boost | Marker
-    | Join | MinScore | Within | Resolved
     | BestFuzzy | Like | Routed
+    | Join | MinScore | Within | FunctionScore | Nearest | Resolved
 )  # fmt: skip
 UNSCORED = (All, Terms, Range, Wildcard, Fuzzy, Regexp)
 """The leaves whose score is 1."""

@@ -9,7 +9,7 @@ from weakref import WeakSet
 import msgspec
 
 CACHE_BYTES_MAX = 512 << 20
-ENTRIES_MAX = 256
+ENTRIES_MAX = 2048
 """The limit on the entries of one segment or snapshot."""
 
 _lock = threading.Lock()

@@ -15,7 +15,7 @@ from tantivy import DocAddress
 from tantivy import Query as Native
 
 from services.search.engine import query as q
-from services.search.engine.columns import Array, Column, Matches, offsets_of, value_type
+from services.search.engine.columns import Array, Column, Matches, Vectors, offsets_of, value_type
 from services.search.engine.computed import combine
 from services.search.engine.real.array_cache import ArrayCache, Segment
 from services.search.mapping.documents import decode_stored
@@ -23,6 +23,8 @@ from services.search.mapping.fields import MARKS, NODE
 
 BATCH_ROWS = 100_000
 """The rows of one call into the binding, which holds the interpreter lock while it creates their objects."""
+VECTOR_BLOCK_ROWS = 1024
+"""The rows of a cached block of vectors. At the highest dimension a block takes 64 MB."""
 SPARSE_RATIO = 50
 """Rows are read directly, without filling the cache, if the snapshot has this many times more."""
 CACHED_LEAVES_MAX = 16
@@ -211,6 +213,23 @@ class ColumnReader:
         positions[arrays] = len(rows) + np.arange(len(arrays))
         several = Column.of(field, self._stored_values(field, rows[arrays]))
         return Column.concatenate(field, [singles, several]).take(positions)
+
+    def vectors(self, field: str, rows: Array) -> Iterator[Vectors]:
+        """Yields blocks that contain the vectors of the ascending rows."""
+        for segment, base in zip(self._segments, self._starts.tolist(), strict=False):
+            for start in range(0, segment.size, VECTOR_BLOCK_ROWS):
+                end = min(start + VECTOR_BLOCK_ROWS, segment.size)
+                wanted = rows[slice(*np.searchsorted(rows, (base + start, base + end)))]
+                if not len(wanted):
+                    continue
+                if (block := segment.cache.get((field, start))) is None:
+                    if len(wanted) * SPARSE_RATIO < end - start:
+                        yield Vectors.of(wanted, self._stored_values(field, wanted))
+                        continue
+                    own = np.arange(start, end)
+                    block = Vectors.of(own, self._stored_values(field, base + own))
+                    segment.cache.put((field, start), block, block.nbytes)
+                yield block._replace(rows=base + block.rows)
 
     def _stored_values(self, field: str, rows: Array) -> list[Any]:
         documents = map(self._searcher.doc, self.addresses(rows))

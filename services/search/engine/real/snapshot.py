@@ -18,7 +18,7 @@ from services.search.engine.interface import COUNT_ALL, Address, QueryFailed
 from services.search.engine.real.array_cache import Segment
 
 if TYPE_CHECKING:
-    from services.search.engine.columns import Array, Column, Matches
+    from services.search.engine.columns import Array, Column, Matches, Vectors
     from services.search.engine.real.column_reader import ColumnReader
 
 BM25_SCALE = 2.200000047683716  # 2.2 as a 32-bit float, so that a constant score of 1 stays exact
@@ -113,6 +113,9 @@ class TantivySnapshot:
 
     def column(self, field: str, rows: "Array | None" = None) -> "Column":
         return self._reader.column(field, rows, self._native)
+
+    def vectors(self, field: str, rows: "Array") -> Iterator["Vectors"]:
+        return self._reader.vectors(field, rows)
 
     def addresses(self, rows: "Array") -> list[Address]:
         return self._reader.addresses(rows)
