@@ -18,7 +18,7 @@ from services.search.mapping.fields import NODE
 from services.search.mapping.mapping import Mapping
 from services.search.peers import PointRequest
 from services.search.plan import Plan, ShardResult
-from services.search.query.request import compile_search
+from services.search.query.request import check_scroll, compile_search
 from services.search.result_size import ResultSize, new_shard_results_size
 
 SHARD_PAGE_BYTES_MIN = 1 << 20
@@ -108,6 +108,7 @@ class SearchScope(Struct):
     allowed_keys: set[bytes] | None = None
     boosts: dict[str, float] | None = None
     terminate_after: int = 0
+    is_scroll: bool = False
     is_strict: bool = False
     """Set if the hits will be written. An error in any index then fails the request."""
 
@@ -131,6 +132,8 @@ def compile_cursors(
         if scope.boosts and (boost := scope.boosts.get(index.name, 1)) != 1:
             query = {"match_all": {}} if body.get("query") is None else body["query"]
             own = body | {"query": {"bool": {"must": [query], "boost": boost}}}
+        if scope.is_scroll:
+            check_scroll(body, mappings[at])
         try:
             plan = compile_search(index.name, mappings[at], own, now_ms, alias_filter, is_strict=scope.is_strict)
         except SearchError as failure:

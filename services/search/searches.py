@@ -7,10 +7,12 @@ behind or being rebuilt.
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from itertools import starmap
 from typing import Any, Literal, cast
 
 import grpc
 import grpc.aio
+from msgspec.structs import replace
 
 from cluster.pipeline.faults.rule import PARTIAL, STALE
 from cluster.service.members import ClusterIdentity
@@ -22,6 +24,7 @@ from services.search.cursors import TIMEOUT, Cursor, Scroll, SearchScope, TimedS
 from services.search.documents import FAILURES, DocumentStore, to_search_error
 from services.search.engine.interface import QueryFailed, SearchIndexes, Snapshot
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
+from services.search.execution.groups import groups_to_expand
 from services.search.execution.search import ShardSearch, advance_scroll, merge_results
 from services.search.faults import CallFaults, rejected_execution
 from services.search.feeder import Feeder
@@ -145,15 +148,35 @@ class Searches:
                 await asyncio.gather(
                     *(self._search_shard(each, joined, timeout_s, not is_scroll, faults) for each in search.cursors)
                 )
+            if search.shard_order:
+                await _convert_shard_doc(search)
+            if search.plan.page.collapse is not None:
+                await self._expand_groups(search, joined, timeout_s)
         finally:
             self._running -= 1
-        if search.shard_order:
-            await _convert_shard_doc(search)
         has_timed_out = faults is not None and _drop_shard_result(search.cursors, faults, partial_results)
         page = self._merge(
             search, is_first=True, typed_keys=typed_keys, partial_results=partial_results, advance=is_scroll
         )
         return page | {"timed_out": True} if has_timed_out else page
+
+    async def _expand_groups(self, search: Scroll, joined: ReadRound, timeout_s: float) -> None:
+        """Asks the shards for the inner hits of the collapsed groups on the page."""
+
+        async def expand(cursor: Cursor, first: ShardResult) -> None:
+            second = replace(cursor, plan=replace(cursor.plan, groups=groups), result=None)
+            if cursor.opened is None:  # Another member has answered.
+                await self._search_shard(second, joined, timeout_s, True, None)
+            else:
+                try:
+                    await self._search_locally(second, cursor.opened[0].snapshot, timeout_s)
+                except FAILURES as error:
+                    second.error = to_search_error(error)
+            cursor.error, cursor.result = second.error, second.result and replace(first, groups=second.result.groups)
+
+        answered = [(each, each.result) for each in search.cursors if each.result]
+        if groups := groups_to_expand(search.plan, [result for _, result in answered]):
+            await asyncio.gather(*starmap(expand, answered))
 
     async def next_page(self, scroll: Scroll) -> dict[str, Any]:
         """Returns the next page. If a shard fails, the page fails and can be requested again."""

@@ -88,6 +88,7 @@ class SearchRunner:
             search, targets, extra["pit_id"] = await self._prepare_point(call, catalog, body, scope)
         else:
             targets = open_targets(catalog, reader or call.caller, index, expansion)
+            scope.is_scroll = is_scroll
             if has_scope_options:
                 body = _apply_scope_options(body, scope, targets, "max_slices_per_scroll" if is_scroll else None)
             search = await self.prepare(call, catalog, targets, body, scope)
