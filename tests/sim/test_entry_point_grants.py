@@ -26,6 +26,8 @@ SEARCH_BODIES = {
     "_delete_by_query": EVERYTHING,
     "_doc": "{}",
     "_create": "{}",
+    "_explain": EVERYTHING,
+    "_field_caps": '{"fields": "*"}',
 }
 REJECTED_WITHOUT_INDEX = {"_bulk", "_mget", "_msearch", "_template", "_index_template", "_analyze"}
 
@@ -54,7 +56,8 @@ def test_every_search_route_applies_a_denial(name: str) -> None:
         for method, template in routes:
             endpoint = next(iter(re.findall(r"/(_\w+)", template)), "")
             body = "" if method == "DELETE" else SEARCH_BODIES.get(endpoint, "").replace("NAME", name)
-            path = template.format(index=name, name="docs" if endpoint == "_stats" else "1")
+            path = template.format(index=name, name={"_stats": "docs", "_block": "write"}.get(endpoint, "1"))
+            path += "?keep_alive=1m" * template.endswith(("}/_pit", "}/_search/point_in_time"))
             text = (await session.http("ann", method, path, body))[1]
             if "{index}" in template or endpoint in REJECTED_WITHOUT_INDEX:
                 assert "security_exception" in text, (method, path, text)
