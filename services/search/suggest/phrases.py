@@ -4,6 +4,7 @@ The index has no total term frequencies. Document frequencies replace them, and 
 """
 
 from heapq import nlargest
+from itertools import groupby
 from math import exp, log, log10
 
 import msgspec
@@ -79,6 +80,12 @@ def _replacements(dictionary: Dictionary, suggester: PhraseSuggester, word: str)
     return dict(nlargest(CANDIDATES_MAX, found.items(), key=lambda item: item[1]))
 
 
+def _highlight(path: tuple[str, ...], words: list[str], tags: tuple[str, str]) -> str:
+    """Returns a phrase with tags around each run of corrected words."""
+    runs = groupby(zip(path, words, strict=True), lambda pair: pair[0] != pair[1])
+    return " ".join(" ".join(new for new, _ in run).join(tags if differs else ("", "")) for differs, run in runs)
+
+
 def suggest_phrases(dictionary: Dictionary, mapping: Mapping, suggester: PhraseSuggester) -> Entry:
     """Returns the most probable corrections that are more probable than the text itself, by the given confidence."""
     field, words = mapping.fields.get(suggester.field), suggester.words
@@ -103,8 +110,6 @@ def suggest_phrases(dictionary: Dictionary, mapping: Mapping, suggester: PhraseS
     for score, path in sorted((-score, path) for beam in beams.values() for score, path in beam)[
         : suggester.shard_size
     ]:
-        marked = (
-            new if new == old else new.join(suggester.tags or ("", "")) for new, old in zip(path, words, strict=True)
-        )
-        options.append(Option(" ".join(path), exp(-score), highlighted=" ".join(marked) if suggester.tags else ""))
+        highlighted = _highlight(path, words, suggester.tags) if suggester.tags else ""
+        options.append(Option(" ".join(path), exp(-score), highlighted=highlighted))
     return Entry(options, cutoff)

@@ -39,7 +39,7 @@ async def test_spelling(index):
     assert found == [("fox", pytest.approx(2 / 3), 2), ("foxes", 0.5, 1), ("red", pytest.approx(2 / 3), 1)]
     assert await options(index, "foxx", "text", term={"field": "t", "max_edits": 1}) == [("fox",)]
     phrase = {"field": "t", "max_errors": 2, "size": 1, "highlight": {"pre_tag": "[", "post_tag": "]"}}
-    assert await options(index, "redd foxx", "highlighted", phrase=phrase) == [("[red] [fox]",)]
+    assert await options(index, "redd foxx", "highlighted", phrase=phrase) == [("[red fox]",)]
 
 
 async def test_completions(index):
