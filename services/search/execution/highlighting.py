@@ -1,8 +1,7 @@
 """Marks the terms of a query in the text of a hit."""
 
 import html
-from collections.abc import Callable, Iterator
-from functools import lru_cache
+from collections.abc import Iterator
 from typing import Any
 
 from services.search.engine import query as q
@@ -28,27 +27,10 @@ def _matches(query: q.Query, tokens: list[Token], key: str | None) -> Iterator[T
             case q.Terms():
                 values = set(leaf.values)
                 yield from (token for token in tokens if token.term in values)
-            case q.Wildcard() | q.Fuzzy():
+            case q.Wildcard() | q.Fuzzy() | q.Regexp():
                 yield from (token for token in tokens if leaf.matches(token.term))
-            case q.Regexp():
-                yield from (token for token in tokens if _matcher(leaf.pattern)(token.term))
             case q.Phrase():
                 yield from _phrase_matches(leaf, tokens)
-
-
-@lru_cache(4)
-def _matcher(pattern: str) -> Callable[[str], object]:
-    """Returns a test for whole terms that takes linear time. No term passes it if RE2 cannot compile the pattern."""
-    import re2
-
-    options = re2.Options()
-    options.log_errors = False
-    try:
-        compiled = re2.compile(pattern, options)
-    except re2.error:
-        return lambda _: False
-    re2.purge()  # The module caches 128 patterns of any size.
-    return compiled.fullmatch  # type: ignore[no-any-return]
 
 
 def _phrase_matches(query: q.Phrase, tokens: list[Token]) -> Iterator[Token]:

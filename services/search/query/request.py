@@ -46,7 +46,6 @@ def compile_search(
     """
     options, compiler = Options("search", body), QueryCompiler(mapping, now_ms, is_strict=is_strict)
     compiler.leaves.index = index
-    compiler.needs_marker = False
     filters = [in_scope("")] if mapping.has_nested else []
     if alias_filter is not None:
         filters.append(compiler.compile(alias_filter))

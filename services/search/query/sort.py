@@ -13,6 +13,7 @@ from services.search.mapping.mapping import Mapping
 from services.search.options import Options, as_list, as_text
 from services.search.plan import SCORE, SortKey
 from services.search.query.dsl import QueryCompiler, in_scope
+from services.search.query.geo import UNIT_METERS
 from services.search.query.leaves import LONG_MAX
 
 SORT_KEYS_MAX = 16
@@ -20,15 +21,6 @@ ORIGINS_MAX = 16
 _DATES = ("date", "date_nanos")
 _MODES = ("min", "max", "sum", "avg", "median")
 _DOUBLE = Field("", "double", "f:")
-_METERS = {
-    name: meters
-    for names, meters in (
-        ("in inch", 0.0254), ("yd yards", 0.9144), ("ft feet", 0.3048), ("km kilometers", 1000.0),
-        ("nm nmi nauticalmiles", 1852.0), ("mm millimeters", 0.001), ("cm centimeters", 0.01),
-        ("mi miles", 1609.344), ("m meters", 1.0),
-    )
-    for name in names.split()
-}  # fmt: skip
 
 
 def missing_sort_value(key: SortKey) -> Any:
@@ -109,7 +101,9 @@ def _nested(compiler: QueryCompiler, options: Options, scope: str) -> tuple[q.Qu
 
 
 def _distance_key(mapping: Mapping, options: Options, key: SortKey) -> SortKey:
-    unit_m = _METERS[options.choice("unit", _METERS, "m")]
+    unit_m = UNIT_METERS.get(unit := options.text("unit", "m"), 0.0)
+    if not unit_m:
+        raise options.error(f"has the unknown distance unit [{unit}]")
     is_plane = options.choice("distance_type", ("arc", "plane"), "arc") == "plane"
     is_strict = options.choice("validation_method", ("strict", "coerce", "ignore_malformed"), "strict") == "strict"
     unmapped_type = "geo_point" if options.flag("ignore_unmapped") else ""

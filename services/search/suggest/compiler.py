@@ -1,6 +1,9 @@
 """Compiles the `suggest` option of a search request."""
 
+from itertools import takewhile
 from typing import Any
+
+from msgspec.structs import replace
 
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.analysis import Analyzer
@@ -10,6 +13,8 @@ from services.search.mapping.geo import geohash, geohash_box, normalize_point, p
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.tokenizers import Token
 from services.search.options import Options, as_list, as_text
+from services.search.query.leaves import PATTERN_LENGTH_MAX
+from services.search.query.regexp import compile_regexp, parse_flags
 from services.search.suggest.messages import (
     CompletionSuggester,
     ContextFilter,
@@ -26,7 +31,7 @@ TOTAL_TEXT_LENGTH_MAX = 16_384
 """The limit on the texts of all suggesters. They can share one text, so a small request can repeat it."""
 OPTIONS_MAX = 10_000
 PHRASE_OPTIONS_MAX = 100
-PHRASE_WORDS_MAX = 64
+PHRASE_WORDS_MAX = 32
 GENERATORS_MAX = 8
 CONTEXT_VALUES_MAX = 1024
 
@@ -40,9 +45,8 @@ def compile_suggesters(mapping: Mapping, body: dict[str, Any]) -> list[Suggester
     suggesters, length = [], 0
     for name, definition in request.unread.items():
         outer = Options(name, definition)
-        if outer.get("regex") is not None:
-            raise unsupported("a completion with [regex]")
-        if (value := outer.get("prefix", outer.get("text", shared_text))) is None:
+        regex, own_text = outer.get("regex"), outer.get("prefix", outer.get("text"))
+        if (value := next((each for each in (regex, own_text, shared_text) if each is not None), None)) is None:
             raise SearchError(ILLEGAL_ARGUMENT, "The required text option is missing")
         length += len(text := as_text(value))
         if len(text) > TEXT_LENGTH_MAX or length > TOTAL_TEXT_LENGTH_MAX:
@@ -54,7 +58,8 @@ def compile_suggesters(mapping: Mapping, body: dict[str, Any]) -> list[Suggester
         analyzer = field.search_analyzer or field.analyzer or mapping.analysis.analyzer("keyword")
         if own := options.text("analyzer", ""):
             analyzer = mapping.analysis.analyzer(own)
-        suggesters.append(build(mapping, name, text, field, analyzer, options))
+        suggester = build(mapping, name, text, field, analyzer, options)
+        suggesters.append(suggester if regex is None else _with_pattern(suggester, options))
         options.finish()
     return suggesters
 
@@ -154,6 +159,19 @@ def _completion(_: Mapping, name: str, text: str, field: Field, analyzer: Analyz
         _contexts(field.completion, options.object("contexts")),
         options.flag("skip_duplicates"),
     )
+
+
+def _with_pattern(suggester: Suggester, options: Options) -> Suggester:
+    """Returns a completion suggester that reads its text as a regular expression for the start of an input."""
+    if not isinstance(suggester, CompletionSuggester) or suggester.fuzziness is not None:
+        raise unsupported("[regex] in another suggester than a completion without [fuzzy]")
+    if len(text := suggester.text) > PATTERN_LENGTH_MAX:
+        raise unsupported(f"a pattern of more than {PATTERN_LENGTH_MAX} characters")
+    own = Options("regex", options.object("regex"))
+    flags = parse_flags(own.text("flags", "ALL"))
+    own.finish("max_determinized_states")
+    letters = "" if "|" in text else "".join(takewhile(str.isalnum, text))  # The last one can have a quantifier.
+    return replace(suggester, prefixes=[letters[:-1]], pattern=compile_regexp("", f"({text}).*", flags))
 
 
 def _fuzziness(body: Any) -> Fuzziness | None:

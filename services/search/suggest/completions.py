@@ -55,6 +55,8 @@ def _matches(snapshot: Snapshot, suggester: CompletionSuggester) -> Iterator[tup
         is_fuzzy = rules is not None and len(prefix) >= rules.min_length
         terms = snapshot.terms(suggester.key, prefix[: rules.prefix_length] if rules and is_fuzzy else prefix)
         keywords = list(map(itemgetter(0), terms))
+        if suggester.pattern is not None:
+            keywords = [each for each in keywords if suggester.pattern.matches(each.rpartition("\0")[0])]
         if rules is None or not is_fuzzy:
             yield keywords, len(prefix) if rules else 0
         elif keywords:

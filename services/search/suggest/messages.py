@@ -4,6 +4,8 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
+from services.search.engine.query import Regexp
+
 
 class Spelling(Struct, frozen=True):
     """Selects the terms of the index field `key` that can replace a word. The names are those of the options."""
@@ -78,6 +80,8 @@ class CompletionSuggester(_Suggester, frozen=True, tag="completion"):
     fuzziness: Fuzziness | None
     contexts: list[ContextFilter]
     skip_duplicates: bool
+    pattern: Regexp | None = None
+    """A further condition on the whole analyzed input."""
 
 
 Suggester: TypeAlias = TermSuggester | PhraseSuggester | CompletionSuggester

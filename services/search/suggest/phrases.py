@@ -20,7 +20,7 @@ from services.search.suggest.spelling import Dictionary
 SAMPLE_DOCUMENTS, SAMPLE_BYTES = 32, 16 << 10
 BEAM_WIDTH = 100
 """The number of partial phrases that are extended, for each number of corrected words."""
-CANDIDATES_MAX = 100
+CANDIDATES_MAX = 32
 """The limit on the replacements of one word from all generators."""
 
 

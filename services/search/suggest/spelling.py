@@ -1,7 +1,7 @@
 """Finds the terms of a shard that are similar to a word, by the rules of Lucene's `DirectSpellChecker`."""
 
 from collections.abc import Callable
-from functools import cache
+from functools import lru_cache
 from math import ceil
 
 from services.search.engine import query as q
@@ -9,6 +9,7 @@ from services.search.engine.interface import Snapshot
 from services.search.suggest.messages import Option, Spelling
 
 WORD_LENGTH_MAX = 255
+CACHED_FREQUENCIES_MAX = 65_536
 ORDERS: dict[str, Callable[[Option], tuple[float, float, str]]] = {
     "score": lambda option: (-option.score, -option.frequency, option.text),
     "frequency": lambda option: (-option.frequency, -option.score, option.text),
@@ -21,7 +22,7 @@ class Dictionary:
     def __init__(self, snapshot: Snapshot) -> None:
         self.snapshot = snapshot
         self.documents = snapshot.count(q.All())
-        self.frequency = cache(self._frequency)
+        self.frequency = lru_cache(CACHED_FREQUENCIES_MAX)(self._frequency)
         self._last_terms: tuple[str, str, list[tuple[str, int]]] = ("", "", [])
 
     def _frequency(self, key: str, term: str) -> int:

@@ -53,6 +53,9 @@ async def test_completions(index):
     assert await complete("nrivan", fuzzy={}) == [("Nirvana", 10)]
     assert await complete("f", "x", contexts={"kind": [{"context": "a", "prefix": True, "boost": 3}]}) == [("foo", 6)]
     assert await complete("f", "x", contexts={"place": {"lat": 52.2263, "lon": 4.543}}) == [("fog", 1)]
+    regex = {"s": {"regex": "n[io]r[vw]", "completion": {"field": "c", "skip_duplicates": True}}}
+    (entry,) = (await index.search({"suggest": regex}))["suggest"]["s"]
+    assert [each["text"] for each in entry["options"]] == ["Nirvana", "Norway"]
     await index.delete(["0"])
     assert await complete("ni") == [("nir", 0)]
 
