@@ -107,7 +107,8 @@ def complete(snapshot: Snapshot, suggester: CompletionSuggester, fetch: Callable
     options = []
     for (text, keyword, match), hit in zip(chosen.values(), fetch([each[2] for each in chosen.values()]), strict=True):
         contexts: dict[str, set[str]] = {}
-        for name, value, _ in _accepted(suggester.contexts, decode_suggestion(keyword)[1]):
+        accepted = sorted(_accepted(suggester.contexts, decode_suggestion(keyword)[1]), key=lambda each: -each[2])
+        for name, value, _ in accepted[: 1 if suggester.skip_duplicates else None]:
             contexts.setdefault(name, set()).add(value)
         head = {"text": text} | (
             {"contexts": {name: sorted(own) for name, own in contexts.items()}} if contexts else {}
