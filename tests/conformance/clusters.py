@@ -19,7 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
-from cluster.deployment.catalog import SERVICES
+from cluster.deployment.catalog import SERVICES, service_name
 from cluster.deployment.topology import PORTS_PER_NODE, Node
 from orrery.layout import node_names
 from plugin.local.liveness import is_alive
@@ -64,7 +64,7 @@ def orrery_nodes(base: int, service: str = "") -> list[Node]:
 def port_offsets(services: str) -> Iterator[int]:
     """Yields the offsets from the port base of the ports of some services, given as for `--services`."""
     for name, spec in SERVICES.items():
-        if {name, "all"} & set(services.split(",")):
+        if {name, "all"} & set(map(service_name, services.split(","))):
             yield from range(spec.first_port, spec.first_port + spec.processes * PORTS_PER_NODE)
 
 

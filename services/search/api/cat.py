@@ -7,7 +7,7 @@ from typing import Any
 
 from services.search.api.alias_actions import select_aliases
 from services.search.api.cluster import API_VERSION, CLUSTER_NAME, active_percent
-from services.search.api.indexes import find_indexes
+from services.search.api.indexes import find_indexes, split_patterns
 from services.search.api.rest import Call, RestApi
 from services.search.api.templates import stored_templates
 from services.search.catalog import Index
@@ -119,9 +119,9 @@ class CatApi:
         return _table(call, "epoch timestamp count", [(*_time(call), sum(self._size(each)[0] for each in found))])
 
     async def cat_aliases(self, call: Call, name: str = "*") -> Any:
-        rows = []
+        rows, patterns = [], split_patterns(name)
         for each in await find_indexes(self._catalog, call, ""):
-            for alias in select_aliases(name.split(","), each.aliases):
+            for alias in select_aliases(patterns, each.aliases):
                 definition = each.aliases[alias]
                 is_write_index = _cell(definition.get("is_write_index", "-"), "")
                 rows.append((alias, each.name, "*" if "filter" in definition else "-", "-", "-", is_write_index))

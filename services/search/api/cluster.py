@@ -6,9 +6,9 @@ from collections.abc import Callable
 from operator import eq, ge, gt, le, lt
 from typing import Any
 
-from services.search.api.indexes import find_indexes, render_settings, settings_of
+from services.search.api.indexes import find_indexes, render_settings, settings_of, split_patterns
 from services.search.api.rest import ACKNOWLEDGED, BODY_BYTES_MAX, Call, RestApi
-from services.search.catalog import BLOCKS, Catalog, Index
+from services.search.catalog import BLOCKS, Catalog, Index, choose_shard
 from services.search.catalog_store import CatalogStore
 from services.search.cluster_settings import DEFAULTS, SCOPES, stored_settings, update_settings
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
@@ -19,7 +19,6 @@ API_VERSION = "3.5.0"
 CLUSTER_NAME = "orrery"
 WAIT_S_MAX = 600.0
 POLL_INTERVAL_S = 0.25
-NODE_FILTERS_MAX = 100
 _BUILD = {"build_type": "orrery", "build_hash": "unknown"}
 _ROLES = ("cluster_manager", "data")
 _ELASTICSEARCH_NODE = {
@@ -191,9 +190,7 @@ class ClusterApi:
             raise unsupported(f"the request [_nodes/{metrics or name}]")
         if not metrics and _NODE_METRICS.issuperset(name.split(",")):
             name, metrics = "_all", name
-        if len(filters := name.split(",")) > NODE_FILTERS_MAX:
-            raise SearchError(ILLEGAL_ARGUMENT, f"a request can have at most {NODE_FILTERS_MAX} node filters")
-        sections, found = set((metrics or "_all").split(",")), {}
+        filters, sections, found = split_patterns(name), set((metrics or "_all").split(",")), {}
         for node in await self._nodes.live():
             if not any(glob_matches(pattern, each) for pattern in filters for each in self._names(node)):
                 continue
@@ -260,14 +257,14 @@ class ClusterApi:
         return state
 
     async def search_shards(self, call: Call, index: str = "") -> Any:
-        live, routing = await self._nodes.live(), call.names("routing")
-        patterns = [each for each in index.split(",") if "*" in each][:NODE_FILTERS_MAX]
+        live, routing = await self._nodes.live(), [*filter(None, split_patterns(call.options.text("routing", "")))]
+        patterns = split_patterns(",".join(each for each in index.split(",") if "*" in each))
         shards, indexes, names = [], {}, set(index.split(","))
         for entry, query in (await self._catalog.read()).resolve(index, call.caller, "read", call.expansion()):
             if entry.is_closed:
                 continue
             keys = entry.shard_keys
-            routed = set(map(entry.route, routing) if routing else keys)
+            routed = {choose_shard(keys, each) for each in routing} or set(keys)
             shards += [self._copies(entry, at, live) for at, key in enumerate(keys) if key in routed]
             aliases = [
                 alias

@@ -42,7 +42,8 @@ def render_settings(call: Call, flat: dict[str, Any]) -> dict[str, Any]:
     return flat if call.flag("flat_settings") else nest_settings(flat)
 
 
-def _patterns(text: str) -> list[str]:
+def split_patterns(text: str) -> list[str]:
+    """Splits a comma-separated list. Raises SearchError if it is too long to compare with every name."""
     if len(patterns := text.split(",")) > PATTERNS_MAX:
         raise SearchError(ILLEGAL_ARGUMENT, f"a request can have at most {PATTERNS_MAX} names or patterns")
     return patterns
@@ -52,7 +53,7 @@ def _select_settings(call: Call, settings: dict[str, Any], names: str) -> dict[s
     if names == "_all" and not call.flag("flat_settings"):
         return {"index": settings}
     flat = {f"index.{key}": value for key, value in flatten_settings(settings).items()}
-    patterns = _patterns("*" if names == "_all" else names)
+    patterns = split_patterns("*" if names == "_all" else names)
     return render_settings(call, {key: flat[key] for key in flat if any(glob_matches(each, key) for each in patterns)})
 
 
@@ -207,7 +208,7 @@ class IndexApi:
         return {each.name: {"mappings": each.mappings} for each in await self._find(call, index)}
 
     async def get_field_mapping(self, call: Call, name: str, index: str = "") -> Any:
-        patterns, budget = _patterns(name), self._catalog.budget()
+        patterns, budget = split_patterns(name), self._catalog.budget()
         return {
             each.name: {"mappings": await budget.run(partial(_field_mappings, each, patterns), [each] * len(patterns))}
             for each in await self._find(call, index)

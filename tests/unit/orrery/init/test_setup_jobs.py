@@ -69,7 +69,7 @@ def test_the_job_of_a_server_that_stays_in_compose_is_not_converted(server, link
 
 def test_a_job_may_depend_on_an_unrelated_server_that_stays():
     job = "{image: minio/mc, command: mb m/abc, depends_on: [search]}"
-    assert convert(f"{PLAIN}  search: {{image: elasticsearch:8.1.0}}\n  job: {job}\n")["create"] == {"buckets": ["abc"]}
+    assert convert(f"{PLAIN}  search: {{image: elasticsearch:6.8.0}}\n  job: {job}\n")["create"] == {"buckets": ["abc"]}
 
 
 def test_minio_keeps_its_domain_and_the_job_that_uses_its_alias():
