@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from services.search.engine.query import Query
+from services.search.engine.query import Query, Rescore
 from services.search.suggest.messages import Entry, Suggester
 
 SCORE = "_score"
@@ -96,6 +96,7 @@ class Page(Struct, frozen=True):
     ids: bool = True
     whole_source: bool = False
     """Whether the source includes the fields that the mapping's `_source` omits, so that it can be written again."""
+    rescore: list[Rescore] = []
 
 
 class Aggregation(Struct, frozen=True):

@@ -11,6 +11,7 @@ from services.search.engine import query as q
 from services.search.engine.interface import COUNT_ALL, COUNT_NONE, Snapshot
 from services.search.execution.highlighting import highlight
 from services.search.execution.ranking import BY_SCORE, Ranked, rank, rank_collapsed, sort_items
+from services.search.execution.rescoring import rank_rescored
 from services.search.execution.returned_fields import returned_fields
 from services.search.execution.source_filter import SourceFilter
 from services.search.mapping.documents import Stored, decode_stored
@@ -119,6 +120,8 @@ def _matched_queries(snapshot: Snapshot, page: Page, nodes: list[int]) -> dict[i
 
 def rank_page(snapshot: Snapshot, query: q.Query, page: Page, limit: int, count_max: int) -> tuple[int, list[Ranked]]:
     """Returns the number of matches, and the first `limit` matches or leaders of collapsed groups."""
+    if page.rescore:
+        return rank_rescored(snapshot, query, page, page.rescore, limit, count_max)
     if page.collapse is None or not limit:
         return rank(snapshot, query, page, limit, count_max)
     return rank_collapsed(snapshot, query, page, page.collapse.key, limit, count_max)[:2]

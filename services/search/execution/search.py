@@ -47,7 +47,7 @@ class ShardSearch:
         page, aggregations = self._plan.page, self._plan.aggregations
         if page.sort or page.highlights or page.fields or page.includes or page.excludes:
             return inf
-        if page.named or page.inner_hits or page.collapse or self._plan.suggesters:
+        if page.named or page.inner_hits or page.collapse or page.rescore or self._plan.suggesters:
             return inf
         if page.start + page.size > ESTIMATED_HITS_MAX or not all(map(_is_single_pass, aggregations)):
             return inf

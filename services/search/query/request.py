@@ -1,18 +1,22 @@
 """Compiles the body of a search request to a plan."""
 
+from collections.abc import Collection
 from typing import Any
 
 from msgspec.structs import replace
 
 from services.search.aggregations.compiler import AggregationCompiler
 from services.search.engine import query as q
-from services.search.errors import ILLEGAL_ARGUMENT, SearchError
+from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.mapping import Mapping
+from services.search.mapping.settings import setting_limit
 from services.search.options import Options
 from services.search.plan import Plan
 from services.search.query.dsl import QueryCompiler, in_scope
 from services.search.query.inner_hits import nested_inner_hits, with_collapse
+from services.search.query.knn import compile_top_level_knn
 from services.search.query.page import compile_page
+from services.search.query.scoring import compile_rescore
 from services.search.suggest.compiler import compile_suggesters
 
 
@@ -37,23 +41,44 @@ def _total_max(options: Options) -> int | None:
     return None if limit < 0 else limit
 
 
+def _main_query(compiler: QueryCompiler, options: Options) -> q.Query:
+    """Compiles `query` and Elasticsearch's `knn`. A request that has only suggesters matches nothing."""
+    query, knn = options.get("query"), options.get("knn")
+    if knn:
+        size = Options("search", options.unread).integer("size", 10)
+        nearest = compile_top_level_knn(compiler.leaves, knn, compiler.compile, size)
+        return nearest if query is None else q.any_of([compiler.compile(query), nearest])
+    if query is not None:
+        return compiler.compile(query)
+    given = options.unread.get
+    return q.NOTHING if given("suggest") and not (given("aggs") or given("aggregations")) else q.All()
+
+
 def compile_search(
-    index: str, mapping: Mapping, body: Any, now_ms: int, alias_filter: Any = None, *, is_strict: bool = False
+    index: str,
+    mapping: Mapping,
+    body: Any,
+    now_ms: int,
+    alias_filter: Any = None,
+    *,
+    is_strict: bool = False,
+    aliases: Collection[str] = (),
+    allows_expensive: bool = True,
 ) -> Plan:
     """Returns the plan for one index. Raises SearchError if the request is invalid or not supported.
 
     `is_strict` is set if the hits will be deleted or rewritten. It rejects the options that a search ignores.
+    `aliases` are the further names that a query on `_index` matches.
     """
     options, compiler = Options("search", body), QueryCompiler(mapping, now_ms, is_strict=is_strict)
     compiler.leaves.index = index
+    compiler.leaves.aliases = aliases
+    compiler.leaves.allows_expensive = allows_expensive
     filters = [in_scope("")] if mapping.has_nested else []
     if alias_filter is not None:
         filters.append(compiler.compile(alias_filter))
         compiler.named, compiler.inner_hits = {}, []
-    only_suggests = body.get("suggest") and not any(map(body.get, ("query", "aggs", "aggregations")))
-    compiler.main_query = own = compiler.compile(
-        options.get("query", {"match_none" if only_suggests else "match_all": {}})
-    )
+    compiler.main_query = own = _main_query(compiler, options)
     if (post_filter := options.get("post_filter")) is not None:
         post_filter = compiler.compile(post_filter)
     named, requests = compiler.named, compiler.inner_hits
@@ -76,14 +101,21 @@ def _with_rare_options(plan: Plan, compiler: QueryCompiler, options: Options, fi
         if options.unread.get("rescore"):
             raise SearchError(ILLEGAL_ARGUMENT, "cannot use `collapse` in conjunction with `rescore`")
         page = with_collapse(page, compiler, collapse, compiler.main_query)
-    if "min_score" in options.unread:
+    if rescore := options.get("rescore"):
+        if page.sort:
+            raise SearchError(ILLEGAL_ARGUMENT, "Cannot use [sort] option in conjunction with [rescore].")
+        window_max = setting_limit(compiler.mapping.settings, "max_rescore_window")
+        page = replace(page, rescore=compile_rescore(rescore, compiler.compile, window_max))
+    if options.unread.get("min_score") is not None:
+        if compiler.leaves.is_strict:  # Scores differ from those of OpenSearch.
+            raise unsupported("[min_score] in a request that changes documents")
         query = q.MinScore(query, options.number("min_score", 0, -3.4e38, 3.4e38))
     suggesters = compile_suggesters(compiler.mapping, options.object("suggest"))
-    compiler.needs_marker |= bool(page.collapse or suggesters)
+    compiler.needs_marker |= bool(page.collapse or page.rescore or suggesters)
     aggregations = AggregationCompiler(compiler, q.filtered(q.All(), *filters)).children(options, "", 0)
     options.choice("profile", ("false",), "false")
     options.choice("terminate_after", ("0",), "0")
-    for key in ("ext", "indices_boost", "rescore", "runtime_mappings"):
+    for key in ("ext", "indices_boost", "min_score", "runtime_mappings"):
         if not options.unread.get(key):
             options.get(key)
     options.finish("timeout", "stats", "include_named_queries_score")

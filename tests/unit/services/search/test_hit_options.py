@@ -103,6 +103,11 @@ async def test_sort_options(index):
 async def test_min_score_and_rescore(index):
     query = {"bool": {"must": {"match_all": {}}, "should": {"constant_score": {"filter": {"term": {"g": "a"}}}}}}
     assert sorted(ids(await hits(index, query=query, min_score=1.5))) == ["0", "2", "5"]
+    rescore = {
+        "query": {"rescore_query": {"constant_score": {"filter": {"term": {"g": "c"}}}}, "rescore_query_weight": 5}
+    }
+    (hit,) = await hits(index, query=query, rescore=rescore, size=1, explain=True)
+    assert (hit["_id"], hit["_score"], hit["_explanation"]["value"]) == ("3", 6, 6)
 
 
 async def test_unsupported_and_new_options(index):
