@@ -14,9 +14,12 @@ from bench.search.load import (
     INDEXING,
     PROPERTIES,
     QUERY_WORKLOADS,
+    SCAN_PROPERTIES,
+    SCAN_WORKLOADS,
     Documents,
     Rates,
     generate_documents,
+    generate_scan_documents,
     index_documents,
     measure_queries,
 )
@@ -28,6 +31,7 @@ RATE_TARGETS = {
     "phrase queries": 1.0,
     "terms aggregations": 1.0,
     "fuzzy queries": 0.5,
+    **dict.fromkeys(SCAN_WORKLOADS, 0.2),
 }
 """The lowest acceptable ratio of Orrery's rate to OpenSearch's."""
 IDLE_MEMORY_RATIO_MAX = 0.2
@@ -50,6 +54,15 @@ def warm_up(server: Server, documents: Documents, queries: int, rounds: int) -> 
         server.request("DELETE", f"/{name}")
 
 
+def measure_scans(ours: Server, peer: Server, arguments: argparse.Namespace) -> list[Rates]:
+    """Returns both systems' rates of the searches that match a whole index, with warm caches."""
+    documents, queries = generate_scan_documents(arguments.scan_documents), arguments.scan_queries
+    for server in (ours, peer):
+        index_documents(server, "scanned", SCAN_PROPERTIES, documents)
+    measure_queries([peer], "scanned", documents, queries, arguments.warm_up_rounds, SCAN_WORKLOADS)
+    return measure_queries([ours, peer], "scanned", documents, queries, arguments.rounds, SCAN_WORKLOADS)
+
+
 def measure(ours: Server, peer: Server, documents: Documents, arguments: argparse.Namespace) -> list[Rates]:
     """Returns the rates, the memory use and, if the collection is available, the ranking quality of both systems."""
     results: dict[Server, Rates] = {server: {IDLE_MEMORY: server.memory_mib()} for server in (ours, peer)}
@@ -68,6 +81,8 @@ def measure(ours: Server, peer: Server, documents: Documents, arguments: argpars
         for server, own_loads in loads.items():
             own_loads.append(index_documents(server, f"measured-{number}", PROPERTIES, documents))
     print(f"{INDEXING}:", *([*map(round, each)] for each in loads.values()), file=sys.stderr)
+    for own, own_rates in zip(results.values(), measure_scans(ours, peer, arguments), strict=True):
+        own.update(own_rates)
     return [
         own | {INDEXING: median(loads[server]), COMPILER_AFTER: server.compiler_s()} for server, own in results.items()
     ]
@@ -80,7 +95,7 @@ def _verdict(target: str, is_met: bool) -> str:
 def report(ours: dict[str, float], peer: dict[str, float]) -> None:
     """Prints each measure with its target, and records the summary rows."""
     rows: list[tuple[object, ...]] = []
-    for name in (INDEXING, *QUERY_WORKLOADS):
+    for name in (INDEXING, *QUERY_WORKLOADS, *SCAN_WORKLOADS):
         ratio, target = ours[name] / peer[name], RATE_TARGETS.get(name)
         verdict = _verdict(f"at least {target}", ratio >= target) if target else None
         rows.append((f"{name} (per CPU second)", ours[name], peer[name], format_ratio(ratio), verdict))
@@ -113,6 +128,8 @@ def main() -> None:
     )
     parser.add_argument("--documents", type=int, default=50_000)
     parser.add_argument("--queries", type=int, default=1000, help="queries per workload and round")
+    parser.add_argument("--scan-documents", type=int, default=100_000, help="matches of each sort or large aggregation")
+    parser.add_argument("--scan-queries", type=int, default=30, help="such searches per workload and round")
     parser.add_argument("--rounds", type=int, default=5, help="rounds per query workload")
     parser.add_argument("--loads", type=int, default=3, help="repetitions of the indexing workload")
     parser.add_argument("--warm-up-rounds", type=int, default=6, help="repetitions of OpenSearch's warm-up")

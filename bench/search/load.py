@@ -20,6 +20,14 @@ DOCUMENT_WORDS = range(20, 141)
 BULK_DOCUMENTS = 1000
 CONNECTIONS = 64
 PROPERTIES = {"text": {"type": "text"}, "tag": {"type": "keyword"}, "year": {"type": "integer"}}
+SCAN_PROPERTIES = {
+    "text": {"type": "text"},
+    "tag": {"type": "keyword"},
+    "date": {"type": "date"},
+    "price": {"type": "long"},
+    "parts": {"type": "nested", "properties": {"color": {"type": "keyword"}}},
+}
+SCAN_CONNECTIONS = 2
 INDEXING = "documents indexed"
 
 Documents = list[tuple[str, Any]]
@@ -45,6 +53,31 @@ QUERY_WORKLOADS = {
 }
 
 
+SCAN_WORKLOADS = {
+    "sorts by score and date": Workload("score_sort", SCAN_CONNECTIONS),
+    "sorts with a missing value": Workload("missing_sort", SCAN_CONNECTIONS),
+    "three levels of aggregations": Workload("levels", SCAN_CONNECTIONS),
+    "aggregations of nested objects": Workload("nested", SCAN_CONNECTIONS),
+}
+"""Searches that match every document of `generate_scan_documents`."""
+
+
+def generate_scan_documents(count: int) -> Documents:
+    """Returns seeded short documents that start with `item`. Their scores tie often, and a tenth has no price."""
+    generator = random.Random(2)
+
+    def document(number: int) -> dict[str, Any]:
+        return {
+            "text": "item " * generator.randint(1, 3) + "word " * generator.randint(1, 40),
+            "tag": f"tag{number % 50}",
+            "date": 1_600_000_000_000 + generator.randrange(2 * 365 * 86_400_000),
+            "price": generator.randrange(1000) if number % 10 else None,
+            "parts": [{"color": f"color{generator.randrange(20)}"} for _ in range(number % 3)],
+        }
+
+    return [(str(number), document(number)) for number in range(count)]
+
+
 def generate_documents(count: int) -> Documents:
     """Returns seeded documents of 600 bytes on average, whose words follow Zipf's law."""
     generator = random.Random(1)
@@ -58,11 +91,18 @@ def generate_documents(count: int) -> Documents:
 def search_body(kind: str, first: str, second: str) -> dict[str, Any]:
     """Returns a search that matches a document in which the two words are adjacent."""
     term = {"term": {"text": first}}
+    months = {"date_histogram": {"field": "date", "calendar_interval": "month"}}
+    levels = {"months": months | {"aggs": {"price": {"avg": {"field": "price"}}}}}
+    colors = {"tags": {"terms": {"field": "parts.color"}, "aggs": {"roots": {"reverse_nested": {}}}}}
     bodies: dict[str, dict[str, Any]] = {
         "term": {"query": term},
         "phrase": {"query": {"match_phrase": {"text": f"{first} {second}"}}},
         "aggregation": {"query": term, "size": 0, "aggs": {"tags": {"terms": {"field": "tag"}}}},
         "fuzzy": {"query": {"fuzzy": {"text": first[:-1] + "x"}}},
+        "score_sort": {"query": term, "sort": ["_score", {"date": "desc"}]},
+        "missing_sort": {"query": term, "sort": [{"price": {"missing": 0}}]},
+        "levels": {"query": term, "size": 0, "aggs": {"tags": {"terms": {"field": "tag", "size": 50}, "aggs": levels}}},
+        "nested": {"query": term, "size": 0, "aggs": {"parts": {"nested": {"path": "parts"}, "aggs": colors}}},
     }
     return bodies[kind]
 
@@ -109,23 +149,31 @@ def run_queries(server: Server, name: str, bodies: list[dict[str, Any]], workloa
     responses = uvloop.run(_send(address, requests, workload.connections))
     used_s = sum(server.cpu_s_since(before))
     for response in map(json.decode, responses):
+        aggregations = response.get("aggregations", {})
         results = (
-            response["aggregations"]["tags"]["buckets"] if "aggregations" in response else response["hits"]["hits"]
+            aggregations.get("parts", aggregations)["tags"]["buckets"] if aggregations else response["hits"]["hits"]
         )
         if response["_shards"]["failed"] or not results:
             raise SystemExit(f"{server.address} returned an incomplete result: {response}")
     return len(bodies) / used_s
 
 
-def measure_queries(servers: list[Server], name: str, documents: Documents, queries: int, rounds: int) -> list[Rates]:
+def measure_queries(
+    servers: list[Server],
+    name: str,
+    documents: Documents,
+    queries: int,
+    rounds: int,
+    workloads: dict[str, Workload] = QUERY_WORKLOADS,
+) -> list[Rates]:
     """Returns each server's median rate of each workload on the index `name`, which also seeds the queries.
 
     The servers take turns with the same queries, so that a change of the machine's speed affects all of them.
     """
     generator = random.Random(name)
-    measured: dict[str, list[list[float]]] = {title: [] for title in QUERY_WORKLOADS}
+    measured: dict[str, list[list[float]]] = {title: [] for title in workloads}
     for number in range(1, rounds + 1):
-        for title, workload in QUERY_WORKLOADS.items():
+        for title, workload in workloads.items():
             texts = (document["text"] for _, document in generator.choices(documents, k=queries))
             bodies = [search_body(workload.kind, *text.split()[:2]) for text in texts]
             measured[title].append([run_queries(server, name, bodies, workload) for server in servers])

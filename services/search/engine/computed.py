@@ -24,6 +24,8 @@ Search: TypeAlias = Callable[[q.Query, bool], Matches]
 """Returns the matches of a query, with scores if the second argument is true."""
 TERMS_MAX = 500
 """The most resolved matches that the index receives as terms. Each distinct score takes one clause."""
+_SCORE_ERROR = 2**-23
+"""The relative error of a score that the index has scaled and rounded to a 32-bit float."""
 RESOLVED_ROWS_MAX = 8_000_000
 """The limit on the matches of all computed nodes of a query, at 16 bytes each. A large shard has a higher one."""
 
@@ -148,8 +150,7 @@ def _evaluate(snapshot: Snapshot, query: q.Computed, scores: bool) -> Matches:
             return _join(snapshot, query, query.score_mode if scores else "none")
         case q.MinScore():
             found = snapshot.matches(query.query, True)
-            with np.errstate(over="ignore"):
-                return found.take(found.scores.astype(np.float32) >= np.float32(query.minimum))
+            return found.take(found.scores >= query.minimum * (1 - _SCORE_ERROR))
         case q.FunctionScore():
             return function_score(snapshot, query) if scores else snapshot.matches(query.query)
         case q.Nearest():

@@ -202,7 +202,7 @@ class Join(Computed, frozen=True, tag="join"):
 
 
 class MinScore(Computed, frozen=True, tag="min_score"):
-    """Keeps the matches whose score is at least `minimum`, compared as 32-bit floats."""
+    """Keeps the matches whose score is at least `minimum`, within the precision of a 32-bit float."""
 
     minimum: float
 

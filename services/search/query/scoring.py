@@ -67,7 +67,7 @@ def _function_score(leaves: Leaves, options: Options, compile_inner: Compile) ->
     # As in OpenSearch, the boost applies to the inner query.
     query = boosted(compile_inner(options.get("query", {"match_all": {}})), options.number("boost", 1, 0, BOOST_MAX))
     single = {key: options.get(key) for key in (*_FUNCTIONS, "weight") if key in options.unread}
-    if not isinstance(bodies := options.get("functions", []), list) or (single and bodies):
+    if not isinstance(bodies := options.get("functions", []), list) or len(single) + bool(bodies) > 1:
         raise options.error("requires either one function or an array [functions]")
     functions = tuple(_weighted(leaves, each, compile_inner) for each in ([single] if single else bodies))
     score_mode = options.choice("score_mode", (*_MODES, "first"), "multiply")

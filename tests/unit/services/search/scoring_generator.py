@@ -58,14 +58,14 @@ class ScoringGenerator:
             {"weight": r.choice((0, 0.5, 3))},
             {"field_value_factor": factor | self.some(factor=1.5)},
             {r.choice(("gauss", "exp", "linear")): {name: decay} | self.some(multi_value_mode=r.choice(MODES[1:]))},
-        ]) | self.some(weight=2.5)  # fmt: skip
+        ])  # fmt: skip
 
     def query(self, depth: int = 2) -> dict[str, Any]:
         r, boost = self.random, self.some(boost=2)
         if not depth:
             return r.choice([self.filter(), {"match": {"text": r.choice(WORDS)}}])
         first, second, name = self.query(depth - 1), self.query(r.randrange(depth)), r.choice(("day", "tick", "place"))
-        functions = [self.function() | self.some(filter=self.filter()) for _ in range(r.randrange(4))]
+        functions = [self.function() | self.some(filter=self.filter(), weight=2.5) for _ in range(r.randrange(4))]
         modes = self.some(score_mode=r.choice((*MODES, "first")), boost_mode=r.choice((*MODES, "replace")))
         options = modes | boost | self.some(query=first, max_boost=2.2) | self.some(**self.some(min_score=0.777))
         return r.choice([
@@ -94,7 +94,9 @@ class ScoringGenerator:
         missing = r.choice(("_first", "_last", self.value("count" if name == "day" else name)))
         plain = {name: order | self.some(mode=r.choice(modes), missing=missing)}
         points = {"place": [self.value("place") for _ in range(r.randint(1, 2))]}
-        geo = self.some(unit="km", distance_type="plane", mode=r.choice(("min", "max", "avg", "median")))
+        # OpenSearch ignores `distance_type` in a sort that has default options otherwise.
+        geo = r.choice([{}, {"unit": "km"}, {"unit": "mi", "distance_type": "plane"}])
+        geo |= self.some(mode=r.choice(("min", "max", "avg", "median")))
         nested = {"nested": {"path": "parts"} | self.some(filter={"term": {"parts.kind": self.value("tag")}})}
         parts = {"parts.size": order | nested | self.some(mode=r.choice(("min", "max", "sum", "avg")))}
         return r.choice([plain, plain, plain, {"_score": order}, {"_geo_distance": points | order | geo}, parts])
