@@ -1,34 +1,37 @@
 """Validates the aggregations of a request."""
 
-import re
+from collections import Counter
 from typing import Any
 
 from msgspec.structs import replace
 
-from services.search.aggregations.intervals import BUCKETS_MAX
+from services.search.aggregations import kinds
+from services.search.aggregations.field_compiler import (
+    FIELD_KINDS,
+    FieldCompiler,
+    illegal,
+    order_option,
+    size_options,
+)
+from services.search.aggregations.grids import tile_code
+from services.search.aggregations.intervals import BUCKETS_MAX, too_many_buckets
+from services.search.aggregations.paths import check_order
+from services.search.aggregations.pipeline_compiler import check_pipelines, compile_pipeline
 from services.search.engine import query as q
-from services.search.errors import ILLEGAL_ARGUMENT, PARSING, SearchError, unsupported
-from services.search.mapping import dates
-from services.search.mapping.fields import NODE, ROOT, Field
-from services.search.options import Options, as_list, as_text
+from services.search.errors import PARSING, SearchError, unsupported
+from services.search.mapping.fields import NODE, ROOT
+from services.search.number_format import check_number_format
+from services.search.options import Options, as_list
 from services.search.plan import Aggregation
 from services.search.query.dsl import QueryCompiler, in_scope
-from services.search.query.page import check_doc_values, compile_page, field_value
+from services.search.query.page import compile_page
 
 DEPTH_MAX = 8
+SOURCES_MAX = 8
 TOP_HITS_MAX = 100
-STATISTICS = ("min", "max", "sum", "avg", "stats")
-METRICS = (*STATISTICS, "value_count", "cardinality", "percentiles", "top_hits")
-_NUMERIC = (*STATISTICS, "percentiles", "range", "date_range", "histogram", "date_histogram")
-_UNITS = dict(zip(("second", "minute", "hour", "day", "week", "month", "quarter", "year"), "smhdwMqy", strict=True))
-_CALENDAR = _UNITS | {f"1{unit}": unit for unit in _UNITS.values()}
-_DOUBLE = Field("", "double", "f:")
-
-
-def _duration_ms(text: str) -> int:
-    if not (match := re.fullmatch(r"([+-]?\d{1,9})(ms|s|m|h|d)", text)):
-        raise SearchError(ILLEGAL_ARGUMENT, f"failed to parse the interval [{text}]")
-    return int(match[1]) * dates.UNIT_MS[match[2]]
+ADJACENCY_FILTERS_MAX = 100
+_COMPOSITE_SOURCES = ("terms", "histogram", "date_histogram", "geotile_grid")
+_COMPOSITE_PARENTS = ("nested", "reverse_nested", "filter", "global")
 
 
 class AggregationCompiler:
@@ -39,189 +42,145 @@ class AggregationCompiler:
         self._everything = everything
 
     def children(self, parent: Options, scope: str, depth: int) -> list[Aggregation]:
-        return self._compile_all(parent.object("aggs") | parent.object("aggregations"), scope, depth)
+        return self._compile_all(parent.object("aggs") | parent.object("aggregations"), None, scope, depth)
 
-    def _compile_all(self, bodies: dict[str, Any], scope: str, depth: int) -> list[Aggregation]:
+    def _compile_all(
+        self, bodies: dict[str, Any], parent: Aggregation | None, scope: str, depth: int
+    ) -> list[Aggregation]:
         if bodies and depth >= DEPTH_MAX:
             raise unsupported(f"nesting aggregations more than {DEPTH_MAX} levels deep")
-        return [self._compile(name, Options(name, body), scope, depth) for name, body in bodies.items()]
+        found = [self._compile(name, Options(name, body), scope, depth) for name, body in bodies.items()]
+        if parent and parent.kind not in _COMPOSITE_PARENTS and any(each.kind == "composite" for each in found):
+            raise illegal(f"[composite] aggregation cannot be used with a parent aggregation of type: [{parent.kind}]")
+        check_pipelines(parent, found)
+        return found
 
     def _compile(self, name: str, outer: Options, scope: str, depth: int) -> Aggregation:
         self._queries.leaves.count_clauses()
-        meta = outer.object("meta") or None
+        meta = outer.object("meta") if "meta" in outer.unread else None
         nested = outer.object("aggs") | outer.object("aggregations")
         kind, body = outer.only_entry()
-        options, queries = Options(kind, {} if kind == "filter" else body), self._queries
-        result = Aggregation(name, kind)
-        match kind:
-            case "filter":
-                result = replace(result, filters=[("", queries.compile(body, scope))])
-            case "filters":
-                given = options.required("filters")
-                pairs = given.items() if isinstance(given, dict) else enumerate(as_list(given))
-                filters = [(str(key), queries.compile(each, scope)) for key, each in pairs]
-                other = options.text("other_bucket_key", "")
-                if options.flag("other_bucket", bool(other)):
-                    filters.append((other or "_other_", q.Bool(must_not=tuple(each for _, each in filters))))
-                result = replace(result, filters=filters, options={"keyed": isinstance(given, dict)})
-            case "missing":
-                result = replace(result, filters=[("", q.negated(queries.leaves.exists(options.text("field"))))])
-            case "global" if depth == 0:
-                result = replace(result, filters=[("", self._everything)])
-            case "nested":
-                path = options.text("path")
-                is_nested = path in queries.mapping.objects and queries.mapping.objects[path].is_nested
-                link = [NODE, queries.link(path, scope) if is_nested else ROOT]
-                result = replace(
-                    result, filters=[("", in_scope(path) if is_nested else q.NOTHING)], options={"link": link}
-                )
-                scope = path if is_nested else scope
-            case "reverse_nested":
-                result, scope = replace(result, filters=[("", q.All())], options={"link": [ROOT, NODE]}), ""
-            case "top_hits":
-                result = replace(result, page=compile_page(queries, options, q.NOTHING, 3, TOP_HITS_MAX))
-            case "composite":
-                result = self._composite(name, options)
-            case _ if kind in (*METRICS, *_NUMERIC, "terms"):
-                result = self._on_field(name, kind, options)
-            case _:
-                raise unsupported(f"the aggregation [{kind}]", PARSING)
+        options = Options(kind, {} if kind == "filter" else body)
+        if kind == "filter":
+            result = Aggregation(name, kind, filters=[("", self._queries.compile(body, scope))])
+        elif kind in ("nested", "reverse_nested"):
+            result, scope = self._join(name, kind, options, scope)
+        elif kind == "global" and depth:
+            raise illegal(f"Aggregation [{name}] is global, and can only be defined as a top level aggregation")
+        else:
+            result = self._compile_kind(name, kind, options, scope)
         options.finish()
-        if meta or nested:
-            result = replace(result, meta=meta, children=self._compile_all(nested, scope, depth + 1))
-        if result.children and kind in METRICS:
+        if nested and (kind in kinds.METRICS or kind in kinds.PIPELINES):
             raise SearchError(PARSING, f"Aggregator [{name}] of type [{kind}] cannot accept sub-aggregations")
-        for path, _ in result.options.get("order", []):
-            if path not in ("_key", "_count") and path not in _order_paths(result.children):
-                raise SearchError(ILLEGAL_ARGUMENT, f"Invalid aggregation order path [{path}]")
+        if meta is not None or nested:
+            result = replace(result, meta=meta, children=self._compile_all(nested, result, scope, depth + 1))
+        for path, _ in result.options.get("order", ()):
+            if path not in ("_key", "_count"):
+                check_order(result.children, path)
+        if kinds.needs_marker(result):
+            self._queries.needs_marker = True
         return result
 
-    def _on_field(self, name: str, kind: str, options: Options) -> Aggregation:
-        if "script" in options.unread:
-            raise unsupported(f"a [script] in the aggregation [{name}]")
-        field_name = options.text("field")
-        unmapped = (
-            ("date", "i:") if kind.startswith("date") else ("double", "f:") if kind in _NUMERIC else ("keyword", "k:")
-        )
-        field = (mapped := self._queries.mapping.field(field_name)) or Field(field_name, *unmapped)
-        if not (field.type == "text" and field.fielddata and kind in ("terms", "cardinality")):
-            check_doc_values(field)
-        if kind in _NUMERIC and field.key[0] not in "if":
-            reason = f"Field [{field.name}] of type [{field.type}] is not supported for aggregation [{kind}]"
-            raise SearchError(ILLEGAL_ARGUMENT, reason)
-        own: dict[str, Any] = {"is_mapped": mapped is not None}
-        own["format"] = (
-            dates.check_format(options.text("format", field.format)) if field.type == "date" else field.format
-        )
-        if kind.startswith("date"):
-            dates.time_zone(own.setdefault("zone", options.text("time_zone", "")))
-        if (missing := options.get("missing")) is not None:
-            is_bound = field.type == "date" or (kind in STATISTICS and field.type != "boolean")
-            missing = self._bound(field, as_text(missing), own) if is_bound else field_value(field, missing)
-        own["missing"] = missing
-        if kind == "terms":
-            own["size"] = options.integer("size", 10, 1)
-            own["shard_size"] = max(own["size"], options.integer("shard_size", int(own["size"] * 1.5 + 10)))
-            own["min_doc_count"] = options.integer("min_doc_count", 1)
-            own["order"] = _order(options, ("_count", True))
-            for key in ("include", "exclude"):
-                if not isinstance(values := options.get(key), list | None):
-                    raise unsupported(f"an [{key}] option that is not an array of values")
-                own[key] = None if values is None else [field_value(field, value) for value in values]
-            options.get("execution_hint"), options.get("collect_mode")
-        elif kind.endswith("histogram"):
-            own |= self._histogram(kind, field, options, own)
-        elif kind.endswith("range"):
-            own["keyed"], own["ranges"] = options.flag("keyed"), []
-            for each in as_list(options.required("ranges")):
-                self._queries.leaves.count_clauses()
-                entry = Options("ranges", each)
-                bounds = [self._bound(field, entry.get(key), own, kind == "date_range") for key in ("from", "to")]
-                own["ranges"].append([*bounds, entry.text("key", "")])
-                entry.finish()
-            own["ranges"].sort(key=lambda r: (r[0] is not None, r[0] or 0, r[1] is None, r[1] or 0))
-        elif kind == "percentiles":
-            percents = as_list(options.get("percents", [1, 5, 25, 50, 75, 95, 99]))[:1000]
-            own["percents"] = [Options(kind, {"percents": each}).number("percents", 0.0, 0, 100) for each in percents]
-        elif kind == "cardinality":
-            options.get("precision_threshold")
-        return Aggregation(name, kind, field.key, field.type, own)
+    def _compile_kind(self, name: str, kind: str, options: Options, scope: str) -> Aggregation:
+        queries = self._queries
+        match kind:
+            case "filters" | "adjacency_matrix":
+                return self._filters(name, kind, options, scope)
+            case "missing":
+                absent = q.negated(queries.leaves.exists(options.text("field")))
+                return Aggregation(name, kind, filters=[("", absent if options.get("missing") is None else q.NOTHING)])
+            case "global":
+                return Aggregation(name, kind, filters=[("", self._everything)])
+            case "sampler":
+                return Aggregation(name, kind, options={"shard_size": options.integer("shard_size", 100, 1)})
+            case "top_hits":
+                return Aggregation(name, kind, page=compile_page(queries, options, q.NOTHING, 3, TOP_HITS_MAX))
+            case "composite":
+                return self._composite(name, options)
+            case "multi_terms":
+                if not 2 <= len(bodies := as_list(options.get("terms"))) <= SOURCES_MAX:
+                    raise illegal(f"[multi_terms] requires between 2 and {SOURCES_MAX} [terms]")
+                own = size_options(options) | {"order": order_option(options, ("_count", True))}
+                return Aggregation(name, kind, options=own, sources=[self._source(name, "terms", b) for b in bodies])
+            case "weighted_avg":
+                sources = [self._source(name, kind, options.required(key)) for key in ("value", "weight")]
+                own = {"number_format": check_number_format(text)} if (text := options.text("format", "")) else {}
+                return Aggregation(name, kind, options=own, sources=sources)
+            case "bucket_script" | "bucket_selector" | "scripted_metric":
+                raise unsupported(f"the aggregation [{kind}], which requires a Painless script,", PARSING)
+        if kind in kinds.PIPELINES:
+            return compile_pipeline(name, kind, options)
+        if kind not in FIELD_KINDS:
+            raise unsupported(f"the aggregation [{kind}]", PARSING)
+        result = FieldCompiler(queries, name, kind, options).compile()
+        if kind in kinds.SIGNIFICANT:
+            return replace(result, filters=[("", q.filtered(self._everything, *(each for _, each in result.filters)))])
+        return result
 
-    def _bound(self, field: Field, value: Any, own: dict[str, Any], formats_numbers: bool = False) -> Any:
-        """Converts a number or a date. A numeric date is in milliseconds, unless `formats_numbers` is set."""
-        if value is None or field.type != "date":
-            return None if value is None else field_value(_DOUBLE, value)
-        formats = own["format"] if formats_numbers or isinstance(value, str) else "epoch_millis"
-        zone = dates.time_zone(own.get("zone", ""))
-        try:
-            return dates.parse_date_math(as_text(value), formats, zone, False, self._queries.leaves.now_ms)
-        except ValueError as error:
-            raise SearchError(PARSING, str(error)) from None
+    def _source(self, name: str, kind: str, body: Any) -> Aggregation:
+        options = Options(kind, body)
+        source = FieldCompiler(self._queries, name, kind, options).source()
+        options.finish()
+        return source
 
-    def _histogram(self, kind: str, field: Field, options: Options, shared: dict[str, Any]) -> dict[str, Any]:
-        own: dict[str, Any] = {"min_doc_count": options.integer("min_doc_count", 0), "keyed": options.flag("keyed")}
-        own["order"] = _order(options, ("_key", False))
-        if kind == "histogram":
-            own["width"], own["offset"] = (
-                options.number("interval", 0, 1e-9, 1e18),
-                options.number("offset", 0.0, -1e18, 1e18),
-            )
-        else:
-            fixed, interval = options.text("fixed_interval", ""), options.text("interval", "")
-            calendar = options.text("calendar_interval", interval if interval in _CALENDAR else "")
-            if calendar and calendar not in _CALENDAR:
-                raise options.error(f"interval [{calendar}] is not a calendar interval")
-            own["unit"], own["width"] = _CALENDAR.get(calendar), 1 if calendar else _duration_ms(fixed or interval)
-            own["offset"] = _duration_ms(options.text("offset", "0s"))
-        if own["width"] <= 0:
-            raise options.error("requires a positive interval")
-        bounds = Options("extended_bounds", options.object("extended_bounds"))
-        own["bounds"] = [self._bound(field, bounds.get(key), shared) for key in ("min", "max")]
-        bounds.finish()
-        return own
+    def _filters(self, name: str, kind: str, options: Options, scope: str) -> Aggregation:
+        if not (given := options.get("filters")):
+            raise illegal("[filters] cannot be empty")
+        pairs = given.items() if isinstance(given, dict) else enumerate(as_list(given))
+        filters = [(str(key), self._queries.compile(each, scope)) for key, each in pairs]
+        if kind == "adjacency_matrix":
+            if not isinstance(given, dict) or len(filters) > ADJACENCY_FILTERS_MAX:
+                raise illegal(f"[adjacency_matrix] requires an object of at most {ADJACENCY_FILTERS_MAX} filters")
+            filters.sort(key=lambda pair: pair[0])
+            return Aggregation(name, kind, options={"separator": options.text("separator", "&")}, filters=filters)
+        other = options.text("other_bucket_key", "")
+        if options.flag("other_bucket", bool(other)):
+            filters.append((other or "_other_", q.Bool(must_not=tuple(each for _, each in filters))))
+        return Aggregation(name, kind, options={"keyed": isinstance(given, dict)}, filters=filters)
+
+    def _join(self, name: str, kind: str, options: Options, scope: str) -> tuple[Aggregation, str]:
+        """Returns a `nested` or `reverse_nested` aggregation, and the scope of its sub-aggregations."""
+        objects, path = self._queries.mapping.objects, options.text("path", None if kind == "nested" else "")
+        is_nested = path in objects and objects[path].is_nested
+        if kind == "nested":
+            own: dict[str, Any] = {"link": [NODE, self._queries.link(path, scope) if is_nested else ROOT]}
+            documents, scope = (in_scope(path), path) if is_nested else (q.NOTHING, scope)
+            return Aggregation(name, kind, options=own, filters=[("", documents)]), scope
+        own = {"link": [ROOT, NODE]} | ({"ancestor": path} if path else {})
+        return Aggregation(name, kind, options=own, filters=[("", in_scope(path) if path else q.All())]), path
 
     def _composite(self, name: str, options: Options) -> Aggregation:
-        sources: list[Aggregation] = []
-        after = options.object("after")
-        for each in as_list(options.required("sources")):
-            source_name, body = Options("sources", each).only_entry()
-            kind, arguments = Options(source_name, body).only_entry()
-            if kind not in ("terms", "histogram", "date_histogram") or len(sources) == DEPTH_MAX:
-                raise unsupported(f"the composite source [{kind}] at position {len(sources) + 1}", PARSING)
-            own = Options(kind, arguments)
-            extra = {"descending": own.choice("order", ("asc", "desc"), "asc") == "desc"}
-            extra |= {"missing_bucket": own.flag("missing_bucket"), "formatted": "format" in own.unread}
-            source = self._on_field(source_name, kind, own)
-            own.finish()
-            source.options.update(extra)
-            if (value := after.get(source_name)) is not None:
-                field = _DOUBLE if kind == "histogram" else Field(source_name, source.type, source.key)
-                is_date = field.type == "date"
-                source.options["after"] = (
-                    self._bound(field, value, source.options) if is_date else field_value(field, value)
-                )
-            sources.append(source)
-        if not sources or (after and after.keys() != {source.name for source in sources}):
-            raise options.error("requires sources, and one value in [after] for each source")
-        size = options.integer("size", 10, 1, BUCKETS_MAX)
+        if (given := options.get("sources")) is None:
+            raise illegal("Required [sources]")
+        if not 0 < len(entries := [Options("sources", each).only_entry() for each in as_list(given)]) <= SOURCES_MAX:
+            raise illegal(f"Composite [sources] cannot be null or empty, or have more than {SOURCES_MAX} entries")
+        names = Counter(source_name for source_name, _ in entries)
+        if duplicates := [each for each, count in names.items() if count > 1]:
+            raise illegal(f"Composite source names must be unique, found duplicates: [{', '.join(duplicates)}]")
+        if (after := options.object("after")) and after.keys() != names.keys():
+            raise options.error("requires one value in [after] for each source")
+        if (size := options.integer("size", 10, 1)) > BUCKETS_MAX:
+            raise too_many_buckets()
+        sources = [self._composite_source(own, body, after.get(own)) for own, body in entries]
         return Aggregation(name, "composite", options={"size": size, "has_after": bool(after)}, sources=sources)
 
-
-def _order(options: Options, default: tuple[str, bool]) -> list[tuple[str, bool]]:
-    """Returns each order path with whether it is descending."""
-    if (order := options.get("order")) is None:
-        return [default]
-    entries = (Options("order", each).only_entry() for each in as_list(order)[:8])
-    return [
-        (key, Options("order", {key: value}).choice(key, ("asc", "desc"), "asc") == "desc") for key, value in entries
-    ]
-
-
-def _order_paths(children: list[Aggregation]) -> set[str]:
-    paths = set()
-    for child in children:
-        if child.kind == "stats":
-            paths |= {f"{child.name}.{value}" for value in ("count", "min", "max", "sum", "avg")}
-        elif child.kind in (*METRICS[:4], "value_count", "cardinality", "filter", "nested", "reverse_nested"):
-            paths |= {child.name, f"{child.name}.value" if child.kind in METRICS else f"{child.name}.doc_count"}
-    return paths
+    def _composite_source(self, name: str, body: Any, after: Any) -> Aggregation:
+        kind, arguments = Options(name, body).only_entry()
+        if kind not in _COMPOSITE_SOURCES:
+            raise unsupported(f"the composite source [{kind}]", PARSING)
+        options = Options(kind, arguments)
+        own: dict[str, Any] = {"descending": options.choice("order", ("asc", "desc"), "asc") == "desc"}
+        own |= {"missing_bucket": options.flag("missing_bucket"), "formatted": "format" in options.unread}
+        if (position := options.choice("missing_order", ("first", "last", "default"), "default")) != "default":
+            own["missing_order"] = position
+        for key in ("include", "exclude", "size", "min_doc_count", "extended_bounds", "hard_bounds"):
+            if key in options.unread:
+                raise unsupported(f"the option [{key}] of a composite source", PARSING)
+        compiler = FieldCompiler(self._queries, name, kind, options)
+        source = compiler.compile()
+        options.finish()
+        if after is not None:
+            convert = {"terms": compiler.term, "geotile_grid": tile_code}.get(kind, compiler.bound)
+            own["after"] = convert(after)
+        source.options.update(own)
+        return source

@@ -4,9 +4,18 @@ import math
 from typing import Any
 
 from services.search.errors import SearchError
-from services.search.mapping.dates import add_units, round_down, time_zone, utc_offset_ms
+from services.search.mapping.dates import UNIT_MS, add_units, round_down, time_zone, utc_offset_ms
 
 BUCKETS_MAX = 65_535
+AUTO_UNITS = {
+    "second": ("s", (1, 5, 10, 30)),
+    "minute": ("m", (1, 5, 10, 30)),
+    "hour": ("h", (1, 3, 12)),
+    "day": ("d", (1, 7)),
+    "month": ("M", (1, 3)),
+    "year": ("y", (1, 5, 10, 20, 50, 100)),
+}
+"""The calendar units of an `auto_date_histogram`, each with the multiples that a bucket can have."""
 
 
 def too_many_buckets() -> SearchError:
@@ -37,16 +46,6 @@ class Intervals:
         start = local - local % self._width
         return start - utc_offset_ms(start - (local - ms), self._zone) + self._offset
 
-    def start(self, key: Any) -> Any:
-        """Returns the lowest value in a bucket. With an interval such as 0.1, it can differ from the key."""
-        if self._zone is not None or not (self._width % 1 or self._offset % 1):
-            return key
-        margin = 4 * math.ulp(abs(key) + abs(self._offset))
-        below, inside = key - margin, key + margin
-        while below < (middle := (below + inside) / 2) < inside:
-            below, inside = (middle, inside) if self.key(middle) < key else (below, middle)
-        return inside
-
     def next_key(self, key: Any) -> Any:
         if self._zone is not None and self._unit:
             following = self.key(add_units(key - self._offset, 1, self._unit, self._zone) + self._offset)
@@ -58,9 +57,32 @@ class Intervals:
 
     def edges(self, first: Any, highest: Any, limit: int) -> list[Any] | None:
         """Returns the keys from `first` to the first key above `highest`, or None if they exceed `limit`."""
+        if step := self.step():
+            keys = range(first, max(first, int(highest) + step[0]) + 1, step[0])
+            return None if keys[limit + 1 :] else list(keys)
         edges = [first]
         while edges[-1] <= highest:
             if len(edges) > limit:
                 return None
             edges.append(self.next_key(edges[-1]))
         return edges
+
+    def step(self) -> tuple[int, int] | None:
+        """Returns the width of the buckets of a date histogram and one of their keys, or None if the width varies."""
+        if self._zone is None or self._zone.utcoffset(None) is None or self._unit in ("M", "q", "y"):
+            return None
+        return UNIT_MS[self._unit] if self._unit else self._width, self.key(0)
+
+
+def auto_intervals(options: dict[str, Any], level: int) -> Intervals:
+    """Returns the buckets of an `auto_date_histogram` for a position in `AUTO_UNITS`."""
+    return Intervals({"unit": list(AUTO_UNITS.values())[level][0], "width": 1, "offset": 0, "zone": options["zone"]})
+
+
+def auto_level(options: dict[str, Any], span_ms: float) -> int:
+    """Returns the first position in `AUTO_UNITS` that the length of the dates does not rule out."""
+    for level, (unit, multiples) in enumerate(AUTO_UNITS.values()):
+        unit_ms = UNIT_MS.get(unit, 31 * UNIT_MS["d"])
+        if level >= options["level"] and span_ms <= (options["buckets"] * multiples[-1] + 1) * unit_ms:
+            return level
+    return len(AUTO_UNITS) - 1

@@ -5,8 +5,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from services.search.aggregations.collection import Collector, selects_most_frequent
-from services.search.aggregations.compiler import STATISTICS
+from services.search.aggregations.collection import Collector, is_single_pass
 from services.search.aggregations.reduction import Reducer
 from services.search.engine import query as q
 from services.search.engine.interface import COUNT_NONE, Snapshot
@@ -14,21 +13,12 @@ from services.search.execution.groups import add_inner_hits, search_groups
 from services.search.execution.hits import fetch_hits, merge_hits, merged_order, new_hits_size, rank_page
 from services.search.execution.ranking import Ranked
 from services.search.mapping.mapping import Mapping
-from services.search.plan import Aggregation, Hit, Hits, Plan, ShardResult
+from services.search.plan import Hit, Hits, Plan, ShardResult
 from services.search.result_size import ResultSize, new_shard_results_size
 from services.search.suggest.execution import merge_suggestions, run_suggesters
 from services.search.suggest.messages import Entry
 
 ESTIMATED_HITS_MAX = 100
-
-
-def _is_single_pass(aggregation: Aggregation) -> bool:
-    """Returns whether an aggregation reads only the matches, and returns few buckets."""
-    options = aggregation.options
-    if aggregation.kind != "terms":
-        return aggregation.kind in STATISTICS and options["missing"] is None
-    is_small = aggregation.key[0] != "t" and not aggregation.children and options["shard_size"] <= ESTIMATED_HITS_MAX
-    return is_small and options["min_doc_count"] > 0 and selects_most_frequent(aggregation)
 
 
 class ShardSearch:
@@ -49,7 +39,7 @@ class ShardSearch:
             return inf
         if page.named or page.inner_hits or page.collapse or page.rescore or self._plan.suggesters:
             return inf
-        if page.start + page.size > ESTIMATED_HITS_MAX or not all(map(_is_single_pass, aggregations)):
+        if page.start + page.size > ESTIMATED_HITS_MAX or not all(map(is_single_pass, aggregations)):
             return inf
         return self._snapshot.cost(self._query) * (1 + len(aggregations))
 

@@ -17,12 +17,13 @@ from typing import Any
 
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
+from tests.unit.services.search.aggregation_generator import AggregationGenerator
 from tests.unit.services.search.generator import Generator
 from tests.unit.services.search.local_index import LocalIndex
 
 DOCUMENTS = 200
-MODES = ("scores", "pages", "totals")
-"""What a seed compares: the scores, the sorted pages and aggregations, or the matches and totals after deletions."""
+MODES = ("scores", "pages", "totals", "aggregations")
+"""What a seed compares: the scores, the sorted pages, the matches and totals after deletions, or aggregation trees."""
 NON_ASCII = (  # noqa: SIM905
     "ÉCOLE école Straße STRAẞE İstanbul ISPARTA ΟΔΟΣ οδος Москва МОСКВА l’été e\u0301te\u0301 "
     "東京都 ひらがな カタカナ 한국어 العربية ٣٫١٤ हिन्दी naïve,Café É.U. año:NIÑO 1’000 fox—dog «tv» red\xa0blue "
@@ -43,10 +44,14 @@ def send(method: str, path: str, *lines: Any, server: str = "") -> Any:
 
 def difference(ours: Any, theirs: Any, path: str = "") -> str | None:
     """Returns the first difference between two JSON values. Floats may differ in their sixth digit."""
+    if isinstance(theirs, dict) and theirs.get("meta") == {}:  # OpenSearch adds it when it rewrites a filter.
+        theirs = {key: value for key, value in theirs.items() if key != "meta"}
     if isinstance(ours, dict) and isinstance(theirs, dict) and ours.keys() == theirs.keys():
         return next(filter(None, (difference(ours[key], theirs[key], f"{path}.{key}") for key in ours)), None)
     if isinstance(ours, list) and isinstance(theirs, list) and len(ours) == len(theirs):
         return next(filter(None, (difference(a, theirs[at], f"{path}[{at}]") for at, a in enumerate(ours))), None)
+    if (ours, theirs) == (None, "NaN"):  # The sample variance of one value.
+        return None
     if ours == theirs or (type(ours) is type(theirs) is float and math.isclose(ours, theirs, rel_tol=1e-5)):
         return None
     return f"{path}: {str(ours)[:200]} here, {str(theirs)[:200]} in OpenSearch"
@@ -110,11 +115,13 @@ async def compare(indexes: TantivyIndexes, seed: int, count: int, recording: dic
     """Returns the number of differing responses."""
     mode, name = MODES[seed % len(MODES)], f"orrery-peer-{seed}"
     generator = Generator(seed, nested=mode == "pages" or (mode == "totals" and seed % 2 == 1))
+    if mode == "aggregations":
+        generator = AggregationGenerator(seed)
     documents = [generator.document(number) for number in range(DOCUMENTS)]
     deleted = [] if mode == "scores" else [str(each) for each in generator.random.sample(range(DOCUMENTS), 15)]
     if mode == "scores":
         requests = [{"query": generator.scored_query(), "size": DOCUMENTS, "_source": False} for _ in range(count // 4)]
-    elif mode == "pages":
+    elif mode != "totals":
         requests = [generator.request() for _ in range(count)]
     else:
         for document in documents:

@@ -1,0 +1,312 @@
+"""Collects a tree of aggregations from the columns of one shard.
+
+Each aggregation is visited once. It receives the documents of all buckets of its parent as a `Selection`, and returns
+a partial result for each of those buckets.
+"""
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, combinations
+from math import ceil
+from typing import Any
+
+import numpy as np
+
+from services.search.aggregations import kinds
+from services.search.aggregations.intervals import auto_intervals, auto_level, too_many_buckets
+from services.search.aggregations.metric_collection import collect_metric, extremes, metric_values
+from services.search.aggregations.paths import resolve
+from services.search.aggregations.selection import Groups, Keys, Selection, check_entries, first_of_each, join, split
+from services.search.aggregations.significance import significance
+from services.search.aggregations.term_filters import accepted
+from services.search.aggregations.values import (
+    Values,
+    combined_keys,
+    ordered_for_composite,
+    read_keys,
+    read_values,
+    rounded_dates,
+    value_keys,
+)
+from services.search.engine import query as q
+from services.search.engine.columns import Array, Matches
+from services.search.engine.geo import distances_m
+from services.search.engine.interface import Snapshot
+from services.search.execution.column_ranking import rank_matches
+from services.search.execution.ranking import Ranked
+from services.search.mapping.fields import NODE, PARENT
+from services.search.plan import Aggregation, Hits, Page, Partial
+from services.search.result_size import ITEM_BYTES, ResultSize
+
+SHARD_BUCKETS_MAX = 500_000
+"""The limit on the buckets and top hits of one shard, which returns more terms than the response has."""
+UNPRUNED_TERMS_MAX = 1000
+"""A shard returns all its terms up to this number if their order depends on other shards, so that it is exact."""
+
+
+def _needs_scores(aggregations: list[Aggregation]) -> bool:
+    return any(
+        each.kind == "sampler" or (each.page is not None and each.page.scores) or _needs_scores(each.children)
+        for each in aggregations
+    )
+
+
+class ColumnCollector:
+    """Collects the aggregations of one request. `fetch` reads the documents of ranked matches, given their total."""
+
+    def __init__(self, snapshot: Snapshot, size: ResultSize, fetch: Callable[[Page, int, list[Ranked]], Hits]) -> None:
+        self._snapshot = snapshot
+        self._size = size
+        self._fetch = fetch
+        self._buckets = 0
+
+    def collect(self, aggregations: list[Aggregation], query: q.Query) -> list[Partial]:
+        is_global = all(each.kind == "global" for each in aggregations)
+        selection = self._select(q.NOTHING if is_global else query, aggregations)
+        with np.errstate(all="ignore"):
+            return [self._collect(each, selection)[0] for each in aggregations]
+
+    def _select(self, query: q.Query, aggregations: list[Aggregation]) -> Selection:
+        rows, scores = self._snapshot.matches(query, has_scores := _needs_scores(aggregations))
+        return Selection(rows, np.zeros(len(rows), np.int64), 1, scores if has_scores else None)
+
+    def _count_buckets(self, count: int) -> None:
+        self._buckets += count
+        if self._buckets > SHARD_BUCKETS_MAX:
+            raise too_many_buckets()
+
+    def _collect(self, aggregation: Aggregation, selection: Selection) -> list[Partial]:
+        kind, options = aggregation.kind, aggregation.options
+        if kind in kinds.PIPELINES or not selection.size:
+            return [Partial()] * selection.size
+        if aggregation.page is not None:
+            return list(self._hits(aggregation.page, selection))
+        if kind in kinds.METRICS:
+            return collect_metric(self._snapshot, aggregation, selection, self._size)
+        if kind in kinds.SINGLE_BUCKET:
+            own = self._narrowed(aggregation, selection)
+            return [Partial(buckets=[(0, each)]) for each in self._contents(aggregation, own.counts(), lambda: own)]
+        match kind:
+            case "terms" | "multi_terms" | "geohash_grid" | "geotile_grid":
+                return self._terms(aggregation, selection)
+            case "significant_terms" | "significant_text":
+                return self._significant(aggregation, selection)
+            case "auto_date_histogram":
+                return self._auto_histogram(aggregation, selection)
+            case "filters" | "adjacency_matrix":
+                masks = [self._mask(each)[selection.rows] for _, each in aggregation.filters]
+                pairs = combinations(masks, 2) if kind == "adjacency_matrix" else ()
+                return self._listed(
+                    aggregation, selection, map(np.flatnonzero, chain(masks, (a & b for a, b in pairs)))
+                )
+            case "range" | "date_range" | "ip_range" | "geo_distance":
+                return self._listed(aggregation, selection, self._ranges(aggregation, selection))
+            case "composite":
+                size, sources = len(selection.rows), aggregation.sources
+                parts = [ordered_for_composite(each, self._keys(each, selection.rows), size) for each in sources]
+                keys = combined_keys(
+                    [own for own, _ in parts], [at for _, at in parts] if options["has_after"] else None
+                )
+                groups = Groups.of(selection, keys)
+                groups = groups.take(first_of_each(groups.owners, [], options["size"]))
+            case _:
+                groups = Groups.of(selection, keys := self._keys(aggregation, selection.rows))
+        return self._partials(aggregation, selection, groups, keys.decode)
+
+    def _contents(self, aggregation: Aggregation, counts: Array, selection: Callable[[], Selection]) -> list[Partial]:
+        """Returns buckets with their sub-aggregations. It calls `selection` for their documents if it needs them."""
+        self._count_buckets(len(counts))
+        if not aggregation.children:
+            return list(map(Partial, counts.tolist()))
+        self._size.add(len(counts) * len(aggregation.children) * ITEM_BYTES)
+        own = selection()
+        children = zip(*[self._collect(each, own) for each in aggregation.children], strict=True)
+        return [Partial(count, children=list(each)) for count, each in zip(counts.tolist(), children, strict=True)]
+
+    def _partials(
+        self, aggregation: Aggregation, selection: Selection, groups: Groups, decode: Callable[[Array], list[Any]]
+    ) -> list[Partial]:
+        contents = self._contents(aggregation, groups.counts, lambda: groups.selection(selection))
+        keys = decode(groups.codes)
+        # A combination of keys shares its strings with others.
+        parts = set(chain.from_iterable(keys)) if aggregation.kind == "composite" else keys
+        parts = chain.from_iterable(keys) if aggregation.kind == "multi_terms" else parts  # type: ignore[assignment]
+        self._size.add(len(keys) * ITEM_BYTES + sum([len(each) for each in parts if type(each) is str]))
+        buckets = list(zip(keys, contents, strict=True))
+        return [Partial(buckets=own) for own in split(buckets, groups.owners, selection.size)]
+
+    def _hits(self, page: Page, selection: Selection) -> Iterator[Partial]:
+        ordered = selection.take(np.lexsort((selection.rows, selection.owners)))
+        matches = Matches.unscored(ordered.rows) if ordered.scores is None else Matches(ordered.rows, ordered.scores)
+        start = 0
+        for count in selection.counts().tolist():
+            self._count_buckets(min(count, page.start + page.size))
+            own = matches.take(np.arange(start, start := start + count))
+            ranked = rank_matches(self._snapshot, own, page, page.start + page.size) if count else []
+            yield Partial(hits=self._fetch(page, count, ranked))
+
+    def _mask(self, query: q.Query) -> Array:
+        mask = np.zeros(self._snapshot.row_count, bool)
+        mask[self._snapshot.matches(query).rows] = True
+        return mask
+
+    def _narrowed(self, aggregation: Aggregation, selection: Selection) -> Selection:
+        """Returns the documents of a single-bucket aggregation in each bucket of its parent."""
+        if aggregation.kind == "sampler":
+            assert selection.scores is not None
+            criteria = [-selection.scores, self._snapshot.column(NODE, selection.rows).values]
+            return selection.take(first_of_each(selection.owners, criteria, aggregation.options["shard_size"]))
+        query = aggregation.filters[0][1]
+        if aggregation.kind == "global":
+            return self._select(query, aggregation.children)
+        if "link" not in aggregation.options:
+            return selection.take(np.flatnonzero(self._mask(query)[selection.rows]))
+        if "ancestor" not in aggregation.options:
+            return self._joined(selection, *aggregation.options["link"], query)
+        is_ancestor, found = self._mask(query), []
+        while len(selection.rows) or not found:
+            found.append(selection.take(np.flatnonzero(is_ancestor[selection.rows])))
+            selection = self._joined(selection, PARENT, NODE, q.All())
+        rows, owners, scores = ([each[at] for each in found] for at in (0, 1, 3))
+        whole = None if selection.scores is None else np.concatenate(scores)  # type: ignore[arg-type]
+        return self._distinct(Selection(np.concatenate(rows), np.concatenate(owners), selection.size, whole))  # type: ignore[arg-type]
+
+    def _joined(self, selection: Selection, source: str, target: str, query: q.Query) -> Selection:
+        """Replaces each document with the matches of `query` whose field `target` equals its field `source`."""
+        rows = self._snapshot.matches(query).rows
+        sources, targets = self._snapshot.column(source, selection.rows), self._snapshot.column(target, rows)
+        order = np.argsort(targets.values, kind="stable")
+        left, right = join(sources.values, targets.values[order])
+        joined = selection.take(sources.owners[left])._replace(rows=rows[targets.owners[order[right]]])
+        return self._distinct(joined) if target == NODE else joined
+
+    def _distinct(self, selection: Selection) -> Selection:
+        return selection.take(np.unique(selection.rows * selection.size + selection.owners, True)[1])
+
+    def _listed(self, aggregation: Aggregation, selection: Selection, buckets: Iterable[Array]) -> list[Partial]:
+        """Collects the buckets that the request lists, given the positions of the entries of each."""
+        counts, members, entries = [], [np.zeros((2, 0), np.int64)], 0
+        for at, positions in enumerate(buckets):
+            if (at + 1) * selection.size > 4 * SHARD_BUCKETS_MAX:
+                raise too_many_buckets()
+            counts.append(np.bincount(owners := selection.owners[positions], minlength=selection.size))
+            if aggregation.children:
+                check_entries(entries := entries + len(positions), len(selection.rows))
+                members.append(np.stack([positions, at * selection.size + owners]))
+        codes, owners = np.divmod(np.arange(len(counts) * selection.size), selection.size)
+        groups = Groups(owners, codes, np.concatenate(counts), *np.concatenate(members, axis=1))
+        kept = np.argsort(owners, kind="stable")
+        if aggregation.kind == "adjacency_matrix" or not aggregation.children:
+            kept = kept[groups.counts[kept] > 0]
+        return self._partials(aggregation, selection, groups.take(kept), np.ndarray.tolist)
+
+    def _ranges(self, aggregation: Aggregation, selection: Selection) -> Iterator[Array]:
+        options = aggregation.options
+        positions, values, terms = read_values(self._snapshot, aggregation, selection.rows)
+        if aggregation.kind == "geo_distance":
+            values = distances_m(values, *options["origin"], is_plane=options["is_plane"]) / options["unit_m"]
+
+        def edge(bound: Any) -> Any:
+            if terms is not None:
+                return bisect_left(terms, bound)
+            if aggregation.type == "float" and aggregation.kind == "range":  # The bounds are rounded like the values.
+                return float(np.float32(bound))
+            return ceil(bound) if values.dtype.kind == "i" else bound
+
+        for lower, upper, _ in options["ranges"]:
+            inside = np.ones(len(values), bool) if lower is None else values >= edge(lower)
+            own = positions[inside if upper is None else inside & (values < edge(upper))]
+            yield own[np.diff(own, prepend=-1) > 0]
+
+    def _keys(self, aggregation: Aggregation, rows: Array) -> Keys:
+        if aggregation.kind == "multi_terms":
+            return combined_keys([read_keys(self._snapshot, each, rows) for each in aggregation.sources])
+        keys = read_keys(self._snapshot, aggregation, rows)
+        if kinds.has_term_filter(aggregation):
+            return keys.take(accepted(aggregation.options, keys.decode(np.arange(keys.size)))[keys.codes])
+        return keys
+
+    def _with_background(self, aggregation: Aggregation, selection: Selection, rows: Array) -> tuple[Keys, Array]:
+        """Returns the keys of a selection, and for each code the number of the other `rows` that have it."""
+        keys = self._keys(aggregation, np.concatenate([selection.rows, rows]))
+        is_own = keys.positions < len(selection.rows)
+        return keys.take(is_own), np.bincount(keys.codes[~is_own], minlength=keys.size)
+
+    def _terms(self, aggregation: Aggregation, selection: Selection) -> list[Partial]:
+        options, empty = aggregation.options, None
+        order, limit = options["order"], options["shard_size"]
+        if options["min_doc_count"] == 0:
+            keys, background = self._with_background(aggregation, selection, self._snapshot.matches(q.All()).rows)
+            empty = np.flatnonzero(background)
+            # Empty buckets tie, so only those at one end of the keys can be returned.
+            wanted = limit + int(np.bincount(selection.owners[keys.positions]).max(initial=0))
+            empty = empty[-wanted:] if dict(reversed(order)).get("_key") else empty[:wanted]
+        else:
+            keys = self._keys(aggregation, selection.rows)
+        groups = Groups.of(selection, keys, empty)
+        if "shard_min_doc_count" in options:
+            groups = groups.take(np.flatnonzero(groups.counts >= options["shard_min_doc_count"]))
+        totals, errors = np.bincount(groups.owners, groups.counts, selection.size), np.zeros(selection.size, np.int64)
+        is_local = order[0][0] == "_key" or tuple(order[0]) == ("_count", True)
+        is_pruned = np.bincount(groups.owners, minlength=selection.size) > limit
+        if is_pruned.any() and (is_local or len(groups.codes) > UNPRUNED_TERMS_MAX):
+            criteria = [self._criterion(aggregation, selection, groups, *each) for each in order]
+            groups = groups.take(first_of_each(groups.owners, criteria, limit))
+            if order[0][0] != "_key":
+                last = np.searchsorted(groups.owners, np.flatnonzero(is_pruned), "right") - 1
+                errors[is_pruned] = groups.counts[last] if is_local else -1
+        others = totals - np.bincount(groups.owners, groups.counts, selection.size)
+        partials = self._partials(aggregation, selection, groups, keys.decode)
+        for partial, other, error in zip(partials, others.tolist(), errors.tolist(), strict=True):
+            partial.count, partial.values = int(other), [error]
+        return partials
+
+    def _criterion(
+        self, parent: Aggregation, selection: Selection, groups: Groups, text: str, descending: bool
+    ) -> Array:
+        """Returns values whose ascending order is that of one entry of `order`."""
+        values = groups.codes if text == "_key" else groups.counts
+        if text not in ("_key", "_count"):
+            path, own = resolve(parent.children, text), groups.selection(selection)
+            for step, _ in path.steps:
+                if step.kind in kinds.METRICS:
+                    values = metric_values(self._snapshot, step, path.metric, own, self._size)
+                else:
+                    values = (own := self._narrowed(step, own)).counts()
+        return -values if descending else values
+
+    def _significant(self, aggregation: Aggregation, selection: Selection) -> list[Partial]:
+        options, rows = aggregation.options, self._snapshot.matches(aggregation.filters[0][1]).rows
+        keys, background = self._with_background(aggregation, selection, rows)
+        groups, sizes = Groups.of(selection, keys), selection.counts()
+        groups = groups.take(np.flatnonzero(groups.counts >= options.get("shard_min_doc_count", 0)))
+        if len(groups.codes) > UNPRUNED_TERMS_MAX:
+            inputs = (each.astype(float) for each in (groups.counts, sizes[groups.owners], background[groups.codes]))
+            scores = significance(options, *inputs, len(rows))  # type: ignore[call-arg]
+            criteria = [groups.counts < options["min_doc_count"], -scores]
+            groups = groups.take(first_of_each(groups.owners, criteria, options["shard_size"]))
+        partials, counts = (
+            self._partials(aggregation, selection, groups, keys.decode),
+            iter(background[groups.codes].tolist()),
+        )
+        for partial, size in zip(partials, sizes.tolist(), strict=True):
+            partial.count, partial.values = size, [len(rows)]
+            for _, bucket in partial.buckets:
+                bucket.values = [next(counts)]
+        return partials
+
+    def _auto_histogram(self, aggregation: Aggregation, selection: Selection) -> list[Partial]:
+        """Collects buckets of one calendar unit for each owner. The reduction merges them into longer ones."""
+        options, found = aggregation.options, read_values(self._snapshot, aggregation, selection.rows)
+        owners, values = selection.owners[found.positions], found.values.astype(np.float64)
+        lowest, highest = extremes(owners, values, selection.size)
+        levels = np.array([auto_level(options, span) for span in (highest - lowest).tolist()])
+        starts = np.zeros(len(values), np.int64)
+        for level in set(levels.tolist()):
+            own = levels[owners] == level
+            starts[own] = rounded_dates(auto_intervals(options, level), values[own])
+        keys = value_keys(Values(found.positions, starts))
+        partials = self._partials(aggregation, selection, Groups.of(selection, keys), keys.decode)
+        for partial, level in zip(partials, levels.tolist(), strict=True):
+            partial.values = [level]
+        return partials

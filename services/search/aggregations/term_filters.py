@@ -1,0 +1,63 @@
+"""Applies the `include` and `exclude` options of the aggregations on terms."""
+
+from typing import Any
+
+import numpy as np
+
+from services.search.engine.columns import Array
+from services.search.query.regexp import compile_regexp
+
+_STRING_SEED = 31
+
+
+def _rotated(words: Array, bits: int) -> Array:
+    return (words << bits) | (words >> (32 - bits))
+
+
+def _hash_strings(terms: list[str]) -> Array:
+    """Returns the 32-bit MurmurHash3 of each term, with which OpenSearch assigns it to a partition."""
+    encoded = [term.encode() for term in terms]
+    lengths = np.array([len(each) for each in encoded], np.int64)
+    sizes = (lengths + 3) // 4
+    words = np.frombuffer(b"".join([each + bytes(-len(each) % 4) for each in encoded]), "<u4")
+    words = _rotated(words * np.uint32(0xCC9E2D51), 15) * np.uint32(0x1B873593)
+    hashes, starts = np.full(len(terms), _STRING_SEED, np.uint32), np.cumsum(sizes) - sizes
+    active, position = np.flatnonzero(sizes), 0
+    while len(active):
+        mixed = hashes[active] ^ words[starts[active] + position]
+        position += 1
+        hashes[active] = np.where(lengths[active] >= 4 * position, _rotated(mixed, 13) * 5 + 0xE6546B64, mixed)
+        active = active[sizes[active] > position]
+    hashes ^= lengths.astype(np.uint32)
+    hashes = (hashes ^ (hashes >> 16)) * np.uint32(0x85EBCA6B)
+    hashes = (hashes ^ (hashes >> 13)) * np.uint32(0xC2B2AE35)
+    return (hashes ^ (hashes >> 16)).view(np.int32).astype(np.int64)
+
+
+def _hash_numbers(numbers: list[Any]) -> Array:
+    """Returns Stafford's 64-bit mix 9 of each number, which OpenSearch uses for the same purpose."""
+    values = np.array(numbers)
+    bits = values.view(np.int64)
+    if values.dtype.kind == "f":
+        bits = bits ^ ((bits >> 63) & (2**63 - 1))
+    bits = bits.view(np.uint64)
+    bits = (bits ^ (bits >> 32)) * np.uint64(0x4CD6944C5CC20B6D)
+    bits = (bits ^ (bits >> 29)) * np.uint64(0xFC12C5B19D3259E9)
+    return (bits ^ (bits >> 32)).view(np.int64)
+
+
+def accepted(options: dict[str, Any], terms: list[Any]) -> Array:
+    """Returns whether the options accept each of the terms."""
+    result = np.ones(len(terms), bool)
+    if terms and "partition" in options:
+        number, count = options["partition"]
+        result &= (_hash_strings(terms) if type(terms[0]) is str else _hash_numbers(terms)) % count == number
+    for key, wanted in (("include", True), ("exclude", False)):
+        if options[key] is not None:
+            result &= np.fromiter(map(set(options[key]).__contains__, terms), bool, len(terms)) == wanted
+        if f"{key}_pattern" in options:
+            result &= (
+                np.fromiter(map(compile_regexp("", options[f"{key}_pattern"]).matches, terms), bool, len(terms))
+                == wanted
+            )
+    return result

@@ -1,0 +1,266 @@
+"""Aggregations on tantivy indexes. The expected values are those of OpenSearch 3.5."""
+
+import asyncio
+import json
+import random
+
+import pytest
+
+from services.search.aggregations import bucket_collection, collection, selection
+from services.search.engine import query as q
+from services.search.engine.real.index import TantivyIndexes
+from services.search.errors import SearchError
+from services.search.execution.search import ShardSearch
+from services.search.query.request import compile_search
+from tests.conformance.search.peer import difference
+from tests.unit.services.search.aggregation_generator import AggregationGenerator
+from tests.unit.services.search.local_index import LocalIndex
+
+TYPES = {
+    "k": "keyword", "n": "long", "m": "long", "at": "date", "ns": "date_nanos", "ip": "ip", "g": "geo_point",
+    "r": "integer_range",
+}  # fmt: skip
+PARTS = {"type": "nested", "properties": {"name": {"type": "keyword"}}}
+DEFINITION = {"mappings": {"properties": {name: {"type": kind} for name, kind in TYPES.items()} | {"parts": PARTS}}}
+DOCUMENTS = [
+    {
+        "k": k, "n": n, "m": [1, 1, n], "at": f"2024-0{at + 1}-0{at + 2}T03:00:00Z", "ip": f"10.0.{at}.1",
+        "ns": f"2024-0{at + 1}-01T00:00:00.123456789Z", "g": [10.5 * at - 20, 5.25 * at], "r": {"gte": at, "lte": n},
+        "parts": [{"name": "x"}, {"name": "x"}, {"name": k}],
+    }
+    for at, (k, n) in enumerate([("a", 1), ("a", 2), ("b", 4), ("c", 9), ("a", 20)])
+]  # fmt: skip
+
+
+def on(kind, field, aggs=None, **options):
+    return {kind: {"field": field, **options}} | ({"aggs": aggs} if aggs else {})
+
+
+def quarters(**pipeline):
+    children = {"s": on("sum", "n"), "p": pipeline}
+    return on("date_histogram", "at", children, calendar_interval="quarter", extended_bounds={"max": "2024-08-01"})
+
+
+def sibling(kind, path="t>s"):
+    return {"global": {}, "aggs": {"t": on("terms", "k", {"s": on("sum", "n")}), "p": {kind: {"buckets_path": path}}}}
+
+
+def counts(result):
+    return [(each["key"], each["doc_count"]) for each in result["buckets"]]
+
+
+@pytest.fixture(scope="module")
+def load(tmp_path_factory):
+    root = tmp_path_factory.mktemp("aggregations")
+    indexes = TantivyIndexes(lambda directory: str(root / directory))
+    with asyncio.Runner() as runner:
+
+        def load(name, definition, documents, shards):
+            index = runner.run(LocalIndex(indexes, name, definition).load(documents, shards))
+            return index, lambda body: runner.run(index.search(body))["aggregations"]
+
+        yield load
+    indexes.close()
+
+
+@pytest.fixture(scope="module")
+def small(load):
+    return load("small", DEFINITION, DOCUMENTS, 2)
+
+
+@pytest.fixture(scope="module")
+def aggregate(small):
+    return lambda body: small[1]({"size": 0, "aggs": {"a": body}})["a"]
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        (on("terms", "k", include="[ab]", exclude="a"), [("b", 1)]),
+        (on("terms", "k", include={"partition": 1, "num_partitions": 4}), []),
+        (on("terms", "n", include={"partition": 0, "num_partitions": 2}), [(4, 1), (9, 1)]),
+        (on("terms", "k", {"m": on("min", "n")}, order={"m": "desc"}, size=2), [("c", 1), ("b", 1)]),
+        (on("terms", "absent", missing=3, value_type="long"), [(3, 5)]),
+        (on("terms", "ns", size=1), [(1704067200123, 1)]),
+        (on("rare_terms", "k"), [("b", 1), ("c", 1)]),
+        ({"multi_terms": {"terms": [{"field": "k"}, {"field": "m"}], "size": 2}}, [(["a", 1], 3), (["a", 2], 1)]),
+        (on("histogram", "n", interval=4, hard_bounds={"min": 3, "max": 8}), [(4, 1), (8, 1)]),
+        (on("histogram", "m", interval=10), [(0, 5), (10, 0), (20, 1)]),
+        (on("histogram", "r", interval=8), [(0, 5), (8, 2), (16, 1)]),
+        (on("auto_date_histogram", "at", buckets=3), [(1704067200000, 3), (1711929600000, 2)]),
+        (on("range", "n", ranges=[{"from": 1e-4}, {"to": 1e7}]), [("*-1.0E7", 5), ("1.0E-4-*", 5)]),
+        (on("ip_range", "ip", ranges=[{"mask": "10.0.2.0/23"}]), [("10.0.2.0/23", 2)]),
+        (on("geo_distance", "g", origin="0,0", unit="km", ranges=[{"from": 1500}]), [("1500.0-*", 3)]),
+        (on("geohash_grid", "g", precision=1), [("s", 3), ("e", 2)]),
+        (on("geotile_grid", "g", precision=3), [("3/4/3", 3), ("3/3/4", 1), ("3/3/3", 1)]),
+        (
+            {"adjacency_matrix": {"filters": {"x": {"term": {"k": "a"}}, "y": {"range": {"n": {"gt": 5}}}}}},
+            [("x", 3), ("x&y", 1), ("y", 2)],
+        ),
+        (
+            {"composite": {"sources": [{"k": on("terms", "k", order="desc")}], "after": {"k": "bb"}}},
+            [({"k": "b"}, 1), ({"k": "a"}, 3)],
+        ),
+        (on("terms", "k", {"o": {"bucket_sort": {"sort": [{"_key": "desc"}], "from": 1}}}), [("b", 1), ("a", 3)]),
+    ],
+)
+def test_buckets(aggregate, body, expected):
+    assert counts(aggregate(body)) == expected
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        (on("max", "ns"), {"value": 1714521600123, "value_as_string": "2024-05-01T00:00:00.123Z"}),
+        (on("avg", "n", format="0.00"), {"value": 7.2, "value_as_string": "7.20"}),
+        (on("value_count", "m"), {"value": 15}),
+        (on("cardinality", "m"), {"value": 5}),
+        (on("extended_stats", "n"), {"sum_of_squares": 502, "variance": 48.56, "variance_sampling": 60.7}),
+        (on("percentiles", "m", percents=[90, 70]), {"values": {"70.0": 1, "90.0": 9}}),
+        (on("percentile_ranks", "n", values=[3, 4]), {"values": {"3.0": 40, "4.0": 50}}),
+        (on("median_absolute_deviation", "n"), {"value": 3}),
+        ({"weighted_avg": {"value": {"field": "m"}, "weight": {"field": "n"}}}, {"value": 5.314814}),
+        (on("geo_centroid", "g"), {"location": {"lat": 10.5, "lon": 1.0}, "count": 5}),
+        (
+            on("geo_bounds", "g"),
+            {"bounds": {"top_left": {"lat": 21.0, "lon": -20.0}, "bottom_right": {"lat": 0.0, "lon": 22.0}}},
+        ),
+        # Each of the two shards has its own sample.
+        ({"sampler": {"shard_size": 1}, "aggs": {"s": on("sum", "n")}}, {"doc_count": 2, "s": {"value": 3}}),
+    ],
+)
+def test_values(aggregate, body, expected):
+    result = aggregate(body)
+    assert difference({key: result[key] for key in expected}, expected) is None
+
+
+@pytest.mark.parametrize(
+    ("pipeline", "expected"),
+    [
+        ({"derivative": {"buckets_path": "s"}}, [None, {"value": 22}, {"value": None}]),
+        ({"derivative": {"buckets_path": "s", "gap_policy": "insert_zeros"}}, [None, {"value": 22}, {"value": -29}]),
+        ({"cumulative_sum": {"buckets_path": "_count"}}, [{"value": 3}, {"value": 5}, {"value": 5}]),
+        ({"serial_diff": {"buckets_path": "_count", "lag": 2}}, [None, None, {"value": -3}]),
+        ({"moving_avg": {"buckets_path": "_count", "window": 2}}, [None, {"value": 3}, {"value": 2.5}]),
+    ],
+)
+def test_pipelines_in_a_histogram(aggregate, pipeline, expected):
+    assert [each.get("p") for each in aggregate(quarters(**pipeline))["buckets"]] == expected
+
+
+def test_pipelines_beside_an_aggregation(aggregate):
+    assert aggregate(sibling("max_bucket"))["p"] == {"value": 23, "keys": ["a"]}
+    assert aggregate(sibling("stats_bucket"))["p"] == {"count": 3, "min": 4, "max": 23, "avg": 12, "sum": 36}
+
+
+def test_significant_terms(aggregate):
+    terms = on("significant_terms", "k", min_doc_count=1)
+    result = aggregate({"filter": {"range": {"n": {"lt": 5}}}, "aggs": {"s": terms}})["s"]
+    assert (result["doc_count"], result["bg_count"], counts(result)) == (3, 5, [("b", 1), ("a", 2)])
+    assert [each["score"] for each in result["buckets"]] == pytest.approx([2 / 9, 2 / 27])
+
+
+def test_a_parent_counts_once_for_its_nested_documents(aggregate):
+    names = on("terms", "parts.name", {"up": {"reverse_nested": {}, "aggs": {"s": on("sum", "n")}}}, size=2)
+    buckets = aggregate({"nested": {"path": "parts"}, "aggs": {"t": names}})["t"]["buckets"]
+    assert [(each["key"], each["doc_count"], each["up"]) for each in buckets] == [
+        ("x", 10, {"doc_count": 5, "s": {"value": 36}}),
+        ("a", 3, {"doc_count": 3, "s": {"value": 23}}),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("body", "reason"),
+    [
+        ({"max": {"script": {"source": "1"}}}, "cannot execute .* Painless"),
+        (quarters(bucket_script={}), "Painless"),
+        (quarters(moving_fn={"buckets_path": "s", "window": 2, "script": "values[0]"}), "Painless"),
+        (quarters(derivative={"buckets_path": "p"}), "Cyclical"),
+        (quarters(derivative={"buckets_path": "absent"}), "No aggregation"),
+        (sibling("max_bucket", "t"), "must reference either a number"),
+        (sibling("derivative", "_count"), "must have a histogram"),
+        (on("terms", "k", {"s": on("stats", "n")}, order={"s": "asc"}), "Invalid aggregation order path"),
+        (on("terms", "n", include="1.*"), "regular expression"),
+        (on("avg", "g"), "not supported for aggregation"),
+        (on("histogram", "n", interval=1e-4), "too many buckets"),
+    ],
+)
+def test_errors(aggregate, body, reason):
+    with pytest.raises(SearchError, match=reason) as caught:
+        aggregate(body)
+    assert caught.value.status == 400
+
+
+def test_combinations_of_values_are_limited(aggregate, monkeypatch):
+    monkeypatch.setattr(selection, "ENTRIES_MAX", 10)
+    with pytest.raises(SearchError, match="pairs of a document"):
+        aggregate(on("range", "n", {"s": on("sum", "n")}, ranges=[{"from": 0}] * 5))
+
+
+@pytest.mark.parametrize(
+    ("body", "is_marked"),
+    [
+        (on("terms", "k", {"m": on("max", "n")}, order={"m": "desc"}, include=["a"]), False),
+        (on("terms", "k", include="a"), True),
+        (on("terms", "k", {"m": on("max", "ns")}), True),
+        (on("rare_terms", "k"), True),
+    ],
+)
+def test_a_plan_that_older_nodes_would_misread_is_marked(small, body, is_marked):
+    plan = compile_search("small", small[0].mapping, {"aggs": {"a": body}}, 0)
+    assert isinstance(plan.query, q.Marker) == is_marked
+
+
+@pytest.mark.parametrize("field", ["k", "n"])
+def test_a_shard_returns_only_the_first_terms_in_any_order(load, monkeypatch, field):
+    monkeypatch.setattr(bucket_collection, "UNPRUNED_TERMS_MAX", 50)
+    monkeypatch.setattr(collection, "EXACT_TERMS_MAX", 50)
+    numbers = [*range(100, 300), 250]
+    index, search = load(f"many-{field}", DEFINITION, [{"k": str(n), "n": n, "m": -n} for n in numbers], 1)
+    for order, first in (
+        ({"_count": "desc"}, 250),
+        ({"_count": "asc"}, 100),
+        ({"_key": "desc"}, 299),
+        ({"m": "asc"}, 299),
+    ):
+        children = {"m": on("max", "m")} if "m" in order else None
+        body = {"size": 0, "aggs": {"a": on("terms", field, children, size=1, order=order)}}
+        result = search(body)["a"]
+        assert int(result["buckets"][0]["key"]) == first
+        assert result["sum_other_doc_count"] + result["buckets"][0]["doc_count"] == len(numbers)
+        shard = ShardSearch(index.shards[0].snapshot, index.mapping, compile_search("", index.mapping, body, 0))
+        assert len(shard.execute().aggregations[0].buckets) == 11
+
+
+def mutated(value, r):
+    if r.random() < 0.02:
+        return r.choice([None, -1, 0, 1e300, -1e18, 2**63 - 1, 0.5, "", "x", "at", "place", "span", "tag", "b", [], {}])
+    if isinstance(value, dict):
+        return {key: mutated(each, r) for key, each in value.items()}
+    return [mutated(each, r) for each in value] if isinstance(value, list) else value
+
+
+@pytest.fixture(scope="module")
+def generated(load):
+    generator = AggregationGenerator(1)
+    documents = [generator.document(number) for number in range(40)]
+    return [load(f"random-{shards}", generator.index(), documents, shards)[1] for shards in (1, 3)]
+
+
+def test_random_aggregations_do_not_depend_on_the_shards(generated):
+    generator = AggregationGenerator(2)
+    for _ in range(40):
+        body = generator.request() | {"query": {"match_all": {}}}
+        if "auto_date_histogram" not in json.dumps(body):  # It can count a document once for each merged bucket.
+            first, second = (json.dumps(search(body)).replace("random-3", "random-1") for search in generated)
+            assert difference(json.loads(first), json.loads(second)) is None, body
+
+
+def test_damaged_requests_fail_only_with_a_search_error(generated):
+    generator, r, answered = AggregationGenerator(3), random.Random(3), 0
+    for _ in range(150):
+        try:
+            answered += bool(generated[0]({"size": 0, "aggs": {"a": mutated(generator.level(0)["b"], r)}}))
+        except SearchError as error:
+            assert error.status == 400  # noqa: PT017 - most requests succeed
+    assert 30 < answered < 150
