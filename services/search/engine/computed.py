@@ -17,7 +17,7 @@ from services.search.engine.geo import contains
 from services.search.engine.interface import QueryFailed, Snapshot
 from services.search.engine.term_selection import rewrite_fuzzy, rewrite_like
 from services.search.engine.vectors import nearest
-from services.search.engine.verification import match_routing
+from services.search.engine.verification import match_positions, match_routing
 from services.search.mapping.fields import NODE
 
 Search: TypeAlias = Callable[[q.Query, bool], Matches]
@@ -163,6 +163,8 @@ def _evaluate(snapshot: Snapshot, query: q.Computed, scores: bool) -> Matches:
             return snapshot.matches(rewrite_fuzzy(snapshot, query), scores)
         case q.Like():
             return snapshot.matches(rewrite_like(snapshot, query), scores)
+        case q.Positional():
+            return match_positions(snapshot, query, scores)
         case q.Routed():
             return match_routing(snapshot, query)
     raise AssertionError(query)

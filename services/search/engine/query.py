@@ -304,6 +304,49 @@ class Rescore(_Node, frozen=True):
     mode: str
 
 
+class Occurrence(_Node, frozen=True, tag="occurrence"):
+    """A rule that matches the position of a term, and `skipped` positions before it for removed stop words."""
+
+    terms: Terms | Wildcard | Fuzzy | Regexp
+    skipped: int = 0
+
+
+class Choice(_Node, frozen=True, tag="choice"):
+    """A rule that matches where any of `rules` does."""
+
+    rules: "list[Rule]"
+
+
+class Sequence(_Node, frozen=True, tag="sequence"):
+    """A rule that matches all of `rules` with at most `gaps_max` positions between them, or any number if it is -1."""
+
+    rules: "list[Rule]"
+    is_ordered: bool
+    gaps_max: int
+
+
+class Relation(_Node, frozen=True, tag="relation"):
+    """A rule that keeps the intervals of `source` that have a relation, such as `before`, to one of `other`."""
+
+    source: "Rule"
+    relation: str
+    other: "Rule"
+
+
+Rule: TypeAlias = Occurrence | Choice | Sequence | Relation
+
+
+class Positional(Computed, frozen=True, tag="positional"):
+    """Keeps the matches whose text field `name` satisfies a rule. A span keeps its score."""
+
+    name: str
+    rule: Rule
+    is_span: bool
+    settings: dict[str, Any]
+    definition: dict[str, Any]
+    """The mapping, with which the text is analyzed."""
+
+
 class Resolved(Computed, frozen=True, tag="resolved"):
     """The matches of a computed node in one snapshot, as the arrays of `columns.Matches`. It is never sent."""
 
@@ -314,7 +357,7 @@ class Resolved(Computed, frozen=True, tag="resolved"):
 Unscored: TypeAlias = Terms | Range | Wildcard | Fuzzy | Regexp
 Query: TypeAlias = (
     All | Term | Terms | Phrase | Range | Wildcard | Fuzzy | Regexp | Bool | DisMax | Boost | Marker
-    | BestFuzzy | Like | Routed
+    | BestFuzzy | Like | Routed | Positional
     | Join | MinScore | Within | FunctionScore | Nearest | Resolved
 )  # fmt: skip
 UNSCORED = (All, Terms, Range, Wildcard, Fuzzy, Regexp)

@@ -1,16 +1,23 @@
 """Evaluates the queries that the index cannot answer by reading the stored document of each candidate."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 
+import msgspec
 import numpy as np
 
 from services.search.engine import query as q
 from services.search.engine.columns import Matches
 from services.search.engine.interface import QueryFailed, Snapshot
-from services.search.mapping.documents import Stored, decode_stored
+from services.search.engine.intervals import IntervalFinder, shortest_length
+from services.search.errors import SearchError
+from services.search.mapping.analysis import POSITION_GAP
+from services.search.mapping.documents import Stored, decode_stored, field_values
+from services.search.mapping.fields import Field
+from services.search.mapping.mapping import Mapping
 
 CANDIDATES_MAX = 100_000
-CANDIDATE_BYTES_MAX = 64 << 20
+CANDIDATE_BYTES_MAX = 32 << 20
 
 
 def _candidates(snapshot: Snapshot, found: Matches) -> Iterator[Stored]:
@@ -35,3 +42,29 @@ def match_routing(snapshot: Snapshot, query: q.Routed) -> Matches:
     )
     routings = (each.document.routing for each in _candidates(snapshot, found))
     return found.take(np.array([each is not None and is_match(each) for each in routings], bool))
+
+
+def _positions(field: Field, values: list[str]) -> dict[str, list[int]]:
+    assert field.analyzer is not None
+    positions, first = dict[str, list[int]](), 0
+    for value in values:
+        with suppress(SearchError):  # The index omits such a value too.
+            terms = field.analyzer.terms(value)
+            for term, at in terms:
+                positions.setdefault(term, []).append(first + at)
+            first += (terms[-1][1] + 1 if terms else 0) + POSITION_GAP
+    return positions
+
+
+def match_positions(snapshot: Snapshot, query: q.Positional, scores: bool) -> Matches:
+    """Returns the documents in which a rule matches. Their text is analyzed again, because tantivy hides positions."""
+    if not len((found := snapshot.matches(query.query, scores and query.is_span)).rows):
+        return found
+    mapping, finder = Mapping(query.settings, query.definition), IntervalFinder(minimizes=not query.is_span)
+    field, shortest, frequencies = mapping.fields[query.name], shortest_length(query.rule), []
+    for stored in _candidates(snapshot, found):
+        values = field_values(mapping, msgspec.json.decode(stored.document.source), field.scope, copies=True)
+        intervals = finder.find(query.rule, _positions(field, values.get(field.name, [])))
+        frequencies.append(sum(1 / max(1, end - start + 2 - shortest) for start, end, _ in intervals))
+    frequency = np.array(frequencies)
+    return (found if query.is_span else found._replace(scores=frequency / (frequency + 1))).take(frequency > 0)

@@ -15,6 +15,7 @@ from services.search.mapping.settings import setting_limit
 from services.search.options import Options, as_list, decode_json, reject_duplicate_keys
 from services.search.query import leaves as build
 from services.search.query.geo import GEO_QUERIES, compile_geo
+from services.search.query.intervals import SPAN_QUERIES, compile_intervals, compile_span
 from services.search.query.metadata import replace_metadata
 from services.search.query.more_like_this import compile_more_like_this
 from services.search.query.query_string import parse_query_string
@@ -111,7 +112,7 @@ class QueryCompiler:
         kind, arguments = Options("query", body).only_entry()
         options = Options(kind, arguments)
         name = None
-        if kind in _MATCH_KINDS or kind in _TERM_LEVEL:
+        if kind in _MATCH_KINDS or kind in _TERM_LEVEL or kind == "intervals":
             name, value = options.only_entry()
             key = "query" if kind in _MATCH_KINDS else "value"
             options = Options(kind, value if isinstance(value, dict) or kind == "range" else {key: value})
@@ -121,6 +122,8 @@ class QueryCompiler:
         if name is None:
             self.leaves.count_clauses(kind != "bool" or not arguments)
             query = self._compound(kind, options, scope, depth + 1)
+        elif kind == "intervals":
+            query = compile_intervals(self.leaves, name, options)
         elif (field := self.leaves.field(name)) is not None:
             query = self._on_field(kind, field, options)
         elif self.leaves.is_strict:
@@ -226,6 +229,8 @@ class QueryCompiler:
                 return self.compile(_unwrap(options.text("query")), scope, depth)
             case "script":
                 raise SearchError(PARSING, "cannot execute a [script] query: Painless scripts are not supported")
+        if kind in SPAN_QUERIES:
+            return compile_span(self.leaves, options)
         if kind in GEO_QUERIES:
             return compile_geo(self.mapping, kind, options)
         if kind in SCORING_QUERIES:

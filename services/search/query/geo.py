@@ -67,6 +67,7 @@ def _box(options: Options, *, coerces: bool) -> q.Box:
     south, east = _valid((edges["bottom"], edges["right"]), coerces=coerces)
     if south > north:
         raise SearchError(ILLEGAL_ARGUMENT, "the top of a box must be above its bottom")
+    west = -180 if west == 180 > east else west  # Lucene then omits the points on the date line's western side.
     is_complete = edges["right"] > edges["left"] and (edges["right"] - edges["left"]) % 360 == 0
     return q.Box(south, -180, north, 180) if is_complete else q.Box(south, west, north, east)
 

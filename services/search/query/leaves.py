@@ -16,7 +16,6 @@ from services.search.mapping.fields import (
     INTEGER_BITS,
     MARKS,
     RANGES_MAX,
-    STRUCTURED_TYPES,
     Field,
     encode_address,
     is_negative,
@@ -39,6 +38,8 @@ FUZZY_LENGTH_MAX = 64
 QUERY_TEXT_LENGTH_MAX = 100_000
 BOOST_MAX = 1e6
 LONG_MAX = 2**63 - 1
+_NOT_TEXTUAL = ("geo_point", "completion", "knn_vector")
+"""The types that a pattern of field names skips."""
 _REGEXP_OPERATORS = frozenset('.?+*|{[()"\\#@&<~')
 
 
@@ -84,6 +85,13 @@ def normalized(field: Field, text: str) -> str:
     """Returns a pattern or a bound with the case and the accents of the field's terms."""
     analyzer = field.search_analyzer or field.analyzer
     return analyzer.normalize(text) if analyzer else text
+
+
+def edit_distance(term: str, fuzziness: str) -> int:
+    """Returns the number of edits that a value of `fuzziness` allows in a term."""
+    if not (match := re.fullmatch(r"([012])(?:\.0)?|AUTO(?::(\d{1,3}),(\d{1,3}))?", fuzziness.upper())):
+        raise SearchError(PARSING, f"invalid fuzziness [{fuzziness}]")
+    return int(match[1]) if match[1] else (len(term) >= int(match[2] or 3)) + (len(term) >= int(match[3] or 6))
 
 
 def wildcard_parts(pattern: str) -> list[list[str | None]]:
@@ -174,9 +182,7 @@ class Leaves:
         found: dict[str, tuple[Field, float]] = {}
         for pattern, boost in dict(each.partition("^")[::2] for each in patterns).items():
             for field in self._matching(pattern):
-                if "*" not in pattern or (
-                    field.key[0] != "-" and field.searchable and field.type not in STRUCTURED_TYPES
-                ):
+                if "*" not in pattern or (field.key[0] != "-" and field.searchable and field.type not in _NOT_TEXTUAL):
                     found[field.name] = (field, parse_boost(boost or "1") * found.get(field.name, (field, 1))[1])
         return list(found.values()), "*" in patterns
 
@@ -189,7 +195,8 @@ class Leaves:
             if field.key[0] == "-" and (field.type != "binary" or self.mapping.is_first_format):
                 # The index has no record of its values, so a negation would match everything.
                 raise unsupported(f"an [exists] query on the field [{field.name}] of type [{field.type}]")
-        keys = (field.key for field in fields)
+        has_marks = not self.mapping.is_first_format
+        keys = ("_routing" if field is METADATA["_routing"] and has_marks else field.key for field in fields)
         queries: list[q.Query] = [q.Range(key) if key[0] in "kif" else q.Terms(MARKS, [f"has:{key}"]) for key in keys]
         return q.Boost(q.any_of(queries), 1, True)
 
@@ -232,6 +239,8 @@ class Leaves:
         self, field: Field, bounds: dict[str, Any], date_format: str = "", zone: str = "", relation: str = "intersects"
     ) -> q.Query:
         """Returns the query for bounds with the keys `gt`, `gte`, `lt` and `lte`."""
+        if not (bounds := {key: value for key, value in bounds.items() if value is not None}):
+            return self.exists(field.name)
         if _searchable(field).type in ("text", "keyword"):
             self.check_expensive("[range] queries on [text] or [keyword] fields")
         try:
@@ -272,9 +281,7 @@ class Leaves:
 
     def fuzzy(self, field: Field, term: str, options: MatchOptions) -> q.Query:
         """Returns a query in which an exact match ranks above one edit, and one edit ranks above two."""
-        if not (match := re.fullmatch(r"([012])(?:\.0)?|AUTO(?::(\d{1,3}),(\d{1,3}))?", options.fuzziness.upper())):
-            raise SearchError(PARSING, f"invalid fuzziness [{options.fuzziness}]")
-        edits = int(match[1]) if match[1] else (len(term) >= int(match[2] or 3)) + (len(term) >= int(match[3] or 6))
+        edits = edit_distance(term, options.fuzziness)
         exact = self.term(field, term)
         if edits and len(term) > FUZZY_LENGTH_MAX and self.is_strict:  # Its negation would select too much.
             raise unsupported(f"a deletion or update by a fuzzy term of more than {FUZZY_LENGTH_MAX} characters")

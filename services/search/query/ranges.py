@@ -30,8 +30,6 @@ def value_range(field: Field, bounds: dict[str, Any], dates: _DateBound) -> q.Qu
     """Returns the query for the values within the bounds, or None if these exclude no value."""
     converted: list[Any] = [None, None, True, True]
     for operator, value in bounds.items():
-        if value is None:
-            continue
         bound: Any
         if field.type in INTEGER_BITS or field.type.startswith("date"):
             number = parse_number(value) if field.type in INTEGER_BITS else dates(field, operator, value)
@@ -59,8 +57,12 @@ def range_relation(field: Field, bounds: dict[str, Any], dates: _DateBound, rela
     """Returns the query for the documents in which a value of a range field has one of `RELATIONS` to the bounds."""
     assert field.bound is not None
     if field.bound.type == "date":
-        bounds = {key: dates(field.bound, key, value) for key, value in bounds.items() if value is not None}
+        bounds = {key: dates(field.bound, key, value) for key, value in bounds.items()}
         field = replace_field(field, bound=replace_field(field.bound, type="long"))
+    elif field.bound.type in INTEGER_BITS and any(
+        parse_number(each) != int(parse_number(each)) for each in bounds.values()
+    ):
+        raise ValueError("a bound has a decimal part")
     [(lower, upper)] = parse_structured(field, bounds)
 
     def related(first: str, last: str) -> tuple[q.Query, ...]:
@@ -86,11 +88,10 @@ def _range_at_zero(query: q.Range, field: Field, bounds: dict[str, Any]) -> q.Qu
     """Corrects a range with a bound of zero, because Lucene orders -0.0 below 0.0."""
     signs = {-1, 1}
     for operator, value in bounds.items():
-        if value is not None:
-            number = query.lower if operator[0] == "g" else query.upper
-            # The position of the bound, on a scale on which the zeros are -1 and 1.
-            position = (-1 if is_negative(value) else 1) * (1 if number == 0 else 2)
-            signs = {sign for sign in signs if _COMPARISONS[operator](sign, position)}
+        number = query.lower if operator[0] == "g" else query.upper
+        # The position of the bound, on a scale on which the zeros are -1 and 1.
+        position = (-1 if is_negative(value) else 1) * (1 if number == 0 else 2)
+        signs = {sign for sign in signs if _COMPARISONS[operator](sign, position)}
     if query.lower == 0:
         query = replace(query, lower=0.0, include_lower=len(signs) == 2)
     if query.upper == 0:

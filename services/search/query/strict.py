@@ -9,6 +9,8 @@ from services.search.errors import PARSING, unsupported
 from services.search.options import Options
 
 _EXPANSIONS = ("max_expansions", "fuzzy_max_expansions")
+_APPROXIMATE = ("more_like_this", "intervals")
+"""The queries that, like span queries, can select other documents than in OpenSearch."""
 _FUZZY = "fuzziness fuzzy_rewrite fuzzy_transpositions"
 _TERMS = f"query analyzer operator minimum_should_match max_expansions prefix_length {_FUZZY}"
 _MATCH = f"{_TERMS} auto_generate_synonyms_phrase_query lenient zero_terms_query"
@@ -47,7 +49,7 @@ def check_options(kind: str, body: Options) -> None:
     options = Options(kind, given)
     if kind in _OPTIONS:
         options.finish("boost", *_OPTIONS[kind].split())
-    if kind == "more_like_this":  # Its terms depend on statistics, which differ from those of OpenSearch.
+    if kind in _APPROXIMATE or kind.startswith("span_"):
         raise unsupported(f"a deletion or update by a [{kind}] query", PARSING)
     if kind == "terms" or kind.startswith("geo_"):  # Its keys are the names of fields.
         return

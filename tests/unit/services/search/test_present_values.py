@@ -92,7 +92,7 @@ async def test_a_query_and_its_negation_divide_the_documents(index):
 
 
 async def test_a_query_that_the_index_cannot_evaluate_is_rejected(index):
-    for query in (parsed("NOT image:*"), parsed("NOT _exists_:_ignored"), {"term": {"flag": ""}}):
+    for query in (parsed("NOT _exists_:_field_names"), {"term": {"flag": ""}}):
         with pytest.raises(SearchError):
             await hits(index, query=query)
 
