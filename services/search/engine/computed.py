@@ -15,7 +15,7 @@ from services.search.engine.columns import Array, Matches
 from services.search.engine.functions import function_score
 from services.search.engine.geo import contains
 from services.search.engine.interface import QueryFailed, Snapshot
-from services.search.engine.term_selection import rewrite_fuzzy, rewrite_like
+from services.search.engine.term_selection import rewrite_completions, rewrite_fuzzy, rewrite_like
 from services.search.engine.vectors import nearest
 from services.search.engine.verification import match_positions, match_routing
 from services.search.mapping.fields import NODE
@@ -42,6 +42,12 @@ def resolve(snapshot: Snapshot, query: q.Query, scores: bool) -> q.Query:
         match query:
             case q.Resolved():
                 return query
+            case q.BestFuzzy():
+                return rewrite_fuzzy(snapshot, query)
+            case q.Completions():
+                return rewrite_completions(snapshot, query) if scores else query.query
+            case q.Like():
+                return rewrite_like(snapshot, query)
             case q.Computed():
                 found = _evaluate(snapshot, query, scores)
                 if (rows_left := rows_left - len(found.rows)) < 0:
@@ -159,10 +165,6 @@ def _evaluate(snapshot: Snapshot, query: q.Computed, scores: bool) -> Matches:
             found = snapshot.matches(query.query, scores)
             points = snapshot.column(query.field, found.rows)
             return found.take(points.any(contains(query.shape, points.values)))
-        case q.BestFuzzy():
-            return snapshot.matches(rewrite_fuzzy(snapshot, query), scores)
-        case q.Like():
-            return snapshot.matches(rewrite_like(snapshot, query), scores)
         case q.Positional():
             return match_positions(snapshot, query, scores)
         case q.Routed():

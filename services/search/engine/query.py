@@ -246,6 +246,13 @@ class BestFuzzy(Computed, frozen=True, tag="best_fuzzy"):
     terms_max: int
 
 
+class Completions(Computed, frozen=True, tag="completions"):
+    """Matches `query`, a `Wildcard` for a prefix in a text field, and scores its first terms with BM25."""
+
+    field: str
+    prefix: str
+
+
 class Like(Computed, frozen=True, tag="like"):
     """Matches the most characteristic terms of some examples. `query` is not used."""
 
@@ -357,7 +364,7 @@ class Resolved(Computed, frozen=True, tag="resolved"):
 Unscored: TypeAlias = Terms | Range | Wildcard | Fuzzy | Regexp
 Query: TypeAlias = (
     All | Term | Terms | Phrase | Range | Wildcard | Fuzzy | Regexp | Bool | DisMax | Boost | Marker
-    | BestFuzzy | Like | Routed | Positional
+    | BestFuzzy | Completions | Like | Routed | Positional
     | Join | MinScore | Within | FunctionScore | Nearest | Resolved
 )  # fmt: skip
 UNSCORED = (All, Terms, Range, Wildcard, Fuzzy, Regexp)

@@ -37,6 +37,13 @@ def rewrite_fuzzy(snapshot: Snapshot, query: q.BestFuzzy) -> q.Query:
     return q.any_of(clauses)
 
 
+def rewrite_completions(snapshot: Snapshot, query: q.Completions) -> q.Query:
+    """Returns the scored terms of a prefix. Further terms match without a score."""
+    terms = snapshot.terms(query.field, query.prefix)
+    scored: list[q.Query] = [q.Term(query.field, term) for term, _ in nsmallest(q.DEFAULT_EXPANSIONS, terms)]
+    return q.any_of(scored) if len(scored) == len(terms) else q.Bool(filter=(query.query,), should=tuple(scored))
+
+
 def rewrite_like(snapshot: Snapshot, query: q.Like) -> q.Query:
     """Returns the terms of each group that have the highest TF-IDF."""
     documents, clauses = snapshot.count(q.All()), list[q.Query]()

@@ -324,6 +324,9 @@ class Leaves:
         last_prefix = kind.endswith("prefix")
         if kind.startswith("phrase") and len(positions) > 1:
             return self._phrase(field, positions, options, last_prefix)
+        if kind == "phrase_prefix":
+            [prefixes] = positions.values()
+            return q.any_of([q.Completions(self.wildcard(field, [list(t), []]), field.key, t) for t in prefixes])
         options = replace(options, fuzziness="0") if kind.startswith("phrase") else options
         clauses = []
         for number, terms in enumerate(positions.values(), 1):

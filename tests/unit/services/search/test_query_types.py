@@ -67,7 +67,7 @@ CASES = [
     (simple("salsa | warm + milk"), "2"),
     (simple("salsa | (warm + milk)"), "24"),
     (simple("salsa -cold"), "4"),
-    (simple('"cold outside"~1'), "0"),
+    (simple('"outside is"~1'), "1"),
     (simple('sal* ("silk'), "34"),
     (simple("sal\\*"), ""),
     (simple("mil~1"), "024"),
@@ -140,6 +140,11 @@ def compiler(*, is_strict=False, **settings):
 async def test_matches(index):
     for query, expected in CASES:
         assert await matches(index, query) == expected, query
+
+
+async def test_the_completions_of_a_word_are_ranked(index):
+    hits = (await index.search({"query": {"match_phrase_prefix": {"text": "co"}}}))["hits"]["hits"]
+    assert [hit["_id"] for hit in hits] == ["3", "0", "1", "2"]
 
 
 async def test_a_query_on_positions_has_limits(index, monkeypatch):
