@@ -34,10 +34,10 @@ def resolve(snapshot: Snapshot, query: q.Query, scores: bool) -> q.Query:
     """Returns an equivalent query whose only computed nodes are `Resolved`. Raises QueryFailed."""
     rows_left = max(RESOLVED_ROWS_MAX, 4 * snapshot.row_count)
 
-    def each(clauses: tuple[q.Query, ...], scores: bool) -> tuple[q.Query, ...]:
-        return tuple(visit(clause, scores) for clause in clauses)
+    def each(clauses: tuple[q.Query, ...], scores: bool, boost: float) -> tuple[q.Query, ...]:
+        return tuple(visit(clause, scores, boost) for clause in clauses)
 
-    def visit(query: q.Query, scores: bool) -> q.Query:
+    def visit(query: q.Query, scores: bool, boost: float) -> q.Query:
         nonlocal rows_left
         match query:
             case q.Resolved():
@@ -49,22 +49,24 @@ def resolve(snapshot: Snapshot, query: q.Query, scores: bool) -> q.Query:
             case q.Like():
                 return rewrite_like(snapshot, query)
             case q.Computed():
-                found = _evaluate(snapshot, query, scores)
+                found = _evaluate_boosted(snapshot, query, scores, boost)
                 if (rows_left := rows_left - len(found.rows)) < 0:
                     raise QueryFailed(
                         "the clauses of the query match too many documents; use fewer or narrower clauses"
                     )
                 return q.Resolved(q.NOTHING, *found)
             case q.Bool():
-                must, should = each(query.must, scores), each(query.should, scores)
-                return q.Bool(must, each(query.filter, False), should, each(query.must_not, False), query.minimum)
+                must, should = each(query.must, scores, boost), each(query.should, scores, boost)
+                filters, must_not = each(query.filter, False, boost), each(query.must_not, False, boost)
+                return q.Bool(must, filters, should, must_not, query.minimum)
             case q.DisMax():
-                return replace(query, queries=each(query.queries, scores))
+                return replace(query, queries=each(query.queries, scores, boost))
             case q.Boost():
-                return replace(query, query=visit(query.query, scores and not query.constant))
+                inner = 1 if query.constant else boost * query.factor
+                return replace(query, query=visit(query.query, scores and not query.constant, inner))
         return query
 
-    return visit(query, scores)
+    return visit(query, scores, 1)
 
 
 def needs_arrays(resolved: q.Query) -> bool:
@@ -148,6 +150,15 @@ def combine(query: q.Query, scores: bool, row_count: int, search: Search) -> Mat
         selected[search(each, False).rows] = False
     rows = np.flatnonzero(selected)
     return Matches(rows, totals[rows])
+
+
+def _evaluate_boosted(snapshot: Snapshot, query: q.Computed, scores: bool, boost: float) -> Matches:
+    """Evaluates a node whose scores will be multiplied by `boost`, which Lucene applies at the leaves instead."""
+    passes_boost = query.passes_boost if isinstance(query, q.FunctionScore) else isinstance(query, q.Join | q.MinScore)
+    if boost in (0, 1) or not passes_boost:
+        return _evaluate(snapshot, query, scores)
+    rows, own = _evaluate(snapshot, replace(query, query=q.Boost(query.query, boost)), scores)
+    return Matches(rows, own / boost)
 
 
 def _evaluate(snapshot: Snapshot, query: q.Computed, scores: bool) -> Matches:

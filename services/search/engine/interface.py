@@ -120,9 +120,6 @@ class Snapshot(Protocol):
     def statistics(self, query: Query, field: str) -> tuple[int, float, float, float]:
         """Returns the count, sum, minimum and maximum of a numeric field. All are 0 if it has no values."""
 
-    def range_counts(self, query: Query, field: str, edges: list[float]) -> list[int]:
-        """Returns the number of values from each of the ascending edges up to, but excluding, the next edge."""
-
 
 class SearchIndex(Protocol):
     """One shard's index. Only one task may write to it. After an OSError, close the index and open it again."""

@@ -287,6 +287,8 @@ class FunctionScore(Computed, frozen=True, tag="function_score"):
     score_mode: str = "multiply"
     boost_mode: str = "multiply"
     max_boost: float = SCORE_MAX
+    passes_boost: bool = False
+    """Whether an enclosing boost applies to `query` instead of the result, as in OpenSearch's `function_score`."""
 
 
 class Nearest(Computed, frozen=True, tag="nearest"):

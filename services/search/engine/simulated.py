@@ -3,7 +3,6 @@
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from itertools import pairwise
 from typing import Any, TypeVar
 
 import msgspec
@@ -99,10 +98,6 @@ class SimulatedSnapshot:
     def statistics(self, query: q.Query, field: str) -> tuple[int, float, float, float]:
         values = [float(value) for entry in self._find(query) for value in _values(entry, field)]
         return len(values), sum(values, 0.0), min(values, default=0.0), max(values, default=0.0)
-
-    def range_counts(self, query: q.Query, field: str, edges: list[float]) -> list[int]:
-        values = [value for entry in self._find(query) for value in _values(entry, field)]
-        return [sum(lower <= value < upper for value in values) for lower, upper in pairwise(edges)]
 
     def _find(self, query: q.Query) -> list[Entry]:
         return self.addresses(self.matches(query).rows)

@@ -1,6 +1,7 @@
 """Ranks arrays of matches by any sort keys. A key is read only for the rows that the earlier keys leave undecided."""
 
 from bisect import bisect_left
+from operator import itemgetter
 from typing import Any
 
 import numpy as np
@@ -8,7 +9,7 @@ import numpy as np
 from services.search.engine import query as q
 from services.search.engine.columns import Array, Column, Matches
 from services.search.engine.geo import distances_m
-from services.search.engine.interface import Snapshot
+from services.search.engine.interface import Address, Snapshot
 from services.search.execution.order import BY_NODE, BY_SCORE, Ranked, sentinel
 from services.search.mapping.fields import NODE
 from services.search.plan import SCORE, Page, SortKey
@@ -136,6 +137,12 @@ def rank_matches(snapshot: Snapshot, matches: Matches, page: Page, limit: int, c
     values = map(list, zip(*(each.values(order) for each in columns[:-1]), strict=True))
     scores = matches.scores[order].tolist() if page.scores else [None] * len(order)
     return list(map(Ranked, values, scores, snapshot.addresses(matches.rows[order])))
+
+
+def rank_hits(snapshot: Snapshot, hits: list[tuple[float, Address]], page: Page, limit: int) -> list[Ranked]:
+    """Returns the result of `rank_matches` for the hits of `Snapshot.top`."""
+    rows, scores = snapshot.rows(list(map(itemgetter(1), hits))), np.array(list(map(itemgetter(0), hits)), float)
+    return rank_matches(snapshot, Matches(rows, scores).take(np.argsort(rows)), page, limit)
 
 
 def _group_leaders(snapshot: Snapshot, matches: Matches, keys: list[SortKey], field: str) -> Matches:

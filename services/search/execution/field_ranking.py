@@ -14,7 +14,7 @@ from services.search.mapping.documents import decode_stored
 from services.search.mapping.fields import MARKS, NODE
 from services.search.plan import SCORE, Page, SortKey
 
-PROBES_MIN, PROBES_MAX, PROBE_FACTOR = 100, 6400, 4
+PROBES_MIN, PROBES_MAX, PROBE_FACTOR = 256, 4096, 4
 """The matches that are read to resolve a tie of scores. Beyond the maximum, columns are cheaper."""
 
 

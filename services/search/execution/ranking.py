@@ -11,6 +11,8 @@ from services.search.plan import Page
 
 __all__ = ["BY_SCORE", "Ranked", "rank", "rank_collapsed", "sort_items"]
 
+EARLY_PAGE_MATCHES = (1000, 6000)
+"""The numbers of best matches in which a page that follows a score is sought before all matches are read."""
 COLLAPSE_FACTOR = 8
 """The matches for each requested group that are ranked before all matches are read."""
 _SCORE_PRECISION = 1e-6
@@ -33,9 +35,10 @@ def rank(
             return _by_columns(snapshot, query, page, limit)
     if not page.sort:
         return _by_score(snapshot, query, limit, count_max)
-    if (found := rank_by_fields(snapshot, query, page, limit)) is None:
-        return _by_columns(snapshot, query, page, limit)
-    return snapshot.count(query, count_max), found
+    found = rank_by_fields(snapshot, query, page, limit)
+    if found is None and page.after is not None and page.sort[0] == BY_SCORE:
+        found = _after_score(snapshot, query, page, limit)
+    return _by_columns(snapshot, query, page, limit) if found is None else (snapshot.count(query, count_max), found)
 
 
 def rank_collapsed(
@@ -64,6 +67,18 @@ def _by_columns(
 
     matches = snapshot.matches(query, page.scores)
     return len(matches.rows), rank_matches(snapshot, matches, page, limit, collapse)
+
+
+def _after_score(snapshot: Snapshot, query: q.Query, page: Page, limit: int) -> list[Ranked] | None:
+    """Ranks an early page of a sort by score without reading all matches. Returns None for a later page."""
+    from services.search.execution.column_ranking import rank_hits
+
+    for fetch in EARLY_PAGE_MATCHES:
+        hits = snapshot.top(query, fetch, COUNT_NONE)[1]
+        found = rank_hits(snapshot, hits, page, limit)
+        if len(hits) < fetch or (len(found) == limit and found[-1].values[0] > hits[-1][0]):
+            return found
+    return None
 
 
 def _by_score(snapshot: Snapshot, query: q.Query, limit: int, count_max: int) -> tuple[int, list[Ranked]]:

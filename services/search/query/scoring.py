@@ -75,7 +75,7 @@ def _function_score(leaves: Leaves, options: Options, compile_inner: Compile) ->
     max_boost = options.number("max_boost", q.SCORE_MAX, 0, 1e308)
     if len(functions) == 1 and functions[0].filter is None:
         score_mode = "first"
-    return q.FunctionScore(query, functions, score_mode, boost_mode, max_boost) if functions else query
+    return q.FunctionScore(query, functions, score_mode, boost_mode, max_boost, True) if functions else query
 
 
 def _weighted(leaves: Leaves, body: Any, compile_inner: Compile) -> q.Weighted:
@@ -141,14 +141,14 @@ def _random(leaves: Leaves, options: Options) -> f.Function:
     return f.Random(key, zlib.crc32(seed.encode()))
 
 
-def _origin(leaves: Leaves, field: Field, value: Any, *, nanos: bool = False) -> f.Origin:
+def _origin(leaves: Leaves, field: Field, value: Any, *, nanos: bool = False, round_up: bool = False) -> f.Origin:
     """Returns an origin. Dates are measured in nanoseconds with `nanos`, and otherwise in milliseconds."""
     try:
         if field.type == "geo_point":
             return f.Origin(field.key, parse_point(value))
         if field.type not in _DATES:
             return f.Origin(field.key, float(parse_number(value)))
-        date = parse_date_math(as_text(value), field.format, UTC, False, leaves.now_ms, nanos=nanos)
+        date = parse_date_math(as_text(value), field.format, UTC, round_up, leaves.now_ms, nanos=nanos)
     except ValueError as error:
         raise SearchError(PARSING, f"failed to parse the origin for field [{field.name}]: {error}") from None
     unit = NANOS_PER_MS if field.type == "date_nanos" and not nanos else 1
@@ -194,7 +194,9 @@ def _distance_feature(leaves: Leaves, options: Options) -> q.Query:
         reason = f"Illegal data type of [{field.type}]! [distance_feature] requires a date, date_nanos or geo_point"
         raise SearchError(QUERY_SHARD, reason)
     nanos = field.type == "date_nanos"
-    function = f.Proximity(_origin(leaves, field, origin, nanos=nanos), _distance(field, pivot, "pivot", nanos=nanos))
+    function = f.Proximity(
+        _origin(leaves, field, origin, nanos=nanos, round_up=True), _distance(field, pivot, "pivot", nanos=nanos)
+    )
     return _scored_by(q.Range(field.key), function)
 
 

@@ -29,6 +29,8 @@ SPARSE_RATIO = 50
 """Rows are read directly, without filling the cache, if the snapshot has this many times more."""
 CACHED_LEAVES_MAX = 16
 """The most leaves of a query whose matches are combined from the cache."""
+CACHED_SCORES_MIN = 10_000
+"""The fewest matches whose scores a snapshot caches."""
 TERM_COST, STORED_COST = 60, 20
 """The cost of a search for one term and of reading one stored document, relative to reading one match."""
 _FIRST, _SECOND = itemgetter(0), itemgetter(1)
@@ -69,6 +71,16 @@ class ColumnReader:
             rows[start : start + batch] = self.rows(list(map(_SECOND, hits)))
             scores[start : start + batch] = np.fromiter(map(_FIRST, hits), np.float64, len(hits))
         return Matches(rows, scores).take(np.argsort(rows, kind="stable"))
+
+    def score(self, query: q.Query, native: Callable[[], Native]) -> Matches:
+        """Returns the matches of a query with tantivy's scores. Many are cached, because later pages repeat a query."""
+        key = b"" if q.is_computed(query) else msgspec.msgpack.encode(query)
+        found: Matches | None = self._cache.get(key)
+        if found is None:
+            found = self.search(native())
+            if key and len(found.rows) >= CACHED_SCORES_MIN:
+                self._cache.put(key, found, len(key) + found.rows.nbytes + found.scores.nbytes)
+        return found
 
     def select(self, query: q.Query, native: Callable[[q.Query], Native]) -> Matches:
         """Returns the matches of a query without scores."""

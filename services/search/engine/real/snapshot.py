@@ -106,7 +106,7 @@ class TantivySnapshot:
             if (score := q.constant_score(query, self.cost)) is not None:
                 found = self._reader.select(query, self._native)
                 return found._replace(scores=0 * found.scores + score)
-            found = self._reader.search(self._native(query, scores=True), self._known_count(query, COUNT_ALL))
+            found = self._reader.score(query, lambda: self._native(query, scores=True))
             return found._replace(scores=found.scores / BM25_SCALE)
 
         return find(self, query, scores, search)
@@ -244,12 +244,6 @@ class TantivySnapshot:
             return 0, 0.0, 0.0, 0.0
         result = self._aggregate(query, "stats", field)
         return result["count"], result["sum"], result["min"] or 0.0, result["max"] or 0.0
-
-    def range_counts(self, query: q.Query, field: str, edges: list[float]) -> list[int]:
-        ranges = [{"key": f"r{at}", "from": edges[at], "to": edges[at + 1]} for at in range(len(edges) - 1)]
-        result = self._aggregate(query, "range", field, ranges=ranges)
-        counts = {bucket["key"]: bucket["doc_count"] for bucket in result["buckets"]}
-        return [counts.get(f"r{at}", 0) for at in range(len(ranges))]
 
     def _aggregate(self, query: q.Query, kind: str, field: str, **options: object) -> Any:
         request = {"result": {kind: {"field": self._slots[field], **options}}}

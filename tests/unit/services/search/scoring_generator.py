@@ -50,7 +50,8 @@ class ScoringGenerator:
         return f"{self.random.randint(1, 9)}{unit}" if unit else self.random.randint(1, 9)
 
     def function(self) -> dict[str, Any]:
-        r, name = self.random, self.random.choice(("count", "price", "day", "tick", "place"))
+        """Returns a score function. None decays on `date_nanos`, for which OpenSearch confuses the units."""
+        r, name = self.random, self.random.choice(("count", "price", "day", "place"))
         decay = {"origin": self.value(name), "scale": self.distance(name)}
         decay |= self.some(offset=self.distance(name), decay=0.3)
         factor = {"field": r.choice(("count", "price")), "missing": 2, "modifier": r.choice(MODIFIERS)}

@@ -7,11 +7,11 @@ from msgspec.structs import replace
 
 from services.search.engine import query as q
 from services.search.engine.columns import Column
-from services.search.engine.real import array_cache
+from services.search.engine.real import array_cache, column_reader
 from services.search.engine.real.array_cache import ArrayCache
 from services.search.engine.real.column_reader import ColumnReader
 from services.search.engine.real.index import TantivyIndexes
-from services.search.execution import field_ranking
+from services.search.execution import field_ranking, ranking
 from services.search.execution.column_ranking import rank_matches
 from services.search.execution.ranking import rank, rank_collapsed
 from services.search.mapping.documents import Document, decode_stored, index_entries
@@ -127,6 +127,8 @@ def with_nodes(snapshot, ranked):
 @pytest.mark.parametrize("counts", [(0, 1, 1), (0, 1, 2)], ids=["single values", "arrays"])
 async def test_sorts_equal_those_of_python(load, monkeypatch, counts):
     monkeypatch.setattr(field_ranking, "PROBES_MIN", 1)
+    monkeypatch.setattr(ranking, "EARLY_PAGE_MATCHES", (10, 40))
+    monkeypatch.setattr(column_reader, "CACHED_SCORES_MIN", 1)
     snapshot, r = (await load(counts)).shards[0].snapshot, ScoringGenerator(2).random
     matches = snapshot.matches(QUERY, True)
     score_of = dict(zip(snapshot.column(NODE, matches.rows).values.tolist(), matches.scores.tolist(), strict=True))

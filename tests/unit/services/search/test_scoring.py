@@ -7,8 +7,11 @@ from contextlib import closing, suppress
 
 import pytest
 
+from runtime.sim.swarm import SwarmOptions
+from runtime.sim.world import World
 from services.search.engine import computed
 from services.search.engine.real.index import TantivyIndexes
+from services.search.engine.simulated import SimulatedIndexes
 from services.search.errors import SearchError
 from services.search.query.request import compile_search
 from tests.unit.services.search.local_index import LocalIndex
@@ -40,8 +43,12 @@ SCORES = [
     ({"function_score": {"gauss": {"day": {"origin": "2024-01-01", "scale": "1d"}}}}, [1, 1 / 16, 1]),
     ({"function_score": {"exp": {"count": {"origin": 0, "scale": 2}, "multi_value_mode": "max"}}}, [1 / 4, 2**-8, 1]),
     ({"function_score": {"linear": {"place": {"origin": "0,0", "scale": "111.195km"}}}}, [1, 0.5, 1]),
+    ({"bool": {"must": {"function_score": FACTOR | {"boost_mode": "sum"}}, "boost": 10}}, [12, 13, 11]),
     ({"boosting": {"positive": {"match_all": {}}, "negative": IS_B, "negative_boost": 0.25}}, [1, 0.25, 0.25]),
-    ({"distance_feature": {"field": "day", "origin": "2024-01-01", "pivot": "1d", "boost": 3}}, [3, 1, None]),
+    (
+        {"distance_feature": {"field": "day", "origin": "2024-01-01T00:00:00.000Z", "pivot": "1d", "boost": 3}},
+        [3, 1, None],
+    ),
     ({"rank_feature": {"field": "rank"}}, [1 / 3, 2 / 3, None]),
     ({"rank_feature": {"field": "rank", "sigmoid": {"pivot": 2, "exponent": 2}}}, [1 / 2, 16 / 17, None]),
     ({"rank_feature": {"field": "rank", "log": {"scaling_factor": 1}}}, [math.log(3), math.log(9), None]),
@@ -101,6 +108,21 @@ async def test_scores_follow_the_formulas(index):
         assert (await index.search({"query": query, "size": 0}))["hits"]["total"]["value"] == len(found)
 
 
+def test_the_simulated_index_finds_the_same_matches():
+    found = []
+
+    async def main(runtime):
+        definition = {"mappings": {"properties": PROPERTIES | EXTRA}}
+        index = await LocalIndex(SimulatedIndexes(runtime.disk), "a", definition).load(DOCUMENTS)
+        found.extend([{*await scores(index, query)} for query, _ in SCORES])
+
+    async def scenario(world):
+        await world.host("node").boot(main)
+
+    World(1, options=SwarmOptions()).run_scenario(scenario)
+    assert found == [{at for at, each in enumerate(expected) if each} for _, expected in SCORES]
+
+
 async def test_invalid_queries_are_rejected(index):
     for query, reason in ERRORS:
         with pytest.raises(SearchError, match=reason):
@@ -119,15 +141,21 @@ async def test_random_scores_depend_on_the_seed_and_the_field(index):
     assert all(0 <= each < 1 for each in first.values())
 
 
+async def test_rescoring_changes_only_the_window(index):
+    step = {"window_size": 2, "query": {"rescore_query": IS_B, "query_weight": 2, "rescore_query_weight": 10}}
+    found = await scores(index, {"function_score": FACTOR}, rescore=step)
+    assert [*found] == [1, 0, 2]
+    assert [*found.values()] == pytest.approx([16, 4, 2])
+
+
 async def test_arrays_and_the_index_combine_clauses_alike(indexes, monkeypatch):
     generator = ScoringGenerator(3)
     index = await LocalIndex(indexes, "a", DEFINITION).load([generator.document(number) for number in range(30)])
-    for query in (generator.query() for _ in range(60)):
-        with suppress(SearchError):
-            monkeypatch.setattr(computed, "TERMS_MAX", 500)
-            expected = await scores(index, query)
-            monkeypatch.setattr(computed, "TERMS_MAX", 0)
-            assert await scores(index, query) == pytest.approx(expected, rel=1e-5, abs=1e-9), query
+    for query in (generator.query() for _ in range(40)):
+        monkeypatch.setattr(computed, "TERMS_MAX", 500)
+        expected = await scores(index, query)
+        monkeypatch.setattr(computed, "TERMS_MAX", 0)
+        assert await scores(index, query) == pytest.approx(expected, rel=1e-5, abs=1e-9), query
 
 
 async def test_neighbors_equal_those_of_a_brute_force_search(indexes):
