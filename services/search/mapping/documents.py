@@ -1,7 +1,7 @@
 """Validation of documents, and their conversion to index entries."""
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import starmap
 from typing import Any
@@ -149,8 +149,8 @@ def index_entries(mapping: Mapping, document: Document, add_cost: Callable[[int]
                         for keys, bounds in zip(range_keys(field), values, strict=False):
                             fields[keys[0]], fields[keys[1]] = [bounds[0]], [bounds[1]]
                     continue
-                own = parser.completion_keywords(field, node) if field.completion else starmap(encode_point, values)
-                if indexed := sorted(set(own) if field.completion else own):
+                own: Iterable[Any] = starmap(encode_point, values)
+                if indexed := sorted(set(parser.completion_keywords(field, node)) if field.completion else own):
                     fields[field.key] = sortable[field.key] = indexed
                     marks += [f"many:{field.key}"] * (len(indexed) > 1)
                 continue
