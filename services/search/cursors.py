@@ -12,7 +12,7 @@ from services.search.aggregations.reduction import prefer_mapped
 from services.search.catalog import Index, Target
 from services.search.engine import query as q
 from services.search.engine.interface import COUNT_NONE, Address, Snapshot
-from services.search.errors import SearchError
+from services.search.errors import QUERY_SHARD, SearchError
 from services.search.execution.search import ShardSearch
 from services.search.mapping.fields import NODE
 from services.search.mapping.mapping import Mapping
@@ -108,6 +108,7 @@ class SearchScope(Struct):
     allowed_keys: set[bytes] | None = None
     boosts: dict[str, float] | None = None
     terminate_after: int = 0
+    allows_expensive: bool = True
     is_scroll: bool = False
     is_strict: bool = False
     """Set if the hits will be written. An error in any index then fails the request."""
@@ -135,9 +136,19 @@ def compile_cursors(
         if scope.is_scroll:
             check_scroll(body, mappings[at])
         try:
-            plan = compile_search(index.name, mappings[at], own, now_ms, alias_filter, is_strict=scope.is_strict)
+            plan = compile_search(
+                index.name,
+                mappings[at],
+                own,
+                now_ms,
+                alias_filter,
+                is_strict=scope.is_strict,
+                aliases=index.aliases,
+                allows_expensive=scope.allows_expensive,
+            )
         except SearchError as failure:
-            if scope.is_strict:
+            # OpenSearch would search an index that needs a missing feature, so a partial result would mislead.
+            if scope.is_strict or failure.reason.endswith("is not supported"):
                 raise
             error = failure.with_traceback(None)
             plan, first_error = compile_search(index.name, mappings[at], {}, now_ms), first_error or error
@@ -149,4 +160,15 @@ def compile_cursors(
             cursors.append(Cursor(key, plan, mappings[at], size, scope.terminate_after, error))  # noqa: PERF401
     if merged is None and first_error is not None:
         raise first_error
-    return Scroll(merged or compile_search("", Mapping({}, {}), {}, now_ms), cursors)
+    return Scroll(merged or _plan_without_indexes(body, now_ms), cursors)
+
+
+def _plan_without_indexes(body: dict[str, Any], now_ms: int) -> Plan:
+    """Returns an empty plan. Raises SearchError if the aggregations would be invalid for any index."""
+    mapping = Mapping({}, {})
+    try:
+        compile_search("", mapping, {key: body[key] for key in ("aggs", "aggregations") if key in body}, now_ms)
+    except SearchError as error:
+        if error.error_type != QUERY_SHARD:
+            raise
+    return compile_search("", mapping, {}, now_ms)

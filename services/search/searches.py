@@ -42,6 +42,8 @@ SEARCHES_MAX = 256
 INLINE_COST_MAX = 500_000
 """The most postings that a search on the event loop may read, which takes up to about 10 ms."""
 INLINE_TIMEOUT_S = 0.02
+INLINE_MERGE_BYTES_MAX = 300_000
+"""The size of the shards' results up to which aggregations are reduced on the event loop."""
 INLINE_FIELDS_MAX = 1000
 """The most fields of all indexes for which a search is compiled on the event loop. A pattern can select them all."""
 
@@ -155,9 +157,20 @@ class Searches:
         finally:
             self._running -= 1
         has_timed_out = faults is not None and _drop_shard_result(search.cursors, faults, partial_results)
-        page = self._merge(
-            search, is_first=True, typed_keys=typed_keys, partial_results=partial_results, advance=is_scroll
+        merge = partial(
+            self._merge,
+            search,
+            is_first=True,
+            typed_keys=typed_keys,
+            partial_results=partial_results,
+            advance=is_scroll,
         )
+        # The size of another member's result is unknown.
+        is_large = search.plan.aggregations and any(
+            each.result and (each.opened is None or each.size.used_bytes > INLINE_MERGE_BYTES_MAX)
+            for each in search.cursors
+        )
+        page = await self._indexes.run(merge) if is_large else merge()
         return page | {"timed_out": True} if has_timed_out else page
 
     async def _expand_groups(self, search: Scroll, joined: ReadRound, timeout_s: float) -> None:

@@ -24,6 +24,12 @@ async def check_searches(call):
     await assert_rejected(call, "No mapping", "GET", "/books,notes/_search?sort=n&allow_partial_search_results=false")
     assert await ids(call, "/books,notes/_search", {"indices_boost": [{"no*": 2}], "size": 1}) == ["list"]
 
+    assert (await succeed(call, "GET", "/books,notes/_count?q=_index:notes"))["count"] == 1
+    await assert_rejected(call, "other", "POST", "/none*/_search", {"aggs": {"a": {"other": {}}}})
+    await succeed(call, "PUT", "/_cluster/settings", {"transient": {"search.max_buckets": 5}})
+    status, text = await call("POST", "/books/_search", {"aggs": {"a": {"terms": {"field": "n"}}}})
+    assert (status, json.loads(text)["error"]["type"]) == (503, "too_many_buckets_exception")
+
     counts = [await succeed(call, "GET", f"/books/_count?terminate_after={limit}") for limit in (1, 6)]
     assert [(each["count"], each["terminated_early"]) for each in counts] == [(2, True), (6, False)]
     slices = [await ids(call, "/books/_search?scroll=1m", {"slice": {"id": at, "max": 3}}) for at in range(3)]

@@ -25,10 +25,10 @@ def track_all(body: dict[str, Any]) -> dict[str, Any]:
     return body | {"track_total_hits": text not in ("false", "-1")}
 
 
-def use_integer_totals(page: dict[str, Any]) -> None:
+def use_integer_totals(page: dict[str, Any], request: bytes) -> None:
     """Replaces the totals of a response, including those of `top_hits` aggregations and inner hits."""
     _replace_total(page["hits"])
-    pending = [page.get("aggregations")]
+    pending = [page.get("aggregations")] if b"top_hits" in request else []
     while pending:
         if isinstance(value := pending.pop(), list):
             pending += value

@@ -116,18 +116,19 @@ class SearchRunner:
         if "aggregations" in page and (limit := cluster_setting(catalog, _MAX_BUCKETS)) != DEFAULTS[_MAX_BUCKETS]:
             _check_buckets(page["aggregations"], int(limit))
         if as_integer:
-            use_integer_totals(page)
+            use_integer_totals(page, call.body)
         return search, {**extra, "took": call.elapsed_ms(), **page}
 
     async def prepare(
         self, call: Call, catalog: Catalog, targets: list[Target], body: dict[str, Any], scope: SearchScope
     ) -> Scroll:
         """Fetches the documents that the body refers to, and compiles a search of the indexes."""
+        scope.allows_expensive = cluster_setting(catalog, "search.allow_expensive_queries") == "true"
         size = len(call.body)
         if may_have_lookups(call.body):
             default_index = targets[0].entry.name if len(targets) == 1 else ""
             size += await self._lookups.fetch(catalog, call.caller, body, default_index)
-        is_large = size * len(targets) > INLINE_BODY_BYTES_MAX
+        is_large = size * max(1, len(targets)) > INLINE_BODY_BYTES_MAX
         return await self.searches.prepare(targets, body, scope, is_large=is_large)
 
     async def _prepare_point(
