@@ -29,6 +29,7 @@ SEARCH_BODIES = {
     "_explain": EVERYTHING,
     "_field_caps": '{"fields": "*"}',
 }
+PATH_NAMES = {"_stats": "docs", "_block": "write", "_cluster": "metadata"}
 REJECTED_WITHOUT_INDEX = {"_bulk", "_mget", "_msearch", "_template", "_index_template", "_analyze"}
 
 
@@ -56,9 +57,7 @@ def test_every_search_route_applies_a_denial(name: str) -> None:
         for method, template in routes:
             endpoint = next(iter(re.findall(r"/(_\w+)", template)), "")
             body = "" if method == "DELETE" else SEARCH_BODIES.get(endpoint, "").replace("NAME", name)
-            path = template.format(
-                index=name, name={"_stats": "docs", "_block": "write", "_cluster": "metadata"}.get(endpoint, "1")
-            )
+            path = template.format(index=name, name=PATH_NAMES.get(endpoint, "1"), metrics="http")
             path += "?keep_alive=1m" * template.endswith(("}/_pit", "}/_search/point_in_time"))
             text = (await session.http("ann", method, path, body))[1]
             if "{index}" in template or endpoint in REJECTED_WITHOUT_INDEX:
