@@ -162,14 +162,16 @@ class ColumnCollector:
         if "link" not in aggregation.options:
             return selection.take(np.flatnonzero(self._mask(query)[selection.rows]))
         if "ancestor" not in aggregation.options:
-            return self._joined(selection, *aggregation.options["link"], query)
-        is_ancestor, found = self._mask(query), []
+            source, target = aggregation.options["link"]
+            return self._joined(selection, source, target, query)
+        is_ancestor = self._mask(query)
+        found: list[Selection] = []
         while len(selection.rows) or not found:
             found.append(selection.take(np.flatnonzero(is_ancestor[selection.rows])))
             selection = self._joined(selection, PARENT, NODE, q.All())
-        rows, owners, scores = ([each[at] for each in found] for at in (0, 1, 3))
-        whole = None if selection.scores is None else np.concatenate(scores)  # type: ignore[arg-type]
-        return self._distinct(Selection(np.concatenate(rows), np.concatenate(owners), selection.size, whole))  # type: ignore[arg-type]
+        rows, owners, _, scores = zip(*found, strict=True)
+        all_scores = None if selection.scores is None else np.concatenate(scores)
+        return self._distinct(Selection(np.concatenate(rows), np.concatenate(owners), selection.size, all_scores))
 
     def _joined(self, selection: Selection, source: str, target: str, query: q.Query) -> Selection:
         """Replaces each document with the matches of `query` whose field `target` equals its field `source`."""
@@ -281,8 +283,8 @@ class ColumnCollector:
         groups, sizes = Groups.of(selection, keys), selection.counts()
         groups = groups.take(np.flatnonzero(groups.counts >= options.get("shard_min_doc_count", 0)))
         if len(groups.codes) > UNPRUNED_TERMS_MAX:
-            inputs = (each.astype(float) for each in (groups.counts, sizes[groups.owners], background[groups.codes]))
-            scores = significance(options, *inputs, len(rows))  # type: ignore[call-arg]
+            others = background[groups.codes].astype(float)
+            scores = significance(options, groups.counts.astype(float), sizes[groups.owners], others, len(rows))
             criteria = [groups.counts < options["min_doc_count"], -scores]
             groups = groups.take(first_of_each(groups.owners, criteria, options["shard_size"]))
         partials, counts = (

@@ -64,7 +64,8 @@ class Collector:
         if aggregation.kind != "terms":
             count, *values = self._snapshot.statistics(query, aggregation.key)
             return Partial(int(count), values)
-        size = aggregation.options["shard_size"]
+        size, other = aggregation.options["shard_size"], 0
+        rows: list[tuple[int, q.Value]] = []
         for limit in (4 * size, EXACT_TERMS_MAX):
             pairs, other = self._snapshot.value_counts(query, aggregation.key, limit)
             if other + len(pairs) > EXACT_TERMS_MAX:

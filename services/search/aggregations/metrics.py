@@ -27,7 +27,7 @@ class _Distribution:
     def rank(self, value: float) -> float:
         """Returns the percentage of lower values. An equal value counts half."""
         lower, upper = (search(self.pairs, value, key=itemgetter(0)) for search in (bisect_left, bisect_right))
-        return 50 * (self._ends[lower] + self._ends[upper]) / self._ends[-1]
+        return float(50 * (self._ends[lower] + self._ends[upper]) / self._ends[-1])
 
 
 def percentiles_result(aggregation: Aggregation, values: list[float | None]) -> dict[str, Any]:

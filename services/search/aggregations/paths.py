@@ -35,7 +35,7 @@ def _invalid(text: str, problem: str) -> SearchError:
 
 
 def _parts(text: str) -> list[str]:
-    parts = []
+    parts: list[str] = []
     for each in text.split(">"):
         parts += [*match.groups()] if (match := _STEP.fullmatch(each)) else [each]
     return parts

@@ -21,7 +21,8 @@ def _hash_strings(terms: list[str]) -> Array:
     sizes = (lengths + 3) // 4
     words = np.frombuffer(b"".join([each + bytes(-len(each) % 4) for each in encoded]), "<u4")
     words = _rotated(words * np.uint32(0xCC9E2D51), 15) * np.uint32(0x1B873593)
-    hashes, starts = np.full(len(terms), _STRING_SEED, np.uint32), np.cumsum(sizes) - sizes
+    hashes: Array = np.full(len(terms), _STRING_SEED, np.uint32)
+    starts = np.cumsum(sizes) - sizes
     active, position = np.flatnonzero(sizes), 0
     while len(active):
         mixed = hashes[active] ^ words[starts[active] + position]

@@ -199,7 +199,7 @@ def combined_keys(parts: list[Keys], after: list[float] | None = None) -> Keys:
         for column, bound in zip(reversed(columns), reversed(after), strict=True):
             is_later = (column > bound) | ((column == bound) & is_later)
         positions, columns = positions[is_later], [each[is_later] for each in columns]
-    codes = np.zeros(len(positions), np.int64)
+    distinct = codes = np.zeros(len(positions), np.int64)
     for part, column in zip(parts, columns, strict=True):
         distinct, codes = enumerate_values(codes * part.size + column)
     examples = np.empty(len(distinct), np.int64)

@@ -137,10 +137,12 @@ async def compare(indexes: TantivyIndexes, seed: int, count: int, recording: dic
         responses = [await search_engine(index, request) for request in requests]
     failures = 0
     for request, ours, theirs in zip(requests, responses, recording[key], strict=True):
-        if found := difference(comparable(request, ours, mode), comparable(request, theirs, mode)):
+        if "array_index_out_of_bounds_exception" in str(theirs.get("error")):  # A bug of its empty `geo_bounds`.
+            print(f"OpenSearch failed, so the response is not compared\n    {json.dumps(request)}")
+        elif found := difference(comparable(request, ours, mode), comparable(request, theirs, mode)):
             failures += 1
             print(f"{found}\n    {json.dumps(request)}")
-    print(f"seed {seed}: {len(requests) - failures} of {len(requests)} responses are equal")
+    print(f"seed {seed}: {failures} of {len(requests)} responses differ")
     return failures
 
 

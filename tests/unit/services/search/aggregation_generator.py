@@ -115,7 +115,7 @@ class AggregationGenerator(Generator):
             {"geohash_grid": {"field": "place", "precision": 1, "size": 5} | ALL_TERMS},
             {"geotile_grid": {"field": "place", "precision": r.randint(0, 3), "size": 5} | ALL_TERMS},
             *[
-                {"rare_terms": {"field": r.choice(["counts", "price"]), "max_doc_count": r.randint(1, 3)}},
+                {"rare_terms": {"field": r.choice(["counts", "count"]), "max_doc_count": r.randint(1, 3)}},
                 {"terms": {"field": r.choice(["tag", "count"]), "min_doc_count": 0} | limits},
                 {"composite": {"sources": sources, "size": 6} | self.some(after=after)},
             ] * (depth == 0),

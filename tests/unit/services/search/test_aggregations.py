@@ -77,7 +77,7 @@ def aggregate(small):
     ("body", "expected"),
     [
         (on("terms", "k", include="[ab]", exclude="a"), [("b", 1)]),
-        (on("terms", "k", include={"partition": 1, "num_partitions": 4}), []),
+        (on("terms", "k", include={"partition": 2, "num_partitions": 5}), [("b", 1), ("c", 1)]),
         (on("terms", "n", include={"partition": 0, "num_partitions": 2}), [(4, 1), (9, 1)]),
         (on("terms", "k", {"m": on("min", "n")}, order={"m": "desc"}, size=2), [("c", 1), ("b", 1)]),
         (on("terms", "absent", missing=3, value_type="long"), [(3, 5)]),
