@@ -13,6 +13,8 @@ ADDRESSES_MAX = 4
 """The maximum number of resolved addresses that are tried for one host name."""
 NAMES_MAX = 4096
 SLOW_S = 1.0
+STALE_S_MAX = 3600.0
+"""The age at which addresses are no longer used without a lookup, because they may belong to another host."""
 
 Lookup: TypeAlias = Callable[[str], Coroutine[None, None, Sequence[str]]]
 """A function that resolves a host name. Raises OSError."""
@@ -21,6 +23,7 @@ Lookup: TypeAlias = Callable[[str], Coroutine[None, None, Sequence[str]]]
 class _History(NamedTuple):
     addresses: Sequence[str] = ()
     """The last addresses of a name, unless a prompt failure has shown that it no longer exists."""
+    expires_s: float = 0.0
     is_slow: bool = False
 
 
@@ -39,24 +42,28 @@ class BoundedResolver:
 
     async def prepare(self, host: str) -> None:
         """Waits until `resolve` can return within `SLOW_S`, however many other lookups are queued. Raises OSError."""
-        if not self._history(host).addresses:
+        if not self._last_addresses(host):
             await self.resolve(host)
 
     async def resolve(self, host: str) -> Sequence[str]:
         """Returns the addresses of a name, or an IP address itself. Raises OSError. Equal names share one lookup."""
         with suppress(ValueError):
             return (str(ip_address(host)),)
-        known = self._history(host).addresses
+        known = self._last_addresses(host)
         try:
             async with asyncio.timeout(SLOW_S if known else None):
                 return await asyncio.shield(await self._start(host))
         except OSError:  # This includes TimeoutError.
-            if known := self._history(host).addresses:
-                return known
+            if known and (latest := self._history(host).addresses):
+                return latest
             raise
 
     def _history(self, host: str) -> _History:
         return self._histories.get(host, _History())
+
+    def _last_addresses(self, host: str) -> Sequence[str]:
+        history = self._history(host)
+        return history.addresses if asyncio.get_running_loop().time() < history.expires_s else ()
 
     async def _start(self, host: str) -> "asyncio.Task[Sequence[str]]":
         while host not in self._under_way:
@@ -76,7 +83,9 @@ class BoundedResolver:
             return (addresses := tuple(await self._lookup(host))[:ADDRESSES_MAX])
         finally:
             is_slow, last = loop.time() - started_s >= SLOW_S, self._histories.pop(host, _History())
-            self._histories[host] = _History(addresses or (last.addresses if is_slow else ()), is_slow)
+            if addresses or not is_slow:
+                last = _History(addresses, loop.time() + STALE_S_MAX)
+            self._histories[host] = last._replace(is_slow=is_slow)
             if len(self._histories) > NAMES_MAX:
                 del self._histories[next(iter(self._histories))]
             del self._under_way[host]

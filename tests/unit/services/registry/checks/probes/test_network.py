@@ -132,6 +132,16 @@ async def test_a_slow_name_uses_its_last_addresses_and_leaves_the_slots_to_other
         assert await resolver.resolve("slow") == ("10.0.0.4",)
 
 
+async def test_expired_addresses_do_not_replace_a_slow_lookup(monkeypatch) -> None:
+    monkeypatch.setattr(resolution, "SLOW_S", 0.0)
+    monkeypatch.setattr(resolution, "STALE_S_MAX", 0.0)
+    resolver = BoundedResolver(AsyncMock(side_effect=[["10.0.0.1"], ["10.0.0.2"], OSError("no such name")]))
+    assert await resolver.resolve("a") == ("10.0.0.1",)
+    assert await resolver.resolve("a") == ("10.0.0.2",)
+    with pytest.raises(OSError, match="no such name"):
+        await resolver.prepare("a")
+
+
 async def test_a_deleted_name_does_not_use_its_last_addresses(monkeypatch) -> None:
     monkeypatch.setattr(resolution, "SLOW_S", 600.0)
     resolver = BoundedResolver(AsyncMock(side_effect=[["10.0.0.1"], OSError("no such name")]))
