@@ -125,7 +125,8 @@ class Dispatcher:
             done = 0
             while not done or done < len(items):
                 attempts, error = await self._deliver(rendering, policy, items[done:], abandonment)
-                if rendering.subscription.is_http and rendering.subscription.state == "deleted":
+                is_last_attempt = rendering.subscription.is_http and rendering.subscription.state == "deleted"
+                if is_last_attempt and items[0].message.type == "Notification":
                     abandonment = abandonment or error
                 await self._record(rendering.subscription, attempts, error)
                 done += max(1, len(attempts))

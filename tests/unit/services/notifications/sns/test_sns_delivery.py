@@ -6,6 +6,7 @@ from itertools import pairwise
 
 import pytest
 
+from cluster.delivery import DeliveryFailed
 from services.notifications.sns import signing
 from services.notifications.sns.state import DEDUPLICATION, MESSAGE_BYTES, RECORD_BYTES_MIN, SnsState
 from tests.unit.services.notifications.sns.harness import Rejected, queue_arn, simulate
@@ -94,6 +95,28 @@ def test_messages_outlive_their_topic_and_a_restart_and_are_then_removed():
         assert len(sns.requests["/hang"]) == 16
         assert stored_kinds(sns) - {MESSAGE_BYTES} == {b"t", b"q", b"k"}
         assert sns.state.live_bytes() == RECORD_BYTES_MIN < backlog_bytes - 100 * 50
+
+    simulate(test)
+
+
+def test_a_rejected_unsubscribe_confirmation_does_not_fail_the_remaining_messages():
+    async def test(sns):
+        topic, received = await sns.create_topic("t"), []
+        await sns.subscribe(topic, "http", "http://h/500")
+        for number in range(100):
+            await sns.publish(topic, str(number))
+        await asyncio.sleep(5)
+
+        async def send(target, _message_id, body, _timeout_s, admit):
+            if dict(target.headers)["x-amz-sns-message-type"] != "Notification":
+                raise DeliveryFailed("HTTP 400", retryable=False)
+            await asyncio.sleep(0.1)
+            received.append(json.loads(body)["Message"])
+
+        sns.send = send
+        await sns.follow(json.loads(sns.requests["/500"][0][2])["UnsubscribeURL"])
+        await sns.drain()
+        assert sorted(map(int, received)) == list(range(100))
 
     simulate(test)
 
