@@ -219,8 +219,9 @@ class Leaves:
         if len(values) > 1 and len(values) > (
             limit := min(setting_limit(self.mapping.settings, "max_terms_count"), TERMS_MAX)
         ):
-            reason = f"The number of terms [{len(values)}] used in the Terms Query request has exceeded the allowed"
-            raise SearchError(ILLEGAL_ARGUMENT, f"{reason} maximum of [{limit}]. See [index.max_terms_count].")
+            raise _over_limit(
+                f"The number of terms [{len(values)}] used in the Terms Query request", limit, "max_terms_count"
+            )
         try:
             if _searchable(field).type in INTEGER_BITS:
                 values = [value for value in values if (number := parse_number(value)) == int(number)]
@@ -256,8 +257,9 @@ class Leaves:
         self.count_clauses()
         self.check_expensive("[regexp] queries")
         if len(text) > (limit := setting_limit(self.mapping.settings, "max_regex_length")):
-            reason = f"The length of regex [{len(text)}] used in the Regexp Query request has exceeded the allowed"
-            raise SearchError(ILLEGAL_ARGUMENT, f"{reason} maximum of [{limit}]. See [index.max_regex_length].")
+            raise _over_limit(
+                f"The length of regex [{len(text)}] used in the Regexp Query request", limit, "max_regex_length"
+            )
         key = _textual(field, "regexp").key
         if not ignore_case and _REGEXP_OPERATORS.isdisjoint(text):
             return q.Terms(key, [text])
@@ -384,6 +386,11 @@ def combine(clauses: list[q.Query], options: MatchOptions) -> q.Query:
 def best_of(queries: list[q.Query], tie_breaker: float) -> q.Query:
     """Returns the `dis_max` of any number of queries."""
     return q.DisMax(tuple(queries), tie_breaker) if len(queries) > 1 else q.any_of(queries)
+
+
+def _over_limit(subject: str, limit: int, setting: str) -> SearchError:
+    advice = f"This maximum can be set by changing the [index.{setting}] index level setting."
+    return SearchError(ILLEGAL_ARGUMENT, f"{subject} has exceeded the allowed maximum of [{limit}]. {advice}")
 
 
 def _bad_value(field: Field, error: ValueError) -> SearchError:
