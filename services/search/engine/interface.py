@@ -97,7 +97,10 @@ class Snapshot(Protocol):
     def top_by(
         self, query: Query, field: str, descending: bool, limit: int, count_max: int
     ) -> tuple[int, list[tuple[Value, Address]]]:
-        """Returns the number of matches and the first `limit` in the order of `field`. Each must have one value."""
+        """Returns the number of matches and the first `limit` in the order of `field`, which must not have arrays.
+
+        Matches without a value come last, with None, or are omitted.
+        """
 
     def numbers(self, field: str, addresses: list[Address]) -> list[Any]:
         """Returns the first value of a numeric field for each document, or None if it has no value."""

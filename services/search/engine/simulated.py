@@ -73,8 +73,9 @@ class SimulatedSnapshot:
     def top_by(
         self, query: q.Query, field: str, descending: bool, limit: int, count_max: int
     ) -> tuple[int, list[tuple[q.Value, Address]]]:
-        pairs = [(entry.fields[field][0], entry) for entry in self._find(query)]
-        return len(pairs), sorted(pairs, key=lambda pair: pair[0], reverse=descending)[:limit]
+        found = self._find(query)
+        pairs = [(entry.fields[field][0], entry) for entry in found if entry.fields.get(field)]
+        return len(found), sorted(pairs, key=lambda pair: pair[0], reverse=descending)[:limit]
 
     def numbers(self, field: str, addresses: list[Address]) -> list[Any]:
         return [entry.fields.get(field, [None])[0] for entry in addresses]

@@ -5,7 +5,7 @@ with 64 bits, so the result depends neither on a replica's segments nor on its p
 matrix product, which would occupy BLAS threads on every core.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import numpy as np
 
@@ -16,7 +16,7 @@ from services.search.engine.score_functions import Similarity
 from services.search.mapping.fields import NODE
 
 _FLOAT32 = np.finfo(np.float32)
-_NORMS = {"l1": np.sum, "linf": np.max}
+_NORMS: dict[str, Callable[..., Array]] = {"l1": np.sum, "linf": np.max}
 
 
 def similarities(snapshot: Snapshot, function: Similarity, rows: Array) -> Array:

@@ -5,8 +5,6 @@ This costs much less than reading all matches, but it supports neither arrays no
 
 from typing import Any
 
-from msgspec.structs import replace
-
 from services.search.engine import query as q
 from services.search.engine.interface import COUNT_NONE, Address, Snapshot
 from services.search.execution.order import BY_NODE, Ranked, sentinel, sort_items
@@ -64,7 +62,8 @@ def _following(keys: list[SortKey], after: list[Any]) -> q.Query:
     for key, value in reversed(list(zip(keys, after, strict=True))):
         later = [q.filtered(query, _absent(key))] if value == key.missing else []
         if value is not None:
-            beyond = q.Range(key.key, *((None, value) if key.descending else (value, None)), False, False)
+            lower, upper = (None, value) if key.descending else (value, None)
+            beyond = q.Range(key.key, lower, upper, False, False)
             later += [q.filtered(query, q.Terms(key.key, [value])), beyond]
             if not key.missing_first if key.missing is None else beyond.contains(key.missing):
                 later.append(_absent(key))
@@ -87,19 +86,18 @@ def _by_keys(snapshot: Snapshot, query: q.Query, keys: list[SortKey], limit: int
         own = _by_keys(snapshot, q.filtered(query, equal), keys[1:], wanted) if wanted else []
         return [Ranked([key.missing if value is None else value, *each.values], None, each.address) for each in own]
 
-    if key.missing is not None:
-        found = ties(None, limit)
-        found += _by_keys(snapshot, q.filtered(query, q.Range(key.key)), [replace(key, missing=None), *keys[1:]], limit)
-        sort_items(found, keys, lambda each: each.values)
-        return found[:limit]
-    found = ties(None, limit) if key.missing_first else []
-    if wanted := limit - len(found):
-        pairs = snapshot.top_by(q.filtered(query, q.Range(key.key)), key.key, key.descending, wanted + 1, COUNT_NONE)[1]
+    has_absent_first = key.missing_first or key.missing is not None
+    found = ties(None, limit) if has_absent_first else []
+    if wanted := limit - (len(found) if key.missing is None else 0):
+        pairs = snapshot.top_by(query, key.key, key.descending, wanted + 1, COUNT_NONE)[1]
+        pairs = [pair for pair in pairs if pair[0] is not None]
         boundary = pairs[-1][0] if len(pairs) > wanted else None
-        found += _with_values(snapshot, query, keys, [pair for pair in pairs if pair[0] != boundary])
-        if boundary is not None or not key.missing_first:
-            found += ties(boundary, limit - len(found))
-    return found
+        found += (complete := _with_values(snapshot, query, keys, [pair for pair in pairs if pair[0] != boundary]))
+        if boundary is not None or not has_absent_first:
+            found += ties(boundary, wanted - len(complete))
+    if key.missing is not None:
+        sort_items(found, keys, lambda each: each.values)
+    return found[:limit]
 
 
 def _by_score(snapshot: Snapshot, query: q.Query, keys: list[SortKey], limit: int) -> list[Ranked]:

@@ -319,10 +319,18 @@ class TantivySnapshot:
         if query.minimum > len(query.should):
             return Native.empty_query()
         clauses = [(Occur.Must, self._native(each, budget, scores=scores)) for each in query.must]
-        filters = query.filter if query.must or query.filter or query.minimum else (q.All(),)
+        filters: list[q.Query] = []
+        excluded = [*query.must_not]
+        for each in query.filter:  # A negation as a clause of its own would iterate over all documents.
+            if isinstance(each, q.Bool) and not (each.must or each.filter or each.should or each.minimum):
+                excluded += each.must_not
+            else:
+                filters.append(each)
+        if not (query.must or filters or query.minimum):
+            filters.append(q.All())
         clauses += [(Occur.Must, Native.const_score_query(self._native(each, budget), 0.0)) for each in filters]
         clauses += [(Occur.Should, self._native(each, budget, scores=scores)) for each in query.should]
-        clauses += [(Occur.MustNot, self._native(each, budget)) for each in query.must_not]
+        clauses += [(Occur.MustNot, self._native(each, budget)) for each in excluded]
         return Native.boolean_query(clauses, query.minimum)
 
     def _unscored(self, query: q.Unscored, slot: str, budget: _ExpansionBudget) -> Native:

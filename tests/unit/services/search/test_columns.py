@@ -145,6 +145,15 @@ async def test_sorts_equal_those_of_python(load, monkeypatch, counts):
         assert with_nodes(snapshot, rank_matches(snapshot, matches, page, limit)) == expected[:limit], page
 
 
+async def test_sorts_by_single_numbers_read_neither_all_matches_nor_stored_documents(load, monkeypatch):
+    snapshot = (await load((0, 1, 1))).shards[0].snapshot
+    monkeypatch.setattr(snapshot, "matches", None)
+    monkeypatch.setattr(snapshot, "stored", None)
+    day, count = SortKey("i:day", "date", True), SortKey("i:count", "long", False, missing=5)
+    for keys in ([ranking.BY_SCORE, day], [count, day], [day, ranking.BY_SCORE]):
+        assert len(rank(snapshot, QUERY, Page(sort=keys), 10)[1]) == 10
+
+
 @pytest.mark.parametrize("limit", [1, 3, 9])
 async def test_collapsing_keeps_the_first_match_of_each_value(load, limit):
     snapshot, keys = (await load((0, 1, 1))).shards[0].snapshot, [SortKey("k:tag", "keyword", False)]
