@@ -71,7 +71,8 @@ def test_a_change_by_query_takes_smaller_batches_of_large_documents():
         assert (updated["updated"], updated["batches"] > 1) == (40, True)
         found = await succeed(call, "GET", "/books/_search?size=40&version&_source=false")
         assert [each["_version"] for each in found["hits"]["hits"]] == [2] * 40
-        deleted = await succeed(call, "POST", "/books/_delete_by_query?refresh&scroll_size=4", EVERYTHING)
+        deleted = await succeed(call, "POST", "/books/_delete_by_query?refresh", EVERYTHING | {"size": 4})
+        assert deleted["batches"] >= 10
         assert (deleted["deleted"], await count(call, "books")) == (40, 0)
 
     with (

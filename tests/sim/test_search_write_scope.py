@@ -158,7 +158,7 @@ def test_a_write_rejects_what_it_would_otherwise_ignore():
         ),
         *(
             (400, "", *by_query("z1", body=EVERYTHING | option))
-            for option in ({"slice": {"id": 0, "max": 2}}, {"size": 1}, {"min_score": 2}, {"terminate_after": 1})
+            for option in ({"slice": {"id": 0, "max": 2}}, {"size": 0}, {"min_score": 2}, {"terminate_after": 1})
         ),
         *(
             (400, "", *by_query("z1", parameter))

@@ -144,7 +144,8 @@ class ByQueryApi:
         limit, proceeds = _limits(call, body)
         if body.unread.get("query") is None and (verb == "delete" or "query" in body.unread):
             raise SearchError(INVALID, "query is missing")
-        size = min(call.options.integer("scroll_size", BATCH_DOCUMENTS, 1), BATCH_DOCUMENTS)
+        # As in OpenSearch, `size` in the body is the size of a batch.
+        size = min(call.options.integer("scroll_size", body.integer("size", BATCH_DOCUMENTS, 1), 1), BATCH_DOCUMENTS)
         request = _PAGE | {"query": body.get("query"), "size": size, "_source": verb != "delete"}
         body.finish("timeout", "max_docs")
         # The writes would check each index only after changing others, and cannot apply the denial of an alias.

@@ -1,7 +1,7 @@
 """Fetches the documents that a query refers to, before it is compiled: `terms` lookups and `more_like_this` items."""
 
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -17,7 +17,7 @@ LOOKUPS_MAX = 1024
 FETCHED_BYTES_MAX = 16 << 20
 
 
-class _Lookup(NamedTuple):
+class _Lookup(msgspec.Struct, frozen=True):
     """A document to fetch. Its source, or the values at `path`, become `parent[key]`."""
 
     parent: dict[str, Any]
@@ -35,7 +35,8 @@ def may_have_lookups(request: bytes) -> bool:
 
 def _own_lookups(node: dict[str, Any], default_index: str) -> list[_Lookup]:
     found = []
-    for field, value in terms.items() if isinstance(terms := node.get("terms"), dict) else ():
+    terms: dict[str, Any] = node["terms"] if isinstance(node.get("terms"), dict) else {}
+    for field, value in terms.items():
         if isinstance(value, dict) and "path" in value and "id" in value:
             options = Options("terms", value)
             address = options.text("index"), options.text("id"), options.text("routing", "")
