@@ -1,7 +1,7 @@
 """Marks the terms of a query in the text of a hit."""
 
 import html
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from services.search.engine import query as q
@@ -83,11 +83,16 @@ def _texts(mapping: Mapping, field: Field, source: Any, scope: str) -> list[str]
     return [text for text in map(as_text, values) if len(text) <= field.ignore_above]
 
 
-def highlight(mapping: Mapping, source: Any, scope: str, options: Highlight, size: ResultSize) -> list[str]:
-    """Returns the fragments of one field that have the most matches. `source` is the document at the path `scope`."""
+def highlight(
+    mapping: Mapping, source: Callable[[bool], Any], scope: str, options: Highlight, size: ResultSize
+) -> list[str]:
+    """Returns the fragments of one field that have the most matches.
+
+    `source` returns the document at the path `scope`, given whether the field is stored.
+    """
     if (field := mapping.fields.get(options.field)) is None:
         return []
-    texts = _texts(mapping, field, source, scope)
+    texts = _texts(mapping, field, source(field.is_stored), scope)
     if options.rejects_longer and any(len(text) > options.length_max for text in texts):
         reason = f"The length of [{field.name}] has exceeded [{options.length_max}] - maximum allowed to be analyzed "
         reason += "for highlighting. This maximum can be set by changing [index.highlight.max_analyzed_offset]."

@@ -1,6 +1,7 @@
 """Encodes the hits of one shard, and merges the hits of several shards."""
 
 from collections.abc import Iterable
+from functools import cache
 from math import inf
 from operator import attrgetter
 from typing import Any
@@ -87,10 +88,7 @@ def _apply_options(
         level["_nested"] = {"field": path.removeprefix(parent), "offset": offset}
         level, parent = level["_nested"], path + "."
     hit._nested = outermost.get("_nested")
-    source = msgspec.json.decode(document.source) if page.fields or page.highlights else None
-    visible = (
-        document.source if page.whole_source or not page.source else mapping.visible_source(document.source, parent)
-    )
+    visible = document.source if page.whole_source else mapping.visible_source(document.source, parent)
     if not page.source or visible is None:
         hit._source = None
     else:
@@ -99,13 +97,21 @@ def _apply_options(
         hit._id, hit._routing, hit._ignored = msgspec.UNSET, None, None
     if page.explain:
         hit._explanation = {"value": match.score, "description": "the score, without its derivation", "details": []}
+    if page.sort:
+        hit.sort = list(map(shown_sort_value, page.sort, match.values))
+    if not (page.fields or page.highlights):
+        return
+
+    @cache
+    def source(is_stored: bool) -> Any:
+        """Returns the decoded source. Only a stored field has the values that the mapping's `_source` omits."""
+        return msgspec.json.decode(document.source if is_stored else visible or b"{}")
+
     if page.fields:
         hit.fields = _encode_values(returned_fields(mapping, page, stored, source), size)
     if page.highlights:
         fragments = ((each.field, highlight(mapping, source, parent[:-1], each, size)) for each in page.highlights)
         hit.highlight = _encode_values(fragments, size)
-    if page.sort:
-        hit.sort = list(map(shown_sort_value, page.sort, match.values))
 
 
 def _matched_queries(snapshot: Snapshot, page: Page, nodes: list[int]) -> dict[int, dict[str, float]]:

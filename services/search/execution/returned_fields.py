@@ -1,7 +1,7 @@
 """Reads the values of `fields`, `stored_fields` and `docvalue_fields` from a document."""
 
-from collections.abc import Iterator
-from functools import cache, partial
+from collections.abc import Callable, Iterator
+from functools import cache
 from typing import Any
 
 from services.search.mapping.documents import Stored, field_values, values_at
@@ -19,10 +19,12 @@ def _formatted(field: Field, value: Any, pattern: str) -> Any:
     return display_value(field.type, value, pattern or field.format)
 
 
-def returned_fields(mapping: Mapping, page: Page, stored: Stored, source: Any) -> Iterator[tuple[str, list[Any]]]:
+def returned_fields(
+    mapping: Mapping, page: Page, stored: Stored, source: Callable[[bool], Any]
+) -> Iterator[tuple[str, list[Any]]]:
     """Yields the requested fields of a hit. Doc values are sorted, and all other values have the source's order."""
     scope = stored.nested[-1][0] if stored.nested else ""
-    parsed = cache(partial(field_values, mapping, source, scope))
+    parsed = cache(lambda copies: field_values(mapping, source(copies), scope, copies=copies))
     stored_names, docvalue_names = set(page.stored_fields), set(page.docvalue_fields)
     for name in page.fields:
         if (field := mapping.fields.get(mapping.aliases.get(name, name))) is None:
@@ -32,7 +34,7 @@ def returned_fields(mapping: Mapping, page: Page, stored: Stored, source: Any) -
         if is_stored and field.scope != scope:
             continue
         if field.key[0] == "-":
-            values = values_at(source, field.name)
+            values = values_at(source(is_stored), field.name)
         elif name in docvalue_names and field.key[0] not in "tr":
             own = stored.values.get(field.key, ())
             values = [_formatted(field, value, each) for each in page.formats.get(name, [""]) for value in own]
