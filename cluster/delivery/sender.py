@@ -226,7 +226,10 @@ class TargetSender:
 
     def _http_client(self, scheme: str) -> HttpClient:
         if scheme not in self._http_clients:
-            tls = ssl.create_default_context(cafile=self._ca_file or None) if scheme == "https" else None
+            try:
+                tls = ssl.create_default_context(cafile=self._ca_file or None) if scheme == "https" else None
+            except OSError as error:
+                raise DeliveryFailed(f"cannot load the CA file {self._ca_file}: {error}", retryable=True) from error
             self._http_clients[scheme] = HttpClient(self._webhook_net, self._limits, tls=tls)
         return self._http_clients[scheme]
 

@@ -165,9 +165,10 @@ class Dispatcher:
         """Returns the stored version of a subscription, which may have changed while a delivery waited."""
         return self._state.subscriptions.get(subscription.id, subscription)
 
-    def _has_successor(self, subscription: Subscription) -> bool:
+    def _successors(self, subscription: Subscription) -> list[Subscription]:
+        """Returns the later subscriptions of the same FIFO queue, which wait for a deleted one."""
         others = self._state.by_topic.get(subscription.topic, {}).values()
-        return any(subscription.id in each.predecessors for each in others)
+        return [each for each in others if subscription.id in each.predecessors]
 
     async def _denial(self, subscription: Subscription, *, is_dead_letter: bool = False) -> DeliveryFailed | None:
         """Returns a denial only if the users are current, because an outdated copy may lack a new user or grant."""
@@ -175,6 +176,9 @@ class Dispatcher:
         while access:
             checked, directory = self._current(subscription), access.directory
             if not (reason := delivery_denial(access, checked, is_dead_letter=is_dead_letter)):
+                break
+            successors = () if is_dead_letter else self._successors(checked)
+            if not all(delivery_denial(access, each, is_dead_letter=False) for each in successors):
                 break
             if not await self._store.are_users_current():
                 await asyncio.sleep(USERS_RETRY_S)
@@ -325,9 +329,7 @@ class Dispatcher:
                 if len(items) > 1 and (error.is_target_full or not (error.retryable or error.is_target_missing)):
                     return await self._send_to_queue(rendering, queue, items[: len(items) // 2])
                 # The redrive policy of a deleted subscription cannot be changed, so it would block its successor.
-                if not error.retryable or (
-                    is_dead_letter and error.is_target_full and self._has_successor(subscription)
-                ):
+                if not error.retryable or (is_dead_letter and error.is_target_full and self._successors(subscription)):
                     return [error] * len(items)
                 if failures % REPORT_INTERVAL == REPORT_AFTER:
                     await self._record(subscription, [], str(error))

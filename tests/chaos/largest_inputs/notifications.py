@@ -66,7 +66,7 @@ def write(clients: Clients, content: Content) -> Verify:
         for queue, wanted in ((wrapped, small), (dead, expected)):  # The largest dead letters are raw text.
             received = (each.body for each in drain(clients, queue))
             unwrapped = (
-                json.loads(each)["Message"].encode() if each.startswith(b'{"Type"') else each for each in received
+                each if digest(each) in wanted - small else json.loads(each)["Message"].encode() for each in received
             )
             assert_same("documents", set(map(digest, unwrapped)), wanted)
         bodies = (each.partition(b"\r\n\r\n")[2] for each in _read_inbox(clients, phone_number))

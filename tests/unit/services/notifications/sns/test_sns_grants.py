@@ -239,6 +239,28 @@ def test_removed_users_do_not_displace_the_successor_of_the_owner(access):
     simulate(test, access)
 
 
+@pytest.mark.parametrize(("remaining", "expected"), [([BOB], ["a"]), ([], [])])
+def test_the_backlog_of_a_deleted_fifo_subscription_can_use_the_grants_of_its_successor(access, remaining, expected):
+    async def test(sns):
+        topic = await sns.create_topic("t.fifo", FifoTopic="true", ContentBasedDeduplication="true")
+        grants = (Grant("notifications", ("read",), kind="sns"), Grant("broker", ("write",), kind="queue"))
+        install(access, *(users := [replace(each, grants=grants) for each in (ANN, BOB)]))
+        sns.user.principal, sns.is_broker_down = access.principal(users[0]), True
+        arn = await sns.subscribe_queue(topic, "q.fifo")
+        sns.user.principal = None
+        await sns.publish(topic, "a", MessageGroupId="g")
+        await sns.call("Unsubscribe", SubscriptionArn=arn)
+        sns.user.principal = access.principal(users[1])
+        await sns.subscribe_queue(topic, "q.fifo")
+        install(access, *(replace(each, grants=grants) for each in remaining))
+        await asyncio.sleep(10)
+        sns.is_broker_down = False
+        await sns.drain()
+        assert sns.bodies("q.fifo") == expected
+
+    simulate(test, access)
+
+
 def test_an_unsigned_confirmation_needs_the_token(access):
     async def test(sns):
         topic = await sns.create_topic("t")
