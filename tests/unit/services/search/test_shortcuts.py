@@ -14,7 +14,7 @@ from services.search.engine.real import words as search_words
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
 from services.search.execution.search import ShardSearch
-from services.search.mapping import fields
+from services.search.mapping import field_definitions
 from services.search.mapping.documents import Document, index_entries, validate_document
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.tokenizers import native_standard
@@ -70,7 +70,7 @@ def test_values_that_skip_conversion_are_indexed_as_converted_values(monkeypatch
             return error.reason
 
     optimized = [outcome(definition, value) for definition in definitions for value in values]
-    monkeypatch.setattr(fields, "_with_plain_limits", lambda field: field)
+    monkeypatch.setattr(field_definitions, "_with_plain_limits", lambda field: field)
     assert optimized == [outcome(definition, value) for definition in definitions for value in values]
 
 
