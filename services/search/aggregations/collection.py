@@ -27,11 +27,7 @@ def is_single_pass(aggregation: Aggregation) -> bool:
         return aggregation.type != "date_nanos"
     is_small = aggregation.key[0] != "t" and not aggregation.children and options["shard_size"] <= SINGLE_PASS_TERMS_MAX
     is_plain = options["min_doc_count"] > 0 and options["include"] is options["exclude"] is None
-    return is_small and is_plain and options["order"] in _BY_COUNT and not kinds.needs_marker(aggregation)
-
-
-_BY_COUNT = ([("_count", True)], [["_count", True]])
-"""The default order, as it is compiled and as another node decodes it."""
+    return is_small and is_plain and options["order"] in kinds.BY_COUNT and not kinds.needs_marker(aggregation)
 
 
 class Collector:

@@ -20,6 +20,8 @@ SEQUENCE_PIPELINES = ("derivative", "cumulative_sum", "serial_diff", "moving_avg
 PARENT_PIPELINES = (*SEQUENCE_PIPELINES, "bucket_sort")
 SIBLING_PIPELINES = tuple(f"{each}_bucket" for each in (*STATISTICS, "extended_stats", "percentiles"))
 PIPELINES = (*PARENT_PIPELINES, *SIBLING_PIPELINES)
+BY_COUNT = ([("_count", True)], [["_count", True]])
+"""The default order of terms, as it is compiled and as another node decodes it."""
 
 _ORIGINAL_KINDS = frozenset((
     *STATISTICS, "value_count", "cardinality", "percentiles", "top_hits", "terms", "range", "date_range", "histogram",

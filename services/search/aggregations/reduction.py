@@ -46,6 +46,13 @@ def _count(partials: list[Partial]) -> int:
     return partials[0].count if len(partials) == 1 else sum([each.count for each in partials])
 
 
+def _is_plain_terms(aggregation: Aggregation) -> bool:
+    options = aggregation.options
+    if aggregation.kind != "terms" or aggregation.children or "shows_errors" in options:
+        return False
+    return options["min_doc_count"] <= 1 and options["order"] in kinds.BY_COUNT
+
+
 def _typed_name(aggregation: Aggregation) -> str:
     kind = aggregation.kind
     letter = "d" if kinds.is_float(aggregation) else "l" if aggregation.key[:1] == "i" else "s"
@@ -160,6 +167,8 @@ class Reducer:
             return {"hits": merge_hits(aggregation.page, [each.hits for each in partials if each.hits], 2**63)}
         if kind in kinds.METRICS:
             return reduce_metric(aggregation, partials)
+        if len(partials) == 1 and aggregation.type == "keyword" and _is_plain_terms(aggregation):
+            return self._most_frequent(partials[0], options["size"])
         groups = _grouped(partials)
         match kind:
             case "terms" | "multi_terms":
@@ -235,6 +244,18 @@ class Reducer:
             "doc_count_error_upper_bound": -1 if -1 in errors else sum(errors),
             "sum_other_doc_count": _count(partials) + sum([_count(groups[key]) for key in others]),
             "buckets": self._buckets_of(aggregation, rows),
+        }
+
+    def _most_frequent(self, partial: Partial, size: int) -> dict[str, Any]:
+        """Does the work of `_terms` for the most common request, at a fraction of its cost."""
+        rows = sorted([(-bucket.count, key) for key, bucket in partial.buckets])
+        self._buckets += min(size, len(rows))
+        if self._buckets > BUCKETS_MAX:
+            raise too_many_buckets()
+        return {
+            "doc_count_error_upper_bound": 0,
+            "sum_other_doc_count": partial.count - sum([count for count, _ in rows[size:]]),
+            "buckets": [{"key": key, "doc_count": -count} for count, key in rows[:size]],
         }
 
     def _significant(self, aggregation: Aggregation, partials: list[Partial], groups: _Groups) -> dict[str, Any]:

@@ -5,6 +5,7 @@ from typing import Any
 import numpy as np
 
 from services.search.engine.columns import Array
+from services.search.engine.query import regexp_matcher
 from services.search.query.regexp import compile_regexp
 
 _STRING_SEED = 31
@@ -32,7 +33,8 @@ def _hash_strings(terms: list[str]) -> Array:
     hashes ^= lengths.astype(np.uint32)
     hashes = (hashes ^ (hashes >> 16)) * np.uint32(0x85EBCA6B)
     hashes = (hashes ^ (hashes >> 13)) * np.uint32(0xC2B2AE35)
-    return (hashes ^ (hashes >> 16)).view(np.int32).astype(np.int64)
+    hashes ^= hashes >> 16
+    return hashes.view(np.int32).astype(np.int64)
 
 
 def _hash_numbers(numbers: list[Any]) -> Array:
@@ -47,6 +49,14 @@ def _hash_numbers(numbers: list[Any]) -> Array:
     return (bits ^ (bits >> 32)).view(np.int64)
 
 
+def _matching(text: str, terms: list[str]) -> Array:
+    """Returns whether a regular expression matches each term."""
+    query, result = compile_regexp("", text), np.ones(len(terms), bool)
+    for pattern in (query.pattern, *query.others):
+        result &= np.fromiter(map(bool, map(regexp_matcher(pattern), map(str.encode, terms))), bool, len(terms))
+    return result
+
+
 def accepted(options: dict[str, Any], terms: list[Any]) -> Array:
     """Returns whether the options accept each of the terms."""
     result = np.ones(len(terms), bool)
@@ -57,8 +67,5 @@ def accepted(options: dict[str, Any], terms: list[Any]) -> Array:
         if options[key] is not None:
             result &= np.fromiter(map(set(options[key]).__contains__, terms), bool, len(terms)) == wanted
         if f"{key}_pattern" in options:
-            result &= (
-                np.fromiter(map(compile_regexp("", options[f"{key}_pattern"]).matches, terms), bool, len(terms))
-                == wanted
-            )
+            result &= _matching(options[f"{key}_pattern"], terms) == wanted
     return result
