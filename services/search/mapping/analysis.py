@@ -49,7 +49,7 @@ FORMAT_SETTING, FORMAT = "format_version", "2"
 """The setting that every new index receives. An index without it keeps the terms of the first format.
 
 The first format uses Snowball's stemmer for `english`, `porter` and `light_english`, puts all tokens of
-`path_hierarchy` at one position, and accepts the names of stop word lists that it does not have.
+`path_hierarchy` at one position, ignores the stop word lists that tantivy lacks, and accepts fewer forms of dates.
 """
 
 
@@ -188,12 +188,12 @@ class Analysis:
             self._patterns_left -= max(1, len(as_list(options.unread.get("patterns"))))
             if self._patterns_left < 0:
                 raise unsupported(f"an index whose analyzers use more than {PATTERNS_MAX} regular expressions")
-        if (setting := _SIZE_SETTINGS.get(kind)) and setting[0] in self._settings:
+        if (setting := _SIZE_SETTINGS.get(kind)) and setting[0] in self._settings and not self._is_first_format:
             name, lowest, highest = setting
             sizes = Options(section, options.unread, ILLEGAL_ARGUMENT)
             size = sizes.integer(highest, 2) - sizes.integer(lowest, 1 if kind == "ngram" else 2)
             size += kind == "shingle" and sizes.flag("output_unigrams", True)
-            if size > float(self._settings[name]) and not self._is_first_format:
+            if size > float(self._settings[name]):
                 raise options.error(f"has a difference of {size} between its sizes, which exceeds [index.{name}]")
         return kind, options
 

@@ -103,6 +103,12 @@ def date_pattern(name: str) -> re.Pattern[str]:
     raise unsupported(f"the date format [{name}]")
 
 
+def match_first_format(name: str, text: str) -> re.Match[str] | None:
+    """Matches a date as the first index format does: with padded numbers, and with a zone's name only for `z`."""
+    match = date_pattern(f"strict_{name}" if name in _NAMED or name in _ISO_NAMES else name).fullmatch(text)
+    return None if match and "z" not in name and match.groupdict().get("zone") in ("UTC", "GMT") else match
+
+
 def matched_time(found: dict[str, Any], zone: tzinfo, round_up: bool) -> datetime:
     """Returns the time, in whole seconds, that the groups of a `date_pattern` describe. Raises ValueError."""
     defaults = _HIGHEST_DEFAULTS if round_up else _DEFAULTS

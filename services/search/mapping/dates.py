@@ -11,7 +11,7 @@ from decimal import Decimal
 from zoneinfo import ZoneInfo
 
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
-from services.search.mapping.date_patterns import date_pattern, matched_time, render_date
+from services.search.mapping.date_patterns import date_pattern, match_first_format, matched_time, render_date
 
 DEFAULT_FORMAT = "strict_date_optional_time||epoch_millis"
 NANOS_FORMAT = "strict_date_optional_time_nanos||epoch_millis"
@@ -52,10 +52,18 @@ def check_format(formats: str) -> str:
     return formats
 
 
-def parse_date(text: str, formats: str, zone: tzinfo = UTC, round_up: bool = False, *, nanos: bool = False) -> int:
+def parse_date(
+    text: str,
+    formats: str,
+    zone: tzinfo = UTC,
+    round_up: bool = False,
+    *,
+    nanos: bool = False,
+    is_first_format: bool = False,
+) -> int:
     """Parses a date, or raises ValueError. With `round_up`, missing time components have their highest values.
 
-    With `nanos`, the result is in nanoseconds.
+    With `nanos`, the result is in nanoseconds. `is_first_format` is set for a document of an index in that format.
     """
     if formats == DEFAULT_FORMAT and not (nanos or round_up) and _COMMON.fullmatch(text):
         with suppress(ValueError):
@@ -69,7 +77,7 @@ def parse_date(text: str, formats: str, zone: tzinfo = UTC, round_up: bool = Fal
                 if nanos and "." in text:
                     return int(Decimal(text) * scale * NANOS_PER_MS)
                 return ms * NANOS_PER_MS + round_up * (NANOS_PER_MS - 1) if nanos else ms
-            if match := date_pattern(name).fullmatch(text):
+            if match := match_first_format(name, text) if is_first_format else date_pattern(name).fullmatch(text):
                 found = match.groupdict()
                 own_zone = time_zone(found["zone"]) if found.get("zone") else zone
                 fraction = int((found.get("S") or ("999999999" if round_up else "0")).ljust(9, "0"))

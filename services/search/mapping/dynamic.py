@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import count
 from typing import Any
 
@@ -62,7 +63,8 @@ def _template(entry: Any, expressions: Iterator[int]) -> _Template:
 class DynamicRules:
     """The type detection and the dynamic templates of a mapping. The constructor reads them from the root's options."""
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, is_first_format: bool) -> None:
+        self._parse_date = partial(parse_date, is_first_format=is_first_format)
         self._detects_dates = options.flag("date_detection", True)
         self._detects_numbers = options.flag("numeric_detection")
         expressions = count(1)
@@ -79,11 +81,11 @@ class DynamicRules:
         if self._detects_dates and self._date_formats is not None:
             for formats in () if value.lstrip("-").replace(".", "", 1).isdigit() else self._date_formats:
                 with suppress(ValueError):
-                    parse_date(value, formats)
+                    self._parse_date(value, formats)
                     return "date", {"format": formats}
         elif self._detects_dates and value[4:5] in ("-", "/"):
             with suppress(ValueError):
-                parse_date(value, "strict_date_optional_time" if value[4] == "-" else _SLASHED_DATE)
+                self._parse_date(value, "strict_date_optional_time" if value[4] == "-" else _SLASHED_DATE)
                 return "date", {} if value[4] == "-" else {"format": _SLASHED_DATE}
         if self._detects_numbers:
             with suppress(ValueError):

@@ -5,7 +5,7 @@ from functools import partial
 from typing import Any
 
 from services.search.errors import MAPPER_PARSING, unsupported
-from services.search.mapping.analysis import POSITION_GAP, Analysis, Analyzer
+from services.search.mapping.analysis import POSITION_GAP, Analysis, Analyzer, is_first_format
 from services.search.mapping.completion import build_completion
 from services.search.mapping.dates import DEFAULT_FORMAT, check_format
 from services.search.mapping.fields import (
@@ -109,6 +109,7 @@ def build_field(
         options.number("scaling_factor", 1.0, 1e-9),
         is_stored,
         declared_type=declared,
+        is_first_format=is_first_format(settings),
     )
     field = _with_type_parameters(field, options, analysis, settings)
     for parameter in _ONLY_DEFAULTS.keys() & options.unread.keys():

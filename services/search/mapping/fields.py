@@ -86,6 +86,7 @@ class Field:
     ignore_z_value: bool = True
     positive_score_impact: bool = True
     """If false, a `rank_feature` is indexed as its reciprocal."""
+    is_first_format: bool = False
 
     def convert(self, value: Any) -> Value:
         """Returns the indexed form of a JSON value. Raises ValueError if the value does not fit the type."""
@@ -131,6 +132,8 @@ class Field:
 
     def convert_document_value(self, value: Any) -> Value:
         """Returns the indexed form of a value in a document, to which some types apply further rules."""
+        if self.is_first_format and self.type == "date" and isinstance(value, str):
+            return parse_date(value, self.format, is_first_format=True)
         if self.counted is not None and not isinstance(value, dict):
             return max((position + 1 for _, position in self.counted.terms(as_text(value))), default=0)
         if self.declared_type == "unsigned_long" and not 0 <= parse_number(value) < 2**63:

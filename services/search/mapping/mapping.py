@@ -57,7 +57,7 @@ class Mapping:
         self.aliases: dict[str, str] = {}
         """The target of each field of the type `alias`."""
         options = Options("mappings", definition, MAPPER_PARSING)
-        self.dynamic = DynamicRules(options)
+        self.dynamic = DynamicRules(options, self.is_first_format)
         requires_routing({"_routing": options.object("_routing")})
         options.object("_meta")
         source = Options("_source", options.object("_source"), MAPPER_PARSING)

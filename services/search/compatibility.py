@@ -1,0 +1,150 @@
+"""Rejects the definitions that release 0.4 does not support, for use while a node of that release runs.
+
+Such a node exits when it must index a document with a mapping that it cannot build, and it ignores unknown settings.
+The tables list what that release accepts, so later additions are rejected without a change to this file.
+"""
+
+import re
+from collections.abc import Collection
+from typing import Any
+
+from cluster.service.features import Features
+from services.search.catalog import Catalog
+from services.search.errors import ILLEGAL_ARGUMENT, SearchError
+from services.search.mapping.settings import flatten_settings, nest_settings
+from services.search.mapping.token_filters import LANGUAGES
+from services.search.options import as_list
+
+INDEX_FORMAT_2 = "index-format-2"
+"""The name of the feature that comprises the second index format and all definitions that this module rejects."""
+FEATURES = Features("orrery.search.v1.Features", "List", (INDEX_FORMAT_2,))
+
+_SETTINGS = (
+    "number_of_shards", "codec", "number_of_replicas", "auto_expand_replicas", "refresh_interval", "max_result_window",
+    "max_ngram_diff", "mapping.total_fields.limit", "query.default_field",
+)  # fmt: skip
+_ROOT_PARAMETERS = ("date_detection", "numeric_detection", "dynamic_templates", "_routing", "_meta", "_source")
+_OBJECT_PARAMETERS = ("type", "dynamic", "enabled", "properties")
+_RESERVED_NAMES = ("_node", "_root", "_parent", "_marks")
+_TYPES = (
+    "text", "keyword", "ip", "join", "long", "integer", "short", "byte", "boolean", "date", "double", "float",
+    "half_float", "scaled_float", "binary", "rank_features",
+)  # fmt: skip
+_FIELD_PARAMETERS = (
+    "type", "analyzer", "search_analyzer", "normalizer", "fields", "format", "copy_to", "null_value", "ignore_above",
+    "ignore_malformed", "coerce", "index", "fielddata", "scaling_factor", "store", "doc_values", "norms",
+    "index_options", "term_vector", "eager_global_ordinals", "meta", "relations", "index_prefixes", "index_phrases",
+)  # fmt: skip
+_DATE_NAMES = (
+    "epoch_millis", "epoch_second", "date_optional_time", "date_optional_time_nanos", "date_time", "date", "year",
+    "year_month", "year_month_day", "basic_date", "date_time_no_millis", "date_hour_minute_second",
+)  # fmt: skip
+_DATE_PIECE = re.compile(r"'[^']{0,16}'|(y{4}|u{4}|M{1,2}|d{1,2}|H{1,2}|m{1,2}|s{1,2}|S{1,9}|[XZ]{1,3})")
+_SINGLE_CHARACTER = re.compile(r"\\W\+|\\\W|[^\\.^$*+?()\[|]")
+_GRAM_OPTIONS = ("min_gram", "max_gram", "side")
+_COMPONENTS: dict[str, dict[str, tuple[str, ...]]] = {
+    "analyzer": {
+        "custom": ("tokenizer", "filter", "char_filter"),
+        "snowball": ("language", "stopwords", "char_filter"),
+        **dict.fromkeys(("keyword", "whitespace"), ("char_filter",)),
+        **dict.fromkeys(("standard", "simple", "stop", *LANGUAGES), ("stopwords", "char_filter")),
+    },
+    "tokenizer": {
+        **dict.fromkeys(("standard", "keyword", "whitespace", "letter"), ()),
+        **dict.fromkeys(("ngram", "edge_ngram"), (*_GRAM_OPTIONS, "token_chars")),
+        **dict.fromkeys(("pattern", "simple_pattern_split"), ("pattern",)),
+        "path_hierarchy": ("delimiter",),
+    },
+    "filter": {
+        **dict.fromkeys(("lowercase", "uppercase", "trim", "reverse", "elision", "asciifolding"), ()),
+        **dict.fromkeys(("stemmer", "snowball", "porter_stem"), ("language", "name")),
+        **dict.fromkeys(("ngram", "edge_ngram"), (*_GRAM_OPTIONS, "preserve_original")),
+        **dict.fromkeys(("synonym", "synonym_graph"), ("synonyms", "expand", "lenient", "updateable")),
+        "stop": ("stopwords", "ignore_case"),
+        "length": ("min", "max"),
+        "truncate": ("length",),
+    },
+    "char_filter": {"html_strip": ()},
+}
+"""The options of each type of analysis component."""
+
+
+def _upgrade_required(subject: str) -> SearchError:
+    """Returns the error for a feature that an older node lacks."""
+    return SearchError(ILLEGAL_ARGUMENT, f"{subject} is available once all search nodes are upgraded")
+
+
+def _require(label: str, names: Collection[str], known: Collection[str]) -> None:
+    for name in names:
+        if name not in known:
+            raise _upgrade_required(f"the {label} [{name}]")
+
+
+def require_compatible_change(old: Catalog, indexes: dict[str, Any], templates: dict[str, Any]) -> None:
+    """Raises SearchError unless release 0.4 supports the changed entries of a catalog. None stands for a deletion."""
+    for name, index in indexes.items():
+        before = old.indexes.get(name)
+        if index and not (before and (before.settings, before.mappings) == (index.settings, index.mappings)):
+            require_compatible(index.settings, index.mappings)
+    for key, template in templates.items():
+        if not key.startswith(("_template/", "_index_template/")):
+            raise _upgrade_required(f"the API [{key.partition('/')[0]}]")
+        if template:
+            layer = template.get("template", template)
+            require_compatible(layer.get("settings") or {}, layer.get("mappings") or {})
+
+
+def require_compatible(settings: Any, mappings: dict[str, Any]) -> None:
+    """Raises SearchError unless release 0.4 supports the valid settings and mappings of an index or a template."""
+    flat = flatten_settings(settings)
+    _require("setting", [name for name in flat if not name.startswith("analysis.")], _SETTINGS)
+    analysis = nest_settings({name: value for name, value in flat.items() if value is not None}).get("analysis", {})
+    for section in ("analyzer", "normalizer"):
+        for definition in analysis.get(section, {}).values():
+            _check_component(analysis, "analyzer", definition)
+    _require("mapping parameter", mappings, _ROOT_PARAMETERS + _OBJECT_PARAMETERS)
+    if mappings.get("_source") not in (None, {}, {"enabled": True}):
+        raise _upgrade_required("the mapping parameter [_source]")
+    for entry in as_list(mappings.get("dynamic_templates")):
+        if any("match_pattern" in template for template in entry.values()):
+            raise _upgrade_required("the mapping parameter [match_pattern]")
+    for name, field in (mappings.get("properties") or {}).items():
+        if name.partition(".")[0] in _RESERVED_NAMES:
+            raise _upgrade_required(f"the field name [{name}]")
+        _check_field(analysis, field)
+
+
+def _check_field(analysis: dict[str, Any], field: dict[str, Any]) -> None:
+    is_object = field.get("type", "object") in ("object", "nested")
+    _require("field type", [] if is_object else [field["type"]], _TYPES)
+    _require("mapping parameter", field, _OBJECT_PARAMETERS if is_object else _FIELD_PARAMETERS)
+    names = (field.get("analyzer"), field.get("search_analyzer"))
+    built_in = [name for name in names if name and str(name) not in analysis.get("analyzer", {})]
+    _require("analyzer", built_in, ("default", *_COMPONENTS["analyzer"]))
+    for name in str(field.get("format") or "").split("||"):
+        if name.removeprefix("strict_") not in _DATE_NAMES and not _is_numeric_pattern(name):
+            raise _upgrade_required(f"the date format [{name}]")
+    for child in (field.get("properties" if is_object else "fields") or {}).values():
+        _check_field(analysis, child)
+
+
+def _is_numeric_pattern(pattern: str) -> bool:
+    letters = [piece[0] for piece in _DATE_PIECE.findall(pattern) if piece]
+    return len(letters) == len(set(letters)) and not any(map(str.isalpha, _DATE_PIECE.sub("", pattern)))
+
+
+def _check_component(analysis: dict[str, Any], section: str, reference: Any) -> None:
+    own = analysis.get(section, {}).get(reference, {"type": reference}) if isinstance(reference, str) else reference
+    _require(section, [kind := own.get("type", "custom")], _COMPONENTS[section])
+    if section == "char_filter":  # The first format ignores the options of `html_strip`.
+        return
+    _require(f"{kind} option", own, ("type", *_COMPONENTS[section][kind]))
+    if not _SINGLE_CHARACTER.fullmatch(own.get("pattern", ",")):
+        raise _upgrade_required("a tokenizer pattern of several characters")
+    if "custom" in as_list(own.get("token_chars")):
+        raise _upgrade_required("the token_chars class [custom]")
+    if (stemmer := own.get("language", own.get("name", "")).lower()) in ("kstem", "minimal_english"):
+        raise _upgrade_required(f"the stemmer [{stemmer}]")
+    for part in ("tokenizer", "filter", "char_filter"):
+        for each in as_list(own.get(part)):
+            _check_component(analysis, part, each)
