@@ -27,7 +27,7 @@ _COMPARISON = re.compile(r"([<>]=?)([^\s()^=][^\s()^]*)")
 _CONJUNCTION = re.compile(r"(?:AND|OR)(?![^\s(])|&&|\|\|")
 _MODIFIER = re.compile(r"NOT(?![^\s(])|[-+!](?!\s)")
 _SUFFIX = re.compile(r"([~^])([\d.]{0,9})")
-_SPECIAL = re.compile(r'[-\\+!():^\[\]"{}~*?|&/]')
+_SPECIAL = r'[-\\+!():^\[\]"{}~*?|&/]'
 _SPACE = re.compile(r"\s+")
 _KEYWORDS = ("AND", "OR", "NOT", "&&", "||")
 _OPERATORS = {">": "gt", ">=": "gte", "<": "lt", "<=": "lte"}
@@ -46,7 +46,7 @@ class _Parser:
         self._leaves = leaves
         self._text = options.text("query")
         if options.flag("escape"):
-            self._text = _SPECIAL.sub(r"\\\g<0>", self._text)
+            self._text = re.sub(_SPECIAL, r"\\\g<0>", self._text)
         self._at = 0
         self.fields, self._all_fields = self._resolve(options.texts("default_field"), options.texts("fields"))
         self._fuzziness = options.text("fuzziness", "AUTO")

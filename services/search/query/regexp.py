@@ -15,7 +15,7 @@ _CHARACTER_MAX = 0x10FFFF
 _CLASSES = {"d": [(48, 57)], "s": [(9, 10), (13, 13), (32, 32)], "w": [(48, 57), (65, 90), (95, 95), (97, 122)]}
 _NO_CHARACTER = f"[^\\x00-{chr(_CHARACTER_MAX)}]"
 _REPETITION = re.compile(r"[?*+]|\{(\d{1,9})(?:,(\d{0,9}))?\}", re.ASCII)
-_QUOTED = re.compile(r'([^"]*)"')
+_QUOTED = re.compile(r'[^"]*')
 _INTERVAL = re.compile(r"(\d{1,9})-(\d{1,9})>", re.ASCII)
 
 
@@ -153,7 +153,9 @@ class _Parser:
                 raise self._error("expected [)]")
             return f"(?:{pattern})"
         if self._take('"'):
-            return "".join(map(self._literal, self._expect(_QUOTED, "a closing quotation mark")[1]))
+            text = self._expect(_QUOTED, "a text")[0]
+            self._next()
+            return "".join(map(self._literal, text))
         if self._take("<", "INTERVAL"):
             return f"(?:{_interval(*self._expect(_INTERVAL, 'an interval such as <1-10>').groups())})"
         for character, flag, pattern in ((".", "", "."), ("#", "EMPTY", _NO_CHARACTER), ("@", "ANYSTRING", ".*")):

@@ -61,9 +61,9 @@ class _Parser:
         def none_of(characters: str) -> str:
             return f"[^{characters}]" if characters else "."
 
-        self._token = re.compile(f"(?s)(?:{escaped}.)(?:{escaped}{none_of(separators + backslash + tilde)})*+")
+        self._token = re.compile(f"(?s)(?:{escaped}.)(?>{escaped}{none_of(separators + backslash + tilde)})*+")
         self._suffix = re.compile(f"(?s)~({none_of(separators)}*)")
-        self._phrase = re.compile(f'(?s)"((?:{escaped}[^"{backslash}])*+)"')
+        self._phrase = re.compile(f'(?s)"((?>{escaped}[^"{backslash}])*+)"')
         self._parentheses = re.compile(f"(?s){escaped}[()]")
 
     def _unescape(self, text: str) -> str:
