@@ -36,7 +36,10 @@ def test_a_query_that_cannot_be_evaluated_deletes_nothing():
         path = "/books/_delete_by_query?refresh"
         for query in ({}, [], "", 0, False):
             await assert_rejected(call, "[query]", "POST", path, {"query": query})
-        for name in ("_index", "_routing", "_seq_no", "_ignored", "_field_names"):
+        await succeed(call, "PUT", "/books/_alias/novels")
+        for query in ({"term": {"_index": "books"}}, {"term": {"_index": "novels"}}, {"exists": {"field": "_seq_no"}}):
+            await succeed(call, "POST", path, {"query": {"bool": {"must_not": query}}})
+        for name in ("_source", "_nested_path", "_field_names"):
             for query in ({"term": {name: "books"}}, {"exists": {"field": name}}):
                 await assert_rejected(call, name, "POST", path, {"query": {"bool": {"must_not": query}}})
         for text in ("tag:a AND year:[x TO y]", "tag:a AND year:x*"):

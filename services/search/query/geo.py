@@ -21,6 +21,7 @@ UNIT_METERS = {
     }.items()
     for name in names.split()
 }  # fmt: skip
+_EDGES = ("bottom", "left", "top", "right")
 _CORNERS = ("top_left", "top_right", "bottom_left", "bottom_right")
 _WKT_BOX = re.compile(r"\s*bbox\s*\(([^(),]*),([^(),]*),([^(),]*),([^(),]*)\)\s*", re.IGNORECASE)
 
@@ -43,13 +44,13 @@ def _valid(point: tuple[float, float], *, coerces: bool) -> tuple[float, float]:
 
 
 def _box(options: Options, *, coerces: bool) -> q.Box:
-    edges = {key: options.number(key, 0, -1e9) for key in ("top", "left", "bottom", "right") if key in options.unread}
+    edges: dict[str, float] = {key: options.number(key, 0, -1e9) for key in _EDGES if key in options.unread}
     for key in _CORNERS:
         if (value := options.get(key)) is None:
             continue
         vertical, horizontal = key.split("_")
         if isinstance(value, str) and value.isalnum():  # The box includes the whole cell of a geohash.
-            cell = dict(zip(("bottom", "left", "top", "right"), geohash_box(value), strict=True))
+            cell: dict[str, float] = dict(zip(_EDGES, geohash_box(value), strict=True))
             edges[vertical], edges[horizontal] = cell[vertical], cell[horizontal]
         else:
             edges[vertical], edges[horizontal] = parse_point(value)
@@ -86,6 +87,7 @@ def compile_geo(mapping: Mapping, kind: str, options: Options) -> q.Query:
     """Compiles one of `GEO_QUERIES`, except for its `boost`."""
     ignore_unmapped = options.flag("ignore_unmapped")
     coerces = options.choice("validation_method", ("strict", "coerce"), "strict") == "coerce"
+    radius_m = 0.0
     if kind == "geo_distance":
         options.choice("distance_type", ("arc", "plane"), "arc")  # It does not affect a query in OpenSearch either.
         if (radius_m := parse_distance(options.required("distance"), options.text("unit", "m"))) <= 0:

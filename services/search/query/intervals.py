@@ -94,7 +94,8 @@ class _Compiler:
         if options.name == "regexp":
             terms = leaves.regexp(field, text, parse_flags(options.text("flags", "")), ignore_case=ignore_case)
         else:
-            parts = build.wildcard_parts(text) if options.name == "wildcard" else [list(text), []]
+            prefix: list[list[str | None]] = [list(text), []]
+            parts = build.wildcard_parts(text) if options.name == "wildcard" else prefix
             terms = leaves.wildcard(field, parts, ignore_case)
         assert isinstance(terms, q.Terms | q.Wildcard | q.Regexp)
         return q.Occurrence(terms)

@@ -55,13 +55,12 @@ def value_range(field: Field, bounds: dict[str, Any], dates: _DateBound) -> q.Qu
 
 def range_relation(field: Field, bounds: dict[str, Any], dates: _DateBound, relation: str) -> q.Query:
     """Returns the query for the documents in which a value of a range field has one of `RELATIONS` to the bounds."""
-    assert field.bound is not None
-    if field.bound.type == "date":
-        bounds = {key: dates(field.bound, key, value) for key, value in bounds.items()}
-        field = replace_field(field, bound=replace_field(field.bound, type="long"))
-    elif field.bound.type in INTEGER_BITS and any(
-        parse_number(each) != int(parse_number(each)) for each in bounds.values()
-    ):
+    bound = field.bound
+    assert bound is not None
+    if bound.type == "date":
+        bounds = {key: dates(bound, key, value) for key, value in bounds.items()}
+        field = replace_field(field, bound=replace_field(bound, type="long"))
+    elif bound.type in INTEGER_BITS and any(parse_number(each) != int(parse_number(each)) for each in bounds.values()):
         raise ValueError("a bound has a decimal part")
     [(lower, upper)] = parse_structured(field, bounds)
 
