@@ -8,8 +8,8 @@ from math import isfinite
 from services.search.errors import unsupported
 
 PATTERN_LENGTH_MAX = 100
-_AFFIX = r"((?:'[^']+'|[^#0-9.,;'E\u2030\u00a4])*)"
-_PATTERN = re.compile(_AFFIX + r"(?=\.?[#0])([#,]*[0,]*)(?:(\.)(0*)(#*))?" + _AFFIX)
+_AFFIX = r"((?>'[^']+'|[^#0-9.,;'E\u2030\u00a4])*+)"
+_PATTERN = re.compile(_AFFIX + r"(?=\.?[#0])([#,]*+[0,]*+)(?:(\.)(0*)(#*))?" + _AFFIX)
 _CONTEXT = Context(prec=1000, rounding=ROUND_HALF_EVEN)
 
 

@@ -28,7 +28,8 @@ def returned_fields(
     stored_names, docvalue_names = set(page.stored_fields), set(page.docvalue_fields)
     for name in page.fields:
         if (field := mapping.fields.get(mapping.aliases.get(name, name))) is None:
-            yield name, {"_id": [stored.document.id], "_seq_no": [stored.document.seq_no]}.get(name, [])
+            metadata: dict[str, list[Any]] = {"_id": [stored.document.id], "_seq_no": [stored.document.seq_no]}
+            yield name, metadata.get(name, [])
             continue
         is_stored = name in stored_names
         if is_stored and field.scope != scope:

@@ -68,7 +68,7 @@ def with_returned_fields(page: Page, index: str, mapping: Mapping, options: Opti
     filters.finish()
     stored_patterns = options.texts("stored_fields")
     patterns, docvalue_patterns = _field_patterns(options, "fields"), _field_patterns(options, "docvalue_fields")
-    if sum(map(len, (includes, excludes, stored_patterns, patterns, docvalue_patterns))) > PATTERNS_MAX:
+    if len(includes + excludes + stored_patterns) + len(patterns + docvalue_patterns) > PATTERNS_MAX:
         raise unsupported(f"a request with more than {PATTERNS_MAX} field patterns")
     if "max_docvalue_fields_search" in mapping.settings:
         limit = setting_limit(mapping.settings, "max_docvalue_fields_search")
