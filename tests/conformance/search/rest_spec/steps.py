@@ -73,7 +73,7 @@ def _holds(assertion: str, actual: Any, expected: Any) -> bool:
                 expected.items() <= each.items() if isinstance(each, dict) else each == expected for each in actual
             )
         case "is_true" | "is_false":
-            return (str(actual).lower() in ("none", "", "false", "0")) == (assertion == "is_false")
+            return (actual is None or str(actual).lower() in ("", "false", "0")) == (assertion == "is_false")
     return isinstance(actual, int | float | str) and bool(_COMPARISONS[assertion](actual, expected))
 
 
@@ -112,12 +112,12 @@ class Session:
         value, parts = self._saved["body"], re.split(r"(?<!\\)\.", _text(path))
         for part in filter(None, parts[parts[0] == "$body" :]):
             key = str(self._substitute(part.replace("\\.", ".")))
-            if isinstance(value, list):
-                value = value[int(key)] if key.isdigit() and int(key) < len(value) else None
+            if isinstance(value, list) and key.isdigit() and int(key) < len(value):
+                value = value[int(key)]
             elif isinstance(value, dict):
                 value = next(iter(value), None) if key == "_arbitrary_key_" else value.get(key)
-            else:
-                return None
+            elif value is not None:  # Otherwise, `is_false: hits.hits.0._source` would hold without any hit.
+                raise StepFailed(f"{path}: {value!r} has no element {key}")
         return value
 
     def _request(self, options: dict[str, Any]) -> None:
