@@ -1,10 +1,12 @@
 """Infers the type of a CSV column or a JSON field from all of its values."""
 
 import re
+import sys
 import unicodedata
 from collections.abc import Collection
 from typing import Any, NamedTuple
 
+from services.search.mapping.dates import DEFAULT_FORMAT, parse_date
 from services.search.operations.cells import CHARACTERS_MAX, DATE_ORDERS, DECIMAL_MARKS, READERS, unit_of
 
 TEXT_MAPPING = {"type": "text", "fields": {"keyword": {"type": "keyword", "ignore_above": 256}}}
@@ -18,6 +20,7 @@ _DATE_NAME = re.compile(
 _ALMOST_TYPED = re.compile(r"-?[0-9][0-9.,]* [^\W\d]{1,3}|[0-9]{1,2}([-/.])[0-9]{1,2}\1[0-9]{2}(?: [0-9:]+)?")
 """A number with a unit that is not a currency, or a date with two digits for the year."""
 _POSSIBLE_DATE = re.compile(r"[0-9]{4}[-/][0-9]")
+_INTEGER, _DECIMAL = re.compile(r"-?[0-9]{1,18}"), re.compile(r"-?[0-9]{1,18}(?:\.[0-9]+)?")
 _COMBINING = re.compile("[\u0300-\u036f\u1160-\u11ff\u3099\u309a]")
 
 
@@ -49,11 +52,20 @@ class Field:
         if self._first is None:
             self._first = value
         if type(value) is str:
-            self._has_text = self._has_text or not _is_date(value)
+            self._has_text = self._has_text or not self._is_coerced(value)
         elif type(value) is float and value % 1:
             self._fraction = self._fraction or Example(line, value)
-        if type(value) in (int, float) and self._imprecise is None and float(f"{value:.7g}") != value:
+        is_checked = type(value) in (int, float) and self._imprecise is None
+        if is_checked and (abs(value) > sys.float_info.max or float(f"{value:.7g}") != value):
             self._imprecise = Example(line, value)
+
+    def _is_coerced(self, text: str) -> bool:
+        """Returns whether the index reads a string as a date, a number or a boolean, like the first value."""
+        if type(self._first) is str:
+            return _is_date(text)
+        if type(self._first) is bool:
+            return text in ("", "true", "false")
+        return not text or (_INTEGER if type(self._first) is int else _DECIMAL).fullmatch(text) is not None
 
     def mapping(self) -> dict[str, Any] | None:
         """Returns a mapping if the one that the index would derive from the first value does not fit all values."""
@@ -73,7 +85,15 @@ class Field:
 
 
 def _is_date(text: str) -> bool:
-    return bool(_POSSIBLE_DATE.match(text) and len(text) <= CHARACTERS_MAX and READERS["dmy"](text))
+    if len(text) > CHARACTERS_MAX or not _POSSIBLE_DATE.match(text):
+        return False
+    if text[4] == "/":
+        return READERS["dmy"](text) is not None
+    try:
+        parse_date(text, DEFAULT_FORMAT)
+    except ValueError:
+        return False
+    return True
 
 
 class Column:
@@ -133,6 +153,8 @@ class Column:
             return self._as_text([*self._units.values()][1], f"does not have the unit {next(iter(self._units))}")
         if choices == [","] and not has_decimal_commas:
             return self._as_text(self._examples["first"], "can have a decimal comma; if so, add --decimal-mark ,")
+        if choices == ["."] and has_decimal_commas and example and "," in example.value and "," in self.readings:
+            return self._as_text(example, "is ambiguous; add --decimal-mark . or --decimal-mark ,")
         self.reading = choices[0]
         if example and len(choices) > 1:
             if self.reading in DATE_ORDERS:

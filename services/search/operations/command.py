@@ -109,7 +109,13 @@ def _load(data_dir: str, options: dict[str, Any], *, as_json: bool) -> int:
         show_status(f"checking {path}")
         if not (total := file.validate()):
             raise OperatorError(f"{path} contains no documents", code=2)
-        _prepare_index(data_dir, target, file)
+        try:
+            _prepare_index(data_dir, options["index"], file)
+        except OperatorError as error:
+            if getattr(error.__cause__, "status", None) != 403:
+                raise
+            # The grant `write` suffices to load documents, and to create their index.
+            file.warnings.insert(0, f"the first value of each new field decides its type: {error}")
         show_status("")
         for warning in file.warnings[:REJECTED_MAX]:
             print(escape_unprintable(f"warning: {warning}"), file=sys.stderr)
@@ -138,23 +144,23 @@ def _load(data_dir: str, options: dict[str, Any], *, as_json: bool) -> int:
     return int(loaded < total)
 
 
-def _prepare_index(data_dir: str, target: str, file: "InputFile") -> None:
+def _prepare_index(data_dir: str, name: str, file: "InputFile") -> None:
     """Creates the index if it is missing, so that its templates apply, and then maps the file's remaining fields."""
-    from services.search.operations.loading import reconcile
+    from services.search.operations.loading import reconcile, write_index
 
-    def mappings() -> list[Any]:
-        return [each["mappings"] for each in _request(data_dir, f"{target}/_mapping?ignore_unavailable=true").values()]
+    def describe() -> Any:
+        return _request(data_dir, f"{_index_path(name)}?ignore_unavailable=true")
 
-    if not (found := mappings()):
+    if not (found := describe()):
         try:
-            _request(data_dir, target, {}, "PUT")
+            _request(data_dir, _index_path(name), {}, "PUT")
         except OperatorError:
-            if not mappings():  # Otherwise, another client has created the index.
+            if not describe():  # Otherwise, another client has created the index.
                 raise
-        found = mappings()
-    if added := reconcile(file, found):
+        found = describe()
+    if (index := write_index(name, found)) and (added := reconcile(file, [found[index]["mappings"]])):
         try:
-            _request(data_dir, f"{target}/_mapping", {"properties": added}, "PUT")
+            _request(data_dir, f"{_index_path(index)}/_mapping", {"properties": added}, "PUT")
         except OperatorError as error:
             file.warnings.insert(0, f"the first value of each new field decides its type: {error}")
 

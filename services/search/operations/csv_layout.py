@@ -37,6 +37,8 @@ def detect_header(lines: Sequence[str], start: int, delimiter: str) -> int:
     reader, rows, line = csv.reader(lines[start - 1 :], delimiter=delimiter, skipinitialspace=True), {}, start
     with suppress(csv.Error):
         for row in reader:
+            if not rows and len(row) > 1 and not row[0] and row[-1]:  # pandas and R leave index columns unnamed.
+                return start
             rows[line], line = [cell for cell in row if cell.strip()], start + reader.line_num
     width = max(map(len, rows.values()), default=0)
     line = next((line for line, cells in rows.items() if 2 * len(cells) > width), start)

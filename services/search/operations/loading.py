@@ -25,6 +25,15 @@ def _definition(mapping: dict[str, Any], path: str) -> dict[str, Any] | None:
     return definition
 
 
+def write_index(name: str, indexes: dict[str, Any]) -> str:
+    """Returns which of the indexes that `name` selects receives its documents, or an empty string if none does."""
+    for index, description in indexes.items():
+        alias = description["aliases"].get(name)
+        if index == name or (alias is not None and alias.get("is_write_index", len(indexes) == 1)):
+            return index
+    return ""
+
+
 def reconcile(file: InputFile, mappings: list[dict[str, Any]]) -> dict[str, Any]:
     """Adapts a validated file to the mappings of its target, and returns the definitions to add to them."""
     added = {}

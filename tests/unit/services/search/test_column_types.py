@@ -9,7 +9,7 @@ from services.search.mapping.dates import DEFAULT_FORMAT, parse_date
 from services.search.operations.cells import READERS
 from services.search.operations.columns import TEXT_MAPPING
 from services.search.operations.input_files import InputFile
-from services.search.operations.loading import reconcile
+from services.search.operations.loading import reconcile, write_index
 
 
 def opened(tmp_path, text, **options):
@@ -67,6 +67,28 @@ def test_another_column_resolves_an_ambiguity(tmp_path):
 @pytest.mark.parametrize("notes", ["Report,,\n,,\n", "# Exported: today\n# By: me\n", "Item,,\n", "```csv\n"])
 def test_notes_above_the_header_are_skipped(tmp_path, notes):
     assert values(opened(tmp_path, f"{notes}a,b,c\n1,2,3\n4,5,6\n```\n")) == [1, 4]
+
+
+def test_a_dot_in_another_column_does_not_turn_a_decimal_comma_into_a_thousands_separator(tmp_path):
+    file = opened(tmp_path, "a;version\n1,250;0.5\n")
+    assert values(file) == ["1,250"]
+    assert "add --decimal-mark" in file.warnings[0]
+
+
+def test_a_header_with_an_unnamed_index_column_is_not_a_note(tmp_path):
+    assert values(opened(tmp_path, ",a\nr1,x\nr2,y\n")) == ["x", "y"]
+
+
+def test_strings_that_the_index_converts_do_not_make_a_field_text(tmp_path):
+    first = {"a": 1, "b": 1.5, "c": True, "d": "2024-01-05T10:00:00,5Z", "e": 1}
+    lines = [first, {"a": "2", "b": "2.5", "c": "false", "d": "2024-01-05T10", "e": 10**400}, {"a": ""}]
+    assert reconcile(opened(tmp_path, "\n".join(map(json.dumps, lines))), [{}]) == {"b": {"type": "double"}}
+
+
+def test_only_the_write_index_is_mapped():
+    old, new = {"aliases": {"all": {}, "logs": {}}}, {"aliases": {"all": {}, "logs": {"is_write_index": True}}}
+    assert [write_index(name, {"old": old, "new": new}) for name in ("logs", "all", "*")] == ["new", "", ""]
+    assert [write_index(name, {"old": old}) for name in ("old", "all", "o*")] == ["old", "old", ""]
 
 
 def test_the_header_line_can_be_given(tmp_path):
