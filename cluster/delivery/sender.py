@@ -283,8 +283,9 @@ class TargetSender:
 @asynccontextmanager
 async def _attempt(timeout_s: float) -> AsyncIterator[asyncio.Timeout]:
     """Limits the duration of a delivery attempt, and converts its errors to DeliveryFailed."""
+    timeout = asyncio.timeout(timeout_s)
     try:
-        async with asyncio.timeout(timeout_s) as timeout:
+        async with timeout:
             yield timeout
     except TimeoutError as error:
         reason = f"no response within {timeout_s:g} s" if timeout.expired() else "the connection timed out"
