@@ -129,6 +129,8 @@ class Column:
             self._is_serial = self._is_serial and int(numbers[0]) in _SERIAL_DATES
             if not (cell[0].isdigit() and cell[-1].isdigit()) and (unit := unit_of(cell)):
                 self._units.setdefault(unit, Example(line, cell))
+            elif " " in cell or cell[-1] in ")-":  # Phone numbers and footnotes can look the same.
+                self._note("unusual", line, cell)
 
     def _note(self, kind: str, line: int, cell: str) -> None:
         if kind not in self._examples:
@@ -167,6 +169,8 @@ class Column:
                 return example.line, f"the dot in {example.value} in column {self.name} is read as a decimal point"
         for unit, example in self._units.items():
             return example.line, f"column {self.name} is loaded as numbers, without the unit {unit}"
+        if example := self._examples.get("unusual"):
+            return example.line, f"column {self.name} is loaded as numbers, {example} as {self.convert(example.value)}"
         if self._is_serial and self.reading in DECIMAL_MARKS:
             example = self._examples["first"]
             return example.line, f"column {self.name} is loaded as numbers, but {example} can be a spreadsheet's date"

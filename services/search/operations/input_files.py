@@ -274,7 +274,11 @@ class InputFile:
         if len(row) < len(names) or any(row[len(names) :]):
             problem = f"the header has {len(names)} columns, but this row has {len(row)}"
             raise self._error(line, f"{problem}; if line {self._header_line} is not the header, add --header-line N")
-        cells = (cell if "\n" in cell else cell.strip(" \N{NO-BREAK SPACE}") for cell in row)
+        id_name = _field_name(self._id_field or METADATA_ID)
+        cells = (
+            cell if "\n" in cell or name == id_name else cell.strip(" \N{NO-BREAK SPACE}")
+            for name, cell in zip(names, row, strict=False)
+        )
         # pandas and R write an index column without a name.
         columns = enumerate(zip(names, cells, strict=False), 1)
         return {name or f"column_{number}": value for number, (name, value) in columns if value}

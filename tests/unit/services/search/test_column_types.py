@@ -25,7 +25,8 @@ def values(file, name="a"):
 @pytest.mark.parametrize(
     ("cells", "options", "expected", "warning"),
     [
-        ("1,234.5|7|(15)|3-|\N{MINUS SIGN}2|\uff19", {}, [1234.5, 7.0, -15.0, -3.0, -2.0, 9.0], ""),
+        ("1,234.5|7|(15)|3-|\N{MINUS SIGN}2|\uff19", {}, [1234.5, 7.0, -15.0, -3.0, -2.0, 9.0], "'(15)' as -15.0"),
+        ("555 123 456", {}, [555123456], "line 2: column a is loaded as numbers, '555 123 456' as 555123456"),
         ("1,250,000|830|1'000|2\N{NO-BREAK SPACE}000", {}, [1250000, 830, 1000, 2000], ""),
         ("$9.99|-$1,000|($2)|$-3", {}, [9.99, -1000.0, -2.0, -3.0], "line 2: column a is loaded as numbers, without"),
         ("1.234,5 €|7 €", {"decimal_mark": ","}, [1234.5, 7.0], "without the unit €"),
@@ -89,6 +90,11 @@ def test_only_the_write_index_is_mapped():
     old, new = {"aliases": {"all": {}, "logs": {}}}, {"aliases": {"all": {}, "logs": {"is_write_index": True}}}
     assert [write_index(name, {"old": old, "new": new}) for name in ("logs", "all", "*")] == ["new", "", ""]
     assert [write_index(name, {"old": old}) for name in ("old", "all", "o*")] == ["old", "old", ""]
+
+
+def test_spaces_are_removed_around_values_but_not_around_ids(tmp_path):
+    file = opened(tmp_path, "id,a\nx, y\n x,z \n", id_field="id")
+    assert ([each.id for each in file.documents()], values(file)) == (["x", " x"], ["y", "z"])
 
 
 def test_the_header_line_can_be_given(tmp_path):
