@@ -68,10 +68,12 @@ class Tasks:
         response = await self._peers.call_owner(request.id, request, request.timeout_s)
         return msgspec.json.decode(response.json, type=list[dict[str, Any]])[0]
 
-    async def running(self, user: str) -> list[dict[str, Any]]:
-        """Returns the descriptions of a user's running tasks on the reachable nodes."""
-        responses = await self._peers.call_owners(ALL, TaskRequest(ALL, user), 0)
-        return [state["task"] for each in responses for state in msgspec.json.decode(each)]
+    async def running(self, user: str) -> tuple[list[dict[str, Any]], list[str]]:
+        """Returns the descriptions of a user's running tasks, and the nodes that did not respond."""
+        members = self._peers.owners(ALL)
+        responses = await asyncio.gather(*(self._peers.call(each, TaskRequest(ALL, user), 0) for each in members))
+        tasks = [state["task"] for each in responses if each for state in msgspec.json.decode(each.json)]
+        return tasks, [f"{member:016x}" for member, each in zip(members, responses, strict=True) if each is None]
 
     async def _run_task(self, task_id: str, work: Callable[[], Awaitable[Any]]) -> None:
         task = self._tasks[task_id]

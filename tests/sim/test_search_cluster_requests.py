@@ -59,7 +59,10 @@ async def check_power_loss(call, cluster):
     state = await call(2, "GET", f"/_tasks/{task}")
     assert (state["completed"], state["task"]["status"]["created"]) == (False, 4)
     assert [*(await call(3, "GET", "/_tasks?group_by=parents&actions=*reindex"))["tasks"]] == [task]
-    for member in cluster.members:
+    cluster.members[0].crash()
+    listed = await call(3, "GET", "/_tasks")
+    assert (listed["nodes"], [each["node_id"] for each in listed["node_failures"]]) == ({}, [task.partition(":")[0]])
+    for member in cluster.members[1:]:
         member.crash()
     cluster.boot_all()
     assert await sources(call, "whole") == DOCUMENTS

@@ -17,6 +17,11 @@ async def ids(call, path, body):
     return [each["_id"] for each in (await succeed(call, "POST", path, body))["hits"]["hits"]]
 
 
+async def slow_page(searches, scroll, next_page=Searches.next_page):
+    await asyncio.sleep(1)
+    return await next_page(searches, scroll)
+
+
 async def check_searches(call):
     found = await succeed(call, "GET", "/books,notes/_search?sort=n:desc&size=1&rest_total_hits_as_int=true")
     assert (found["hits"]["total"], found["hits"]["hits"][0]["_id"]) == (6, "5")
@@ -90,13 +95,18 @@ async def check_reindex(call):
     assert [(each["_source"], each["_routing"]) for each in hits] == [({"n": 3}, "r"), ({"n": 4}, "r")]
     status, text = await call("POST", "/_reindex", body)
     assert (status, json.loads(text)["version_conflicts"]) == (409, 2)
+    for size, conflicts in ((1, 2), (9, 3)):  # Each copy skips the documents of the earlier ones.
+        resumed = {"source": source | {"size": size}, "max_docs": 1, "conflicts": "proceed"}
+        response = await succeed(call, "POST", "/_reindex", body | resumed)
+        assert (response["created"], response["version_conflicts"]) == (1, conflicts)
+    await assert_rejected(call, "[max_docs]", "POST", "/_reindex", body | {"max_docs": 0})
+    query = {"bool": {"must_not": {"terms": {"n": {"index": "notes", "id": "", "path": "best.n"}}}}}
+    await assert_rejected(call, "[id]", "POST", "/books/_delete_by_query", {"query": query})
+    await succeed(call, "POST", "/_reindex", {"source": {"index": "hidden"}, "dest": {"index": "whole"}})
+    assert await succeed(call, "GET", "/whole/_source/1") == {"secret": 7, "open": 2}
     await assert_rejected(call, "reading from", "POST", "/_reindex", body | {"dest": {"index": "books"}})
     await assert_rejected(call, "[script]", "POST", "/_reindex", body | {"script": "x"})
     await assert_rejected(call, "[remote]", "POST", "/_reindex", body | {"source": source | {"remote": {}}})
-
-    async def slow_page(searches, scroll, next_page=Searches.next_page):
-        await asyncio.sleep(1)
-        return await next_page(searches, scroll)
 
     with patch.object(Searches, "next_page", slow_page):
         path = "/books/_delete_by_query?refresh&scroll_size=2&wait_for_completion=false"
@@ -136,6 +146,21 @@ def test_requests_that_name_an_index_in_their_body_need_its_grants():
         task = (await call("ann", "POST", "/_reindex?wait_for_completion=false", copy("open", "copy")))[1]["task"]
         assert [(await call(user, "POST", "/_search", point))[0] for user in ("ann", "bob")] == [200, 404]
         assert [(await call(user, "GET", f"/_tasks/{task}"))[0] for user in ("ann", "bob")] == [200, 404]
+        assert (await call("bob", "POST", f"/_tasks/{task}/_cancel"))[0] == 404
+        assert (await call("bob", "DELETE", "/_pit", point["pit"]))[0] == 404
+
+        await call("bob", "PUT", "/open/_doc/2?refresh", {"a": 2})
+        for name in ("open", "copy"):  # A denial stops a running task before its next batch.
+            await session.grant_ann(ALL)
+            with patch.object(Searches, "next_page", slow_page):
+                body = {"source": {"index": "open", "size": 1}, "dest": {"index": "copy"}}
+                task = (await call("ann", "POST", "/_reindex?wait_for_completion=false", body))[1]["task"]
+                await asyncio.sleep(0.5)
+                assert (await call("bob", "GET", "/_tasks"))[1] == {"nodes": {}}
+                await session.grant_ann(ALL, denial("*", name.encode()))
+                response = (await call("ann", "GET", f"/_tasks/{task}?wait_for_completion=true"))[1]["response"]
+            assert (response["updated"], [each["status"] for each in response["failures"]]) == (1, [403])
+
         for name in ("pay-1", "current"):
             await session.grant_ann(ALL, denial("*", name.encode()))
             for path, body in (

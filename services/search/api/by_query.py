@@ -16,7 +16,7 @@ from services.search.api.rest import EXPANSION_PARAMETERS, Call, RestApi
 from services.search.api.search_options import QUERY_PARAMETERS, search_body
 from services.search.api.search_runner import SearchRunner
 from services.search.api.source_option import INVALID
-from services.search.catalog import Expansion, Index
+from services.search.catalog import Expansion
 from services.search.catalog_store import CatalogStore
 from services.search.cursors import Scroll
 from services.search.documents import DocumentStore, to_search_error
@@ -96,6 +96,12 @@ class _Destination:
         return Operation(self._action, self.index, write, requires_alias=self.requires_alias)
 
 
+def _in_place(action: str, index_ids: dict[str, int], match: _Match) -> Operation:
+    """Returns a write that requires this version of the document, in the index that was searched."""
+    write = Write(match.id, bytes(match.source), match.routing, if_sequence=match.seq_no + 1)
+    return Operation(action, match.index, write, index_id=index_ids[match.index])
+
+
 def _limits(call: Call, body: Options) -> tuple[int, bool]:
     """Returns `max_docs`, and whether the operation proceeds after a version conflict."""
     limits = {each.integer("max_docs", 0) for each in (body, call.options) if each.unread.get("max_docs") is not None}
@@ -154,25 +160,14 @@ class ByQueryApi:
         reader = WritingCaller(call.caller)
         scroll, page = await self._search(call, reader, index, request, BATCH_BYTES)
         task = _new_task(call, f"{verb}/byquery", f"{verb}-by-query [{index}]", page, limit)
-        indexes = (await self._catalog.read(fresh=False)).indexes.values() if verb == "update" else ()
-        filtered = {each.id: each for each in indexes if "_source" in each.mappings}
-        operation = partial(self._in_place, "delete" if verb == "delete" else "index", scroll.index_ids, filtered)
+        operation = partial(_in_place, "delete" if verb == "delete" else "index", scroll.index_ids)
         return await self._respond(_Change(call, reader, task, scroll, page["hits"]["hits"], operation, proceeds))
-
-    def _in_place(self, action: str, index_ids: dict[str, int], filtered: dict[int, Index], match: _Match) -> Operation:
-        """Returns a write that requires this version of the document, in the index that was searched.
-
-        The hits of the `filtered` indexes can lack a part of the source, which the write must keep.
-        """
-        write = Write(match.id, bytes(match.source), match.routing, if_sequence=match.seq_no + 1)
-        if index := filtered.get(index_ids[match.index]):
-            current = self._documents.local_document(index.route(match.routing or match.id), match.id)
-            write.source = current.source if current else b"{}"  # Any other version fails the condition.
-        return Operation(action, match.index, write, index_id=index_ids[match.index])
 
     async def reindex(self, call: Call) -> Any:
         body = Options("reindex", call.json(), ILLEGAL_ARGUMENT)
         limit, proceeds = _limits(call, body)
+        if not limit:
+            raise SearchError(INVALID, "[max_docs] must be positive")
         destination = _Destination(body.required("dest"), call.flag("require_alias"))
         source = Options("source", body.required("source"), ILLEGAL_ARGUMENT)
         body.finish("max_docs")
@@ -210,14 +205,17 @@ class ByQueryApi:
         return {"task": self._runner.searches.tasks.start(change.task, partial(self._write_pages, change))}
 
     async def _write_pages(self, change: _Change) -> Any:
-        task, failures = change.task, []
+        """Writes until `total` documents have succeeded, or the matches end. A version conflict does not count."""
+        task, pending, failures = change.task, change.hits, list[dict[str, Any]]()
         remaining = task.status["total"]
-        while (hits := change.hits[:remaining]) and not task.is_cancelled:
-            failures = await self._write_page(change, [change.operation(_decode_match(each)) for each in hits])
-            if failures or not (remaining := remaining - len(hits)):
-                break
-            change.hits = (await self._runner.searches.next_page(change.scroll))["hits"]["hits"]
-        if task.is_cancelled and remaining and not failures:
+        while pending and remaining and not (failures or task.is_cancelled):
+            operations = [change.operation(_decode_match(each)) for each in pending[:remaining]]
+            del pending[:remaining]
+            failures = await self._write_page(change, operations)
+            remaining -= sum(each.error is None for each in operations)
+            if remaining and not (pending or failures):
+                pending += (await self._runner.searches.next_page(change.scroll))["hits"]["hits"]
+        if pending and remaining and not failures:
             task.status["canceled"] = "by user request"
         return {"took": change.call.elapsed_ms(), "timed_out": False, **task.status, "failures": failures}
 

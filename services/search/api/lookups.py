@@ -40,6 +40,8 @@ def _own_lookups(node: dict[str, Any], default_index: str) -> list[_Lookup]:
         if isinstance(value, dict) and "path" in value and "id" in value:
             options = Options("terms", value)
             address = options.text("index"), options.text("id"), options.text("routing", "")
+            if not address[1]:  # It would be a missing document, whose negation selects everything.
+                raise options.error("lookup requires a non-empty [id]")
             found.append(_Lookup(terms, field, *address, options.text("path")))
             options.choice("store", ("false",), "false")
             options.finish()

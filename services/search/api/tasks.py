@@ -44,11 +44,16 @@ class TaskApi:
         if len(patterns := call.names("actions") or ["*"]) > PATTERNS_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"[actions] can have at most {PATTERNS_MAX} patterns")
         grouping = call.options.choice("group_by", ("nodes", "parents", "none"), "nodes")
-        running = await self._tasks.running(call.caller.user)
+        running, unreachable = await self._tasks.running(call.caller.user)
         found = [each for each in running if any(glob_matches(pattern, each["action"]) for pattern in patterns)]
-        if grouping == "nodes":
-            return _by_node(found)
-        return {"tasks": found if grouping == "none" else {f"{each['node']}:{each['id']}": each for each in found}}
+        by_id = {f"{each['node']}:{each['id']}": each for each in found}
+        response = _by_node(found) if grouping == "nodes" else {"tasks": found if grouping == "none" else by_id}
+        # Without this list, a client would conclude that the tasks of these nodes have completed.
+        failures = [
+            {"type": "failed_node_exception", "reason": f"Failed node [{each}]", "node_id": each}
+            for each in unreachable
+        ]
+        return response | {"node_failures": failures} if failures else response
 
     async def get_task(self, call: Call, name: str) -> Any:
         wait_s = _wait_s(call)
