@@ -222,7 +222,17 @@ class TargetSender:
             previous, url = url, _resolve_redirect(url, location)
             if previous[:3] != url[:3]:
                 private = []  # Credentials are only for the configured origin.
+                await self._wait_for_address(url, timeout)
         raise DeliveryFailed(f"more than {REDIRECTS_MAX} redirects", retryable=False)
+
+    async def _wait_for_address(self, url: Url, timeout: asyncio.Timeout) -> None:
+        """Extends the timeout by the first lookup of a host, which can wait behind the lookups of a hanging zone."""
+        loop = asyncio.get_running_loop()
+        if (deadline_s := timeout.when()) is not None and not timeout.expired():
+            remaining_s = deadline_s - loop.time()
+            timeout.reschedule(None)
+            await self._webhook_net.resolver.prepare(url.host)
+            timeout.reschedule(loop.time() + remaining_s)
 
     def _http_client(self, scheme: str) -> HttpClient:
         if scheme not in self._http_clients:

@@ -5,10 +5,13 @@ import hmac
 import json
 import logging
 from contextlib import suppress
+from functools import partial
 
 from cluster.delivery import TargetSender
 from net.http import HttpServer, Response, parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
+from net.security import egress_filter
+from runtime.real.lookups import system_lookup
 from runtime.sim import SwarmOptions, run
 from services.scheduler.simulation.scenarios import SchedulerCluster
 from services.scheduler.timing import format_time
@@ -90,6 +93,19 @@ def simulate(test):
         await world.host("client").boot(client)
 
     run(1, main, options=SwarmOptions())
+
+
+def test_the_first_lookup_of_a_target_or_a_redirect_does_not_count_toward_the_timeout(monkeypatch):
+    async def slow_lookup(host):
+        await asyncio.sleep(20)
+        return await system_lookup(host)
+
+    async def test(scenario):
+        await scenario.put("moved", "/redirect/other", timeout_s=5)
+        assert await scenario.result("moved") == ("succeeded", 1, "")
+
+    monkeypatch.setattr(egress_filter, "BoundedResolver", partial(egress_filter.BoundedResolver, slow_lookup))
+    simulate(test)
 
 
 def test_retries_dead_letters_redirects_and_secrets(caplog):
