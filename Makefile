@@ -173,7 +173,7 @@ pynamodb-tests: setup build/pynamodb/.stamp ## run PynamoDB's integration tests 
 search-tests: setup build/search-suites/.stamp $(if $(HAYSTACK),opensearch-peer build/gdal/lib/libgdal.so) ## run search clients' test suites (OPENSEARCH_PY=DIR, MODELSEARCH=DIR, HAYSTACK=DIR: checkouts of opensearch-py, django-modelsearch, django-haystack)
 	@$(BIN)/python -m tests.conformance.search.suites "$(OPENSEARCH_PY)" "$(MODELSEARCH)" "$(HAYSTACK)"
 
-search-application-tests: setup opensearch-peer jaeger-peer ## test search with Jaeger, Spring Data, LangChain, Elasticsearch's clients and six applications' requests (needs micromamba, npm, java, mvn)
+search-application-tests: setup opensearch-peer jaeger-peer build/langchain/.stamp ## test search with Jaeger, Spring Data, LangChain, Elasticsearch's clients and six applications' requests (needs micromamba, npm, java, mvn)
 	@$(PYTEST) --timeout 900 tests/conformance/search/*_suite.py
 
 iceberg-tests: setup iceberg-peer ## run Iceberg's REST Compatibility Kit against the catalog
@@ -398,6 +398,7 @@ CREATE_ENVIRONMENT = $(BIN)/python -m venv --without-pip
 INSTALL_LOCKED = rm -rf $(@D) && $(CREATE_ENVIRONMENT) $(@D) && tools/install $(@D) $(firstword $^)
 
 build/clients/.stamp: requirements/clients.lock
+build/langchain/.stamp: tests/conformance/search/langchain/requirements.txt
 build/localstack/.stamp: tests/conformance/localstack/requirements.txt
 build/localstack/.stamp: CREATE_ENVIRONMENT = python3.13 -m venv
 build/moto/.stamp: requirements/moto.lock
@@ -406,7 +407,7 @@ build/programs/.stamp: requirements/programs.lock
 build/pynamodb/.stamp: tests/conformance/documents/pynamodb_requirements.txt
 build/search-suites/.stamp: tests/conformance/search/suite_requirements.txt
 
-$(patsubst %,build/%/.stamp,clients localstack moto peers programs pynamodb search-suites): build/%/.stamp: | $(STAMPS)/base
+$(patsubst %,build/%/.stamp,clients langchain localstack moto peers programs pynamodb search-suites): build/%/.stamp: | $(STAMPS)/base
 	@echo "$*: installing $(firstword $^)"
 	@$(INSTALL_LOCKED)
 	@touch $@

@@ -1,8 +1,4 @@
-"""Runs LangChain's vector stores, and compares their results with a brute-force search.
-
-It needs `langchain-community`, `langchain-elasticsearch` and `opensearch-py`. `SEARCH_SUITE_URL` is the address of a
-disposable search service. `ELASTICSEARCH_SUITE_URL` is that of one which identifies itself as Elasticsearch.
-"""
+"""Runs LangChain's vector stores, and compares their results with a brute-force search."""
 
 import math
 import os
@@ -12,6 +8,7 @@ import zlib
 import pytest
 from langchain_community.vectorstores import OpenSearchVectorSearch
 from langchain_core.embeddings import Embeddings
+from langchain_elasticsearch import ElasticsearchStore
 
 DIMENSION = 24
 COLORS, THINGS = ("red", "green", "blue", "black", "white"), ("fox", "boat", "lamp", "river", "stone", "kite")
@@ -63,9 +60,7 @@ def create():
     stores = []
 
     def create(**options):
-        stores.append(
-            OpenSearchVectorSearch(os.environ["SEARCH_SUITE_URL"], uuid.uuid4().hex, HashedWords(), **options)
-        )
+        stores.append(OpenSearchVectorSearch(os.environ["OPENSEARCH_URL"], uuid.uuid4().hex, HashedWords(), **options))
         assert stores[-1].add_texts(TEXTS, METADATA, IDS, **options) == IDS
         return stores[-1]
 
@@ -83,7 +78,7 @@ def test_default_settings(create):
 
 
 def test_from_texts():
-    store = OpenSearchVectorSearch.from_texts(TEXTS, HashedWords(), opensearch_url=os.environ["SEARCH_SUITE_URL"])
+    store = OpenSearchVectorSearch.from_texts(TEXTS, HashedWords(), opensearch_url=os.environ["OPENSEARCH_URL"])
     try:
         assert [each.page_content for each in store.as_retriever().invoke(QUESTION)] == [text for text, _ in nearest(4)]
     finally:
@@ -130,10 +125,7 @@ def test_delete(create):
 
 @pytest.mark.parametrize(("strategy", "space"), [("COSINE", "cosinesimil"), ("EUCLIDEAN_DISTANCE", "l2")])
 def test_elasticsearch_store(strategy, space):
-    if not (url := os.environ.get("ELASTICSEARCH_SUITE_URL")):
-        pytest.skip("ELASTICSEARCH_SUITE_URL is not set")
-    from langchain_elasticsearch import ElasticsearchStore
-
+    url = os.environ["ELASTICSEARCH_URL"]
     name = uuid.uuid4().hex
     store = ElasticsearchStore(name, embedding=HashedWords(), es_url=url, distance_strategy=strategy)
     try:
