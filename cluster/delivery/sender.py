@@ -47,6 +47,8 @@ REDIRECTS_MAX = 5
 RESPONSE_BYTES_MAX = 64 * 1024
 """The number of response bytes that are read and discarded, so that the connection can be reused."""
 RESPONSE_BODY_S_MAX = 1.0
+REQUEST_BODY_S_MAX = 2.0
+"""The time to send the rest of a large request, and to close its connection, after the target has accepted it."""
 ERROR_CHARACTERS_MAX = 200
 DEDUPLICATION_ID_CHARACTERS_MAX = 128
 
@@ -214,6 +216,7 @@ class TargetSender:
                         while remaining > 0 and (chunk := await response.stream.read(remaining)):
                             remaining -= len(chunk)
             if 200 <= status < 300:
+                await response.finish_request(REQUEST_BODY_S_MAX)
                 return
             # The other redirects change the method to GET, which would drop the message.
             keeps_method = status in (307, 308) or (status in (301, 302, 303) and target.method == "GET")

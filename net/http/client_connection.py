@@ -13,6 +13,9 @@ from net.http.protocol import HttpProtocol
 from net.http.reader import COMPLETE, IDLE, IncomingResponse, InvalidTransition, MessageEnd, ResponseReader
 from net.rpc.response_budget import ResponseBudget
 
+KERNEL_BUFFER_BYTES_MIN = 8192
+"""The size of a request that the kernel accepts at once, and still sends after the socket is closed."""
+
 
 class BadResponse(ConnectionError):
     """The server's response is invalid, incomplete or exceeds a limit."""
@@ -46,6 +49,15 @@ class StreamedResponse:
         if not self.stream.has_ended:
             self._connection.abort()
 
+    async def finish_request(self, timeout_s: float) -> None:
+        """Waits for the end of a request to which the server responded early. After the timeout, it aborts it."""
+        if (released := self._connection.release_of(self)) is not None:
+            try:
+                await asyncio.wait([released], timeout=timeout_s)
+            finally:
+                if not released.done():
+                    self._connection.abort()
+
     async def __aenter__(self) -> Self:
         return self
 
@@ -74,6 +86,8 @@ class HttpClientConnection(HttpProtocol):
         self._keep_alive = True
         self._reply: asyncio.Future[StreamedResponse] | None = None
         self._body_send_task: asyncio.Task[None] | None = None
+        self._is_request_large = False
+        self._released: asyncio.Future[None] | None = None
         self.is_reused = False
         self.opened_s = self.idle_since_s = self._loop.time()
 
@@ -115,6 +129,7 @@ class HttpClientConnection(HttpProtocol):
             raise NoResponse("the connection was closed without a reply")
         self._reader.expect_response(method.encode())
         self._has_response_started, self._status = False, 0
+        self._is_request_large = not isinstance(body, bytes) or len(head) + len(body) > KERNEL_BUFFER_BYTES_MIN
         reply: asyncio.Future[StreamedResponse] = self._loop.create_future()
         self._reply = reply
         timer = None
@@ -136,6 +151,20 @@ class HttpClientConnection(HttpProtocol):
         finally:
             if timer is not None:
                 timer.cancel()
+
+    def release_of(self, response: StreamedResponse) -> asyncio.Future[None] | None:
+        """Returns a future that completes when a response's exchange no longer uses the socket, or None if it has."""
+        reply = self._reply
+        if (
+            reply is None
+            or not reply.done()
+            or reply.cancelled()
+            or reply.exception()
+            or reply.result() is not response
+        ):
+            return None
+        self._released = self._released or self._loop.create_future()
+        return self._released
 
     def abort(self) -> None:
         if self._transport is not None:
@@ -208,10 +237,15 @@ class HttpClientConnection(HttpProtocol):
         if self._outbound is not None:
             self._outbound.resume()
         if self._reply is not None:
-            self._reply = None
-            self._on_free(self)
+            self._release()
 
     # Internals.
+
+    def _release(self) -> None:
+        released, self._released, self._reply = self._released, None, None
+        if released is not None:
+            released.set_result(None)
+        self._on_free(self)
 
     def _on_response_head(self, reply: IncomingResponse[Headers]) -> None:
         if reply.status < 200 and reply.status != 101:
@@ -250,10 +284,14 @@ class HttpClientConnection(HttpProtocol):
     def _finish_exchange_if_complete(self) -> None:
         if self._reply is None or not self._reply.done() or self._reader.state is not COMPLETE:
             return
-        if not self._keep_alive:
+        if not self._keep_alive and not (self._is_request_large and 200 <= self._status < 300):
             self.abort()  # With TLS, `close` would keep the socket for up to 30 seconds, until the server closes it.
-        elif self._body_send_task is None and self.is_open:
-            self._reply = None
+        elif self._body_send_task is not None:  # The server may still read the request that it has accepted.
+            return
+        elif not self._keep_alive:
+            assert self._transport is not None
+            self._transport.close()
+        elif self.is_open:
             self.is_reused = True
             self.idle_since_s = self._loop.time()
-            self._on_free(self)
+            self._release()

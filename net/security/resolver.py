@@ -1,6 +1,7 @@
 """Resolves the names of clients' endpoints, so that a hanging DNS zone does not fail the names of other zones."""
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
@@ -24,11 +25,26 @@ class _History(NamedTuple):
     addresses: Sequence[str] = ()
     """The last addresses of a name, unless a prompt failure has shown that it no longer exists."""
     expires_s: float = 0.0
-    is_slow: bool = False
+    is_hanging: bool = False
+    """Whether the last lookup failed slowly."""
+
+
+def _spawn(
+    tasks: dict[str, asyncio.Task[Sequence[str]]], host: str, work: Coroutine[None, None, Sequence[str]]
+) -> None:
+    """Keeps a task in `tasks` until it is done."""
+
+    def forget(done: asyncio.Task[Sequence[str]]) -> None:
+        del tasks[host]
+        if not done.cancelled():
+            done.exception()  # Marks it as retrieved, because its callers may have left.
+
+    tasks[host] = asyncio.get_running_loop().create_task(work)
+    tasks[host].add_done_callback(forget)
 
 
 class BoundedResolver:
-    """Runs at most `lookups_max` lookups at a time, and as many again for names whose last lookup was slow.
+    """Limits concurrent lookups to `lookups_max` for each combination of known or unknown and hanging or other names.
 
     An abandoned lookup counts against the limit until its thread is free. If a lookup is slow, the name's last
     addresses are used, as in RFC 8767.
@@ -36,7 +52,8 @@ class BoundedResolver:
 
     def __init__(self, lookup: Lookup = system_lookup, lookups_max: int = LOOKUPS_MAX) -> None:
         self._lookup = lookup
-        self._slots = {is_slow: asyncio.Semaphore(lookups_max) for is_slow in (False, True)}
+        self._slots = defaultdict[tuple[bool, bool], asyncio.Semaphore](lambda: asyncio.Semaphore(lookups_max))
+        self._refreshes: dict[str, asyncio.Task[Sequence[str]]] = {}
         self._under_way: dict[str, asyncio.Task[Sequence[str]]] = {}
         self._histories: dict[str, _History] = {}
 
@@ -49,12 +66,15 @@ class BoundedResolver:
         """Returns the addresses of a name, or an IP address itself. Raises OSError. Equal names share one lookup."""
         with suppress(ValueError):
             return (str(ip_address(host)),)
-        known = self._last_addresses(host)
+        if not self._last_addresses(host):
+            return await self._look_up(host)
+        if host not in self._refreshes:  # A refresh keeps its place in the queue after its callers have left.
+            _spawn(self._refreshes, host, self._look_up(host))
         try:
-            async with asyncio.timeout(SLOW_S if known else None):
-                return await asyncio.shield(await self._start(host))
+            async with asyncio.timeout(SLOW_S):
+                return await asyncio.shield(self._refreshes[host])
         except OSError:  # This includes TimeoutError.
-            if known and (latest := self._history(host).addresses):
+            if latest := self._history(host).addresses:
                 return latest
             raise
 
@@ -65,16 +85,17 @@ class BoundedResolver:
         history = self._history(host)
         return history.addresses if asyncio.get_running_loop().time() < history.expires_s else ()
 
-    async def _start(self, host: str) -> "asyncio.Task[Sequence[str]]":
+    def _slots_of(self, host: str) -> asyncio.Semaphore:
+        return self._slots[bool(self._last_addresses(host)), self._history(host).is_hanging]
+
+    async def _look_up(self, host: str) -> Sequence[str]:
         while host not in self._under_way:
-            slots = self._slots[self._history(host).is_slow]
-            await slots.acquire()
-            if host in self._under_way or slots is not self._slots[self._history(host).is_slow]:
+            await (slots := self._slots_of(host)).acquire()
+            if host in self._under_way or slots is not self._slots_of(host):
                 slots.release()
             else:
-                task = self._under_way[host] = asyncio.get_running_loop().create_task(self._run(host, slots))
-                task.add_done_callback(lambda done: done.cancelled() or done.exception())  # Callers may have left.
-        return self._under_way[host]
+                _spawn(self._under_way, host, self._run(host, slots))
+        return await asyncio.shield(self._under_way[host])
 
     async def _run(self, host: str, slots: asyncio.Semaphore) -> Sequence[str]:
         loop, addresses = asyncio.get_running_loop(), tuple[str, ...]()
@@ -85,8 +106,7 @@ class BoundedResolver:
             is_slow, last = loop.time() - started_s >= SLOW_S, self._histories.pop(host, _History())
             if addresses or not is_slow:
                 last = _History(addresses, loop.time() + STALE_S_MAX)
-            self._histories[host] = last._replace(is_slow=is_slow)
+            self._histories[host] = last._replace(is_hanging=is_slow and not addresses)
             if len(self._histories) > NAMES_MAX:
                 del self._histories[next(iter(self._histories))]
-            del self._under_way[host]
             slots.release()

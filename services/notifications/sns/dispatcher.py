@@ -165,10 +165,9 @@ class Dispatcher:
         """Returns the stored version of a subscription, which may have changed while a delivery waited."""
         return self._state.subscriptions.get(subscription.id, subscription)
 
-    def _successors(self, subscription: Subscription) -> list[Subscription]:
-        """Returns the later subscriptions of the same FIFO queue, which wait for a deleted one."""
+    def _has_successor(self, subscription: Subscription) -> bool:
         others = self._state.by_topic.get(subscription.topic, {}).values()
-        return [each for each in others if subscription.id in each.predecessors]
+        return any(subscription.id in each.predecessors for each in others)
 
     async def _denial(self, subscription: Subscription, *, is_dead_letter: bool = False) -> DeliveryFailed | None:
         """Returns a denial only if the users are current, because an outdated copy may lack a new user or grant."""
@@ -177,8 +176,13 @@ class Dispatcher:
             checked, directory = self._current(subscription), access.directory
             if not (reason := delivery_denial(access, checked, is_dead_letter=is_dead_letter)):
                 break
-            successors = () if is_dead_letter else self._successors(checked)
-            if not all(delivery_denial(access, each, is_dead_letter=False) for each in successors):
+            others = self._state.subscriptions.values() if checked.state == "deleted" else ()
+            if any(
+                not delivery_denial(access, each, is_dead_letter=is_dead_letter)
+                for each in others
+                if checked.id in each.predecessors
+                and (not is_dead_letter or each.dead_letter_queue == checked.dead_letter_queue)
+            ):
                 break
             if not await self._store.are_users_current():
                 await asyncio.sleep(USERS_RETRY_S)
@@ -329,7 +333,9 @@ class Dispatcher:
                 if len(items) > 1 and (error.is_target_full or not (error.retryable or error.is_target_missing)):
                     return await self._send_to_queue(rendering, queue, items[: len(items) // 2])
                 # The redrive policy of a deleted subscription cannot be changed, so it would block its successor.
-                if not error.retryable or (is_dead_letter and error.is_target_full and self._successors(subscription)):
+                if not error.retryable or (
+                    is_dead_letter and error.is_target_full and self._has_successor(subscription)
+                ):
                     return [error] * len(items)
                 if failures % REPORT_INTERVAL == REPORT_AFTER:
                     await self._record(subscription, [], str(error))

@@ -222,6 +222,22 @@ async def test_a_closing_tls_connection_does_not_wait_for_the_server(tmp_path: P
     client.close()
 
 
+async def test_a_request_that_was_accepted_early_is_sent_whole() -> None:
+    async def behave(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.0 200 OK\r\ncontent-length: 0\r\n\r\n")
+        await responded.wait()
+        received.set_result(len(await reader.read()))
+
+    responded, received, client = asyncio.Event(), asyncio.Future[int](), HttpClient(EventLoopNet())
+    async with serving(behave) as port, asyncio.timeout(20):
+        reply = await client.request("POST", parse_url(f"http://127.0.0.1:{port}"), (), bytes(20 << 20))
+        responded.set()
+        await reply.finish_request(20)
+        assert await received == 20 << 20
+    client.close()
+
+
 async def test_proxy_handler_streams_both_directions() -> None:
     """Bodies are streamed in both directions, and a failure on one side aborts the other."""
     async with client_and_server() as (client, url):

@@ -239,7 +239,7 @@ def test_removed_users_do_not_displace_the_successor_of_the_owner(access):
     simulate(test, access)
 
 
-@pytest.mark.parametrize(("remaining", "expected"), [([BOB], ["a"]), ([], [])])
+@pytest.mark.parametrize(("remaining", "expected"), [([BOB], ["a", "b"]), ([], [])])
 def test_the_backlog_of_a_deleted_fifo_subscription_can_use_the_grants_of_its_successor(access, remaining, expected):
     async def test(sns):
         topic = await sns.create_topic("t.fifo", FifoTopic="true", ContentBasedDeduplication="true")
@@ -252,6 +252,9 @@ def test_the_backlog_of_a_deleted_fifo_subscription_can_use_the_grants_of_its_su
         await sns.call("Unsubscribe", SubscriptionArn=arn)
         sns.user.principal = access.principal(users[1])
         await sns.subscribe_queue(topic, "q.fifo")
+        sns.user.principal = None
+        await sns.publish(topic, "b", MessageGroupId="g")
+        await sns.call("DeleteTopic", TopicArn=topic)
         install(access, *(replace(each, grants=grants) for each in remaining))
         await asyncio.sleep(10)
         sns.is_broker_down = False

@@ -16,6 +16,7 @@ from runtime.real.lookups import system_lookup
 from services.registry.checks.probes.network import ProbeTarget, parse_target
 from tests.unit.net.http.scripted_servers import serving
 from tests.unit.services.registry.checks.no_net import NoNet
+from tests.waiting import until
 
 
 @pytest.mark.parametrize(
@@ -140,6 +141,20 @@ async def test_expired_addresses_do_not_replace_a_slow_lookup(monkeypatch) -> No
     assert await resolver.resolve("a") == ("10.0.0.2",)
     with pytest.raises(OSError, match="no such name"):
         await resolver.prepare("a")
+
+
+async def test_a_refresh_that_waits_for_a_slot_outlives_its_caller(monkeypatch) -> None:
+    monkeypatch.setattr(resolution, "SLOW_S", 0.0)
+    (dns := FakeDns()).go_on.set()
+    resolver = BoundedResolver(dns, lookups_max=1)
+    for host in "ab":
+        await resolver.prepare(host)
+    dns.go_on.clear()
+    for host in "ab":
+        await resolver.resolve(host)
+    assert dns.lookups == ["a", "b", "a"]
+    dns.go_on.set()
+    await until(lambda: dns.lookups == ["a", "b", "a", "b"])
 
 
 async def test_a_deleted_name_does_not_use_its_last_addresses(monkeypatch) -> None:
