@@ -12,9 +12,11 @@ from msgspec.structs import replace
 from cluster.pipeline import Caller
 from cluster.replica import NoLeader, ReplicaError
 from cluster.replica.state import ReplicatedState
+from cluster.service.features import FeatureGate
 from runtime import Runtime
 from services.search.catalog import BLOCKS, Catalog, ChangeCatalog, Index, ReadCatalog
 from services.search.cluster_settings import require_auto_creation
+from services.search.compatibility import INDEX_FORMAT_2, require_compatible_change
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import merge_settings
@@ -76,10 +78,11 @@ def _overlay(old: dict[str, Any], new: dict[str, Any], is_composable: bool = Fal
     return combined
 
 
-def build_index(name: str, layers: list[Any], is_composable: bool = False) -> Index:
+def build_index(name: str, layers: list[Any], is_composable: bool = False, is_first_format: bool = False) -> Index:
     """Returns an index without an ID. Each layer has settings, mappings and aliases, and overrides the earlier ones."""
     parts = [Options("index", layer) for layer in layers]
-    settings: dict[str, Any] = {}
+    # Only empty settings receive the current format.
+    settings: dict[str, Any] = {"number_of_shards": "1"} if is_first_format else {}
     for part in parts:
         settings = merge_settings(settings, part.object("settings"))
     empty, definition, aliases = Mapping(settings, {}), dict[str, Any](), dict[str, Any]()
@@ -93,7 +96,7 @@ def build_index(name: str, layers: list[Any], is_composable: bool = False) -> In
     return Index(name, 0, 0, settings, mapping.definition, definitions)
 
 
-def _build_from_templates(catalog: Catalog, name: str, body: Any) -> Index:
+def _build_from_templates(catalog: Catalog, name: str, body: Any, is_first_format: bool) -> Index:
     """Builds an index on the composable template with the highest priority, or else on all legacy templates."""
     matching = [
         each
@@ -101,10 +104,25 @@ def _build_from_templates(catalog: Catalog, name: str, body: Any) -> Index:
         if any(glob_matches(pattern, name) for pattern in each["index_patterns"])
     ]
     if composable := [each for each in matching if "template" in each]:
-        return build_index(name, [max(composable, key=lambda each: each["priority"])["template"], body], True)
-    matching.sort(key=lambda each: each["order"])
-    layers = [{key: each[key] for key in ("settings", "mappings", "aliases")} for each in matching]
-    return build_index(name, [*layers, body])
+        layers = [max(composable, key=lambda each: each["priority"])["template"]]
+    else:
+        matching.sort(key=lambda each: each["order"])
+        layers = [{key: each[key] for key in ("settings", "mappings", "aliases")} for each in matching]
+    try:
+        return build_index(name, [*layers, body], bool(composable), is_first_format)
+    except SearchError:
+        if is_first_format or _are_valid(name, layers):
+            raise
+    # A template of release 0.4 can have analyzers that only the first format accepts.
+    return build_index(name, [*layers, body], bool(composable), True)
+
+
+def _are_valid(name: str, layers: list[Any]) -> bool:
+    try:
+        build_index(name, [*layers, {}])
+    except SearchError:
+        return False
+    return True
 
 
 def _validate(catalog: Catalog) -> None:
@@ -161,10 +179,13 @@ class ChangeSize:
 class CatalogStore:
     """Reads and changes the catalog. Its methods raise SearchError or ReplicaError."""
 
-    def __init__(self, state: ReplicatedState[Catalog], runtime: Runtime, reject_reason: Callable[[], str]) -> None:
+    def __init__(
+        self, state: ReplicatedState[Catalog], runtime: Runtime, reject_reason: Callable[[], str], gate: FeatureGate
+    ) -> None:
         self._state = state
         self._runtime = runtime
         self._reject_reason = reject_reason
+        self._gate = gate
         self._lock = asyncio.Lock()
         self._thread = asyncio.Lock()
         self._failures = 0
@@ -233,6 +254,9 @@ class CatalogStore:
                 encoded = {name: size.add(name, index) for name, index in indexes.items()}
                 for name, template in templates.items():
                     size.add(name, template)
+                if not await self._gate.is_supported(INDEX_FORMAT_2):
+                    check = partial(require_compatible_change, old, indexes, templates)
+                    await self.budget().run(check, [*indexes.values(), *templates.values()])
                 if await self._state.propose(ChangeCatalog(old.version, encoded, templates)):
                     return new
                 await asyncio.sleep(0.01 * attempt * self._runtime.random.random())
@@ -243,7 +267,7 @@ class CatalogStore:
         self._check_creation(name, body, caller)
         if catalog.named(name):
             raise SearchError("resource_already_exists_exception", f"index [{name}] already exists")
-        build = partial(_build_from_templates, catalog, name, body)
+        build = partial(_build_from_templates, catalog, name, body, not await self._gate.is_supported(INDEX_FORMAT_2))
         return replace(
             await self.budget().run(build, [body, *catalog.templates.values()]),
             id=int.from_bytes(self._runtime.random.bytes(8), "big") >> 1,

@@ -20,6 +20,7 @@ from services.search.api.rest import BODY_BYTES_MAX, RestApi
 from services.search.api.templates import KINDS, TemplateApi
 from services.search.catalog import Catalog
 from services.search.catalog_store import CatalogStore
+from services.search.compatibility import FEATURES
 from services.search.config import SearchConfig
 from services.search.documents import DocumentStore
 from services.search.engine.interface import SearchIndexes
@@ -85,8 +86,12 @@ class SearchService(ShardedService[SearchConfig]):
     async def open(self) -> None:
         await super().open()
         runtime, indexes = self.process.runtime, self._indexes
+        FEATURES.register_rpc(self.internal_port.server)
         self.catalog = catalog = CatalogStore(
-            await self.replicate(CATALOG_GROUP, Catalog()), runtime, lambda: self.full_disks.reject_reason
+            await self.replicate(CATALOG_GROUP, Catalog()),
+            runtime,
+            lambda: self.full_disks.reject_reason,
+            self.create_feature_gate(FEATURES),
         )
         self.groups = await self.replicate_shards(FIRST_DOCUMENT_GROUP, "documents", Records, GROUPS)
         self.feeder = feeder = Feeder(runtime, indexes, catalog, self.groups, self.free_space, self._metrics)

@@ -24,6 +24,8 @@ from services.search.mapping.settings import (
 from services.search.options import Options, as_list, glob_matches
 
 PATTERNS_MAX = 100
+_ANALYSIS_COST = 64
+"""The cost of analyzing a byte of text, relative to that of processing a byte of a definition."""
 # OpenSearch's defaults for the index expression of each kind of change.
 _DELETE = Expansion(aliases=False, is_strict=True)
 _OPEN_OR_CLOSE = Expansion(is_strict=True)
@@ -199,10 +201,13 @@ class IndexApi:
     async def analyze(self, call: Call, index: str = "") -> Any:
         if not index:
             call.caller.require("read", None)
-            return analyze(Mapping({}, {}), call.json())
-        if (found := (await self._catalog.read()).single(index, call.caller, "read")) is None:
+            mapping = Mapping({}, {})
+        elif (found := (await self._catalog.read()).single(index, call.caller, "read")) is None:
             raise index_not_found(index)
-        return analyze(await self._catalog.mapping(found), call.json())
+        else:
+            mapping = await self._catalog.mapping(found)
+        body = call.json()
+        return await self._catalog.budget().run(partial(analyze, mapping, body), [body] * _ANALYSIS_COST)
 
     async def get_mapping(self, call: Call, index: str = "") -> Any:
         return {each.name: {"mappings": each.mappings} for each in await self._find(call, index)}
