@@ -84,6 +84,9 @@ def build_field(
     children = options.object("fields")
     if children and is_multi_field:
         raise unsupported(f"a multi-field inside the multi-field [{name}]", MAPPER_PARSING)
+    multi_fields = [
+        build_field(f"{name}.{own}", each, scope, analysis, settings, True) for own, each in children.items()
+    ]
     # Stored mappings can have any value for these two parameters, so they are not validated.
     is_stored = str(options.get("store")).lower() == "true"
     has_doc_values = str(options.get("doc_values", kind != "binary")).lower() == "true" and kind != "text"
@@ -99,7 +102,7 @@ def build_field(
         search_analyzer,
         check_format(options.text("format", DEFAULT_FORMAT)),
         tuple(options.texts("copy_to")),
-        tuple(build_field(f"{name}.{own}", each, scope, analysis, settings, True) for own, each in children.items()),
+        tuple(each for child in multi_fields for each in (replace(child, multi_fields=()), *child.multi_fields)),
         options.get("null_value"),
         options.integer("ignore_above", 2**31),
         options.flag("ignore_malformed", can_be_malformed and setting_flag(settings, "mapping.ignore_malformed")),
@@ -122,7 +125,8 @@ def _with_type_parameters(field: Field, options: Options, analysis: Analysis, se
     changes: dict[str, Any]
     match field.declared_type:
         case "knn_vector" | "dense_vector":
-            default_space = str(flatten_settings(settings).get("knn.space_type", "l2"))
+            knn = flatten_settings({key: settings[key] for key in ("knn", "knn.space_type") if key in settings})
+            default_space = str(knn.get("knn.space_type", "l2"))
             changes = {"vector": vector_space(field.declared_type, options, default_space), "searchable": True}
         case "completion":
             changes = {"completion": build_completion(options)}

@@ -136,7 +136,11 @@ class Field:
             return parse_date(value, self.format, is_first_format=True)
         if self.counted is not None and not isinstance(value, dict):
             return max((position + 1 for _, position in self.counted.terms(as_text(value))), default=0)
-        if self.declared_type == "unsigned_long" and not 0 <= parse_number(value) < 2**63:
+        if (
+            self.declared_type == "unsigned_long"
+            and not isinstance(value, dict)
+            and not 0 <= parse_number(value) < 2**63
+        ):
             raise ValueError(f"Value [{value}] is out of the supported range, which is 0 to {2**63 - 1}")
         converted = self.convert(value)
         if self.constant is not None and converted != self.constant:

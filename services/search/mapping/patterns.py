@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Iterator
+from itertools import count
 from typing import Any
 
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
@@ -13,8 +14,11 @@ PATTERNS_MAX = 128
 PROGRAM_SIZE_MAX = 10_000
 """The limit on RE2's instructions. The worst time per byte of text is proportional to their number."""
 MEMORY_BYTES_MAX = 1 << 20
-WINDOW_BYTES = 16_384
-"""The text in which a match is sought first. A pattern such as `a.*b|a` would read the whole text for each match."""
+WINDOW_BYTES, NARROW_WINDOW_BYTES, WIDE_MATCHES_MAX = 16_384, 1024, 1024
+"""The text in which a match is sought first. A pattern such as `a.*b|a` would read the whole text for each match.
+
+After `WIDE_MATCHES_MAX` matches in one text, the narrow window applies, which costs less than a match's other work.
+"""
 Span = tuple[int, int]
 _FLAGS = {"CASE_INSENSITIVE": "i", "MULTILINE": "m", "DOTALL": "s", "UNICODE_CASE": "", "": ""}
 _POSIX = ("Lower", "Upper", "ASCII", "Alpha", "Digit", "Alnum", "Punct", "Graph", "Print", "Blank", "Cntrl", "Space")
@@ -78,6 +82,14 @@ class Pattern:
         """Returns whether the whole text matches."""
         return self._compiled.fullmatch(text.encode()) is not None
 
+    def _search(self, data: bytes, at: int, window: int) -> Any:
+        """Returns the next match or None. The window grows until a match ends in its first half."""
+        while at + window < len(data):
+            if (match := self._compiled.search(data, at, at + window)) and match.end() <= at + window // 2:
+                return match
+            window *= 4
+        return self._compiled.search(data, at)
+
     def find(self, text: str) -> Iterator[list[Span]]:
         """Yields the character offsets of each match and its groups. An unmatched group has (-1, -1)."""
         data = text.encode()
@@ -86,11 +98,9 @@ class Pattern:
         def offset(byte: int) -> int:
             return byte if byte < 0 or len(data) == len(text) else characters + len(data[at:byte].decode())
 
-        while at <= len(data):
-            match: Any = self._compiled.search(data, at, end := min(at + WINDOW_BYTES, len(data)))
-            if end < len(data) and (match is None or match.end() > end - WINDOW_BYTES // 2):
-                match = self._compiled.search(data, at)
-            if match is None:
+        for number in count():
+            window = WINDOW_BYTES if number < WIDE_MATCHES_MAX else NARROW_WINDOW_BYTES
+            if at > len(data) or (match := self._search(data, at, window)) is None:
                 return
             is_aligned = (
                 match.start() == len(data) or data[match.start()] & 0xC0 != 0x80

@@ -6,10 +6,10 @@ import struct
 from datetime import UTC
 from typing import Any
 
+from services.search.errors import SearchError
 from services.search.mapping.dates import parse_date_math
 from services.search.mapping.fields import INTEGER_BITS, Field, encode_address
 from services.search.mapping.geo import encode_point, normalize_point, parse_point
-from services.search.options import as_text
 
 
 def is_one_value(field: Field, array: list[Any]) -> bool:
@@ -64,7 +64,10 @@ def _parse_range(bound: Field, value: Any) -> tuple[Any, Any]:
         elif each.startswith("now"):  # Each node indexes the document at another time.
             raise ValueError("a bound cannot be relative to [now]")
         else:
-            converted = parse_date_math(as_text(each), bound.format, UTC, False, 0)
+            try:
+                converted = parse_date_math(each, bound.format, UTC, False, 0)
+            except SearchError as error:
+                raise ValueError(error.reason) from None
         is_upper = operator[0] == "l"
         bounds[is_upper] = converted if operator[-1] == "e" else _adjacent(bound.type, converted, 1 - 2 * is_upper)
     if bounds[0] > bounds[1]:

@@ -1,10 +1,12 @@
 """Token filters, which change, remove or add tokens."""
 
+import heapq
 import re
 import unicodedata
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache, lru_cache, partial
 from itertools import islice
+from operator import itemgetter
 
 import tantivy
 
@@ -12,7 +14,7 @@ from services.search.engine.interface import lowercase
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.char_filters import apply_edits, grown_length_max, parse_rules, pattern_edits
 from services.search.mapping.gram_filters import cjk_bigrams, grams, shingles
-from services.search.mapping.patterns import Pattern
+from services.search.mapping.patterns import Pattern, Span
 from services.search.mapping.stemmers import inflectional, minimal_english, porter
 from services.search.mapping.synonyms import synonyms
 from services.search.mapping.tokenizers import Token, TokenFilter, Tokenizer, gram_lengths
@@ -39,6 +41,7 @@ _GERMAN = re.compile("[ao]e|(?<![aeiouyq])ue|[äöüß]")
 _GERMAN_FORMS = {"ä": "a", "ö": "o", "ü": "u", "ß": "ss"}
 _ARTICLES = ("l", "m", "t", "qu", "n", "s", "j", "d", "c", "jusqu", "quoiqu", "lorsqu", "puisqu")
 CAPTURE_PATTERNS_MAX = 16
+_START = itemgetter(0)
 _CACHED_LENGTH_MAX = 64
 _CACHED_TERMS_MAX = 60_000
 """The number of results that all filters cache together. One takes up to 900 bytes."""
@@ -194,15 +197,27 @@ def _pattern_replace(options: Options) -> TokenFilter:
     return _mapped(lambda term: apply_edits(term, islice(edits(term), count), grown_length_max(term))[0])
 
 
+def _group_spans(pattern: Pattern, term: str) -> Iterator[Span]:
+    return (span for spans in pattern.find(term) for span in sorted(spans[1:], key=_START) if span[0] < span[1])
+
+
 def _pattern_capture(options: Options) -> TokenFilter:
     if not 0 < len(sources := options.texts("patterns")) <= CAPTURE_PATTERNS_MAX:
         raise options.error(f"requires 1 to {CAPTURE_PATTERNS_MAX} patterns")
     patterns, preserves = list(map(Pattern, sources)), options.flag("preserve_original", True)
 
     def captures(term: str) -> Iterator[str]:
-        found = (span for each in patterns for spans in each.find(term) for span in spans[1:] if span[0] < span[1])
-        spans = sorted((span for span in found if not preserves or span != (0, len(term))), key=lambda span: span[0])
-        return (term[start:end] for start, end in [(0, len(term))] * (preserves or not spans) + spans)
+        # The spans are merged lazily, so that the analyzer's limit on tokens also limits their memory.
+        found = heapq.merge(*(_group_spans(each, term) for each in patterns), key=_START)
+        is_empty = not preserves
+        if preserves:
+            yield term
+        for start, end in found:
+            if not preserves or end - start < len(term):
+                is_empty = False
+                yield term[start:end]
+        if is_empty:
+            yield term
 
     return _expanded(captures)
 

@@ -2,6 +2,7 @@
 
 import random
 import time
+from types import SimpleNamespace
 
 import pytest
 
@@ -124,6 +125,32 @@ def test_unsupported_pattern_is_rejected(pattern):
 def test_pattern_does_not_backtrack():
     started_s = time.process_time()
     assert not list(Pattern("(a+)+b").find("a" * 100_000))
+    assert time.process_time() - started_s < 1
+
+
+@pytest.mark.parametrize("text", ["a" * 20_000, ("a" + "c" * 9000) * 100], ids=["dense", "sparse"])
+def test_pattern_reads_a_bounded_multiple_of_the_text(text):
+    pattern, sizes = Pattern("a.*b|a"), []
+    compiled = pattern._compiled
+
+    def search(data, start, end=None):
+        sizes.append((end or len(data)) - start)
+        return compiled.search(data, start, end)
+
+    pattern._compiled = SimpleNamespace(search=search)
+    assert sum(1 for _ in pattern.find(text)) == text.count("a")
+    assert sum(sizes) < 2000 * text.count("a") + 12 * len(text)
+
+
+def test_long_match_is_whole_after_many_short_ones():
+    *_, last = Pattern(r"\w+").find("a " * 2000 + "b" * 50_000 + " " * 100_000)
+    assert last == [(4000, 54_000)]
+
+
+def test_captures_are_produced_lazily():
+    capture = {"type": "pattern_capture", "patterns": ["(" * 32 + "a" + ")" * 32] * 16, "preserve_original": False}
+    started_s = time.process_time()
+    assert terms(chain(capture, "limit", tokenizer="keyword"), "a" * 5000) == "a@0"
     assert time.process_time() - started_s < 1
 
 

@@ -218,3 +218,14 @@ def test_random_values_are_indexed_or_rejected():
             with suppress(SearchError):
                 validate_document(mapping, source)
             assert index_entries(mapping, Document("1", source, 1))
+
+
+@pytest.mark.parametrize(("kind", "value"), [("date_range", {"gte": "2020-01-01||+99999y"}), ("unsigned_long", {})])
+def test_malformed_value_is_ignored_and_does_not_fail_a_rebuild(kind, value):
+    assert entry(mapped({"type": kind, "ignore_malformed": True}), {"f": value}).fields["k:_ignored"] == ["f"]
+    assert index_entries(mapped({"type": kind}), Document("1", msgspec.json.encode({"f": value}), 1))
+
+
+def test_search_as_you_type_has_its_subfields_as_a_multi_field():
+    mapping = mapped({"type": "keyword", "fields": {"typed": {"type": "search_as_you_type"}}})
+    assert [[term for term, _ in each] for each in entry(mapping, {"f": "A b"}).fields["t:f.typed._2gram"]] == [["a b"]]
