@@ -12,7 +12,7 @@ from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.char_filters import CharFilter, build_char_filter, filter_text, tokenize_filtered
 from services.search.mapping.patterns import PATTERNS_MAX
 from services.search.mapping.synonyms import Synonyms
-from services.search.mapping.token_filters import LANGUAGES, WITHOUT_STOP_WORDS, build_filter
+from services.search.mapping.token_filters import CJK_STOP_WORDS, LANGUAGES, WITHOUT_STOP_WORDS, build_filter
 from services.search.mapping.tokenizers import (
     Token,
     TokenFilter,
@@ -44,7 +44,6 @@ _SIZE_SETTINGS = {
     "shingle": ("max_shingle_diff", "min_shingle_size", "max_shingle_size"),
 }
 """The setting that limits the difference of a component's two sizes, if the index sets it."""
-_CJK_STOP_WORDS = ["_english_", "s", "t", "www"]
 FORMAT_SETTING, FORMAT = "format_version", "2"
 """The setting that every new index receives. An index without it keeps the terms of the first format.
 
@@ -224,7 +223,7 @@ def _built_in(kind: str, options: Options) -> tuple[Any, list[Any]]:
             last = component(kind, "separator", "max_output_size")
             return standard, [lower, component("asciifolding"), *stop(None), last]
         case "cjk":
-            default = [{"type": "stop", "stopwords": _CJK_STOP_WORDS}]
+            default = [{"type": "stop", "stopwords": [*CJK_STOP_WORDS]}]
             return standard, [component("cjk_width"), lower, component("cjk_bigram"), *(stop(None) or default)]
     language = options.text("language", "english").lower() if kind == "snowball" else kind
     if language not in LANGUAGES:

@@ -25,12 +25,16 @@ LANGUAGES = (
     "arabic", "danish", "dutch", "english", "finnish", "french", "german", "greek", "hungarian", "italian",
     "norwegian", "portuguese", "romanian", "russian", "spanish", "swedish", "turkish",
 )  # fmt: skip
-WITHOUT_STOP_WORDS = (
-    "arabic", "armenian", "basque", "bengali", "brazilian", "bulgarian", "catalan", "cjk", "czech", "estonian",
-    "galician", "greek", "hindi", "indonesian", "irish", "latvian", "lithuanian", "persian", "romanian", "serbian",
-    "sorani", "thai", "turkish",
-)  # fmt: skip
-"""The languages for which OpenSearch has a list of stop words and tantivy has none."""
+WITHOUT_STOP_WORDS = ("arabic", "greek", "romanian", "turkish")
+"""The `LANGUAGES` for which tantivy has no stop words. Their analyzers remove none."""
+_ISO_STOP_WORDS = {
+    "_arabic_": "ar", "_armenian_": "hy", "_basque_": "eu", "_bengali_": "bn", "_brazilian_": "pt", "_bulgarian_": "bg",
+    "_catalan_": "ca", "_czech_": "cs", "_estonian_": "et", "_galician_": "gl", "_greek_": "el", "_hindi_": "hi",
+    "_indonesian_": "id", "_irish_": "ga", "_latvian_": "lv", "_lithuanian_": "lt", "_persian_": "fa",
+    "_romanian_": "ro", "_sorani_": "ku", "_thai_": "th", "_turkish_": "tr",
+}  # fmt: skip
+"""The lists that come from the Stopwords ISO collection, with their language codes."""
+CJK_STOP_WORDS = ("_english_", "s", "t", "www")
 _ENGLISH_STEMMERS = {
     **dict.fromkeys(("english", "porter"), porter),
     **dict.fromkeys(("light_english", "kstem"), inflectional),
@@ -91,13 +95,22 @@ def _word_test(options: Options, key: str, case_key: str) -> Callable[[str], boo
     return lambda term: fold(term) in words
 
 
+def _listed_words(names: list[str]) -> list[str]:
+    """Returns the words of the named lists that tantivy lacks. Raises SearchError for a list that is not available."""
+    if "_serbian_" in names:
+        raise SearchError(ILLEGAL_ARGUMENT, "the stop word list [_serbian_] is not supported; list its words instead")
+    words = [*CJK_STOP_WORDS] if "_cjk_" in names else []
+    if codes := [code for name, code in _ISO_STOP_WORDS.items() if name in names]:
+        import stopwordsiso  # The import loads the lists of all languages.
+
+        words += stopwordsiso.stopwords(codes)
+    return words
+
+
 def _stop(options: Options, is_first_format: bool) -> TokenFilter:
     words = options.texts("stopwords") if "stopwords" in options.unread else ["_english_"]
-    for each in () if is_first_format else WITHOUT_STOP_WORDS:
-        if f"_{each}_" in words:
-            raise SearchError(
-                ILLEGAL_ARGUMENT, f"the stop word list [_{each}_] is not supported; list its words instead"
-            )
+    if not is_first_format:
+        words += _listed_words(words)
     named = [_native("stopword", each) for each in LANGUAGES if f"_{each}_" in words and each not in WITHOUT_STOP_WORDS]
     fold: Callable[[str], str] = str.lower if options.flag("ignore_case") else str
     options.choice("remove_trailing", ("true",), "true")

@@ -108,12 +108,11 @@ def test_index_of_the_first_format_keeps_its_terms():
     assert merge_settings({}, {})[FORMAT_SETTING] == FORMAT
 
 
-def test_missing_stop_word_list_is_rejected_except_in_a_stored_index():
-    analysis = {"analysis": {"analyzer": {"cs": {"type": "standard", "stopwords": "_czech_"}}}}
-    with pytest.raises(SearchError, match="_czech_"):
-        merge_settings({}, analysis)
-    stored = merge_settings(FIRST_FORMAT | analysis, {"refresh_interval": "2s"})
-    assert terms({"analyzer": "cs"}, "ale", stored) == "ale@0"
+@pytest.mark.parametrize(("name", "word"), [("_czech_", "ale"), ("_turkish_", "ama"), ("_cjk_", "the")])
+def test_further_stop_word_lists_apply_except_in_the_first_format(name, word):
+    body = chain({"type": "stop", "stopwords": name})
+    assert terms(body, f"{word} orrery") == "orrery@1"
+    assert terms(body, word, FIRST_FORMAT) == f"{word}@0"
 
 
 @pytest.mark.parametrize("pattern", ["(?<=a)b", r"(a)\1", "[a-z&&[^b]]", "(", r"\C", "(a)" * 33, r"\pL{200}"])
