@@ -195,6 +195,10 @@ class CatalogStore:
     async def read(self, *, fresh: bool = True) -> Catalog:
         return await self._state.query(ReadCatalog(), fresh=fresh)
 
+    async def has_older_member(self) -> bool:
+        """Returns whether a member runs release 0.4. The members are queried until none does."""
+        return not await self._gate.is_supported(INDEX_FORMAT_2)
+
     def budget(self) -> WorkBudget:
         """Returns the budget for a new request."""
         return WorkBudget(self._thread)
@@ -254,7 +258,7 @@ class CatalogStore:
                 encoded = {name: size.add(name, index) for name, index in indexes.items()}
                 for name, template in templates.items():
                     size.add(name, template)
-                if not await self._gate.is_supported(INDEX_FORMAT_2):
+                if await self.has_older_member():
                     check = partial(require_compatible_change, old, indexes, templates)
                     await self.budget().run(check, [*indexes.values(), *templates.values()])
                 if await self._state.propose(ChangeCatalog(old.version, encoded, templates)):
@@ -267,7 +271,7 @@ class CatalogStore:
         self._check_creation(name, body, caller)
         if catalog.named(name):
             raise SearchError("resource_already_exists_exception", f"index [{name}] already exists")
-        build = partial(_build_from_templates, catalog, name, body, not await self._gate.is_supported(INDEX_FORMAT_2))
+        build = partial(_build_from_templates, catalog, name, body, await self.has_older_member())
         return replace(
             await self.budget().run(build, [body, *catalog.templates.values()]),
             id=int.from_bytes(self._runtime.random.bytes(8), "big") >> 1,

@@ -18,6 +18,7 @@ from cluster.replica.shards import FixedShards
 from runtime import Randomness
 from services.search.catalog import Catalog, Index, choose_shard, index_not_found
 from services.search.catalog_store import ATTEMPTS_MAX, CatalogStore
+from services.search.compatibility import require_compatible
 from services.search.engine.interface import IndexBusy, QueryFailed, SearchIndexes
 from services.search.errors import QUERY_SHARD, SearchError
 from services.search.faults import RefreshPoints
@@ -72,11 +73,16 @@ _Validation = tuple[Mapping, list[tuple[Operation, SearchError]]]
 """The mapping that some documents need, and the documents that are invalid."""
 
 
-def _validate(mapping: Mapping, operations: list[Operation], *, may_extend: bool = True) -> _Validation:
+def _validate(
+    mapping: Mapping, operations: list[Operation], *, may_extend: bool = True, has_older_member: bool = False
+) -> _Validation:
     rejected = []
     for each in operations:
         try:
-            mapping = validate_document(mapping, each.source, may_extend=may_extend)
+            extended = validate_document(mapping, each.source, may_extend=may_extend)
+            if has_older_member and extended is not mapping:
+                require_compatible(extended.settings, extended.definition)
+            mapping = extended
         except SearchError as error:
             rejected.append((each, error))
     return mapping, rejected
@@ -340,6 +346,9 @@ class DocumentStore:
         for _ in range(ATTEMPTS_MAX):
             old = await self._catalog.mapping(index, budget)
             new, rejected = await self._validate_documents(index, old, operations, budget)
+            if new is not old and await self._catalog.has_older_member():
+                # The catalog would reject the new fields of all documents together.
+                new, rejected = await self._indexes.run(partial(_validate, old, operations, has_older_member=True))
             if new is not old:
                 wanted = replace(index, mappings=new.definition)
                 latest = (await self._catalog.change(partial(_replace_unchanged, index, wanted))).indexes.get(

@@ -11,7 +11,7 @@ import re
 import shlex
 import subprocess
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -21,11 +21,14 @@ import pytest
 from cluster.version import VERSION
 from orrery.chaos.plan import stop_nodes
 from orrery.chaos.runner import ChaosOutcome
-from tests.conformance.clusters import ORRERY, OrreryCluster, wait_for
+from plugin.local.state import ClusterDirectory
+from tests.conformance.backup.commands import environment, orrery
+from tests.conformance.clusters import ORRERY, OrreryCluster, free_block, wait_for
 from tests.upgrade.extra_traffic import GatewayTraffic, SqsTraffic
 from tests.upgrade.limited_user import ALLOWED, DENIED, LimitedUser
 from tests.upgrade.release import Release
 from tests.upgrade.rolling_replace import TrafficFactory, replace_nodes
+from tests.upgrade.search_data import SearchData, SearchNode
 
 STEPS = (
     "kv-1 lock-1 registry-1 broker-1 objects-1 cache-1 gateway-1 telemetry-1 scheduler-1 search-1 documents-1 tables-1",
@@ -56,6 +59,8 @@ class Upgraded:
     """The metric names of each node before the upgrade."""
     user: LimitedUser | None
     """A user that the old release created, if it supports users."""
+    search: SearchData | None
+    """The indexes that the old release created, if it has the search service."""
 
 
 @pytest.fixture(scope="module")
@@ -72,9 +77,19 @@ def upgraded(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Iter
         if user is not None:
             assert_permissions_hold(user)
             extra_traffic["sqs"] = partial(SqsTraffic, user=user)
+        search = None
+        if "search" in release.services:
+            search = SearchData(cluster, environment(folder, release.orrery).get("ORRERY_TOKEN", ""))
+            search.back_up(tmp_path_factory.mktemp("backup") / "repository")
+
+        def stop(directory: ClusterDirectory, nodes: Sequence[str]) -> None:
+            if search is not None and "search-2" in nodes:
+                search.use_mixed_releases()
+            stop_nodes(directory, nodes)
+
         series = metric_names(cluster)
-        steps = [(ORRERY, [node for node in step.split() if node in old_versions], stop_nodes) for step in STEPS]
-        yield Upgraded(folder, cluster, replace_nodes(folder, release, steps, extra_traffic), series, user)
+        steps = [(ORRERY, [node for node in step.split() if node in old_versions], stop) for step in STEPS]
+        yield Upgraded(folder, cluster, replace_nodes(folder, release, steps, extra_traffic), series, user, search)
     finally:
         cluster.close()
 
@@ -114,6 +129,25 @@ def test_user_keeps_its_credentials_and_denials(upgraded: Upgraded) -> None:
     if upgraded.user is None:
         pytest.skip("the release has no users")
     assert_permissions_hold(upgraded.user)
+
+
+def test_search_keeps_its_results_and_enables_new_formats(upgraded: Upgraded) -> None:
+    if upgraded.search is None:
+        pytest.skip("the release has no search")
+    upgraded.search.assert_upgraded()
+
+
+def test_search_backup_of_the_release_gives_the_same_results(upgraded: Upgraded, tmp_path: Path) -> None:
+    if upgraded.search is None:
+        pytest.skip("the release has no search")
+    folder = tmp_path / "restored"
+    orrery("restore", upgraded.search.repository, "--data-dir", folder, "--port-base", free_block())
+    try:
+        orrery("up", "--detach", "--data-dir", folder)
+        env = environment(folder)
+        upgraded.search.assert_restored(SearchNode(env["OPENSEARCH_URL"], env.get("ORRERY_TOKEN", "")))
+    finally:
+        orrery("down", "--data-dir", folder)
 
 
 def test_no_metric_is_removed(upgraded: Upgraded) -> None:
